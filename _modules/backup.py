@@ -9,7 +9,7 @@ from dataclasses import asdict, replace
 
 from salt.exceptions import CommandExecutionError
 
-from omega.backup import catalog, restic, retention
+from omega.backup import catalog, history, restic, retention
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
 from omega.backup.restore import disk_errors
@@ -122,7 +122,7 @@ def plan():
 
 @execution.errors_of_node
 def list_(volume=""):
-    """Return the snapshots in this node's repository, oldest first.
+    """Return the snapshots in this node's repository and in those of its earlier boards, oldest first.
 
     :param volume: return only the snapshots that contain this volume or bind mount
     :return: list of dicts: ``id``, ``time`` (Unix time), ``group``, ``mode``, ``run``, ``paths``
@@ -141,7 +141,7 @@ def list_(volume=""):
             **{name: catalog.tag(snapshot, name) for name in ("group", "mode", "run")},
             "paths": catalog.data_paths(snapshot),
         }
-        for snapshot in restic.snapshots(_load_config()[2], [catalog.TAG])
+        for snapshot in history.snapshots(_load_config()[2])
         if not volume or catalog.has_volume(snapshot, str(volume))
     ]
 

@@ -89,6 +89,8 @@ def configured(name=FOLDER, settings=None):
         )
     except Failure as error:
         return _failed(ret, error)
+    if not __opts__["test"]:
+        core_files.remove_tree(layout.BACKUP_LOAN)  # left by an interrupted `rpiomega replace`
     ret["changes"] = config_files.diff(name, desired)
     if not ret["changes"]:
         return ret
@@ -163,6 +165,8 @@ def repositories_present(name=FOLDER, program="restic"):
             ret["changes"][node] = status.change
     if not __opts__["test"]:
         repositories.record_urls(name, existing)
+        if not problems and (warnings := repositories.add_recovery_key_to_retired(name, recovery, program)):
+            ret["warnings"] = warnings
     if problems:
         return _failed(ret, "\n".join(problems), {} if __opts__["test"] else ret["changes"])
     if not ret["changes"]:

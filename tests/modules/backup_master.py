@@ -88,7 +88,7 @@ def site(service, **given):
 
 def init(service, board, lines=None, key=None, **given):
     """Run `init` as the command does; return whether anything changed. Other keywords go to BackupSetup or the site."""
-    options = {name: given.pop(name) for name in ("dry_run", "rotate", "change_bucket") if name in given}
+    options = {name: given.pop(name) for name in ("dry_run", "rotate", "rotate_all", "change_bucket") if name in given}
     say = ([] if lines is None else lines).append
     account = Account(*(key or (service.key_id, service.key)), endpoint=service.url)
     return BackupSetup(site(service, **given), account, Node(board), say, **options).run()

@@ -207,7 +207,7 @@ def test_another_clusters_repository_is_reported_and_untouched(present, site):
         assert answer["result"] is False
         (line,) = answer["comment"].splitlines()
         assert line.startswith("pi2: ") and f"{site}/store/pi2" in line
-        assert "/etc/rpiomega/secrets/backup/nodes/pi2/password" in line
+        assert "/etc/rpiomega/secrets/backup/generations.json" in line
     assert answer["changes"] == {"pi1": "recovery key added"}  # the others are done
     assert sorted(path for path in (site / "store/pi2").rglob("*")) == before
     assert restic(site / "store/pi2", "of another cluster", "cat", "config").returncode == 0

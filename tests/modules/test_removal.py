@@ -57,12 +57,6 @@ def test_f30_a_dead_server_is_removed_unless_the_quorum_needs_it(cluster, tmp_pa
     assert node.tokens(client, other.name)
     until(lambda: node.member_state(client, dead.name) == "absent", 60, f"{dead.name} to be forgotten")
     assert node.forget(client, dead.name, tmp_path) == []
-    password = tmp_path / f"backup/nodes/{dead.name}/password"
-    password.parent.mkdir(parents=True)
-    password.write_text("opens-it")
-    (stays,) = node.forget(client, dead.name, tmp_path)
-    assert str(password) in stays
-    assert password.read_text() == "opens-it"
     assert not any(node.gather_facts(client, {}, dead.name, tmp_path)[key] for key in ("token", "policy", "secrets"))
 
 

@@ -7,12 +7,14 @@ import pytest
 from fake_node import FakeNode
 
 from rpiomega.actions import apply, recovery, restore_cluster
+from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.replace import board, run
 from rpiomega.backup import restore
 from rpiomega.backup.archive import live
 from rpiomega.errors import NodesFailed
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.backup_secrets import BackupSecrets
 from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.services import Services
 from rpiomega.provision import preflight
@@ -67,6 +69,7 @@ def cluster(monkeypatch):
         {
             "state.apply": cluster.apply,
             ReadBackupState: lambda *_: BackupState(state={"restored": cluster.restored}),
+            BackupSecrets: SimpleNamespace(oldest={}),
             Services: cluster.record("services", SimpleNamespace(services={})),
         }
     ).install(monkeypatch)
@@ -75,6 +78,7 @@ def cluster(monkeypatch):
     monkeypatch.setattr(board, "probe", lambda *_: board.NewBoard("", [], "", blank, cluster.marker))
     monkeypatch.setattr(restore, "run", cluster.restore)
     monkeypatch.setattr(live, "write", cluster.record("secrets", 0))
+    monkeypatch.setattr(KeyRevocation, "_run", cluster.record("b2_key"))
     monkeypatch.setattr(apply.Bootstrap, "run", bootstrap)
     monkeypatch.setattr(apply, "accept", lambda _session, bulk: bulk.run(lambda row: None, None))
     monkeypatch.setattr(run, "connect_manager", lambda _session, avoid: (avoid, FakeNode({"swarm.maintenance": {}})))
@@ -103,12 +107,14 @@ def replace(session, name, **options):
 
 def restore_all(session, new_swarm=False, skip_failed=False):
     shared = recovery.Recovery(session, "", skip_failed=skip_failed)
-    run_phases(session, restore_cluster.phases(shared, [], new_swarm, force=False))
+    run_phases(
+        session, restore_cluster.phases(shared, KeyRevocation(session, session.select()), [], new_swarm, force=False)
+    )
     return shared
 
 
-WORKER = ["wait_offline", "revoke", "trust", "bootstrap"]
-MASTER = ["trust", "secrets", "bootstrap", "reconnect_minions"]
+WORKER = ["wait_offline", "revoke", "b2_key", "trust", "bootstrap"]
+MASTER = ["trust", "secrets", "b2_key", "bootstrap", "reconnect_minions"]
 JOIN = ["apply", "services", "finish"]
 
 
@@ -116,7 +122,7 @@ JOIN = ["apply", "services", "finish"]
     ("name", "options", "before_joining"),
     [
         ("w", {}, [*WORKER, PREPARE, "node"]),
-        ("w", {"bucket": ""}, WORKER),
+        ("w", {"bucket": ""}, ["wait_offline", "revoke", "trust", "bootstrap"]),
         ("m", {}, [*MASTER, PREPARE, "node", CONSUL, "consul", "swarm"]),
         ("m", {"managers": 3}, [*MASTER, PREPARE, "node"]),
     ],
@@ -130,7 +136,7 @@ def test_a_replaced_node_joins_after_its_data_is_restored(cluster, session, name
 def test_a_resumed_replacement_keeps_the_new_boards_keys_and_data(cluster, session):
     cluster.marker, cluster.restored = board.marker_text(session.site, "w", time.time()), {"run": "1"}
     replace(session, "w")
-    assert cluster.of("w") == ["trust", "bootstrap", PREPARE, *JOIN]
+    assert cluster.of("w") == ["b2_key", "trust", "bootstrap", PREPARE, *JOIN]
 
 
 def test_a_dry_run_of_replace_changes_nothing(cluster, session):
@@ -157,8 +163,18 @@ def test_a_master_without_a_backup_of_the_swarm_needs_new_swarm(cluster, session
 @pytest.mark.parametrize("swarm", ["swarm", "new_swarm"])
 def test_a_cluster_is_restored_before_the_highstate(cluster, session, swarm):
     restore_all(session, new_swarm=swarm == "new_swarm")
-    assert cluster.of("m") == ["secrets", "bootstrap", CONSUL, "node", "consul", swarm, "highstate", "services"]
-    assert cluster.of("w") == ["secrets", "bootstrap", PREPARE, "node", "highstate", "services"]
+    assert cluster.of("m") == [
+        "secrets",
+        "b2_key",
+        "bootstrap",
+        CONSUL,
+        "node",
+        "consul",
+        swarm,
+        "highstate",
+        "services",
+    ]
+    assert cluster.of("w") == ["secrets", "b2_key", "bootstrap", PREPARE, "node", "highstate", "services"]
 
 
 def test_a_cluster_without_backups_gets_its_secrets_before_the_highstate(cluster, session):

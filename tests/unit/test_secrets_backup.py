@@ -1,7 +1,6 @@
 """The secrets of backups in the pillar: each node its own, the master those of all, and one line for a bad file."""
 
 import json
-import os
 
 import pytest
 
@@ -44,7 +43,7 @@ def store(tmp_path):
 
 def test_a_site_without_a_bucket_has_no_backup_secrets(store):
     assert store.backup_for({**SITE, "backup": {}}, "w") is None
-    assert not list(store.root.rglob("password"))
+    assert not list(store.root.rglob("generations.json"))
 
 
 def test_each_node_gets_its_own_secrets_and_the_master_all(store):
@@ -52,11 +51,12 @@ def test_each_node_gets_its_own_secrets_and_the_master_all(store):
     assert mine == {
         "repository": "s3:https://s3.us-west-004.backblazeb2.com/omega-backup/hosts/w",
         "region": "us-west-004",
-        "password": (store.root / "backup/nodes/w/password").read_text(),
+        "password": json.loads((store.root / "backup/generations.json").read_text())["nodes"]["w"]["passwords"][0],
+        "earlier": {},
         "key_id": "id-of-nodes/w/key",
         "key": "key-of-nodes/w/key",
     }
-    assert len(mine["password"]) == 40
+    assert len(mine["password"]) == 64
     assert mine["password"] != masters["password"]
     assert masters["maintenance"] == {"key_id": "id-of-maintenance", "key": "key-of-maintenance"}
     assert masters["recovery"] == "eight words of the kit"
@@ -79,6 +79,7 @@ def test_each_node_gets_its_own_secrets_and_the_master_all(store):
         ("bucket.json", json.dumps(BUCKET), 0o644, "{} is accessible to other users (mode 0644); `chmod 600 {}`"),
         ("nodes/m/key", None, 0, "{} does not exist; run `rpiomega backup init`"),
         ("nodes/m/key", "key: only-this\n", 0o600, "{} lacks key_id"),
+        ("generations.json", '{"nodes": []}', 0o600, "{} is damaged"),
         ("maintenance", None, 0, "{} does not exist; run"),
         ("recovery", None, 0, "{} does not exist; run"),
         ("recovery", "one\nsecond-word\n", 0o600, "{} must contain exactly one line"),
@@ -87,7 +88,7 @@ def test_each_node_gets_its_own_secrets_and_the_master_all(store):
 )
 def test_a_bad_file_is_reported_with_a_hint_and_not_quoted(store, path, text, mode, said):
     where = store.root / "backup" / path
-    os.unlink(where)
+    where.unlink(missing_ok=True)
     if text is not None:
         put(where, text, mode)
     found = store.backup_for(SITE, "m")

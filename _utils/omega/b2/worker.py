@@ -231,6 +231,11 @@ def _update_bucket(
     return _bucket_dict(bucket)
 
 
+def _has_files(sdk: ModuleType, api: B2Api, name: str, prefix: str) -> bool:
+    """Return whether a bucket has any file version below `prefix`."""
+    return any(_find(sdk, api, name).ls(prefix, latest_only=False, recursive=True, fetch_count=1))
+
+
 def _fetch_at(sdk: ModuleType, api: B2Api, name: str, prefix: str, at: float, folder: str) -> dict[str, int]:
     """
     Download the files below `prefix` as they were at Unix time `at`.
@@ -297,6 +302,7 @@ CALLS: dict[str, Callable[..., Any]] = {
     "buckets": _buckets,
     "create_bucket": _create_bucket,
     "update_bucket": _update_bucket,
+    "has_files": _has_files,
     "fetch_at": _fetch_at,
     "keys": _keys,
     "create_key": _create_key,

@@ -11,6 +11,7 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
+from omega.backup.history import EARLIER
 from omega.backup.settings import BackupSettings
 from omega.core import files
 from omega.core.errors import Failure
@@ -49,7 +50,9 @@ def render(name: str, site: dict[str, Any], secrets: Mapping[str, Any], settings
         "aws": _aws_credentials(credentials),
         "settings.json": json.dumps(node_settings, indent=1, sort_keys=True) + "\n",
     }
+    rendered.update(_repository_files(EARLIER, credentials.get("earlier") or {}))
     if master:
+        rendered.update(_repository_files(f"{MAINTENANCE}/retired", credentials.get("retired") or {}))
         rendered[f"{MAINTENANCE}/aws"] = _aws_credentials(credentials["maintenance"])
         rendered[f"{MAINTENANCE}/recovery"] = credentials["recovery"] + "\n"
         for node, password in credentials["passwords"].items():
@@ -69,7 +72,8 @@ def backup_paths(name: str, site: dict[str, Any], settings: Mapping[str, Any]) -
 def diff(folder: str, desired: Mapping[str, str]) -> dict[str, str]:
     """Return the changes needed below `folder` as {path: "written", "mode" or "removed"}, without applying them.
 
-    Unmanaged files directly in `folder` are left alone; unexpected files in ``maintenance`` are removed.
+    Unmanaged files directly in `folder` are left alone; unexpected files in ``maintenance`` and ``earlier`` are
+    removed.
     """
     changes = {}
     for directory in sorted({os.path.dirname(os.path.join(folder, path)) for path in desired} | {folder}):
@@ -101,12 +105,20 @@ def apply(folder: str, desired: Mapping[str, str], changes: Mapping[str, str]) -
     _remove_empty_directories(folder)
 
 
+def _repository_files(folder: str, repositories: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
+    return {
+        f"{folder}/{name}/{file}": access[file] + "\n"
+        for name, access in repositories.items()
+        for file in ("repository", "password")
+    }
+
+
 def _aws_credentials(key: Mapping[str, str]) -> str:
     return f"[default]\naws_access_key_id = {key['key_id']}\naws_secret_access_key = {key['key']}\n"
 
 
 def _is_managed(path: str) -> bool:
-    return path in ("repository", "password", "aws", "settings.json") or path.startswith(f"{MAINTENANCE}/")
+    return path in ("repository", "password", "aws", "settings.json") or path.split("/")[0] in (MAINTENANCE, EARLIER)
 
 
 def _existing_files(folder: str) -> list[str]:

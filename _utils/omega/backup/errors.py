@@ -80,7 +80,7 @@ _HINTS = {
     "wrong_password": "the repository has a different password: check /etc/rpiomega/secrets/backup on the master",
     # The response to a HEAD request has no body, so a wrong clock looks like a wrong key.
     "denied": "check this node's clock with `timedatectl`; if it is correct, the B2 key was deleted or belongs to "
-    "another bucket: run `rpiomega backup init` on the workstation",
+    "another bucket: run `rpiomega backup init` and `rpiomega apply` on the workstation",
     "unreachable": "check this node's network and DNS; the next backup will retry",
     "busy": "the object store is throttling requests; the next backup will retry",
     "capped": "raise the account's cap on the Backblaze website (Caps and Alerts)",

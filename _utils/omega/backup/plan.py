@@ -46,7 +46,10 @@ def plan(
     _plan_files(draft)
     if facts.engine_problem:
         draft.failed.append(FailedItem("volumes", DEFAULT_MODE, facts.engine_problem))
-    if facts.manager:
+    if facts.manager and settings.roles and "manager" not in settings.roles:
+        # Once demoted, the node could read the swarm's secrets in its own repository.
+        draft.skipped.append(SkippedItem("swarm", "the node is a manager, but not in the site file", "rpiomega apply"))
+    elif facts.manager:
         _add_required_group(draft, facts, "swarm", [os.path.join(facts.docker_root, "swarm")])
     if facts.autolocked:
         hint = "run `docker swarm update --autolock=false` on a manager, after `docker swarm unlock` if it is locked"

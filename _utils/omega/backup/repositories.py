@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 from collections.abc import Iterable
@@ -34,29 +35,22 @@ class RepositoryStatus:
         return "" if self.has_recovery_key else "recovery key added"
 
 
-def all_repositories(folder: str, program: str = "restic") -> dict[str, Repository]:
+def all_repositories(folder: str, program: str = "restic", kind: str = "nodes") -> dict[str, Repository]:
     """Return {node: its repository, opened with the maintenance key}.
 
     :param folder: the master's /etc/rpiomega/backup
+    :param kind: ``nodes``; or ``retired`` for the repositories that no node backs up to, by NODE.GENERATION
     :raises ResticError: bad_request: the maintenance files are missing
     """
-    nodes = os.path.join(folder, MAINTENANCE, "nodes")
+    nodes = os.path.join(folder, MAINTENANCE, kind)
     try:
         names = sorted(os.listdir(nodes))
     except OSError as error:
         cause = f"cannot read {nodes} ({error.strerror})"
         raise ResticError("bad_request", cause, "apply the state `backup` on the master") from None
-    region = read_settings(folder)["region"]
-    return {
-        name: Repository(
-            url=restic.read_config(os.path.join(nodes, name, "repository")).strip(),
-            password_file=os.path.join(nodes, name, "password"),
-            aws_file=os.path.join(folder, MAINTENANCE, "aws"),
-            region=region,
-            program=program,
-        )
-        for name in names
-    }
+    aws_file = os.path.join(folder, MAINTENANCE, "aws")
+    template = Repository("", "", aws_file, read_settings(folder)["region"], program=program)
+    return {name: restic.open_folder(template, os.path.join(nodes, name)) for name in names}
 
 
 def read_settings(folder: str) -> dict[str, Any]:
@@ -87,7 +81,7 @@ def record_urls(folder: str, urls: Iterable[str]) -> None:
 
 def missing_error(repository: Repository, folder: str) -> ResticError:
     """Return the error for a repository that has disappeared. Recreating it automatically would hide the data loss."""
-    node = os.path.basename(repository.url)
+    node = os.path.basename(os.path.dirname(repository.password_file))
     cause = f"{repository.url} has disappeared (its files were deleted or hidden) and was not recreated"
     hint = (
         f"recover it with `rpiomega backup past {node} --at TIME --into FOLDER` on the workstation; to start an "
@@ -132,15 +126,38 @@ def initialize(repository: Repository, recovery: str, status: RepositoryStatus) 
         restic.run(repository, arguments, timeout=TIMEOUT)
 
 
+def add_recovery_key_to_retired(folder: str, recovery: str, program: str = "restic") -> list[str]:
+    """Let the recovery passphrase open the repositories that no node backs up to. Each is checked once per passphrase.
+
+    An old board may have written anything to such a repository, so a failure is only a warning.
+
+    :return: one warning for each repository that failed
+    """
+    if not os.path.isdir(os.path.join(folder, MAINTENANCE, "retired")):
+        return []
+    digest, warnings = hashlib.sha256(restic.read_config(recovery).encode()).hexdigest()[:16], []
+    for repository in all_repositories(folder, program, "retired").values():
+        entry = f"{repository.url}#{digest}"
+        if entry in recorded_urls(folder):
+            continue
+        try:
+            status = probe(repository, recovery)
+            if status.exists:
+                initialize(repository, recovery, status)
+            record_urls(folder, [entry])
+        except ResticError as error:
+            warnings.append(f"the recovery kit may not open {repository.url}: {error.message}")
+    return warnings
+
+
 def _open(repository: Repository) -> None:
     restic.run(repository, ["cat", "config", "--no-lock"], timeout=TIMEOUT)
 
 
 def _wrong_password_error(repository: Repository) -> ResticError:
     cause = f"this cluster's password does not open {repository.url}; the repository was left unchanged"
-    node = os.path.basename(repository.url)
     hint = (
-        f"restore the previous /etc/rpiomega/secrets/backup/nodes/{node}/password on the master, or set "
-        "backup.bucket to another bucket and run `rpiomega backup init`"
+        "restore the previous /etc/rpiomega/secrets/backup/generations.json on the master, or start new repositories "
+        "with `rpiomega backup init --rotate-all`"
     )
     return ResticError("wrong_password", cause, hint)

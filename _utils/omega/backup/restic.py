@@ -12,7 +12,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.backup.errors import ResticError, RetryLimit, classify, lock_refused, timeout_error
@@ -34,7 +34,8 @@ _STOP_TIMEOUT = 20  # seconds for restic to remove its lock after SIGINT
 class Repository:
     """The URL of a repository and the paths of its credentials.
 
-    `key` is the ID of the key that the password opens; restic tries that key first.
+    `key` is the ID of the key that the password opens; restic tries that key first. `folder` is the configuration
+    directory, in which `omega.backup.history` finds the earlier generations of a node's own repository.
     """
 
     url: str
@@ -44,6 +45,7 @@ class Repository:
     cache: str = "/var/cache/rpiomega/restic"
     program: str = "restic"
     key: str = ""
+    folder: str = ""
 
 
 def escape_pattern(path: str) -> str:
@@ -74,7 +76,17 @@ def node_repository(folder: str | None = None) -> Repository:
         password_file=os.path.join(directory, "password"),
         aws_file=aws if os.path.exists(aws) else "",
         region=str(settings.get("region") or ""),
+        folder=directory,
     )
+
+
+def open_folder(template: Repository, folder: str) -> Repository:
+    """Return the repository of a folder with `repository` and `password`, with the B2 key and settings of `template`.
+
+    :raises ResticError: bad_request: the URL is missing or unreadable
+    """
+    url = read_config(os.path.join(folder, "repository")).strip()
+    return replace(template, url=url, password_file=os.path.join(folder, "password"), key="")
 
 
 def run(

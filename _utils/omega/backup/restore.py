@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, fetch, restic, ssh_keys, state, swap
+from omega.backup import catalog, fetch, history, ssh_keys, state, swap
 from omega.backup.errors import RestoreError
 from omega.backup.facts import mount_name
 from omega.backup.progress import Progress
@@ -82,6 +82,7 @@ def restore_file(
     start, at, dirs = time.monotonic(), catalog.parse_time(options.at), dirs or BackupDirs()
     path = catalog.normalize_path(path)
     snapshot, path, size = _find_path(repository, path, at)
+    repository = history.source(snapshot)
     folder = catalog.normalize_path(to) if to else os.path.dirname(path)
     target = os.path.join(folder, os.path.basename(path))
     report = RestoreReport(
@@ -165,7 +166,7 @@ def _is_open(target: str) -> bool:
 
 def _find_path(repository: Repository, path: str, at: float | None) -> tuple[dict[str, Any], str, dict[str, int]]:
     """Return the snapshot, the path as it is named in the snapshot, and the path's {"files", "bytes"}."""
-    snapshots = restic.snapshots(repository, [catalog.TAG])
+    snapshots = history.snapshots(repository)
     real = os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
     names = list(dict.fromkeys((path, real)))  # paths in a snapshot never pass through a symlink
 
@@ -175,11 +176,11 @@ def _find_path(repository: Repository, path: str, at: float | None) -> tuple[dic
     older = catalog.select(snapshots, covers, path, at)
     for name in names:
         with contextlib.suppress(RestoreError):
-            return older[0], name, fetch.measure(repository, older[0], name)
+            return older[0], name, fetch.measure(history.source(older[0]), older[0], name)
     cause = f"not in the snapshot from {catalog.format_time(catalog.time_of(older[0]))}"
     hint = f"see `rpiomega backup list`; up to {SEARCH_DEPTH} earlier snapshots do not contain it either"
     for snapshot in older[1 : SEARCH_DEPTH + 1]:
-        if any(fetch.contains(repository, snapshot, name) for name in names):
+        if any(fetch.contains(history.source(snapshot), snapshot, name) for name in names):
             hint = f"use --at '{catalog.format_time(catalog.time_of(snapshot))}', the last snapshot that contains it"
             break
     raise RestoreError("not_found", cause, hint, path)

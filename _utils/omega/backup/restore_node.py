@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, fetch, restic, restore, restore_volume, ssh_keys, state
+from omega.backup import catalog, fetch, history, restic, restore, restore_volume, ssh_keys, state
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import is_bind, probe_path, volume_path
 from omega.backup.restic import Repository
@@ -120,7 +120,7 @@ class NodeRestore:
         if self.client:
             with api_errors("cannot read Docker's data root"):
                 self._docker_root = self.client.info()["DockerRootDir"]
-        snapshots = restic.snapshots(self.repository, [catalog.TAG])
+        snapshots = history.snapshots(self.repository)
         first = state.read(self.dirs.state_file).get("first")
         try:
             name, groups = select_run(snapshots, catalog.parse_time(self.options.at), first)
@@ -129,6 +129,7 @@ class NodeRestore:
                 state.record_restore(self.dirs.state_file, "", 0.0, [])  # lets a cluster restore continue
             raise
         any_snapshot = groups.get("files") or next(iter(groups.values()))
+        self.repository = history.source(any_snapshot)
         self.report = {
             "what": f"node {self.node}",
             "run": name,

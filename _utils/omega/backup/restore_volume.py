@@ -24,8 +24,8 @@ from omega.backup import (
     catalog,
     dump_restore,
     fetch,
+    history,
     quiesce,
-    restic,
     ssh_keys,
     standalone,
     state,
@@ -82,6 +82,7 @@ def restore_volume(
             stack.enter_context(disk_errors(f"volume {name}"))
             recovery = finish(client, name, dirs)
         backup = _find_backup(repository, client, name, at)
+        repository = history.source(backup.snapshot)
         names = [member["name"] for member in backup.manifest["volumes"]] if _is_dump(backup) else [name]
         users = list({item.id: item for member in names for item in containers_using(client, member)}.values())
         report = _plan_report(repository, backup, name, users, options, dirs)
@@ -165,13 +166,13 @@ def journal_path(dirs: BackupDirs, name: str) -> str:
 def _find_backup(repository: Repository, client: DockerClient, name: str, at: float | None) -> VolumeBackup:
     volume = inspect(client, name)
     data = volume_path(volume) if volume else ""
-    snapshots = restic.snapshots(repository, [catalog.TAG])
+    snapshots = history.snapshots(repository)
 
     def matches(snapshot: dict[str, Any]) -> bool:
         return catalog.has_volume(snapshot, name) or bool(data and data in (snapshot.get("paths") or ()))
 
     snapshot = catalog.select(snapshots, matches, f"volume {name}", at)[0]
-    manifest = fetch.read_manifest(repository, snapshot)
+    manifest = fetch.read_manifest(history.source(snapshot), snapshot)
     entry = next((item for item in manifest.get("volumes") or () if item["name"] == name), None)
     saved = _parse_volume(entry) if entry else None
     source = catalog.volume_path(snapshot, name) or (volume_path(saved) if saved else data)

@@ -19,6 +19,7 @@ BACKUP_CONFIG = "/etc/rpiomega/backup"
 BACKUP_SETTINGS = f"{BACKUP_CONFIG}/settings.json"
 BACKUP_STATE = "/var/lib/rpiomega/backup"
 BACKUP_RUNTIME = "/run/rpiomega/backup"
+BACKUP_LOAN = "/run/rpiomega/backup-loan"  # credentials that the workstation lends a new board for its restore
 RETENTION_RECORD = f"{BACKUP_STATE}/forget.json"  # the result of the last retention run; on the master only
 
 DOCKER_CONFIG = "/etc/docker/daemon.json"

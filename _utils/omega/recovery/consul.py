@@ -11,7 +11,7 @@ import os
 import tempfile
 from typing import Any
 
-from omega.backup import catalog, fetch
+from omega.backup import catalog, fetch, history
 from omega.backup.errors import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions
@@ -52,7 +52,7 @@ def restore(
         return report
     dirs.create()
     with tempfile.TemporaryDirectory(prefix="consul-", dir=dirs.run) as scratch:
-        path = _download_snapshot(repository, backup, scratch)
+        path = _download_snapshot(history.source(backup), backup, scratch)
         report.update(files=1, bytes=os.path.getsize(path))
         snapshot.restore(client.clone(timeout=120), path)
     client.wait_ready()

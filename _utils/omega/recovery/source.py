@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.backup import catalog, restic, restore_node, state
+from omega.backup import catalog, history, restore_node, state
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
@@ -17,7 +17,7 @@ def select_snapshot(repository: Repository, group: str, options: RestoreOptions,
     :raises RestoreError: not_found
     :raises ResticError: the repository cannot be read
     """
-    snapshots = restic.snapshots(repository, [catalog.TAG])
+    snapshots = history.snapshots(repository)
     first = state.read(dirs.state_file).get("first")
     _, groups = restore_node.select_run(snapshots, catalog.parse_time(options.at), first)
     last = max(map(catalog.time_of, groups.values()))

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.backup import catalog, fetch, swap
+from omega.backup import catalog, fetch, history, swap
 from omega.backup.errors import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions, disk_errors, progress_callback, run_lock
@@ -113,7 +113,7 @@ class SwarmRestore:
         snapshot = source.select_snapshot(self.repository, "swarm", self.options, self.dirs)
         saved = catalog.data_paths(snapshot)[0]
         target = os.path.join(local.data_root, "swarm")
-        size = fetch.measure(self.repository, snapshot, saved)
+        size = fetch.measure(history.source(snapshot), snapshot, saved)
         report = source.new_report("swarm", self.options, snapshot)
         report.update(target=target, files=size["files"], bytes=size["bytes"])
         report["actions"].append(f"stop Docker and restore {target}")
@@ -124,7 +124,11 @@ class SwarmRestore:
             staging = swap.clear_staging(target)
             try:
                 restored = fetch.restore_into(
-                    self.repository, snapshot, saved, staging, progress_callback(self.dirs, "swarm", size["bytes"])
+                    history.source(snapshot),
+                    snapshot,
+                    saved,
+                    staging,
+                    progress_callback(self.dirs, "swarm", size["bytes"]),
                 )
                 if autolocked(staging):  # `force-new-cluster` fails on such a manager (moby#36852)
                     hint = f"choose a backup from before autolock was turned on with --at, or {_NEW_SWARM_HINT}"
@@ -209,7 +213,7 @@ def _lost_objects(
         snapshot = source.select_snapshot(repository, "swarm", options, dirs)
     except RestoreError:
         snapshot = {}
-    names = fetch.read_manifest(repository, snapshot).get("swarm")
+    names = fetch.read_manifest(history.source(snapshot), snapshot).get("swarm") if snapshot else None
     if not names:
         why = "the backup does not list the swarm's objects"
         return [_lost_entry("services and docker secrets", why, "deploy your stacks again")]

@@ -116,7 +116,7 @@ def forget(client: Client, name: str, secrets: str = layout.SECRETS) -> list[str
     """
     Remove an unreachable node from Consul, revoke its token, and delete its secrets on the master.
 
-    :return: a description of each action, and of the backups that are kept; empty if nothing was left
+    :return: a description of each action; empty if nothing was left
     :raises ConsulError: "conflict" if the node is alive or the quorum needs it; "bad_request" for an invalid name
     """
     name = _validated(name)
@@ -135,8 +135,7 @@ def forget(client: Client, name: str, secrets: str = layout.SECRETS) -> list[str
         done.append(f"removed from Consul (state: {state})")
     _wait_for_raft_removal(client, name)
     done += _revoke(client, name, secrets)
-    kept = _kept_backups(name, secrets)
-    return [*done, kept] if kept else done
+    return done
 
 
 def revoke(client: Client, name: str, secrets: str = layout.SECRETS) -> dict[str, bool]:
@@ -171,14 +170,6 @@ def _revoke(client: Client, name: str, secrets: str) -> list[str]:
         shutil.rmtree(secrets_folder(name, secrets))
         done.append("secrets on the master deleted")
     return done
-
-
-def _kept_backups(name: str, secrets: str = layout.SECRETS) -> str:
-    """Describe where a node's backups and their password remain; "" if the node has no backups."""
-    password = os.path.join(secrets, "backup", "nodes", _validated(name), "password")
-    if not os.path.exists(password):
-        return ""
-    return f"kept its backups (hosts/{name} in the bucket) and their password ({password} on the master)"
 
 
 def _wait_for_raft_removal(client: Client, name: str, timeout: float = 30.0) -> None:

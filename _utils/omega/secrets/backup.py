@@ -2,73 +2,71 @@
 Read the backup secrets on the master for a node's pillar.
 
 `rpiomega backup init` writes ``bucket.json``, ``nodes/NODE/key``, ``maintenance``, ``reader`` and ``recovery``. The
-password of each node's repository is generated here on first use.
+repositories of each node and their passwords are recorded here on first use; see `omega.core.generations`.
 """
 
 from __future__ import annotations
 
-import base64
 import json
 import os
 import pathlib
 import re
-from collections.abc import Callable
 from typing import Any
 
 from omega.b2 import files
+from omega.core import generations
 from omega.core.errors import Failure
 from omega.site import nodes as site_nodes
 
 INIT_HINT = "run `rpiomega backup init` on the workstation"
-FOLDER = "hosts"  # each node's repository is hosts/NODE in the bucket; the keys are restricted to these prefixes
 
 
 class BackupSecretsError(Failure):
     """A secret file is missing or invalid. The message names the file, and never quotes its content."""
 
 
-def read(
-    root: str | pathlib.Path,
-    site: dict[str, Any],
-    name: str,
-    read_or_create: Callable[[str, Callable[[], bytes]], bytes],
-) -> dict[str, Any]:
+def read(root: str | pathlib.Path, site: dict[str, Any], name: str) -> dict[str, Any]:
     """
     Return a node's backup secrets. The master also gets the secrets for maintaining all repositories.
 
+    A node that has lost a role since the last call starts a new repository. The caller must hold the lock of ``root``.
+
     :param root: the master's secrets directory
     :param site: the site file's content
-    :param read_or_create: returns the content of a file below ``root``, generating it first if it is missing
-    :return: dict: repository, region, password, key_id, key; for the master also maintenance ({key_id, key}), recovery
-        (the passphrase), passwords ({node: password}), urls ({node: repository})
-    :raises BackupSecretsError: a file is missing, invalid or readable by others, or belongs to another cluster or
-        bucket
+    :return: dict: repository, password, region, key_id, key, earlier ({generation: {repository, password}}, those that
+        the node may read); for the master also maintenance ({key_id, key}), recovery (the passphrase), passwords
+        ({node: password}), urls ({node: repository}), retired ({NODE.GENERATION: {repository, password}}, all
+        repositories that no node backs up to)
+    :raises Failure: a file is missing, invalid or readable by others, or belongs to another cluster or bucket
     """
     folder = pathlib.Path(root) / "backup"
     bucket = _bucket(folder / "bucket.json", site)
-    account = _key(folder / "nodes" / name / "key")
-    secrets: dict[str, Any] = {
-        "repository": url(bucket, name),
-        "region": bucket["region"],
-        "password": _password(read_or_create, name),
-        **account,
-    }
+    account = _key(folder / generations.key_path(name))
+    phrase, names = _recovery(folder / "recovery"), list(site_nodes.nodes(site))
+    record = generations.GenerationRecord.load(str(folder))
+    record.set_roles({node: site_nodes.roles(site, node) for node in names}, phrase)
+    record.save(str(folder))
+    current = {node: len(record.nodes[node].passwords) for node in names}
+
+    def access(node: str, generation: int) -> dict[str, str]:
+        password = record.nodes[node].passwords[generation - 1]
+        return {"repository": generations.url(bucket, node, generation), "password": password}
+
+    secrets: dict[str, Any] = {**access(name, current[name]), "region": bucket["region"], **account}
+    earlier = range(record.nodes[name].oldest, current[name])
+    secrets["earlier"] = {str(generation): access(name, generation) for generation in earlier}
     if site_nodes.master(site) == name:
-        names = list(site_nodes.nodes(site))
         secrets["maintenance"] = _key(folder / "maintenance")
-        secrets["recovery"] = _recovery(folder / "recovery")
-        secrets["passwords"] = {node: _password(read_or_create, node) for node in names}
-        secrets["urls"] = {node: url(bucket, node) for node in names}
+        secrets["recovery"] = phrase
+        secrets["passwords"] = {node: access(node, current[node])["password"] for node in names}
+        secrets["urls"] = {node: access(node, current[node])["repository"] for node in names}
+        secrets["retired"] = {
+            f"{node}.{generation}": access(node, generation)
+            for node, entry in record.nodes.items()
+            for generation in range(1, len(entry.passwords) + 1)
+            if generation != current.get(node)
+        }
     return secrets
-
-
-def url(bucket: dict[str, Any], name: str) -> str:
-    """
-    Return the restic URL of a node's repository.
-
-    :param bucket: dict with endpoint and bucket
-    """
-    return f"s3:{bucket['endpoint'].rstrip('/')}/{bucket['bucket']}/{FOLDER}/{name}"
 
 
 def _bucket(path: pathlib.Path, site: dict[str, Any]) -> dict[str, Any]:
@@ -125,12 +123,3 @@ def _text(path: pathlib.Path) -> str:
             f"on the master, {path} is accessible to other users (mode {mode:04o})", f"`chmod 600 {path}`"
         )
     return text
-
-
-def _password(read_or_create: Callable[[str, Callable[[], bytes]], bytes], name: str) -> str:
-    # Never regenerated: a repository opens only with the password it was initialised with.
-    return read_or_create(f"backup/nodes/{name}/password", _new_password).decode()
-
-
-def _new_password() -> bytes:
-    return base64.urlsafe_b64encode(os.urandom(30))  # 240 bits, no padding

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any
 from omega.b2 import files
 from omega.core import files as core_files
 from omega.core import pki
+from omega.core.errors import Failure
 from omega.secrets import backup as backup_secrets
 from omega.site import nodes as site_nodes
 
@@ -156,8 +157,8 @@ class Store:
             return None
         with self.locked():
             try:
-                return backup_secrets.read(self.root, site, name, self._read_or_create)
-            except backup_secrets.BackupSecretsError as error:
+                return backup_secrets.read(self.root, site, name)
+            except Failure as error:
                 return {"problem": str(error)}
 
     def _authority(self, cluster: str) -> tuple[bytes, bytes]:

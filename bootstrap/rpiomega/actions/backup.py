@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from omega.core.generations import key_path
+from rpiomega.actions.states import apply_states
 from rpiomega.backup import runs
-from rpiomega.backup.account import Account
+from rpiomega.backup.account import Account, AdminKey
 from rpiomega.backup.init import BackupSetup
 from rpiomega.errors import NodeError
 from rpiomega.health.doctor.backup import check
@@ -18,11 +20,36 @@ from rpiomega.remote.session import Session
 LIST_TIMEOUT = 900.0  # seconds
 
 
-def init(session: Session, admin_key: tuple[str, str], rotate: bool, change_bucket: bool) -> bool:
-    """Set up the bucket and its keys; see `BackupSetup`. `admin_key`: key ID and key."""
+def init(session: Session, admin_key: AdminKey, **options: bool) -> list[str] | None:
+    """Set up the bucket and its keys, and give the nodes the keys that were replaced. `options`: see `BackupSetup`.
+
+    :return: the commands that the user must run next; None if there was nothing to do
+    :raises NodesFailed: a node did not get its new key
+    """
     site = session.site
     account = Account(*admin_key, endpoint=site.b2.endpoint)
-    return BackupSetup(site, account, session.master(), session.say, session.dry_run, rotate, change_bucket).run()
+    setup = BackupSetup(site, account, session.master(), session.say, session.dry_run, **options)
+    if not setup.run():
+        return None
+    written, replaced = setup.secrets.files, setup.secrets.replace
+    if replaced:
+        _deliver_keys(session, [name for name in site.nodes if key_path(name) in replaced or name == site.master.name])
+    is_new = any(path not in replaced for path in written)
+    commands = ["rpiomega apply"] if is_new else []
+    if replaced:
+        commands.append("rpiomega backup now")  # the master's last backup has the old keys
+    if is_new or "reader" in written:
+        commands.append("rpiomega backup kit")
+    return [] if session.dry_run else commands
+
+
+def _deliver_keys(session: Session, names: list[str]) -> None:
+    """Apply the state `backup`: the nodes' old keys are deleted, so their next backups would fail."""
+    session.say(f"apply the state `backup` on {', '.join(names)}")
+    bulk = session.run(names, lambda row: apply_states(session.node(row.name, row), ["backup"]))
+    if bulk.errors:
+        session.warn("the keys are replaced; finish with `rpiomega apply`, and check the recovery kit")
+    bulk.check()
 
 
 def run(session: Session, names: list[str], job: str) -> tuple[dict[str, dict[str, Any]], Bulk]:

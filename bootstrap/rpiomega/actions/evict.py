@@ -7,9 +7,13 @@ for the worker token. Every phase can be repeated, so the same command resumes a
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from rpiomega.actions import states
+from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.remove import entry_in_site_file
+from rpiomega.backup.account import AdminKey
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.node.steps.eviction import EvictionRecord, Exposure, ReadEviction, WriteEviction
 from rpiomega.node.steps.formula import SiteFile
@@ -27,19 +31,24 @@ from rpiomega.site.load import parse
 GUIDE = "docs/how-to/stolen-board.md"
 
 
-def evict(session: Session, name: str, force_dead: bool = False) -> None:
+def evict(
+    session: Session, name: str, force_dead: bool = False, admin_key: Callable[[], AdminKey | None] = lambda: None
+) -> None:
     """Evict a node after a confirmation, and print what the user still has to do.
 
     :param force_dead: rotate the secrets even if the cluster no longer knows the node
+    :param admin_key: see `KeyRevocation`
     :raises BadInput: the node's entry in the site file cannot be commented out
-    :raises Refused: ``unknown``: the master has no trace of the node
+    :raises Refused: ``unknown``: the master has no trace of the node; ``key_not_revoked``: its B2 key is still valid
     :raises ChecksFailed: the eviction is incomplete; the output says why
     """
     eviction = Eviction(session, name, force_dead)
+    eviction.keys.admin_key = admin_key
     if not run_phases(session, eviction.phases(), confirm=True):
         return
     session.say(*eviction.report(), "Next steps:", *(f"  {step}" for step in eviction.next_steps()))
     eviction.require_complete()
+    eviction.keys.require_complete(f"{name} is evicted")
 
 
 class Eviction:
@@ -49,6 +58,7 @@ class Eviction:
 
     def __init__(self, session: Session, name: str, force_dead: bool = False):
         self.session, self.name, self.force_dead = session, name, force_dead
+        self.keys = KeyRevocation(session, [name])
         self.problems: list[str] = []
         self._unreachable: set[str] = set()
         self._new_site_text = ""
@@ -68,6 +78,7 @@ class Eviction:
             phases.append(Phase(f"Comment out its entry in {session.site_file}", self._edit_site_file))
         phases += [
             Phase("Revoke its Salt key, and rotate the master's session key", self._revoke_salt_key),
+            *self.keys.phases(),
             Phase("Revoke its Consul token", self._revoke_consul_token, done=self._is_rotating),
         ]
         return phases + self.rotation_phases()

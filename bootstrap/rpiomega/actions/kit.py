@@ -8,10 +8,11 @@ import time
 from pathlib import Path
 from typing import Any
 
+from omega.core import generations
 from omega.core.files import replacing
 from rpiomega.backup import kit as kits
 from rpiomega.backup import restic_program
-from rpiomega.backup.account import Account
+from rpiomega.backup.account import kit_account
 from rpiomega.backup.repositories import Repositories, RepositoryError
 from rpiomega.errors import BadInput, ChecksFailed, NodeError, Refused
 from rpiomega.node import backup_kit
@@ -85,11 +86,10 @@ def download_repository(
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", node):
         raise BadInput(f"{report.printable(node)} is not a valid node name")
     kit = kit or kits.read_from_master(session.master().remote, session.site.master.name)
-    endpoint = session.site.b2.endpoint if session.site_file.exists() else ""
-    account, bucket = Account(kit["key_id"], kit["key"], endpoint), kit["bucket"]
+    account, bucket = kit_account(kit), kit["bucket"]
     marker = _start_download(folder, {"bucket": bucket, "node": node, "at": at})
     result = account.call(
-        "fetch_at", f"bucket {bucket}", name=bucket, prefix=f"hosts/{node}/", at=at, folder=str(folder)
+        "fetch_at", f"bucket {bucket}", name=bucket, prefix=generations.prefix(node), at=at, folder=str(folder)
     )
     if not result["files"]:
         raise NodeError(f"the bucket had no files of {node} at that time", "choose a later time, or another node")

@@ -12,9 +12,10 @@ from typing import Any
 
 from omega.core import consul_agent
 from rpiomega.actions.backup import read_state
+from rpiomega.actions.backup_access import lend_access
 from rpiomega.actions.states import apply_states
 from rpiomega.backup import restore
-from rpiomega.errors import NodeError
+from rpiomega.errors import CallError, NodeError
 from rpiomega.node.steps.services import Services
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import NodePhase, Phase
@@ -101,7 +102,17 @@ class Recovery:
 
     def _restore(self, row: Row, request: restore.RestoreRequest) -> dict[str, Any]:
         session = self.session
-        result = restore.run(session, row, request)
+        try:
+            result = restore.run(session, row, request)
+        except (restore.BackupNotFound, CallError) as error:
+            # The data may be in a repository that the node's own key and passwords no longer open.
+            kind = error.kind if isinstance(error, CallError) else "not_found"
+            if kind not in ("not_found", "no_repository", "denied"):
+                raise
+            with lend_access(session, row, denied=kind == "denied") as lent:
+                if not lent:
+                    raise
+                result = restore.run(session, row, request)
         if result["snapshot"]:
             skipped = [item for item in result.get("left") or () if item["name"] not in RESTORED_ELSEWHERE]
             session.say(*restore.describe(row.name, {**result, "left": skipped}))

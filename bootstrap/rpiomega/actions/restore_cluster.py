@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -10,8 +11,10 @@ from typing import Any
 from omega.core.rfc3339 import seconds
 from rpiomega.actions import master_archive
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
+from rpiomega.actions.backup_access import OLD_MASTER_NOTE, KeyRevocation
 from rpiomega.actions.recovery import Recovery
 from rpiomega.backup import restic_program
+from rpiomega.backup.account import AdminKey
 from rpiomega.backup.archive import live
 from rpiomega.backup.archive.content import CONSUL_MARKER, MINION_KEYS, MasterArchive
 from rpiomega.backup.archive.encrypted import EncryptedArchive
@@ -39,6 +42,7 @@ class ClusterRestoreRequest:
     :param new_swarm: create a new swarm instead of restoring the old swarm's state
     :param force: also replace files on the master that differ
     :param skip_failed: continue even if a folder or volume cannot be restored
+    :param admin_key: see `KeyRevocation`
     """
 
     source: master_archive.Source = field(repr=False)
@@ -47,12 +51,14 @@ class ClusterRestoreRequest:
     new_swarm: bool = False
     force: bool = False
     skip_failed: bool = False
+    admin_key: Callable[[], AdminKey | None] = lambda: None
 
 
-def restore_cluster(session: Session, request: ClusterRestoreRequest) -> list[str]:
+def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[list[str], KeyRevocation]:
     """Restore the cluster. A dry run contacts no node, so it also works beside a live cluster.
 
-    :return: one line for each item that was not restored, and for each service that is down
+    :return: one line for each item that was not restored, and for each service that is down; and the revocation of the
+        old boards' B2 keys, for the caller to check
     :raises Refused: see `master_archive.load`
     :raises NodesFailed: a phase failed, or a node is still running
     """
@@ -70,8 +76,13 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> list[st
     elif session.dry_run:
         repositories = Repositories(source, restic_program.path())
         session.say(*(f"{name}: {_describe_backup(repositories, name, request.at)}" for name in session.site.nodes))
-    run_phases(session, phases(recovery, files_for_new_boards(archive), request.new_swarm, request.force))
-    return recovery.lost + recovery.down
+    keys = KeyRevocation(session, session.select(), request.admin_key)
+    completed = run_phases(
+        session, phases(recovery, keys, files_for_new_boards(archive), request.new_swarm, request.force)
+    )
+    if completed and session.site.backup.bucket:
+        session.say(f"note: {OLD_MASTER_NOTE}")
+    return recovery.lost + recovery.down, keys
 
 
 def files_for_new_boards(archive: MasterArchive) -> list[MasterFile]:
@@ -82,12 +93,20 @@ def files_for_new_boards(archive: MasterArchive) -> list[MasterFile]:
     return [item for item in archive.files if item.path not in keys and item.path != CONSUL_MARKER]
 
 
-def phases(recovery: Recovery, files: list[MasterFile], new_swarm: bool, force: bool) -> list[AnyPhase]:
+def phases(
+    recovery: Recovery, keys: KeyRevocation, files: list[MasterFile], new_swarm: bool, force: bool
+) -> list[AnyPhase]:
     """Return the phases. `files`: those of the lost master; for the others see `ClusterRestoreRequest`."""
     session, site = recovery.session, recovery.session.site
     nodes, salt_master = session.select(), site.master.name
     # The node whose saved state becomes the swarm.
     manager = salt_master if site.master in site.managers or not site.managers else site.managers[0].name
+
+    resumed: set[str] = set()  # the nodes whose new board an earlier run has bootstrapped
+
+    def check_board(row: Row) -> None:
+        if _check_board(recovery, row).node:
+            resumed.add(row.name)
 
     def restore_secrets(row: Row) -> None:
         live.write(session.node(row.name, row), files, force)
@@ -97,9 +116,10 @@ def phases(recovery: Recovery, files: list[MasterFile], new_swarm: bool, force: 
 
     result: list[AnyPhase] = []
     if not session.dry_run:
-        result.append(NodePhase("Check the boards", nodes, lambda row: _check_board(recovery, row), read_only=True))
+        result.append(NodePhase("Check the boards", nodes, check_board, read_only=True))
     result += [
         NodePhase("Restore the master's secrets and keys", [salt_master], restore_secrets),
+        *keys.phases(lambda name: name in resumed),
         bootstrap_phase(session, nodes, reboot=True),
         accept_phase(session, nodes),
     ]
@@ -129,7 +149,7 @@ def refuse_live_node(membership: Membership, restored: dict[str, Any]) -> None:
         raise Refused("alive", "this node is still a member of the swarm, so the cluster is not lost", hint)
 
 
-def _check_board(recovery: Recovery, row: Row) -> None:
+def _check_board(recovery: Recovery, row: Row) -> Membership:
     session = recovery.session
     row.start("ssh")
     remote = reach.board(session.pool, session.site, session.site.nodes[row.name], row.log, any_mark=True)
@@ -137,6 +157,7 @@ def _check_board(recovery: Recovery, row: Row) -> None:
     membership = preflight.membership(remote)
     if membership.node:
         refuse_live_node(membership, recovery.read_restored(row))
+    return membership
 
 
 def _describe_backup(repositories: Repositories, name: str, at: float) -> str:

@@ -8,6 +8,8 @@ from typing import Any
 
 from omega.b2 import client, files, worker
 
+AdminKey = tuple[str, str]  # key ID and key
+
 HINTS = {  # kind of error -> next step on the workstation, where it differs from that on a node
     "missing": "pip install 'b2sdk>=2.10' into the environment of rpiomega",
     "denied": "check the key ID and the key (Backblaze web console, Application Keys)",
@@ -34,6 +36,13 @@ class Account:
             error.hint = HINTS.get(kind, error.hint)
             raise error
         return response["result"]
+
+
+def kit_account(kit: dict[str, Any]) -> Account:
+    """Return the account of a recovery kit's read-only key."""
+    # Backblaze serves its own API and the S3 API on different hosts; the lab's stand-in serves both on the same host.
+    is_backblaze = kit["endpoint"].rstrip("/").endswith(".backblazeb2.com")
+    return Account(kit["key_id"], kit["key"], "" if is_backblaze else kit["endpoint"].rstrip("/"))
 
 
 def read_key_file(path: Path) -> tuple[str, str]:

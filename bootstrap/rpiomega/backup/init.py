@@ -1,7 +1,8 @@
 """`rpiomega backup init`: creates the bucket and the keys of a cluster's backups, and copies the keys to the master.
 
 No key that leaves this machine can delete a file version: only the admin key has `deleteFiles` and `writeKeys`, and it
-is never stored. The command is idempotent, and resumes an interrupted run.
+is never stored. The command also deletes the keys of removed nodes, and replaces the keys that the master has recorded
+as exposed (see `omega.core.generations`). It is idempotent, and resumes an interrupted run.
 """
 
 from __future__ import annotations
@@ -9,16 +10,19 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.core import generations
+from omega.core.generations import DELETED, EXPOSED, key_path
 from rpiomega.backup import bucket, phrase
 from rpiomega.backup.account import Account, format_key_file
 from rpiomega.backup.bucket import Bucket, BucketSpec
+from rpiomega.backup.discovery import newest_generation
 from rpiomega.errors import Refused
 from rpiomega.node.backup_kit import FOLDER
-from rpiomega.node.steps.backup_secrets import BackupSecrets
+from rpiomega.node.steps.backup_secrets import BackupSecrets, BackupSecretsResult
 from rpiomega.remote.node import Node
 from rpiomega.site import Site
 
@@ -45,11 +49,13 @@ class KeySpec:
         return set(key["capabilities"]) == set(self.capabilities) and key["name_prefix"] == self.prefix and not expired
 
 
-def required_keys(site: Site) -> list[KeySpec]:
-    """Return the keys that a site's backups need."""
+def required_keys(site: Site, oldest: Mapping[str, int]) -> list[KeySpec]:
+    """Return the keys that a site's backups need. `oldest`: node -> the oldest generation that it may read."""
     prefix = f"rpiomega-{site.cluster}"
     node_keys = [
-        KeySpec(f"{prefix}-node-{name}", f"nodes/{name}/key", WRITE_CAPABILITIES, f"{bucket.PREFIX}{name}/")
+        KeySpec(
+            f"{prefix}-node-{name}", key_path(name), WRITE_CAPABILITIES, generations.prefix(name, oldest.get(name, 1))
+        )
         for name in site.nodes
     ]
     return [
@@ -72,6 +78,7 @@ class BackupSetup:
     :param say: receives a line for each change and each note
     :param rotate: replace all keys
     :param change_bucket: apply the site file's settings to the existing bucket
+    :param rotate_all: replace all keys and the recovery phrase, and start a new repository for every node
     """
 
     site: Site
@@ -81,8 +88,9 @@ class BackupSetup:
     dry_run: bool = False
     rotate: bool = False
     change_bucket: bool = False
+    rotate_all: bool = False
+    secrets: BackupSecrets = field(default_factory=BackupSecrets, init=False)  # collects the changes for the master
     _changed: bool = field(default=False, init=False)
-    _secrets: BackupSecrets = field(default_factory=BackupSecrets, init=False)  # collects the files for the master
 
     def run(self) -> bool:
         """Return whether anything changed, or would change in a dry run.
@@ -94,24 +102,25 @@ class BackupSetup:
         stored = self.master.step(BackupSecrets(), dry_run=True)
         if stored.bucket:
             self._require_same_bucket(stored.bucket)
+        self.rotate_all |= stored.keys.get("recovery") == EXPOSED
         backup = self.site.backup
         spec = BucketSpec(backup.bucket, self.site.cluster, backup.immutable, backup.hidden_days)
         current = bucket.ensure(self.account, spec, self._report, self.dry_run, self.change_bucket)
-        obsolete = self._ensure_keys(current, stored.present)
-        files = self._secrets.files
-        if "recovery" not in stored.present:
+        if "recovery" not in stored.present or self.rotate_all:
             self._report("generate the recovery phrase")
-            files["recovery"] = phrase.generate() + "\n"
+            self.secrets.files["recovery"] = phrase.generate() + "\n"
+        if stored.bucket and self.rotate_all:
+            self._start_repositories(stored)
         if not stored.bucket:
-            files["bucket.json"] = self._bucket_file(current, admin["s3_endpoint"])
-        if files and not self.dry_run:
-            self._report(f"write the secrets to {self.site.master.name}")
-            self.master.step(self._secrets)
-        for key in obsolete:  # last, so that the master has valid keys after an interruption
-            self._report(f"delete key {key['name']} ({key['key_id']})")
-            if not self.dry_run:
-                self.account.call("delete_key", f"key {key['name']}", key_id=key["key_id"])
+            self.secrets.files["bucket.json"] = self._bucket_file(current, admin["s3_endpoint"])
+        self._reconcile_keys(current, stored)
         return self._changed
+
+    def revoke(self, names: Collection[str]) -> None:
+        """Replace the exposed keys of these nodes, or delete them if a node is not in the site. Raise as `run` does."""
+        self._check_admin_key()
+        stored = self.master.step(BackupSecrets(), dry_run=True)
+        self._reconcile_keys(self._require_same_bucket(stored.bucket), stored, set(map(key_path, names)))
 
     def _report(self, change: str) -> None:
         self._changed = True
@@ -129,8 +138,8 @@ class BackupSetup:
             raise Refused("admin_key", cause, "use a key without restrictions: only such a key can create keys")
         return admin
 
-    def _require_same_bucket(self, stored: dict[str, Any]) -> None:
-        """Refuse a second bucket: the repositories in the first would be left without keys."""
+    def _require_same_bucket(self, stored: dict[str, Any]) -> Bucket:
+        """Return the bucket. Refuse a second bucket: the repositories in the first would be left without keys."""
         move_away = f"on the master: sudo mv {FOLDER} /root/backup-secrets-old"
         name = self.site.backup.bucket
         for key, value in (("bucket", name), ("cluster", self.site.cluster)):
@@ -141,32 +150,78 @@ class BackupSetup:
         if not existing or existing[0]["id"] != stored.get("bucket_id"):
             cause = f"the master has keys for bucket {name}, which is not in this account"
             raise Refused("other_account", cause, f"use the bucket's account; if the bucket is lost, {move_away}")
+        return existing[0]
 
-    def _ensure_keys(self, current: Bucket, stored_ids: dict[str, str]) -> list[ApplicationKey]:
-        """Create the missing keys; return the keys to delete. `stored_ids`: file on the master -> key ID."""
+    def _start_repositories(self, stored: BackupSecretsResult) -> None:
+        """Start a new generation for all nodes, including removed nodes, whose names may return."""
+        self.secrets.replace["recovery"] = ""
+        for name in dict.fromkeys([*self.site.nodes, *stored.generations]):
+            newest = newest_generation(self.account, self.site.backup.bucket, name, stored.generations.get(name, 1))
+            self.secrets.generations[name] = newest + 1
+            if name in self.site.nodes:
+                self._report(f"start the repository {generations.prefix(name, newest + 1)}")
+
+    def _reconcile_keys(self, current: Bucket, stored: BackupSecretsResult, only: Collection[str] = ()) -> None:
+        """Create the missing keys, write the secrets to the master, and delete the obsolete keys.
+
+        :param only: the paths of the key files to consider; empty: all
+        """
         account_keys = self.account.call("keys", "application keys")
         bucket_keys = [key for key in account_keys if current and key["bucket_ids"] == [current["id"]]]
-        specs, obsolete = required_keys(self.site), []
+        specs = [spec for spec in required_keys(self.site, stored.oldest) if not only or spec.file in only]
+        obsolete = []
         for spec in specs:
-            stored_id = stored_ids.get(spec.file)
             same_name = [key for key in bucket_keys if key["name"] == spec.name]
-            valid = [key for key in same_name if key["key_id"] == stored_id and spec.matches(key) and not self.rotate]
-            obsolete += [key for key in same_name if key not in valid]
-            if valid:
+            others = [key for key in account_keys if key not in same_name]
+            obsolete += self._ensure_key(spec, current, stored, same_name, others)
+        states = {spec.file: "" for spec in specs if spec.file in stored.keys}
+        if self.rotate_all:
+            states["recovery"] = ""
+        node_prefix = f"rpiomega-{self.site.cluster}-node-"
+        at_b2 = {key["name"].removeprefix(node_prefix) for key in bucket_keys if key["name"].startswith(node_prefix)}
+        for name in sorted({*stored.generations, *at_b2}):
+            path = key_path(name)
+            if name in self.site.nodes or (only and path not in only):
                 continue
-            foreign = [key for key in account_keys if key["key_id"] == stored_id and key not in same_name]
-            if foreign and not self.rotate:
-                path = f"{FOLDER}/{spec.file}"
-                cause = f"{path} on the master contains the key {foreign[0]['name']}, which rpiomega did not create"
-                raise Refused("foreign_key", cause, f"on the master: sudo mv {path} /root/; or add --rotate")
-            self._report(f"create key {spec.name} for {spec.prefix}{self._reason(same_name, stored_id)}")
+            obsolete += [key for key in bucket_keys if key["name"] == node_prefix + name]
+            if path not in stored.keys and name in stored.generations:  # it left without `rpiomega remove`
+                self.secrets.generations.setdefault(name, stored.generations[name] + 1)
+            if stored.keys.get(path) != DELETED:
+                states[path] = DELETED
+        if (self.secrets.files or self.secrets.generations) and not self.dry_run:
+            self._report(f"write the secrets to {self.site.master.name}")
+            self.master.step(self.secrets)
+        for key in obsolete:  # after the write, so that the master has valid keys after an interruption
+            self._report(f"delete key {key['name']} ({key['key_id']})")
             if not self.dry_run:
-                self._create_key(spec, current, stored_id)
-        names = {spec.name for spec in specs}
-        for key in bucket_keys:
-            if key["name"].startswith(f"rpiomega-{self.site.cluster}-node-") and key["name"] not in names:
-                self.say(f"note: keeping key {key['name']} ({key['key_id']}), whose node is not in the site file")
-        return obsolete
+                self.account.call("delete_key", f"key {key['name']}", key_id=key["key_id"])
+        if states and not self.dry_run:  # last, so that the master reports an exposed key until it is deleted
+            self.master.step(BackupSecrets(keys=states))
+
+    def _ensure_key(
+        self,
+        spec: KeySpec,
+        current: Bucket,
+        stored: BackupSecretsResult,
+        same_name: list[ApplicationKey],
+        others: list[ApplicationKey],
+    ) -> list[ApplicationKey]:
+        """Create a key unless the master has a valid key; return the keys of `same_name` to delete."""
+        stored_id, rotate = stored.present.get(spec.file), self.rotate or self.rotate_all
+        exposed = stored.keys.get(spec.file) == EXPOSED
+        valid = [key for key in same_name if key["key_id"] == stored_id and spec.matches(key)]
+        if valid and not (rotate or exposed):
+            return [key for key in same_name if key not in valid]
+        foreign = [key for key in others if key["key_id"] == stored_id]
+        if foreign and not rotate:
+            path = f"{FOLDER}/{spec.file}"
+            cause = f"{path} on the master contains the key {foreign[0]['name']}, which rpiomega did not create"
+            raise Refused("foreign_key", cause, f"on the master: sudo mv {path} /root/; or add --rotate")
+        reason = " (a former board or role knows the old key)" if exposed else self._reason(same_name, stored_id)
+        self._report(f"create key {spec.name} for {spec.prefix}{reason}")
+        if not self.dry_run:
+            self._create_key(spec, current, stored_id)
+        return same_name
 
     def _create_key(self, spec: KeySpec, current: Bucket, stored_id: str | None) -> None:
         key = self.account.call(
@@ -177,14 +232,14 @@ class BackupSetup:
             bucket_ids=[current["id"]],
             name_prefix=spec.prefix,
         )
-        self._secrets.files[spec.file] = format_key_file(key["key_id"], key["key"])
+        self.secrets.files[spec.file] = format_key_file(key["key_id"], key["key"])
         if stored_id is not None:
-            self._secrets.replace[spec.file] = stored_id
+            self.secrets.replace[spec.file] = stored_id
 
     def _reason(self, same_name: list[ApplicationKey], stored_id: str | None) -> str:
         """Return why a key is replaced, in parentheses; empty for a first key."""
-        if self.rotate:
-            return " (--rotate)"
+        if self.rotate or self.rotate_all:
+            return " (rotation)"
         if not same_name:
             return "" if stored_id is None else " (the master's key was deleted at B2)"
         if stored_id not in [key["key_id"] for key in same_name]:

@@ -13,6 +13,7 @@ from typing import Any
 
 import segno
 
+from omega.core import generations
 from omega.core.git import GitFailed, run
 from omega.core.process import last_line
 from rpiomega import __version__
@@ -60,6 +61,7 @@ To restore the cluster you need this page, and a Linux machine with git and Pyth
 As a last resort, restore by hand on any machine with restic 0.17 or newer (https://restic.net):
     export AWS_ACCESS_KEY_ID='{key_id}'  AWS_SECRET_ACCESS_KEY='(the key above)'  AWS_DEFAULT_REGION={region}
     export RESTIC_REPOSITORY=s3:{endpoint}/{bucket}/hosts/{master}     # each node has its own repository
+    (after each new board or lost role, a node continues in a subfolder: hosts/{master}/2, hosts/{master}/2/3, ...)
     restic --no-lock snapshots                                # the password is the recovery phrase above
     restic --no-lock restore latest --tag group=files --target ./restored
     restic --no-lock restore latest --tag group=volume:NAME --target ./restored    # a volume's files, or its dump
@@ -90,6 +92,20 @@ def read_from_master(remote: Remote, master: str) -> Kit:
         cause = f"bucket.json or reader in {backup_kit.FOLDER} on the master is damaged"
         raise Refused("damaged", cause, f"move the damaged file away, then {backup_kit.INIT}") from None
     return kit | {"master": master, "nodes": sorted(path.split("/")[1] for path in key_paths.splitlines())}
+
+
+def read_passwords(remote: Remote, node: str) -> list[str]:
+    """Return the passwords of a node's repositories from the master, oldest first. Raise Refused (``damaged``)."""
+    path = f"{backup_kit.FOLDER}/{generations.FILE}"
+    try:
+        return list(json.loads(remote.run(remote.as_root(f"cat {path}")).stdout)["nodes"][node]["passwords"])
+    except (ValueError, KeyError, TypeError):
+        raise Refused("damaged", f"{path} on the master has no passwords of {node}", "rpiomega apply") from None
+
+
+def aws_credentials(kit: Kit) -> str:
+    """Return the kit's key as a credentials file for restic's S3 backend."""
+    return f"[default]\naws_access_key_id = {kit['key_id']}\naws_secret_access_key = {kit['key']}\n"
 
 
 def install_instructions(remote: str = "", branch: str = "", checkout: Path = Path(__file__).parent) -> str:

@@ -9,16 +9,22 @@ import subprocess
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.b2.client import B2Error
+from omega.core import generations
 from omega.core.errors import ClassifiedFailure
 from omega.core.process import last_line
 from omega.core.service_data import within
-from rpiomega.backup.kit import Kit
+from rpiomega.backup.account import kit_account
+from rpiomega.backup.discovery import newest_generation
+from rpiomega.backup.kit import Kit, aws_credentials
 from rpiomega.errors import NodeError
 from rpiomega.remote.report import printable
 
 TIMEOUT = 1800.0  # seconds, for one run of restic
 NO_REPOSITORY, WRONG_PASSWORD = 10, 12  # exit codes of restic (its documentation, "Scripting")
 KEY_ERRORS = ("not valid", "Access Denied", "InvalidAccessKeyId", "Signature")
+NEW_KIT_HINT = "the kit's key is no longer valid: write a new kit with `rpiomega backup kit`"
+ENDPOINT_HINT = "check the kit's bucket and endpoint, and the network"
 # Runs its arguments with the password and the key from standard input, so that neither is in argv or the environment.
 # They are kept in private files, in memory where possible. The shell removes them even if rpiomega is killed.
 WITH_SECRETS = r"""
@@ -44,32 +50,54 @@ class Repositories:
 
     kit: Kit = field(repr=False)
     restic: str
+    _generations: dict[tuple[str, str], int] = field(default_factory=dict, init=False)  # (node, snapshot ID) -> number
 
     def snapshots(self, node: str, group: str = "") -> list[dict[str, Any]]:
-        """Return the snapshots of a group, or of all groups, as `restic snapshots --json` does; oldest first."""
-        tags = f"rpiomega,group={group}" if group else "rpiomega"
-        snapshots = json.loads(self._run(node, "snapshots", "--json", "--tag", tags) or b"null") or []
-        return sorted(snapshots, key=lambda snapshot: snapshot["time"])
+        """Return the snapshots of a group, or of all groups, as `restic snapshots --json` does; oldest first.
+
+        They come from all generations of the node's repository. The other methods take the IDs of these snapshots.
+        """
+        tags, newest = f"rpiomega,group={group}" if group else "rpiomega", self._newest_generation(node)
+        listed: list[list[dict[str, Any]]] = []
+        for generation in range(1, newest + 1):
+            try:
+                output = self._run(node, generation, "snapshots", "--json", "--tag", tags)
+            except RepositoryError as error:
+                if error.kind == "no_repository" and (listed or generation < newest):
+                    continue  # a generation that ended before the master created it
+                raise
+            listed.append(sorted(json.loads(output or b"null") or [], key=lambda snapshot: snapshot["time"]))
+            self._generations.update({(node, snapshot["id"]): generation for snapshot in listed[-1]})
+        return generations.merge(listed)
 
     def list_files(self, node: str, snapshot: str, path: str) -> list[dict[str, Any]]:
         """Return the entries of a snapshot at and below a path, as `restic ls --json` does."""
-        lines = self._run(node, "ls", "--json", "--recursive", snapshot, path).splitlines()
+        lines = self._read(node, snapshot, path, "ls", "--json", "--recursive").splitlines()
         return [entry for entry in map(json.loads, lines) if within(entry.get("path", ""), path)]
 
     def dump(self, node: str, snapshot: str, path: str) -> bytes:
         """Return the content of a file in a snapshot."""
-        return self._run(node, "dump", "--", snapshot, path)
+        return self._read(node, snapshot, path, "dump")
 
     def dump_folder(self, node: str, snapshot: str, path: str) -> bytes:
         """Return a folder of a snapshot as a tar file, with owners and modes."""
-        return self._run(node, "dump", "--archive", "tar", snapshot, path)
+        return self._read(node, snapshot, path, "dump", "--archive", "tar")
 
-    def _run(self, node: str, *arguments: str) -> bytes:
+    def _newest_generation(self, node: str) -> int:
+        try:
+            return newest_generation(kit_account(self.kit), self.kit["bucket"], node)
+        except B2Error as error:
+            kind, hint = ("denied", NEW_KIT_HINT) if error.kind == "denied" else ("failed", ENDPOINT_HINT)
+            raise RepositoryError(kind, printable(error.message), hint, f"repository of {node}") from None
+
+    def _read(self, node: str, snapshot: str, path: str, *command: str) -> bytes:
+        return self._run(node, self._generations[node, snapshot], *command, "--", snapshot, path)
+
+    def _run(self, node: str, generation: int, *arguments: str) -> bytes:
         kit = self.kit
-        url = f"s3:{kit['endpoint'].rstrip('/')}/{kit['bucket']}/hosts/{node}"
+        url = generations.url(kit, node, generation)
         command = ["sh", "-c", WITH_SECRETS, "sh", self.restic, "-r", url, "--no-lock", *arguments]
-        credentials = f"[default]\naws_access_key_id = {kit['key_id']}\naws_secret_access_key = {kit['key']}\n"
-        secrets = f"{kit['recovery']}\n{credentials}".encode()
+        secrets = f"{kit['recovery']}\n{aws_credentials(kit)}".encode()
         # restic would prefer the user's own key or password to those of the kit.
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "RESTIC_"))}
         environment |= {"AWS_DEFAULT_REGION": kit["region"], "GOGC": "20"}
@@ -95,5 +123,5 @@ def _classify(exit_code: int, message: str) -> tuple[str, str, str]:
         return "wrong_phrase", "the recovery phrase does not open it", hint
     cause = printable(re.sub(r'^\{.*"message":"(.*?)".*\}$', r"\1", message))
     if any(text in cause for text in KEY_ERRORS):
-        return "denied", cause, "the kit's key is no longer valid: write a new kit with `rpiomega backup kit`"
-    return "failed", cause, "check the kit's bucket and endpoint, and the network"
+        return "denied", cause, NEW_KIT_HINT
+    return "failed", cause, ENDPOINT_HINT

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from rpiomega.actions import backup as backups
 from rpiomega.actions import kit as kits
 from rpiomega.actions import master_archive
 from rpiomega.backup import render
-from rpiomega.backup.account import read_key_file
+from rpiomega.backup.account import AdminKey
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, ChecksFailed, on_interrupt
 from rpiomega.remote import report
@@ -113,37 +114,29 @@ def list_(session: Session, nodes: tuple[str, ...], volume: str) -> None:
 @backup.command()
 @options.connection()
 @options.dry_run
-@click.option(
-    "--admin-key-file",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="A file with `key_id: ...` and `key: ...`, mode 0600; default: prompt. The key stays on this machine.",
-)
+@options.admin_key
 @click.option("--rotate", is_flag=True, help="Replace all keys; the recovery phrase stays the same.")
+@click.option("--rotate-all", is_flag=True, help="Replace all keys and the recovery phrase; start new repositories.")
 @click.option("--change-bucket", is_flag=True, help="Apply the site file's settings to the cluster's existing bucket.")
 @options.pass_session
-def init(session: Session, admin_key_file: Path | None, rotate: bool, change_bucket: bool) -> None:
+def init(session: Session, admin_key: Callable[..., AdminKey], **flags: bool) -> None:
     """Create the bucket and its keys at Backblaze B2, and copy the keys to the master.
 
-    The command is idempotent. Run it again after an interruption, and after adding a node to the site file.
+    Also revokes the keys of removed nodes, and the keys that a replaced board or a former manager or master knows. The
+    command is idempotent. Run it again after an interruption, and after adding a node to the site file.
     """
     session.require_backups()
-    admin_key = read_key_file(admin_key_file) if admin_key_file else _prompt_admin_key()
-    changed = backups.init(session, admin_key, rotate, change_bucket)
-    if not changed:
-        session.say("the bucket, its keys and the master's files match the site file: nothing to do")
-    elif not session.dry_run:
-        session.say(f"next: rpiomega apply{session.site_option}")
-        session.say(f"      then here: rpiomega backup kit{session.site_option}")
-
-
-def _prompt_admin_key() -> tuple[str, str]:
-    click.echo("Enter the account's admin key (Backblaze web console, Application Keys). It is not stored.")
     try:
-        return click.prompt("key ID"), click.prompt("key", hide_input=True)
+        key = admin_key(required=True)
     except click.Abort:
         if sys.stdin.isatty():
             raise
         raise BadInput("cannot ask for the admin key without a terminal", "add --admin-key-file FILE") from None
+    commands = backups.init(session, key, **flags)
+    if commands is None:
+        session.say("the bucket, its keys and the master's files match the site file: nothing to do")
+    elif commands:
+        session.say(f"next: {'; '.join(command + session.site_option for command in commands)}")
 
 
 @backup.command()
@@ -212,4 +205,6 @@ def past(session: Session, node: str, at: float, into: Path, kit: dict[str, Any]
     into = into.resolve()
     copied = kits.download_repository(session, node, at, into, kit)
     session.say(f"{copied['files']} files, {copied['bytes']} bytes; {copied['later']} newer versions were left out")
-    session.say(f"next: restic -r {shlex.quote(str(into))} --no-lock snapshots   # the password is the recovery phrase")
+    for config in sorted(into.rglob("config"), key=lambda path: len(path.parts)):  # one for each generation
+        folder = report.printable(shlex.quote(str(config.parent)))
+        session.say(f"next: restic -r {folder} --no-lock snapshots   # the password is the recovery phrase")

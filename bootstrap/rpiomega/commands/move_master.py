@@ -24,5 +24,8 @@ def move_master(session: Session, name: str) -> None:
     """
     if run.move_master(session, session.select_one(name)):
         master, option = session.site.master.name, session.site_option
-        backup = f"; rpiomega backup now{option}; rpiomega backup kit{option}" if session.site.backup.bucket else ""
-        session.say(f"{master} is the master; next: rpiomega backup master FILE{option}{backup}")
+        commands = ["backup master FILE"]
+        if session.site.backup.bucket:
+            session.say("the former master knew all B2 keys: `rpiomega backup init` replaces them")
+            commands = ["backup init", "backup now", "backup kit", *commands]
+        session.say(f"{master} is the master; next: {'; '.join(f'rpiomega {name}{option}' for name in commands)}")

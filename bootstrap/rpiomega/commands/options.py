@@ -15,6 +15,7 @@ import functools
 import json
 import resource
 import signal
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -94,6 +95,35 @@ def connection(wait: float = Session.wait) -> Callable[[Command], Command]:
         return command
 
     return decorate
+
+
+def _admin_key_source(context: click.Context, _parameter: click.Parameter, path: Path | None) -> object:
+    from rpiomega.backup.account import read_key_file
+
+    try:
+        key = read_key_file(path) if path else None
+    except Failure as error:
+        raise click.BadParameter(error.message) from None
+
+    def admin_key(required: bool = False) -> tuple[str, str] | None:
+        if key or not (required or (sys.stdin.isatty() and not context.ensure_object(Session).yes)):
+            return key
+        click.echo("Enter the account's admin key (Backblaze web console, Application Keys). It is not stored.")
+        key_id = click.prompt("key ID") if required else click.prompt("key ID (empty: later)", "", show_default=False)
+        return (key_id, click.prompt("key", hide_input=True)) if key_id else None
+
+    return admin_key
+
+
+# Passes `admin_key`, a function that returns key ID and key from the file or a prompt. Unless its argument `required`
+# is set, it returns None without a terminal, with --yes, or after an empty answer.
+admin_key = click.option(
+    "--admin-key-file",
+    "admin_key",
+    type=click.Path(path_type=Path, dir_okay=False),
+    callback=_admin_key_source,
+    help="B2's admin key: a file with `key_id: ...` and `key: ...`, mode 0600; default: prompt. It stays here.",
+)
 
 
 def print_json(result: object) -> None:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 
 import click
 
+from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.evict import GUIDE, evict
 from rpiomega.actions.remove import Removal, RemovalRequest, entry_in_site_file
+from rpiomega.backup.account import AdminKey
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, about_node
 from rpiomega.remote.phases import run_phases
@@ -22,8 +25,11 @@ from rpiomega.site.values import Name
 @options.yes
 @click.option("--force-dead", is_flag=True, help="The node is unreachable and will never return.")
 @click.option("--compromised", is_flag=True, help="The node was stolen or broken into: evict it and rotate secrets.")
+@options.admin_key
 @options.pass_session
-def remove(session: Session, name: str, force_dead: bool, compromised: bool) -> None:
+def remove(
+    session: Session, name: str, force_dead: bool, compromised: bool, admin_key: Callable[[], AdminKey | None]
+) -> None:
     """Remove a node from the cluster.
 
     Delete NODE from the site file first. A reachable node is drained and demoted, then leaves the swarm, Consul and
@@ -35,15 +41,17 @@ def remove(session: Session, name: str, force_dead: bool, compromised: bool) -> 
     """
     _validate(session, name, compromised)
     if compromised:
-        evict(session, name, force_dead)
+        evict(session, name, force_dead, admin_key)
         return
     if name in session.site.nodes:
         raise entry_in_site_file(session, name)
     removal = Removal(session, RemovalRequest(name, force_dead))
+    keys = KeyRevocation(session, [name], admin_key)
     with about_node(name):
-        completed = run_phases(session, removal.phases(), confirm=True)
+        completed = run_phases(session, [*removal.phases(), *keys.phases()], confirm=True)
     if completed and not removal.facts.removed:
         session.say("Next steps:", *(f"  {step}" for step in removal.next_steps()))
+    keys.require_complete(f"{name} is removed")
 
 
 def _validate(session: Session, name: str, compromised: bool) -> None:

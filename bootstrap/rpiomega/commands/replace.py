@@ -20,6 +20,7 @@ from rpiomega.remote.session import Session
 @click.option("--host", default="", metavar="ADDRESS", help="The new board's current address, if not that of NODE.")
 @click.option("--from", "source", type=options.KitOrArchive(), help="For the master: its archive or the recovery kit.")
 @options.passphrase_file
+@options.admin_key
 @click.option("--new-swarm", is_flag=True, help="For the master, if it was the only manager: create a new swarm.")
 @click.option("--compromised", is_flag=True, help="For the master, if it was stolen: replace all its secrets.")
 @options.pass_session
@@ -28,6 +29,9 @@ def replace(session: Session, **request: Any) -> None:
 
     The board gets the name, address, roles and labels of NODE, and its data from the backups. Switch the old board off
     and the new board on; leave the site file unchanged. Run the command again to resume after an interruption.
+
+    With backups, the new board gets a new repository and a new B2 key. Without the admin key, the old key stays valid
+    until you run `rpiomega backup init`, and the exit code is 1.
     """
     if replace_node(session, ReplaceRequest(**request)):
         session.say(f"{request['name']} is replaced; next: rpiomega status{session.site_option}")

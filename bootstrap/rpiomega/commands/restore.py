@@ -117,6 +117,7 @@ def _restore(session: Session, node: str, request: RestoreRequest) -> None:
     "--from", "source", type=options.KitOrArchive(), required=True, help="The recovery kit, or the master archive."
 )
 @options.passphrase_file
+@options.admin_key
 @options.connection()
 @options.dry_run
 @_at
@@ -131,10 +132,11 @@ def cluster(session: Session, **request: Any) -> None:
     backups. A site without backups gets its secrets, keys and compose files, a new swarm, and no data.
 
     The blank boards must have the addresses of the lost nodes, or those that the site file gives as `host`. Run the
-    command again to resume after an interruption. Exits with 1 if data is lost or a service is down.
+    command again to resume after an interruption. Exits with 1 if data is lost or a service is down, or if the old
+    boards' B2 keys stay valid because the admin key was not given.
     """
     started = time.monotonic()
-    problems = restore_cluster(session, ClusterRestoreRequest(**request))
+    problems, keys = restore_cluster(session, ClusterRestoreRequest(**request))
     if session.dry_run:
         return
     site, option = session.site, session.site_option
@@ -144,5 +146,6 @@ def cluster(session: Session, **request: Any) -> None:
     session.say(f"cluster {site.cluster}: {nodes} {outcome} in {time.monotonic() - started:.0f} s")
     backup = "backup now" if site.backup.bucket else "backup master FILE"
     session.say(f"next: rpiomega status{option}; rpiomega {backup}{option}")
+    keys.require_complete(f"cluster {site.cluster} is restored{' in part' if problems else ''}")
     if problems:
         raise ChecksFailed

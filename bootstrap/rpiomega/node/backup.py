@@ -12,7 +12,7 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from omega.core import files, layout
+from omega.core import files, generations, layout
 from omega.core.backup_state import invalid_keys
 from rpiomega.node import backup_kit, mark
 from rpiomega.node.board import Board
@@ -53,6 +53,7 @@ class BackupState:
     :param running: see `running`
     :param retention: the master's record of repository maintenance
     :param kit: None except on the master
+    :param exposed_keys: on the master: the key files whose B2 key a former board or role knows
     """
 
     now: float = 0.0
@@ -64,6 +65,7 @@ class BackupState:
     running: str = ""
     retention: dict[str, Any] = field(default_factory=dict)
     kit: Optional[Kit] = None
+    exposed_keys: list[str] = field(default_factory=list)
 
 
 def read(board: Board) -> BackupState:
@@ -75,6 +77,7 @@ def read(board: Board) -> BackupState:
     if wrong:
         state, problem = {}, problem or f"{STATE} is damaged: `{wrong[0]}` has another type"
     units = {f"{unit}.{kind}": show(board, f"{unit}.{kind}") for unit in UNITS.values() for kind in KINDS}
+    keys = document(board, f"{backup_kit.FOLDER}/{generations.FILE}")[0].get("keys") or {}
     return BackupState(
         now=time.time(),
         configured=board.exists(layout.BACKUP_SETTINGS),
@@ -85,6 +88,7 @@ def read(board: Board) -> BackupState:
         running=running(board, units, progress),
         retention=document(board, layout.RETENTION_RECORD)[0],
         kit=kit(board),
+        exposed_keys=[name for name, value in keys.items() if value == generations.EXPOSED],
     )
 
 

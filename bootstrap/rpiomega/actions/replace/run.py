@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -10,12 +11,14 @@ from omega.core.polling import until
 from omega.core.service_data import within
 from rpiomega.actions import master_archive, states
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
+from rpiomega.actions.backup_access import OLD_MASTER_NOTE, KeyRevocation
 from rpiomega.actions.evict import Eviction
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.recovery import Recovery
 from rpiomega.actions.remove import Removal, RemovalRequest
 from rpiomega.actions.replace import board
 from rpiomega.actions.run_lock import run_lock
+from rpiomega.backup.account import AdminKey
 from rpiomega.backup.archive import live
 from rpiomega.backup.archive.content import CONSUL_MARKER, PKI
 from rpiomega.backup.restore import BackupNotFound
@@ -44,6 +47,7 @@ class ReplaceRequest:
     :param host: the new board's current address; empty: where the site file expects the node
     :param source: for the master: the recovery kit, or its archive, which `passphrase_file` opens
     :param new_swarm: for a master that was the only manager: create a new swarm instead of restoring the old one
+    :param admin_key: see `KeyRevocation`
     :param compromised: for a master that was stolen: replace every secret that its card had
     """
 
@@ -52,6 +56,7 @@ class ReplaceRequest:
     source: master_archive.Source | None = field(default=None, repr=False)
     passphrase_file: Path | None = None
     new_swarm: bool = False
+    admin_key: Callable[[], AdminKey | None] = lambda: None
     compromised: bool = False
 
 
@@ -59,7 +64,8 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
     """Replace a node; return False after a dry run or if the user declined.
 
     :raises BadInput: the request does not fit the node
-    :raises Refused: ``alive``, ``not_blank`` (see `board.require_blank`); ``locked``: another run replaces the node
+    :raises Refused: ``alive``, ``not_blank`` (see `board.require_blank`); ``locked``: another run replaces the node;
+        ``key_not_revoked``: the node is replaced, but the old board's B2 key is still valid
     :raises Failure: a phase failed, or services are down afterwards
     """
     site_missing = not session.site_file.exists()
@@ -79,11 +85,15 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
     recovery = replacement.recovery
     session.say(*(f"note: {line}" for line in recovery.lost))
     if eviction := replacement.eviction:
+        replacement.keys.rotate_all()
         session.say(*eviction.report())
         eviction.require_complete()
+    if files and session.site.backup.bucket and not request.compromised:
+        session.say(f"note: {OLD_MASTER_NOTE}")
     if recovery.down:
         cause = f"{request.name} is replaced, but {report.count(len(recovery.down), 'service')} did not start"
         raise NodeError(cause, "rpiomega status")
+    replacement.keys.require_complete(f"{request.name} is replaced")
     return True
 
 
@@ -112,6 +122,7 @@ class Replacement:
         self.name, self.new_swarm, self.files = request.name, request.new_swarm, files
         self.recovery = Recovery(session, FAILURE_HINT)
         self.removal = Removal(session, RemovalRequest(self.name, replace=True))
+        self.keys = KeyRevocation(session, [self.name], request.admin_key, stolen_master=request.compromised)
         self.resumed = False
         self.eviction = Eviction.of_master(session) if request.compromised else None
 
@@ -121,12 +132,14 @@ class Replacement:
         is_master = self.name == site.master.name
         trust = Phase("Trust the new board's host key", self._trust)
         bootstrap = bootstrap_phase(self.session, nodes, reboot=True)
+        revoke_key = self.keys.phases(lambda _name: bool(self.new_board.membership.node), restored_master=is_master)
         phases: list[AnyPhase] = [Phase("Check the new board", self._check_board, read_only=True)]
         if self.eviction:
             others = [name for name in site.nodes if name != self.name]
             phases += [
                 trust,
                 Phase("Restore the master's files, without Salt's keys", self._restore_secrets, done=self._has_salt),
+                *revoke_key,
                 bootstrap,
                 Phase("Give the other nodes the new master key", lambda: self._repin(others), done=lambda: not others),
                 accept_phase(self.session, self.session.select()),
@@ -135,6 +148,7 @@ class Replacement:
             phases += [
                 trust,
                 Phase("Restore the master's secrets and keys", self._restore_secrets),
+                *revoke_key,
                 bootstrap,
                 Phase("Reconnect the other nodes to the master", self._reconnect_minions),
             ]
@@ -143,6 +157,7 @@ class Replacement:
             phases += [
                 Phase("Check that the old board is off", self._wait_offline, done=self._is_resumed, read_only=True),
                 Phase("Revoke the old board's Consul token, secrets and Salt key", self._revoke, done=self._is_resumed),
+                *revoke_key,
                 trust,
                 bootstrap,
                 accept_phase(self.session, nodes),

@@ -48,6 +48,7 @@ def check(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]
     yield from _recovery_kit(name, facts)
     if name == site.master.name:  # a former master still has the result of its last run
         yield from _retention(name, facts)
+        yield from _exposed_keys(name, facts)
 
 
 def failure_cause(result: dict[str, Any]) -> str:
@@ -160,6 +161,16 @@ def _retention(name: str, facts: BackupState) -> Iterator[Finding]:
             message = f"cannot delete old snapshots of {node}: {result.get('message') or 'unknown cause'}"
             hint = result.get("hint") or f"on {name}: sudo journalctl -u rpiomega-backup-forget"
             yield Finding(name, "backup-forget", "warning", message, hint)
+
+
+def _exposed_keys(name: str, facts: BackupState) -> Iterator[Finding]:
+    if "recovery" in facts.exposed_keys:
+        message = "the B2 keys and the recovery phrase of the stolen master still open all backups"
+        yield Finding(name, "backup-key", "error", message, "rpiomega backup init")
+    elif facts.exposed_keys:
+        keys = ", ".join(path.removeprefix("nodes/").removesuffix("/key") for path in facts.exposed_keys)
+        message = f"B2 keys that an old board or a former role knows are not revoked: {keys}"
+        yield Finding(name, "backup-key", "warning", message, "rpiomega backup init")
 
 
 def _recovery_kit(name: str, facts: BackupState) -> Iterator[Finding]:

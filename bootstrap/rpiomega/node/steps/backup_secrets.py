@@ -1,4 +1,4 @@
-"""Reads and writes the backup secrets on the master, and records the check of a recovery kit."""
+"""Manages the backup secrets on the master, records the check of a recovery kit, and lends secrets to a new board."""
 
 from __future__ import annotations
 
@@ -9,20 +9,34 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.core import files as core_files
+from omega.core import layout
+from omega.core.errors import Failure
+from omega.core.generations import GenerationRecord
 from rpiomega.node import backup_kit, files
 from rpiomega.node.backup_kit import FOLDER
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
+LOCK_TIMEOUT = 60.0  # seconds
 ALLOWED = re.compile(r"bucket\.json|maintenance|reader|recovery|nodes/[a-z0-9][a-z0-9-]*/key")
 
 
 @dataclass(frozen=True)
 class BackupSecretsResult:
-    """`bucket`: the content of bucket.json, or empty; `present`: existing file -> its key ID, or empty."""
+    """The state of the backup secrets, without any secret.
+
+    :param bucket: the content of bucket.json, or empty
+    :param present: existing file -> its key ID, or empty
+    :param generations: node -> its current generation; `oldest`: the oldest generation that it may read
+    :param keys: see `GenerationRecord`
+    """
 
     bucket: dict[str, Any]
     present: dict[str, str]
+    generations: dict[str, int]
+    oldest: dict[str, int]
+    keys: dict[str, str]
 
 
 @dataclass
@@ -32,13 +46,17 @@ class BackupSecrets(Step[BackupSecretsResult]):
     An existing file that differs is an error, unless `replace` has the ID of its key.
 
     :param files: path below FOLDER -> content
-    :param replace: path -> ID of the key that the new content may replace
+    :param replace: path -> ID of the key that the new content may replace; empty for the recovery phrase
+    :param generations: node -> the generation of its repository to advance to
+    :param keys: path of a key file -> its new state in the `GenerationRecord`; empty: valid
     """
 
     step_name = "backup_secrets"
 
     files: dict[str, str] = field(default_factory=dict, repr=False)
     replace: dict[str, str] = field(default_factory=dict)
+    generations: dict[str, int] = field(default_factory=dict)
+    keys: dict[str, str] = field(default_factory=dict)
 
     def check(self) -> Diff:
         if not os.path.isdir(
@@ -48,8 +66,18 @@ class BackupSecrets(Step[BackupSecretsResult]):
             raise StepError(cause, "run `rpiomega bootstrap` first")
         bucket = self.board.read(f"{FOLDER}/bucket.json")
         present = {name: self._key_id(name) for name in self._names() if self._read(name) is not None}
-        self._result = BackupSecretsResult(_parse_bucket_file(bucket) if bucket is not None else {}, present)
+        record = self._record()
+        current = {name: len(entry.passwords) for name, entry in record.nodes.items()}
+        oldest = {name: entry.oldest for name, entry in record.nodes.items()}
+        fields = _parse_bucket_file(bucket) if bucket is not None else {}
+        self._result = BackupSecretsResult(fields, present, current, oldest, record.keys)
         diff = Diff()
+        for name, generation in self.generations.items():
+            if current.get(name, 0) < generation:
+                diff.add(f"start generation {generation} of the repository of {name}")
+        for name, state in self.keys.items():
+            if record.keys.get(name, "") != state:
+                diff.add(f"record the key in {FOLDER}/{name} as {state or 'valid'}")
         for name, text in self.files.items():
             if not ALLOWED.fullmatch(name):
                 raise StepError(f"{name} is not an allowed file in {FOLDER}", "this is a defect of rpiomega")
@@ -71,9 +99,31 @@ class BackupSecrets(Step[BackupSecretsResult]):
             path = self.board.path(f"{FOLDER}/{name}")
             self._create_folder(os.path.dirname(path), owner)
             files.write(path, text, 0o600, (owner.st_uid, owner.st_gid))
+        if self.generations or self.keys:
+            self._update_record()
 
     def result(self) -> BackupSecretsResult:
         return self._result
+
+    def _record(self) -> GenerationRecord:
+        try:
+            return GenerationRecord.load(self.board.path(FOLDER))
+        except Failure as error:
+            raise StepError(error.message, error.hint) from None
+
+    def _update_record(self) -> None:
+        secrets, phrase = self.board.path(layout.SECRETS), self._read("recovery")
+        if not phrase:
+            raise StepError(f"{FOLDER}/recovery is missing", backup_kit.INIT)
+        # The Salt master updates the record under the same lock (omega.secrets.store).
+        with open(os.open(f"{secrets}/.lock", os.O_WRONLY | os.O_CREAT, 0o600), "w", encoding="utf-8") as lock:
+            core_files.inherit_owner(lock.fileno(), secrets)
+            core_files.lock(lock, LOCK_TIMEOUT, StepError(f"{layout.SECRETS} is locked", "see `lslocks`"))
+            record = self._record()
+            for name, generation in self.generations.items():
+                record.advance(name, generation, phrase)
+            record.keys = {name: state for name, state in {**record.keys, **self.keys}.items() if state}
+            record.save(self.board.path(FOLDER))
 
     def _create_folder(self, path: str, owner: os.stat_result) -> None:
         if not os.path.isdir(path):
@@ -92,6 +142,33 @@ class BackupSecrets(Step[BackupSecretsResult]):
         if name in ("bucket.json", "recovery"):
             return ""
         return backup_kit.key_file(self._read(name)).get("key_id", "")
+
+
+@dataclass
+class BackupLoan(Step[None]):
+    """Replaces the content of layout.BACKUP_LOAN, which `omega.backup.history` prefers to the node's own credentials.
+
+    :param files: relative path -> content; empty: end the loan
+    """
+
+    step_name = "backup_loan"
+
+    files: dict[str, str] = field(default_factory=dict, repr=False)
+
+    def check(self) -> Diff:
+        diff = Diff()
+        if any(self.board.read(f"{layout.BACKUP_LOAN}/{name}") != text for name, text in self.files.items()):
+            diff.add(f"write {layout.BACKUP_LOAN}")
+        elif not self.files and self.board.exists(layout.BACKUP_LOAN):
+            diff.add(f"remove {layout.BACKUP_LOAN}")
+        return diff
+
+    def apply(self) -> None:
+        folder = self.board.path(layout.BACKUP_LOAN)
+        core_files.remove_tree(folder)
+        for name, text in self.files.items():
+            os.makedirs(folder, 0o700, exist_ok=True)
+            core_files.write(f"{folder}/{name}", text, 0o600)
 
 
 @dataclass

@@ -1,0 +1,148 @@
+"""Ends an old board's access to the backups, and lends a new board access to the backups of its predecessors."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from omega.core import generations
+from omega.core.errors import Failure
+from omega.core.generations import DELETED, EXPOSED, key_path
+from rpiomega.actions import backup
+from rpiomega.backup import kit as kits
+from rpiomega.backup.account import Account, AdminKey, kit_account
+from rpiomega.backup.discovery import newest_generation
+from rpiomega.backup.init import BackupSetup
+from rpiomega.errors import NodeError, Refused, Stopped
+from rpiomega.node.steps.backup_secrets import BackupLoan, BackupSecrets, BackupSecretsResult
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.phases import Phase
+from rpiomega.remote.session import Session
+
+OLD_MASTER_NOTE = (
+    "the old master's card contains all backup keys and the recovery phrase; unless you have erased or destroyed it, "
+    "run `rpiomega backup init --rotate-all`"
+)
+
+
+@dataclass
+class KeyRevocation:
+    """Revokes the B2 keys of boards that leave the cluster. Run `phases`, and call `require_complete` at the end.
+
+    Each node starts a new repository, whose password the old board never had. A node that is in the site file also gets
+    a new key. Without the admin key, the master records the old key as exposed, until `rpiomega backup init` runs.
+
+    :param names: the nodes
+    :param admin_key: returns the admin key, or None if the user does not have it at hand
+    :param stolen_master: all keys and the recovery phrase are exposed; call `rotate_all` once the new master works
+    """
+
+    session: Session
+    names: Sequence[str]
+    admin_key: Callable[[], AdminKey | None] = lambda: None
+    stolen_master: bool = False
+    problem: str = field(default="", init=False)  # why a key is still valid; empty if none is
+
+    def phases(self, resumed: Callable[[str], bool] = lambda name: False, restored_master: bool = False) -> list[Phase]:
+        """Return the phase; none for a site without backups. It needs no Salt, and does not fail if B2 does.
+
+        :param resumed: returns whether an earlier run has already set up a node's new board
+        :param restored_master: the master's secrets come from a backup, so any node may have a newer repository
+        """
+        if not self.session.site.backup.bucket:
+            return []
+        title = "Revoke the old B2 key, and retire its backup repository"
+        return [Phase(title, lambda: self._run(resumed, restored_master))]
+
+    def rotate_all(self) -> None:
+        """Replace all backup secrets of a stolen master, if the admin key is at hand."""
+        session = self.session
+        if not self.problem or (admin_key := self.admin_key()) is None:
+            return
+        try:
+            commands = backup.init(session, admin_key) or []
+        except Failure as error:
+            self.problem += f" ({error.message})"
+            return
+        self.problem = ""
+        session.say(f"the old recovery kit is void; next: {'; '.join(line + session.site_option for line in commands)}")
+
+    def require_complete(self, outcome: str) -> None:
+        """Raise Refused (``key_not_revoked``) if an old key is still valid. `outcome`: what the command has done."""
+        if self.problem:
+            hint = f"rpiomega backup init{self.session.site_option}"
+            raise Refused("key_not_revoked", f"{outcome}, but {self.problem}", hint)
+
+    def _run(self, resumed: Callable[[str], bool], restored_master: bool) -> None:
+        session, master = self.session, self.session.master()
+        stored = master.step(BackupSecrets(), dry_run=True)
+        names = [name for name in self.names if key_path(name) in stored.present]
+        names = [name for name in names if name in session.site.nodes or stored.keys.get(key_path(name)) != DELETED]
+        if not names:
+            return
+        known = self._discover(stored, list(session.site.nodes) if restored_master else names)
+        # A node with a newer repository than recorded also has a newer key, which the restored master does not know.
+        changed = {name: number for name, number in known.items() if number > stored.generations.get(name, 1)}
+        changed |= {name: known[name] + 1 for name in names if not resumed(name)}
+        exposed = dict.fromkeys(map(key_path, changed), EXPOSED)
+        if self.stolen_master:
+            # The keys stay valid for now: the kit's key is needed to resume the replacement.
+            master.step(BackupSecrets(generations=changed, keys={**exposed, "recovery": EXPOSED}))
+            self.problem = "the stolen master's B2 keys and recovery phrase would open the next backups"
+            return
+        stored = master.step(BackupSecrets(generations=changed, keys=exposed))
+        pending = [name for name in names if stored.keys.get(key_path(name)) == EXPOSED]
+        if pending and (cause := self._revoke(pending)):
+            self.problem = f"the old B2 key of {', '.join(pending)} is not revoked: {cause}"
+            session.say(f"{self.problem}; continuing")
+
+    def _discover(self, stored: BackupSecretsResult, names: list[str]) -> dict[str, int]:
+        """Return node -> its newest generation, according to the master or the bucket."""
+        known = {name: stored.generations.get(name, 1) for name in names}
+        try:
+            kit = kits.read_from_master(self.session.master().remote, self.session.site.master.name)
+            return {name: newest_generation(kit_account(kit), kit["bucket"], name, known[name]) for name in names}
+        except Failure as error:
+            self.session.warn(f"warning: cannot check for repositories that the master does not know: {error.message}")
+            return known
+
+    def _revoke(self, names: list[str]) -> str:
+        """Replace or delete the keys of nodes at B2. Return the cause of a failure; empty on success."""
+        session = self.session
+        admin_key = self.admin_key()
+        if admin_key is None:
+            return "that needs the admin key"
+        account = Account(*admin_key, endpoint=session.site.b2.endpoint)
+        try:
+            BackupSetup(session.site, account, session.master(), session.say).revoke(names)
+        except Failure as error:
+            return error.message
+        return ""
+
+
+@contextlib.contextmanager
+def lend_access(session: Session, row: Row, denied: bool) -> Iterator[bool]:
+    """Lend a new board the kit's read-only key, and the passwords of all earlier repositories of its node.
+
+    Only for a board that has not yet joined the swarm, and so has run no containers. The files are kept in memory.
+
+    :param denied: B2 refused the node's own key, as it does if the key was replaced after the master was saved
+    :return: yields False if the node can already read all its repositories, so that nothing was lent
+    """
+    name, master = row.name, session.master()
+    if not denied and master.step(BackupSecrets(), dry_run=True).oldest.get(name, 1) == 1:
+        yield False
+        return
+    kit = kits.read_from_master(master.remote, session.site.master.name)
+    files = {"aws": kits.aws_credentials(kit)}
+    for number, password in enumerate(kits.read_passwords(master.remote, name)[:-1], 1):
+        files[f"earlier/{number}/repository"] = generations.url(kit, name, number)
+        files[f"earlier/{number}/password"] = password
+    node = session.node(name, row)
+    try:
+        node.step(BackupLoan(files))
+        yield True
+    finally:
+        with contextlib.suppress(NodeError, Stopped):  # the state `backup` also ends the loan
+            node.step(BackupLoan())
