@@ -79,6 +79,11 @@ class Cluster:
         content = update(yaml.safe_load(self.lab.site_file.read_text()), {"rpiomega": sections})
         self.lab.site_file.write_text(yaml.safe_dump(content, sort_keys=False))
 
+    @property
+    def admin_key(self):
+        """The option that gives a command the admin key of the lab's B2; empty if the lab has none."""
+        return ("--admin-key-file", str(self.lab.folder / "b2-admin")) if self.lab.b2 else ()
+
     def set_up(self):
         """Turn the blank boards into a cluster; with backups if the lab has a stand-in for B2."""
         if not self.lab.b2:
@@ -87,7 +92,7 @@ class Cluster:
         self.edit_site(backup={"bucket": BUCKET})
         self.must("bootstrap")
         self.must("accept")
-        self.must("backup", "init", "--admin-key-file", str(self.lab.folder / "b2-admin"))
+        self.must("backup", "init", *self.admin_key)
         self.must("apply")
         return self
 

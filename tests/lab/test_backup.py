@@ -54,7 +54,7 @@ def saved(backups):
 
 
 def test_init_changes_nothing_when_it_is_run_again(backups):
-    again = backups.must("backup", "init", "--admin-key-file", str(backups.lab.folder / "b2-admin"))
+    again = backups.must("backup", "init", *backups.admin_key)
     assert "nothing to do" in again
 
 
@@ -190,6 +190,8 @@ def _secrets(cluster):
         content = cluster.on(cluster.master, f"cat {path}")
         fields = dict(line.split(": ", 1) for line in content.splitlines() if ": " in line)
         found[path.removeprefix(folder)] = [fields.get("key", content.strip()).strip("\"'")]
+    record = json.loads(cluster.on(cluster.master, f"cat {folder}/generations.json"))
+    found |= {f"password of {name}": entry["passwords"] for name, entry in record["nodes"].items()}
     assert len(found) >= 3 + 2 * len(cluster.lab.node_names()), sorted(found)
     assert min(len(value[0]) for value in found.values()) > 20
     return found

@@ -59,7 +59,7 @@ def test_set_up(cluster):
     expected = {*(f"minions/{name}" for name in cluster.names), "minions_pre/unknown"}
     assert set(cluster.on(cluster.master, keys).split()) == expected
 
-    cluster.must("backup", "init", "--admin-key-file", str(cluster.lab.folder / "b2-admin"))
+    cluster.must("backup", "init", *cluster.admin_key)
     assert failed(cluster.apply()) == {}
 
 
@@ -128,11 +128,19 @@ def test_maintenance(cluster):
     household.check(cluster.lab)
 
 
+def backup_credentials(cluster, node):
+    """Return the digests of a node's repository URL, password and B2 key."""
+    return set(cluster.on(node, "cd /etc/rpiomega/backup && sha256sum repository password aws").splitlines())
+
+
 def test_replace_the_databases_node(cluster):
     node = cluster.node_of("db")
     cluster.must("backup", "now", node)
+    old = backup_credentials(cluster, node)
     cluster.new_cards(node)
-    cluster.must("replace", node, "--yes", *(("--from", cluster.kit) if node == cluster.master else ()))
+    source = ("--from", cluster.kit) if node == cluster.master else ()
+    cluster.must("replace", node, "--yes", *source, *cluster.admin_key)
+    assert not old & backup_credentials(cluster, node)
     household.check(cluster.lab)
     assert cluster.node_of("db") == node
     cluster.wait_healthy()
@@ -165,9 +173,12 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     }
     command = [sys.executable, "-m", "rpiomega", "restore", "cluster", "--from", cluster.kit]
     done = run(command, cluster.lab.timeout(2400), cwd=checkout, env=environment)
-    assert done.returncode == 0, done.stdout + done.stderr
+    # The kit restores everything, but cannot revoke the B2 keys of the lost boards.
+    assert (done.returncode, "lost:" in done.stdout) == (1, False), done.stdout + done.stderr
+    assert "next: rpiomega backup init" in done.stderr, done.stdout + done.stderr
 
     household.check(cluster.lab)
+    cluster.must("backup", "init", *cluster.admin_key)
     assert sites.load(checkout / "pillar/site.sls").swarm == sites.load(cluster.lab.site_file).swarm
     assert cluster.swarm_id() == swarm
     cluster.wait_healthy()

@@ -121,7 +121,7 @@ def test_the_dead_master_is_replaced_with_its_archive(cluster):
     cluster.new_cards(cluster.master)
     done = cluster.rpiomega("replace", cluster.master, "--yes")
     assert (done.returncode, "--from FILE" in done.stderr) == (2, True)
-    cluster.must("replace", cluster.master, "--from", cluster.saved, *cluster.phrase, "--yes")
+    cluster.must("replace", cluster.master, "--from", cluster.saved, *cluster.phrase, *cluster.admin_key, "--yes")
     assert cluster.on_master(SUMS) == cluster.sums
     assert_same_cluster(cluster)
 
@@ -135,7 +135,7 @@ def test_a_blank_board_and_the_kit_make_the_same_cluster_again(cluster):
     lab.site_file.unlink()  # it is restored from the backup
     cluster.must("replace", master, "--from", cluster.kit, "--dry-run")
     assert not lab.site_file.exists()
-    cluster.must("replace", master, "--from", cluster.kit, "--yes", timeout=2400)
+    cluster.must("replace", master, "--from", cluster.kit, *cluster.admin_key, "--yes", timeout=2400)
 
     assert cluster.on_master(SUMS) == cluster.sums
     keys = json.loads(cluster.on(master, "salt-key --out=json -L"))
@@ -165,6 +165,8 @@ def typed(cluster, line):
         words += ["-f", str(cluster.lab.known_hosts)]
         return subprocess.run(words, capture_output=True, text=True, check=True, timeout=30)
     assert words[0] == "rpiomega", line
+    if words[1:3] == ["restore", "cluster"]:
+        words += cluster.admin_key  # the owner types it at the prompt
     return cluster.rpiomega(*words[1:], timeout=2400)
 
 
@@ -219,6 +221,9 @@ def test_the_master_moves_also_after_the_workstation_died(cluster):
     assert len(masters(lab)) <= 1
     cluster.must("move-master", new, "--yes")
     cluster.master = new
+    assert cluster.on(old, "ls /etc/rpiomega/backup").split() == ["aws", "password", "repository", "settings.json"]
+    cluster.must("backup", "init", *cluster.admin_key)
+    cluster.must("backup", "now")
 
     assert_same_cluster(cluster)
     assert masters(lab) == [new]

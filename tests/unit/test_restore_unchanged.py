@@ -28,7 +28,7 @@ def home(tmp_path, monkeypatch):
         made = os.path.join(target, os.path.basename(path))
         return shutil.copytree(saved, made, symlinks=True)
 
-    row = {"id": "1", "time": "2026-01-02T12:00:00Z"}
+    row = {"id": "1", "time": "2026-01-02T12:00:00Z", "source": None}
     monkeypatch.setattr(restore, "_find_path", lambda repository, path, at: (row, path, {"files": 3, "bytes": 15}))
     monkeypatch.setattr(fetch, "restore_into", into)
     return home

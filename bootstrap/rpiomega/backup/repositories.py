@@ -9,7 +9,6 @@ import subprocess
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.b2.client import B2Error
 from omega.core import generations
 from omega.core.errors import ClassifiedFailure
 from omega.core.process import last_line
@@ -86,7 +85,7 @@ class Repositories:
     def _newest_generation(self, node: str) -> int:
         try:
             return newest_generation(kit_account(self.kit), self.kit["bucket"], node)
-        except B2Error as error:
+        except ClassifiedFailure as error:
             kind, hint = ("denied", NEW_KIT_HINT) if error.kind == "denied" else ("failed", ENDPOINT_HINT)
             raise RepositoryError(kind, printable(error.message), hint, f"repository of {node}") from None
 

@@ -34,4 +34,5 @@ def replace(session: Session, **request: Any) -> None:
     until you run `rpiomega backup init`, and the exit code is 1.
     """
     if replace_node(session, ReplaceRequest(**request)):
-        session.say(f"{request['name']} is replaced; next: rpiomega status{session.site_option}")
+        backup = f"; rpiomega backup now{session.site_option}" if session.site.backup.bucket else ""
+        session.say(f"{request['name']} is replaced; next: rpiomega status{session.site_option}{backup}")
