@@ -59,7 +59,7 @@ def test_each_node_gets_the_new_release_and_its_data(make_lab, mirror):
             options = ("--from", cluster.kit)
         cluster.must("shutdown", node, "--yes")
         cluster.new_cards(node)
-        cluster.must("replace", node, "--yes", *options, timeout=2400)
+        cluster.must("replace", node, "--yes", *options, *cluster.admin_key, timeout=2400)
         assert f"VERSION_CODENAME={NEW}" in cluster.on(node, "cat /etc/os-release")
         household.check(lab)
         cluster.wait_for_voters()

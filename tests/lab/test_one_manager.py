@@ -78,7 +78,7 @@ def test_the_card_burns_of_a_master_that_is_the_only_manager(cluster):
     """It was Consul's only server, too, and a worker is left."""
     cluster.must("backup", "now", cluster.master)
     cluster.new_cards(cluster.master)
-    cluster.must("replace", cluster.master, "--from", cluster.kit, "--yes", timeout=2400)
+    cluster.must("replace", cluster.master, "--from", cluster.kit, *cluster.admin_key, "--yes", timeout=2400)
     assert_same_cluster(cluster, *cluster.names)
 
 
@@ -88,5 +88,5 @@ def test_all_cards_burn_of_a_cluster_whose_master_is_a_worker(make_lab):
     cluster.new_cards(*cluster.names)
     cluster.forget_host_keys(*cluster.names)
     cluster.lab.site_file.unlink()
-    cluster.must("restore", "cluster", "--from", cluster.kit, timeout=2400)
+    cluster.must("restore", "cluster", "--from", cluster.kit, *cluster.admin_key, timeout=2400)
     assert_same_cluster(cluster, *reversed(cluster.names))

@@ -42,7 +42,7 @@ class KeyRevocation:
     names: Sequence[str]
     admin_key: Callable[[], AdminKey | None] = lambda: None
     stolen_master: bool = False
-    problem: str = field(default="", init=False)  # why a key is still valid; empty if none is
+    problem: str = field(default="", init=False)  # what `rpiomega backup init` still has to fix; empty if nothing
 
     def phases(self, resumed: Callable[[str], bool] = lambda name: False, restored_master: bool = False) -> list[Phase]:
         """Return the phase; none for a site without backups. It needs no Salt, and does not fail if B2 does.
@@ -92,6 +92,8 @@ class KeyRevocation:
             self.problem = "the stolen master's B2 keys and recovery phrase would open the next backups"
             return
         stored = master.step(BackupSecrets(generations=changed, keys=exposed))
+        if outdated := [name for name in changed if name not in names]:
+            self.problem = f"the restored master has an outdated B2 key of {', '.join(outdated)}"
         pending = [name for name in names if stored.keys.get(key_path(name)) == EXPOSED]
         if pending and (cause := self._revoke(pending)):
             self.problem = f"the old B2 key of {', '.join(pending)} is not revoked: {cause}"
