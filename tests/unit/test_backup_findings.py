@@ -18,7 +18,7 @@ from rpiomega.health.doctor import backup as findings
 from rpiomega.health.status.render import backup_cells
 from rpiomega.node import backup, backup_kit
 from rpiomega.node.board import Board
-from rpiomega.remote.report import age, size
+from rpiomega.remote.report import Terminal, age, size
 from rpiomega.site import Site
 
 HOUR, DAY = 3600, 86400
@@ -346,7 +346,7 @@ def test_remote_text_cannot_inject_terminal_escapes(board):
     last = {**GOOD, "ok": False, "groups": [broken], "skipped": [{"name": HOSTILE, "why": HOSTILE}]}
     state(board, last, saved=None, drill={"ok": False, "message": HOSTILE})
     facts, out = {"w": backup.read(board)}, io.StringIO()
-    console = Console(file=out, width=4000, force_terminal=True, color_system=None)
+    console = Terminal(file=out, width=4000, force_terminal=True, color_system=None)
     render.print_status(console, ["w"], facts, list(found(board).values()))
     rows = [{"id": HOSTILE, "time": NOW, "group": HOSTILE, "mode": HOSTILE, "run": HOSTILE}]
     render.print_snapshots(console, {"w": rows})

@@ -148,10 +148,9 @@ def test_a_key_that_cannot_be_accepted_is_its_nodes_failure_with_cause_and_hint(
 
 def test_a_large_node_log_is_rotated_with_one_backup(tmp_path, monkeypatch):
     monkeypatch.setattr(bulks, "MAX_LOG_SIZE", 100)
+    log = bulks.Log(tmp_path / "a.log")
     for run in range(6):
-        with open(os.devnull, "w", encoding="utf-8") as nowhere:
-            bulk = Bulk(["a"], tmp_path, 1, Console(file=nowhere))
-            bulk.run(lambda row, run=run: row.log(f"run {run} {'x' * 90}"), lambda: None)
+        log.write(f"run {run} {'x' * 90}")
     found = {
         path.name: [line[-97:-91] for line in path.read_text().splitlines() if "xx" in line]
         for path in tmp_path.iterdir()

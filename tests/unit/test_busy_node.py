@@ -86,7 +86,7 @@ def test_a_long_wait_is_shown_once_for_each_status(node, tmp_path):
     row = Row("pi1", tmp_path / "log", said.append, lambda event: None)
 
     def probe():
-        raise NotYet("second\x1b" if node.now > 100 else "first" if node.now > 5 else "brief")
+        raise NotYet("second" if node.now > 100 else "first" if node.now > 5 else "brief")
 
     def report(text):
         row.event({"event": "waiting", "text": text})

@@ -226,3 +226,9 @@ def test_dns_is_tested_with_the_host_that_apt_connects_to(tmp_path, proxy, fails
     (tmp_path / "etc/apt").mkdir(parents=True)
     (tmp_path / "etc/apt/sources.list").write_text("deb http://mirror.invalid/debian trixie main\n")
     assert ("mirror.invalid" in system.dns_error(Board(str(tmp_path)), proxy)) == fails
+
+
+@pytest.mark.parametrize("address", [{}, {"address": "$(reboot)", "dynamic": False}])
+def test_only_an_ip_address_is_passed_to_other_nodes(address):
+    with pytest.raises(ValueError, match="addresses"):
+        decoded(n1={**healthy(), "addresses": [address]})

@@ -101,6 +101,13 @@ def test_minion_of_another_master_affects_only_that_node():
     assert refusals(site(described()), boards(pi_2={"cached_master": "bb"}), new_master=True) == {}
 
 
+@pytest.mark.parametrize("lie", [{"site": described(master="pi-2")}, {"site": "a: ["}, {"node": "pi-3"}])
+def test_a_worker_cannot_have_an_unchanged_site_file_refused(lie):
+    found = refusals(site(described()), boards(pi_2=lie))
+    assert {name: conflict.site_wide for name, conflict in found.items()} == {"pi-2": False}
+    assert "master role" not in found["pi-2"].error.hint
+
+
 def test_moved_master_role_suggests_move_master():
     loaded, found = site(described(master="pi-2")), boards(pi_2={"master": PLACES["pi-1"]})
     ((error, _),) = refusals(loaded, {"pi-2": found["pi-2"]}).values()

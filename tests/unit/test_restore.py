@@ -197,7 +197,8 @@ def test_the_kind_of_a_failure_decides_the_error(kind, raised):
 
 
 def test_only_the_restore_of_cluster_data_needs_the_master():
-    node = FakeNode({"backup_restore.volume": {}, "cluster_restore.swarm": {}})
+    report = {"what": "volume db", "snapshot": "abc", "time": 1.0, "files": 1, "bytes": 1, "actions": []}
+    node = FakeNode({"backup_restore.volume": report, "cluster_restore.swarm": {}})
     restore.call(node, restore.RestoreRequest("volume", name="db", force=True))
     restore.call(node, restore.RestoreRequest("swarm", at=5.0))
     assert node.sent == [

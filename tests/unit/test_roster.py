@@ -12,8 +12,6 @@ import yaml
 from click.testing import CliRunner
 
 from rpiomega.commands.cli import main
-from rpiomega.site import load
-from rpiomega.site.roster import roster
 
 ROOT = Path(__file__).resolve().parents[2]
 SALT_SSH = Path(sys.executable).parent / "salt-ssh"
@@ -24,6 +22,7 @@ def test_the_roster_uses_final_addresses_and_the_sites_login():
     assert done.exit_code == 0, done.output
     made = yaml.safe_load(done.output)
     login = {"user": "pi", "port": 22, "sudo": True, "priv": "agent-forwarding"}
+    assert "ForwardAgent=no" in made["old-pi"].pop("ssh_options")
     assert made["old-pi"] == {"host": "10.20.0.21", **login}
     assert len(made) == 7
 
@@ -47,7 +46,7 @@ def test_salt_ssh_applies_our_states_with_the_roster(sshd, tmp_path):
     nodes = {"here": {"address": "127.0.0.1", "roles": ["master", "manager"]}}
     site = folder / "pillar/site.sls"
     site.write_text(yaml.safe_dump({"rpiomega": {"cluster": "omega", "nodes": nodes, "users": users}}))
-    made = roster(load(site), site.parent)
+    made = yaml.safe_load(CliRunner().invoke(main, ["roster", "--site", str(site)]).output)
     # This machine's own login may find another Python first, and keeps nothing of the test.
     made["here"] |= {"set_path": "/usr/sbin:/usr/bin:/sbin:/bin", "thin_dir": str(tmp_path / "thin")}
     (folder / "roster").write_text(yaml.safe_dump(made))

@@ -102,3 +102,12 @@ def test_a_site_file_with_mistakes_does_not_stop_the_scan(tmp_path):
     done = CliRunner().invoke(cli.main, ["scan", "--site", str(site), "--network", "203.0.113.0/24"])
     assert "nodes.pi.address" in done.stderr
     assert (done.exit_code, "203.0.113.0/24" in done.stderr) == (1, True), done.stderr
+
+
+def test_forged_responses_add_no_invalid_address_and_only_a_few_names():
+    answers = mdns.Answers()
+    answers.add("not.an.address", "pi.local")
+    for number in range(1000):
+        answers.add("192.168.1.7", f"pi{number}.local")
+    assert list(answers.names) == ["192.168.1.7"]
+    assert len(answers.names["192.168.1.7"]) < 100

@@ -13,18 +13,23 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from types import SimpleNamespace
 
 import claims
 import pytest
+import yaml
+from click.testing import CliRunner
 
 from omega.core import apt_rules, layout
+from rpiomega.commands import cli
 from rpiomega.errors import NodeError, Stopped
+from rpiomega.health.verify import checks
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.keys import ReadFingerprint, ReadKeys
 from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import prepare
-from rpiomega.remote import agent, ssh
+from rpiomega.remote import agent, ssh, ssh_config
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Settings, SshError, classify, shell
 
@@ -532,3 +537,55 @@ def test_launcher_removes_the_zipapp(tmp_path):
     (folder / "mktemp").chmod(0o755)
     assert launch(folder).returncode == 0
     assert not scratch.exists()
+
+
+GENEROUS_CONFIG = """\
+ForwardAgent yes
+ForwardX11 yes
+GSSAPIDelegateCredentials yes
+PermitLocalCommand yes
+RemoteForward 2222 localhost:22
+Tunnel yes
+UpdateHostKeys yes
+SendEnv OWNER_*
+SetEnv OWNER_SET=secret
+"""
+
+
+@pytest.mark.parametrize("client", ["rpiomega", "testinfra", "salt-ssh"])
+def test_ssh_config_lends_nothing_to_a_node(pool, tmp_path, client):
+    config = tmp_path / "config"
+    config.write_text(GENEROUS_CONFIG)
+    remote = pool(Settings("pi", config=config)).remote([HERE])
+    remote.at, line = HERE, remote.argv()
+    if client == "testinfra":
+        (tmp_path / "verify").write_text(checks.ssh_config(remote, "pi1"))
+        line = ["ssh", "-F", str(tmp_path / "verify"), "pi1"]
+    elif client == "salt-ssh":
+        site = Path(__file__).parents[2] / "examples/site-seven-mixed.sls"
+        entry = yaml.safe_load(CliRunner().invoke(cli.main, ["roster", "--site", str(site)]).output)["old-pi"]
+        line = ["ssh", "-F", str(config), *(f"-o{option}" for option in entry.get("ssh_options", [])), HERE]
+    effective = ssh_config.effective(line)
+    for name in ("forwardagent", "forwardx11", "permitlocalcommand", "tunnel", "updatehostkeys"):
+        assert effective[name] in (["no"], ["false"]), name
+    assert "remoteforward" not in effective and "secret" not in str(effective.get("setenv"))
+    if client != "salt-ssh":  # which switches GSSAPI off by itself
+        assert effective.get("gssapidelegatecredentials", ["no"]) == ["no"]
+
+
+def test_a_node_gets_neither_the_agent_nor_the_environment_of_the_owner(sshd, pool, tmp_path, monkeypatch):
+    (tmp_path / "config").write_text(GENEROUS_CONFIG)
+    with (tmp_path / "sshd_config").open("a") as config:
+        config.write("AcceptEnv *\n")
+    sshd.start()
+    monkeypatch.setenv("OWNER_SENT", "secret")
+    monkeypatch.setenv("SSH_AUTH_SOCK", str(tmp_path / "agent"))
+    with subprocess.Popen(["ssh-agent", "-D", "-a", tmp_path / "agent"], stdout=subprocess.PIPE) as ssh_agent:
+        try:
+            ssh_agent.stdout.readline()  # printed once it listens
+            remote = pool(sshd.settings(config=tmp_path / "config")).remote([HERE])
+            first, multiplexed = remote.ask("env", HERE, 20), remote.ask("env", HERE, 20)
+        finally:
+            ssh_agent.terminate()
+    assert "SSH_CONNECTION" in first
+    assert not re.findall("SSH_AUTH_SOCK|OWNER_", first + multiplexed)

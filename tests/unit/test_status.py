@@ -660,3 +660,26 @@ def test_data_that_came_to_a_node_after_its_last_backup_is_reported(site, facts,
     with_database(facts)
     saved = BackupState(state={"last": {"groups": [{"name": "volume:other", "volumes": volumes}]}})
     assert (("w", "backup-incomplete") in evaluate_facts(site, facts, backups={"w": saved})[1]) == lacks
+
+
+def test_a_worker_does_not_speak_for_the_cluster(site, facts):
+    unreachable = take_offline(facts, "b")
+    honest = evaluate_facts(site, facts, unreachable)[1]
+    liar = facts.pop("w")
+    liar["swarm"].update(manager=True, cluster_id="swarm1")
+    liar["nodes"] = [{"id": "id-m", "name": "intruder", "state": "ready", "manager": True, "leader": True}]
+    liar["deployed"] = {"forged": {"running": 0, "desired": 1}}
+    liar["consul"].update(
+        record={"state": "initializing", "by": "a"},
+        maintenance={"b": {"since": "today"}},
+        members={name: {"state": "alive", "server": True} for name in (*NAMES, "x", "y")},
+    )
+    findings = evaluate_facts(site, {"w": liar, **facts}, unreachable)[1]
+    assert findings.pop(("w", "role"))
+    assert findings == honest
+
+
+def test_a_worker_that_runs_a_salt_master_is_not_offered_the_role(site, facts):
+    facts["m"].update(site="rpiomega: {}", services={"salt-minion": True})
+    facts["w"]["services"]["salt-master"] = True
+    assert "systemctl start salt-master" in evaluate_facts(site, facts)[1]["m", "salt-master"].hint

@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from typing import Any
 
 HIDDEN = "[hidden]"
+# The workstation masks the results of workers, so `masked` must take linear time for any text.
 # A password after its name, in arguments, labels and options: `--db-password=..`, `o: password=..`.
-_NAMED = re.compile(r"(?i)((?:pass\w*|pwd|secret|token|api[_-]?key)=)[^,\s]+")
+_NAMED = re.compile(r"(?i)((?:pass\w{0,64}|pwd|secret|token|api[_-]?key)=)[^,\s]+")
 _NAME = re.compile(r"(?i)pass(word|wd)?$|secret$|token$|basicauth|api[_-]?key$")
 # The password in a URL: `https://user:password@host`.
 _LOGIN = re.compile(r"(://[^\s/@:]*:)[^\s/]+(?=@)")
-_USER = re.compile(r"([^\s:]*:).+")
+_USER = re.compile(r"(?<![^\s:])([^\s:]*:).+")
 # Broader than `_LOGIN`: also matches a URL without a scheme, or with any character in the password.
 _MAY_BE_LOGIN = re.compile(r"(?s)(?://|:).*[@\uff20]|%40")
 

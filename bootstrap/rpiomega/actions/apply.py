@@ -21,7 +21,7 @@ from rpiomega.remote.bulk import Log, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
-from rpiomega.site.document import TOP, Document
+from rpiomega.site.document import TOP, settings
 
 # The keys of the site file that only the bootstrap implements.
 BOOTSTRAP_KEYS = ("nodes.*.address", "nodes.*.interface", "network.*", "system.*", "salt.*", "sources.*")
@@ -78,13 +78,6 @@ def accept_phase(session: Session, names: Sequence[str]) -> Phase:
         bulk.check()
 
     return Phase("Accept the Salt keys", run)
-
-
-def settings(text: str) -> dict[str, Any]:
-    """Return the mapping below the top-level key of a site file; {} if the text has none."""
-    data = Document(text).data
-    body = data.get(TOP) if isinstance(data, dict) else None
-    return body if isinstance(body, dict) else {}
 
 
 def flatten(mapping: dict[str, Any], prefix: str = "") -> dict[str, Any]:

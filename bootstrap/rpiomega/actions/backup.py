@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 from omega.core.generations import key_path
 from rpiomega.actions.states import apply_states
@@ -13,11 +13,14 @@ from rpiomega.errors import NodeError
 from rpiomega.health.doctor.backup import check
 from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.backup import BackupState
+from rpiomega.node.schema import Keys, Timestamp
 from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.session import Session
 
 LIST_TIMEOUT = 900.0  # seconds
+Snapshot = Annotated[dict[str, Any], Keys({"id": str, "time": Timestamp, "group": str, "mode": str, "run": str})]
 
 
 def init(session: Session, admin_key: AdminKey, **options: bool) -> list[str] | None:
@@ -97,7 +100,8 @@ def list_snapshots(session: Session, names: list[str], volume: str) -> tuple[dic
     def query(row: Row) -> None:
         node = session.node(row.name, row)
         # Detached, so that Ctrl-C does not wait for a slow repository.
-        listed[row.name] = node.call("backup.list", {"volume": volume}, local=True, detach=True, timeout=LIST_TIMEOUT)
+        snapshots = node.call("backup.list", {"volume": volume}, local=True, detach=True, timeout=LIST_TIMEOUT)
+        listed[row.name] = boundary.decode(list[Snapshot], snapshots, "backup.list")
 
     bulk = session.run(names, query, quiet=True)
     return {name: listed[name] for name in names if name in listed}, bulk

@@ -19,8 +19,8 @@ from rpiomega.node.steps.eviction import EvictionRecord, Exposure, ReadEviction,
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
 from rpiomega.provision import preflight
+from rpiomega.remote.boundary import decode
 from rpiomega.remote.bulk import Row
-from rpiomega.remote.node import decode
 from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session

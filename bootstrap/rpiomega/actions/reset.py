@@ -32,7 +32,6 @@ from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import formula, preflight
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
-from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
 from rpiomega.site import load
@@ -147,7 +146,7 @@ class Reset:
             else:
                 fate = "will be DELETED" if request.delete_data else "is kept"
                 data = self._remains[name].data
-                session.say(*(printable(f"{name}: {path} {fate}: {text}") for path, text in data.items()))
+                session.say(*(f"{name}: {path} {fate}: {text}" for path, text in data.items()))
         if request.delete_data and not self.marked:
             cause = "no data was deleted: a board without rpiomega's mark could be any machine"
             raise Refused("unmarked", cause, "delete the data by hand")
@@ -173,7 +172,7 @@ class Reset:
             return
         if not Mark(found.node, found.cluster, found.master).of(self.site, name):
             cause = f"the board is {found.node} of the cluster {found.cluster or f'with the master {found.master}'}"
-            raise Refused("foreign", printable(cause), "check the address, or use that cluster's site file")
+            raise Refused("foreign", cause, "check the address, or use that cluster's site file")
         self._remains[name] = node.step(ReadRemains(), dry_run=True)
         self.marked[name] = found
 
@@ -204,7 +203,7 @@ class Reset:
         for failure in failures:
             row.log(failure)
         if failures:
-            raise NodeError(printable(" ".join(failures[0].split())), "fix the cause on the board")
+            raise NodeError(" ".join(failures[0].split()), "fix the cause on the board")
 
     def _remove_salt(self, row: Row) -> None:
         # Without arguments, Sources removes the site's proxy, package index and certificate authorities. This is the
@@ -216,6 +215,6 @@ class Reset:
         for name in self.request.names:
             if name in self.marked:
                 remains = self._remains[name]
-                lines = [printable(f"  {path}: {text}") for path, text in (remains.data | remains.other).items()]
+                lines = [f"  {path}: {text}" for path, text in (remains.data | remains.other).items()]
                 self.session.say(f"{name} was reset.{' Kept:' if lines else ''}", *lines)
         self.session.say(*ALWAYS_KEPT)

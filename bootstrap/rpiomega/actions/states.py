@@ -7,14 +7,14 @@ import textwrap
 import uuid
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any
 
 from omega.core import mask
 from rpiomega.errors import NodeError, on_interrupt
-from rpiomega.remote import report
+from rpiomega.node.schema import Keys
+from rpiomega.remote import boundary, report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
-from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 
 TIMEOUT = 4 * 3600.0  # seconds; a last resort, because each state has its own timeouts
@@ -26,6 +26,7 @@ SYNC_MODULES = "rpiomega.modules"
 REQUISITE_FAILED = "One or more requisite failed"
 MAX_FAILURE_LINES = 12
 MAX_CHANGE_WIDTH = 100
+StateResult = Annotated[dict[str, Any], Keys({}, __run_num__=int, warnings=list[Any])]
 
 
 @dataclass(frozen=True)
@@ -53,8 +54,9 @@ def parse(returned: Any) -> StateRun:
         # Salt returns a list of messages if the pillar or an SLS file cannot be rendered.
         message = _text(returned) if returned else "Salt returned no states"
         return StateRun(failures=[Entry("state.apply", message)])
+    boundary.decode(dict[str, StateResult], returned, "state.apply")
     run = StateRun(total=len(returned))
-    for key, state in sorted(returned.items(), key=lambda item: item[1].get("__run_num__", 0)):
+    for key, state in sorted(returned.items(), key=lambda item: item[1].get("__run_num__") or 0):
         name, comment = str(state.get("__id__") or key), _text(state.get("comment", ""))
         result = state.get("result", False)  # None: the state would make changes
         run.warnings += [Entry(name, _text(warning)) for warning in state.get("warnings") or ()]
@@ -63,7 +65,8 @@ def parse(returned: Any) -> StateRun:
         elif result is False:
             run.failures.append(Entry(name, comment))
         elif result is None or state.get("changes"):
-            run.changes.append(Entry(name, textwrap.shorten(comment, MAX_CHANGE_WIDTH, placeholder=" ...")))
+            beginning = comment[: report.MAX_LINE]  # textwrap needs quadratic time for some texts
+            run.changes.append(Entry(name, textwrap.shorten(beginning, MAX_CHANGE_WIDTH, placeholder=" ...")))
     if run.skipped and not run.failures:
         run.failures.append(Entry("state.apply", f"{report.count(run.skipped, 'state')} did not run"))
     return run
@@ -87,7 +90,7 @@ def apply_states(node: Node, names: Sequence[str] = ()) -> None:
         first = failures[0]
         more = f" (and {len(failures) - 1} more)" if len(failures) > 1 else ""
         hint = f"on the node: sudo salt-call state.apply {','.join(names)}".strip()
-        raise NodeError(printable(f"{first.state}: {' '.join(first.message.split())}") + more, hint)
+        raise NodeError(f"{first.state}: {' '.join(first.message.split())}{more}", hint)
 
 
 def apply_highstate(
@@ -154,7 +157,7 @@ def lines(runs: dict[str, StateRun], dry_run: bool = False) -> list[str]:
         if len(message) > MAX_FAILURE_LINES:
             message[MAX_FAILURE_LINES // 2 : -MAX_FAILURE_LINES // 2] = ["... (see the log)"]
         output += [f"{heading('FAILED', entry, names)}:", *(f"  {line}" for line in message)]
-    return [printable(line) for line in output]
+    return output
 
 
 def summary(runs: dict[str, StateRun], dry_run: bool = False) -> str:

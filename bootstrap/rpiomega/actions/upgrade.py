@@ -11,15 +11,14 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from rpiomega.errors import BadInput, ChecksFailed, NodeError, Stopped, about_node
-from rpiomega.node import schema
+from rpiomega.errors import BadInput, ChecksFailed, Stopped, about_node
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.provision import preflight
 from rpiomega.provision.reboot import reboot
+from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
 from rpiomega.remote.phases import Phase, run_phases
-from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 from rpiomega.site.load import unknown_node
 
@@ -113,7 +112,7 @@ class ClusterUpgrade:
         with about_node(self._master):
             result = self._call(self._node, test=True, site=site, read_only=True)
         session.say(*format_plan(result.steps, [name for name in session.site.nodes if name not in self._options.skip]))
-        session.warn(*(f"warning: {printable(warning)}" for warning in result.warnings))
+        session.warn(*(f"warning: {warning}" for warning in result.warnings))
         for problem in result.problems:
             session.warn(f"cannot start: {problem.message}", f"  next: {problem.hint}")
         if result.problems:
@@ -130,7 +129,7 @@ class ClusterUpgrade:
 
         def report(line: str) -> None:
             row.log(line)
-            session.say(printable(line))
+            session.say(line)
 
         def on_event(event: Event) -> None:
             if event["event"] == "progress":
@@ -149,11 +148,7 @@ class ClusterUpgrade:
     def _call(self, node: Node, **keywords: Any) -> UpgradeResult:
         arguments = {**asdict(self._options), "skip": ",".join(self._options.skip), "by": self._session.user}
         value = node.call("upgrade.run", arguments, **keywords)
-        try:
-            return schema.decode(UpgradeResult, value, "upgrade.run")
-        except ValueError as error:
-            hint = "run `rpiomega apply`"
-            raise NodeError(f"the master sent an invalid result: {error}", hint) from None
+        return boundary.decode(UpgradeResult, value, "upgrade.run")
 
 
 def format_plan(steps: list[PlannedStep], names: Iterable[str] = ()) -> list[str]:

@@ -8,12 +8,11 @@ from typing import Any
 
 from rich.console import Console
 from rich.table import Table
-from rich.text import Text
 
 from rpiomega.health.finding import Finding, print_findings
 from rpiomega.health.status.render import backup_cells
 from rpiomega.node.backup import BackupState
-from rpiomega.remote.report import count, printable, size
+from rpiomega.remote.report import count, size
 
 BACKUP_TIMER = "rpiomega-backup.timer"
 States = dict[str, BackupState]  # by node name; an unreachable node is missing
@@ -40,7 +39,7 @@ def print_status(console: Console, names: list[str], states: States, findings: l
     console.print(table)
     for name, node in nodes.items():
         for line in group_lines(node.get("last") or {}):
-            console.print(f"{name}: {line}", markup=False, highlight=False, soft_wrap=True)
+            console.print(f"{name}: {line}", highlight=False, soft_wrap=True)
     print_findings(console, findings)
 
 
@@ -50,9 +49,7 @@ def print_snapshots(console: Console, by_node: dict[str, list[dict[str, Any]]]) 
     for name, snapshots in by_node.items():
         for snapshot in sorted(snapshots, key=lambda snapshot: snapshot["time"]):
             created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(snapshot["time"]))
-            # Anybody with a node's key can write tags, so they may contain markup or control codes.
-            untrusted = snapshot["group"], snapshot["mode"], snapshot["id"][:8], snapshot["run"]
-            table.add_row(name, created, *(Text(printable(str(value))) for value in untrusted))
+            table.add_row(name, created, snapshot["group"], snapshot["mode"], snapshot["id"][:8], snapshot["run"])
     console.print(table)
     if by_node and not any(by_node.values()):
         console.print("no snapshots", highlight=False)
@@ -69,7 +66,7 @@ def group_lines(result: dict[str, Any], include_failed: bool = True) -> list[str
             lines.append(f"{group['name']} FAILED: {group.get('message') or 'unknown cause'}{hint}")
         lines += [f"{group['name']}: warning: {text}" for text in group.get("warnings") or []]
     lines += [f"{item['name']} is not saved: {item['why']}" for item in result.get("skipped") or []]
-    return [printable(line) for line in lines]
+    return lines
 
 
 def summary(job: str, result: dict[str, Any]) -> str:
@@ -84,7 +81,7 @@ def summary(job: str, result: dict[str, Any]) -> str:
     added, total = size(_total(groups, "bytes_added")), size(_total(groups, "bytes_total"))
     paused = max((group.get("paused_seconds") or 0 for group in groups), default=0)
     pause = f", longest pause {paused:.1f} s" if paused else ""
-    downtime = printable("".join(map(_describe_downtime, groups)))
+    downtime = "".join(map(_describe_downtime, groups))
     return f"saved in {seconds:.0f} s: {_describe_count(groups, 'group')}, {added} added of {total}{pause}{downtime}"
 
 

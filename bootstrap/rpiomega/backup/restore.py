@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any
 
 from omega.core import rfc3339
 from omega.core.process import TIMED_OUT, last_line
 from rpiomega.errors import BadInput, CallError, NodeError
-from rpiomega.remote import reach
+from rpiomega.node.schema import Keys, Name, Timestamp
+from rpiomega.remote import boundary, reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.report import count, local, printable, size
@@ -19,6 +20,18 @@ from rpiomega.remote.ssh import shell
 START_TIMEOUT = 300  # seconds until a service runs again
 # Functions of `cluster_restore`. They need the pillar, and so the master; the other restores work without it.
 CLUSTER_PARTS = ("consul", "swarm", "new_swarm")
+# The parts of the report of `backup_restore` that the workstation reads. A manager restarts the services in `stopped`.
+NotRestored = Annotated[dict[str, Any], Keys({"name": str, "why": str, "hint": str, "failed": bool})]
+Report = Annotated[
+    dict[str, Any],
+    Keys(
+        {"what": str, "snapshot": str, "time": Timestamp, "files": int, "bytes": int, "actions": list[str]},
+        left=list[NotRestored],
+        in_use=list[str],
+        stopped=list[Name],
+        hint=str,
+    ),
+]
 
 
 class BackupNotFound(NodeError):
@@ -58,7 +71,7 @@ def remaining(restored: dict[str, Any], at: float = 0.0) -> RestoreRequest | Non
     if not restored.get("run"):
         return RestoreRequest("node", at=at)
     failed = list(restored.get("failed") or ())
-    return RestoreRequest("node", at=restored["time"], only=failed) if failed else None
+    return RestoreRequest("node", at=restored.get("time") or 0.0, only=failed) if failed else None
 
 
 def parse_location(text: str) -> tuple[str, str]:
@@ -130,20 +143,21 @@ def call(node: Node, request: RestoreRequest) -> dict[str, Any]:
     function = f"{'backup_restore' if local else 'cluster_restore'}.{request.scope}"
     arguments = {name: value for name, value in vars(request).items() if value and name != "scope"}
     try:
-        return dict(node.call(function, arguments, local=local, detach=True, cleanup="backup_restore.finish"))
+        report = node.call(function, arguments, local=local, detach=True, cleanup="backup_restore.finish")
     except CallError as error:
         if error.kind == "bad_request":
             raise BadInput(error.message, error.hint) from None
         if error.kind == "not_found":
             raise BackupNotFound(error.message, error.hint) from None
         raise
+    return dict(boundary.decode(Report, report, function) if local else report)
 
 
 def refusal(request: RestoreRequest, preview: dict[str, Any]) -> NodeError | None:
     """Return the error with which a previewed restore would be refused, or None."""
     if preview.get("in_use") and not request.force:
         users = ", ".join(preview["in_use"])
-        return NodeError(f"volume {request.name}: used by {users}", printable(local(preview["hint"])))
+        return NodeError(f"volume {request.name}: used by {users}", local(preview.get("hint") or ""))
     return None
 
 
@@ -157,7 +171,7 @@ def describe(node: str, result: dict[str, Any]) -> list[str]:
         lines.append(f"  not restored: {item['name']}: {item['why']}")
         if item["hint"]:
             lines.append(f"    next: {item['hint']}")
-    return [printable(line) for line in lines]
+    return lines
 
 
 def failures(result: dict[str, Any]) -> list[str]:

@@ -12,7 +12,6 @@ from rpiomega.health.doctor.backup import backup_hint, drill_hint, failure_cause
 from rpiomega.node.backup import UNITS
 from rpiomega.node.steps.backup import BackupFollow, BackupFollowResult, BackupStart
 from rpiomega.remote.bulk import Row
-from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 
 
@@ -41,7 +40,7 @@ def _check_outcome(name: str, job: str, outcome: BackupFollowResult) -> None:
         if unit_result == "success" and not outcome.journal:
             raise NodeError(f"the node rebooted during the {job}", "run the same command again", job)
         cause = f"{unit} ended ({unit_result}) without a result: {outcome.journal or 'its journal is empty'}"
-        raise NodeError(printable(cause), journal_hint, job)
+        raise NodeError(cause, journal_hint, job)
     if not result.get("ok"):
         hint = drill_hint(name, result) if job == "drill" else backup_hint(result) or journal_hint
-        raise NodeError(printable(failure_cause(result)), printable(hint), job)
+        raise NodeError(failure_cause(result), hint, job)

@@ -87,7 +87,11 @@ def exit_code(error: BaseException) -> int:
 
 def _message(error: BaseException) -> Iterator[str]:
     """Yield the lines that describe an error."""
-    if isinstance(error, Stopped):
+    from rpiomega.site.errors import SiteError
+
+    if isinstance(error, SiteError):
+        yield from error.message.splitlines()
+    elif isinstance(error, Stopped):
         if isinstance(error.__cause__, NodesFailed):
             yield from _message(error.__cause__)
         yield "interrupted"
@@ -111,12 +115,13 @@ def _failure(cause: str, hint: str, *context: str) -> Iterator[str]:
 
 
 def _exit(error: BaseException) -> NoReturn:
+    from rpiomega.remote import report  # it imports rich
+
     try:
         sys.stdout.flush()
     except OSError:  # Python would flush again at exit, and print a traceback
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    for line in _message(error):
-        click.echo(line, err=True)
+    report.write(sys.stderr, _message(error))
     raise SystemExit(exit_code(error)) from error
 
 

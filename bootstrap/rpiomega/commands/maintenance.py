@@ -46,7 +46,7 @@ def maintenance(session: Session, node: str, duration: str, end: bool, reason: s
     if session.as_json:
         options.print_json(result)
         return
-    session.say(report.local(str(result["comment"])))
+    session.say(*report.local(str(result["comment"])).splitlines())
     if not end:
         _print_services(session, result)
         if not session.dry_run:

@@ -26,5 +26,5 @@ def rebalance(session: Session, all_services: bool, timeout: int) -> None:
     if session.as_json:
         options.print_json(result)
         return
-    session.say(str(result["comment"]))
+    session.say(*str(result["comment"]).splitlines())
     session.say(*(f"  not moved: {service}: {reason}" for service, reason in result["stays"].items()))

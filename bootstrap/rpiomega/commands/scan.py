@@ -45,7 +45,7 @@ def scan(session: Session, networks: list[str], timeout: float, user: str | None
     try:
         site = session.site if session.site_file.exists() else None
     except SiteError as error:
-        session.warn(f"warning: ignoring the invalid site file:\n{error}")
+        session.warn("warning: ignoring the invalid site file:", *str(error).splitlines())
     users = site.users if site else None
     identity = (session.site_file.parent / Path(users.identity).expanduser()) if users and users.identity else None
     login = SshLogin(user or (users.admin if users else "pi"), identity, users.port if users else 22)

@@ -31,7 +31,7 @@ def verify(session: Session, nodes: tuple[str, ...], only: str, verbose: bool, a
     if importlib.util.find_spec("testinfra") is None:
         raise BadInput("testinfra is not installed", "pip install 'rpiomega[verify]'")
     if as_list:
-        session.say(render.table(checks.listed()))
+        click.echo(render.table(checks.listed()))
         return
     try:
         if only:

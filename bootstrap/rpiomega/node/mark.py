@@ -15,8 +15,8 @@ PATH = "/etc/rpiomega/node.json"
 MINION = "/etc/salt/minion.d/rpiomega.conf"
 # A shell command that prints both files for `parse`.
 SHOW = f"cat {PATH} 2>/dev/null; echo; grep -s -e '^id:' -e '^master:' {MINION}; true"
-_ID = re.compile(r"^id:\s*'?([^'\n]+?)'?\s*$", re.MULTILINE)
-_MASTER = re.compile(r"^master:\s*'?([^'\s]+)'?\s*$", re.MULTILINE)
+_ID = re.compile(r"^id:[ \t]*'?([^'\s]+)'?[ \t\r]*$", re.MULTILINE)
+_MASTER = re.compile(r"^master:[ \t]*'?([^'\s]+)'?[ \t\r]*$", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ def parse(text: str) -> Mark:
     for line in text.splitlines():
         try:
             found = json.loads(line) if line.startswith("{") else None
-        except ValueError:
+        except (ValueError, RecursionError):
             continue
         if isinstance(found, dict) and isinstance(found.get("node"), str) and isinstance(found.get("cluster"), str):
             node, cluster = found["node"], found["cluster"]

@@ -53,6 +53,7 @@ class Step(Generic[Result]):
 
     step_name: ClassVar[str]  # in the progress table and the log
     locks: ClassVar[bool] = True  # whether its job takes the board's lock, which keeps two bootstraps apart
+    wait_timeout: ClassVar[float] = 0.0  # seconds that it may wait, in addition to the timeout of its job
 
     board: Board
     notes: list[str]  # sentences for the user

@@ -146,7 +146,7 @@ class Bootstrap:
 
         Return why the board needs a reboot, or "".
         """
-        reason, duplicates = "", self.identities.claim(name, identity)
+        reason, duplicates = "", self.identities.claim(name, prepare.proven(node.remote, identity))
         if duplicates or not identity.machine_id or not identity.host_keys:
             reason = prepare.renew(node, duplicates, self.options.renew_identity, self.session.dry_run).reboot
         if self.site.system.ssh_passwords == "off":

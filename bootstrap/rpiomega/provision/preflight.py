@@ -2,6 +2,9 @@
 
 A `Conflict` that is site-wide stops the whole run, because the next `state.apply` would drain, rename or split running
 nodes; the master then keeps its current site file. Any other conflict stops only the affected node.
+
+A worker must not be able to block the other nodes. So if the master confirms that the site file changes nothing about a
+node, what that node says about itself stops only that node.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.remote.ssh_errors import SshError
 from rpiomega.site import Site, checks
-from rpiomega.site.document import TOP, Document
+from rpiomega.site.document import settings
 
 # Seconds that the other nodes wait for an unreachable board. They always wait for the master.
 PROBE_TIMEOUT = 20.0
@@ -131,7 +134,14 @@ def refusals(
     def refuse(name: str, cause: str, hint: str, site_wide: bool = True) -> None:
         conflicts.setdefault(name, Conflict(NodeError(cause, hint, STEP), site_wide))
 
+    unchanged = _unchanged_nodes(site, found.get(site.master.name))
     for name, data in found.items():
+        if name in unchanged and data.site and not new_master:
+            cause = f"{name} claims to be a Salt master, but {site.master.name} is the master of this cluster"
+            hint = (
+                "finish an interrupted `rpiomega move-master`; otherwise the node may be compromised: docs/security.md"
+            )
+            refuse(name, cause, hint, site_wide=False)
         for cause, hint in _served(site, name, data, new_master, set(leaving)):
             refuse(name, cause, hint)
         for other, theirs in found.items():
@@ -140,7 +150,7 @@ def refusals(
                 refuse(name, f"{name} is the same board as {other}", hint)
         if not renew:
             for cause, hint in _renamed(site, name, data, found):
-                refuse(name, cause, hint)
+                refuse(name, cause, hint, site_wide=name not in unchanged)
         fingerprint = found[site.master.name].master_finger if site.master.name in found else None
         if not new_master and fingerprint is not None and data.cached_master not in ("", fingerprint):
             ours = fingerprint or "not generated yet"
@@ -153,6 +163,17 @@ def refusals(
     return conflicts
 
 
+def _unchanged_nodes(site: Site, master: Membership | None) -> set[str]:
+    """Return the nodes, other than the master, that the master has accepted and serves with their present address."""
+    served = settings(master.site) if master else {}
+    nodes = served.get("nodes")
+    if not master or served.get("cluster") != site.cluster or not isinstance(nodes, dict):
+        return set()
+    addresses = {name: entry.get("address") for name, entry in nodes.items() if isinstance(entry, dict)}
+    same = {name for name, node in site.nodes.items() if addresses.get(name) == node.address}
+    return same.intersection(master.accepted) - {site.master.name}
+
+
 def _moved(site: Site, data: Membership) -> bool:
     """Return whether a board of this cluster uses a different node as Salt master than the site file specifies."""
     others = [node.address for node in site.nodes.values() if node.name != site.master.name]
@@ -161,9 +182,11 @@ def _moved(site: Site, data: Membership) -> bool:
 
 def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: set[str]) -> Iterator[tuple[str, str]]:
     """Yield (cause, hint) for each conflict of the site file with the one that the board serves as a Salt master."""
-    served = Document(data.site).data if data.site else None
-    body = served.get(TOP) if isinstance(served, dict) else None
-    if not isinstance(body, dict):
+    if not data.site:
+        return
+    # Only the master's text is parsed: YAML aliases can make a short text take for ever.
+    body = settings(data.site) if name == site.master.name else {"cluster": data.cluster or site.cluster}
+    if not body:
         return
     cluster, nodes = str(body.get("cluster", "")), body.get("nodes")
     if cluster != site.cluster:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import subprocess
 import threading
+from dataclasses import replace
+from ipaddress import ip_address
 from typing import Any
 
 from rpiomega.errors import NodeError, Stopped
@@ -14,9 +15,9 @@ from rpiomega.node.steps.rootfs import Rootfs
 from rpiomega.node.steps.sshd import Sshd
 from rpiomega.node.steps.swap import Swap
 from rpiomega.node.steps.timezone import Timezone
-from rpiomega.remote import known_hosts, reach
+from rpiomega.remote import boundary, known_hosts, reach
 from rpiomega.remote.node import Node, Outcome
-from rpiomega.remote.ssh import COMMAND_TIMEOUT, Pool, Remote, SshError
+from rpiomega.remote.ssh import COMMAND_TIMEOUT, MAX_LOGIN_BYTES, Pool, Remote, SshError
 from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
 
@@ -53,7 +54,7 @@ class Identities:
         try:
             remote = reach.board(pool, site, node, any_mark=True)
             remote.connect(0)
-            data = Node(remote).step(ReadIdentity(), dry_run=True)
+            data = proven(remote, Node(remote).step(ReadIdentity(), dry_run=True))
         except (NodeError, Stopped):
             return
         with self._lock:
@@ -81,6 +82,17 @@ class Identities:
             if not found:
                 self._identities[name] = own
             return found
+
+
+def proven(remote: Remote, identity: Identity) -> Identity:
+    """Return an identity with only the host keys that known_hosts has for the board, if it has any.
+
+    Host keys are public. A worker that claimed those of another node would make that node seem to be its clone.
+    """
+    known = known_hosts.fingerprints(remote)
+    if not known:
+        return identity
+    return replace(identity, host_keys={kind: key for kind, key in identity.host_keys.items() if key in known})
 
 
 def renew(node: Node, same: dict[str, str], force: bool, dry_run: bool = False) -> Outcome[list[str]]:
@@ -119,13 +131,22 @@ def renamed(remote: Remote, name: str) -> Remote:
         return remote
     # Client's address and port, then the board's (sshd(8), ENVIRONMENT).
     here = remote.run("echo $SSH_CONNECTION").stdout.decode(errors="replace").split()[2:3]
-    new = remote.moved(*(address for address in here if "%" not in address), f"{name}.local")
+    new = remote.moved(*filter(_is_address, here), f"{name}.local")
     try:
         new.connect(RENAMED_TIMEOUT)
     except SshError as error:
         remote.log(f"no new connection since the board is called {name}: {error.message}")
         return remote
     return new
+
+
+def _is_address(text: str) -> bool:
+    """Return whether a text is an IP address without a scope. ssh may pass a destination to a shell (ProxyCommand)."""
+    try:
+        ip_address(text)
+    except ValueError:
+        return False
+    return "%" not in text
 
 
 def prove_key(remote: Remote) -> bool:
@@ -140,8 +161,4 @@ def prove_key(remote: Remote) -> bool:
         "-o",
         "PasswordAuthentication=no",
     ]
-    try:
-        done = subprocess.run(line, stdin=subprocess.DEVNULL, capture_output=True, timeout=COMMAND_TIMEOUT, check=False)
-    except subprocess.TimeoutExpired:
-        raise SshError("timeout", f"{remote.at} did not answer within {COMMAND_TIMEOUT} s", "try again later") from None
-    return done.returncode == 0
+    return boundary.run(line, remote.pool.environment(), remote.at, COMMAND_TIMEOUT, MAX_LOGIN_BYTES).returncode == 0

@@ -59,7 +59,7 @@ def configure(remote: Remote, on_event: Event, job: Network, dry_run: bool = Fal
         if not dry_run:
             known_hosts.remember_address(remote, address)
         return remote, ""
-    before, rollback_at = ", ".join(data.before) or "none", time.monotonic() + data.remaining
+    before, rollback_at = ", ".join(data.before) or "none", time.monotonic() + min(data.remaining, job.timeout)
     try:
         new = _activate(remote, address, data.activate_command, rollback_at - MARGIN)
         Node(new, on_event).step(NetworkConfirm(data.pending))

@@ -6,17 +6,15 @@ version.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import hashlib
 import io
 import json
 import shlex
 import subprocess
-import threading
 import time
 import zipfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +24,8 @@ from omega.core import apt_rules, layout
 from omega.core.process import last_line
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.step import Step
+from rpiomega.remote import boundary
+from rpiomega.remote.boundary import Event
 from rpiomega.remote.ssh import Remote, SshError, classify
 
 # Exit codes of the launcher, for errors before Python runs on the board.
@@ -108,8 +108,10 @@ def zipapp() -> bytes:
 def pipe(remote: Remote, job: dict[str, Any]) -> subprocess.Popen[bytes]:
     """Start one end of a volume copy (`rpiomega.node.volume.pipe`); return its process, which the caller ends."""
     process = remote.start(launcher(install=False))
-    if any(event["event"] == "ready" for event in _events(process)):
-        _send(process, _line(job))
+    assert process.stdout
+    lines = iter(functools.partial(process.stdout.readline, boundary.MAX_EVENT_BYTES), b"")
+    if any(event["event"] == "ready" for event in _events(process, lines, steps=0)):
+        boundary.send(process, _line(job))
     return process
 
 
@@ -117,89 +119,65 @@ def _line(job: dict[str, Any]) -> bytes:
     return json.dumps(job).encode() + b"\n"
 
 
-def _send(process: subprocess.Popen[bytes], data: bytes) -> None:
-    """Write to the standard input of a launcher."""
-    assert process.stdin
-    with contextlib.suppress(OSError, ValueError):  # ssh has exited and reports why, or `hang_up` closed the pipe
-        process.stdin.write(data)
-        process.stdin.flush()
-
-
 def run(
     remote: Remote,
     steps: Sequence[Step[Any]],
-    on_event: Callable[[dict[str, Any]], None],
+    on_event: Callable[[Event], None],
+    timeout: float,
     dry_run: bool = False,
     read_only: bool = False,
-) -> list[dict[str, Any]]:
-    """Run `steps` on a board, call `on_event` with each event, and return the ``done`` events in order.
+) -> list[Event]:
+    """Run `steps` on a board, call `on_event` with each validated event, and return the ``done`` events in order.
 
     A job that may change the board installs Python first if it is missing.
 
+    :param timeout: seconds until the workstation disconnects
     :param read_only: the steps change nothing, so Ctrl-C need not wait for them; implied by `dry_run`
     :raises NodeError: a step failed; SshError if the connection did; Stopped if the user cancelled
     """
     install = not dry_run and any(step.locks for step in steps)
     process = remote.start(launcher(install), read_only=dry_run or read_only)
-    errors: list[bytes] = []
-    reader = threading.Thread(
-        target=lambda: errors.append(process.stderr.read() if process.stderr else b""), daemon=True
-    )
-    reader.start()
-
-    def begin() -> None:
-        _send(process, _line({"steps": [step.to_json() for step in steps], "dry_run": dry_run, "now": time.time()}))
-
+    output = boundary.Output(process, remote.at, timeout, boundary.MAX_JOB_BYTES)
+    done, failed = [], None
     try:
-        done, failed = _listen(process, begin, on_event)
+        for event in _events(process, output.lines(), len(steps)):
+            kind = event["event"]
+            if kind == "ready":
+                job = {"steps": [step.to_json() for step in steps], "dry_run": dry_run, "now": time.time()}
+                boundary.send(process, _line(job))
+                continue
+            if kind == "done":
+                done.append(event)
+            elif kind == "failed":
+                failed = NodeError(event["message"], event["hint"], event["step"])
+            on_event(event)
+            if kind in ("result", "barrier"):
+                boundary.send(process, b"\n")  # acknowledge it, see the steps `Call` and `ProbePorts`
     except KeyboardInterrupt:
         remote.pool.cancel()
+        process.wait()
         raise
     finally:
-        process.wait()
+        output.abort()
         remote.ended(process)
-    reader.join(timeout=5)
     if remote.pool.stop.is_set():
         raise Stopped
     if failed:
         raise failed
     if process.returncode:
-        raise _launch_error(process.returncode, b"".join(errors).decode(errors="replace"), remote)
+        raise _launch_error(process.returncode, output.stderr.decode(errors="replace"), remote)
     return done
 
 
-def _events(process: subprocess.Popen[bytes]) -> Iterator[dict[str, Any]]:
+def _events(process: subprocess.Popen[bytes], lines: Iterable[bytes], steps: int) -> Iterator[Event]:
     """Yield the agent's events. Send the zipapp, preceded by its size in bytes, if the launcher asks for it."""
-    for line in process.stdout or ():
-        try:
-            event = json.loads(line)
-            kind = event["event"]
-        except (ValueError, KeyError, TypeError):
-            continue  # output of a login script
-        if kind == "upload":
-            _send(process, b"%d\n" % len(zipapp()) + zipapp())
+    protocol = boundary.Protocol(steps)
+    for event in filter(None, map(boundary.parse, lines)):
+        protocol.count(event)
+        if event["event"] == "upload":
+            boundary.send(process, b"%d\n" % len(zipapp()) + zipapp())
         else:
             yield event
-
-
-def _listen(
-    process: subprocess.Popen[bytes], begin: Callable[[], None], on_event: Callable[[dict[str, Any]], None]
-) -> tuple[list[dict[str, Any]], NodeError | None]:
-    """Call `begin` when the agent is ready for its job; return (the ``done`` events, the error)."""
-    done, failed = [], None
-    for event in _events(process):
-        kind = event["event"]
-        if kind == "ready":
-            begin()
-            continue
-        if kind == "done":
-            done.append(event)
-        elif kind == "failed":
-            failed = NodeError(event["message"], event["hint"], event["step"])
-        on_event(event)
-        if kind in ("result", "barrier"):
-            _send(process, b"\n")  # acknowledge it, see the steps `Call` and `ProbePorts`
-    return done, failed
 
 
 def _launch_error(code: int, stderr: str, remote: Remote) -> SshError:

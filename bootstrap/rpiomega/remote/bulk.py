@@ -20,8 +20,9 @@ from rich.table import Table
 from rich.text import Text
 
 from rpiomega.errors import NodeError, NodesFailed, Stopped
+from rpiomega.remote.report import printable
 
-MAX_LOG_SIZE = 5_000_000  # bytes; a larger log is rotated to NAME.log.1 when it is next opened
+MAX_LOG_SIZE = 5_000_000  # bytes; a larger log is rotated to NAME.log.1
 HEARTBEAT_INTERVAL = 30  # seconds between progress lines when there is no live table
 STYLES = {"failed": "red", "done": "green", "stopped": "yellow"}
 
@@ -32,17 +33,20 @@ class Log:
     def __init__(self, path: Path):
         self.path = path
         self.error = ""
-        with contextlib.suppress(OSError):  # there is no log yet, or another command has just rotated it
-            if path.stat().st_size > MAX_LOG_SIZE:
-                path.replace(f"{path}.1")
 
-    def write(self, line: str) -> None:
-        """Append a line with a timestamp. Never raises: a full disk must not leave a node half configured."""
+    def write(self, text: str) -> None:
+        """Append a text with a timestamp, escaped; its further lines are indented.
+
+        Never raises: a full disk must not leave a node half configured.
+        """
+        with contextlib.suppress(OSError):  # there is no log yet, or another command has just rotated it
+            if self.path.stat().st_size > MAX_LOG_SIZE:
+                self.path.replace(f"{self.path}.1")
+        entry = "\n  ".join(map(printable, text[:MAX_LOG_SIZE].split("\n")))
         try:
             handle = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-            # Diffs of a node's files may contain invalid UTF-8.
-            with open(handle, "a", encoding="utf-8", errors="backslashreplace") as file:
-                file.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {line}\n")
+            with open(handle, "a", encoding="utf-8") as file:
+                file.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {entry}\n")
         except OSError as error:
             self.error = error.strerror or str(error)
 
@@ -83,7 +87,7 @@ class Row:
 
     def event(self, event: dict[str, Any]) -> None:
         """Log an event of a job on the node, and update the row."""
-        self._emit({"node": self.name, **event})
+        self._emit({**event, "node": self.name})
         kind, step = event["event"], event.get("step", "")
         if kind == "log":
             self.log(event["text"])
@@ -129,8 +133,8 @@ class Row:
         if detail := event.get("detail"):
             self._set_detail(detail)
 
-    def _set_detail(self, detail: object) -> None:
-        self.detail = "".join(char if char.isprintable() else " " for char in str(detail))
+    def _set_detail(self, detail: str) -> None:
+        self.detail = detail
         self.log(self.detail)
 
     @property
@@ -269,14 +273,14 @@ class Bulk:
     def _emit(self, event: dict[str, Any]) -> None:
         """Pass an event to `on_event`. The output of programs goes only to the log."""
         if self.on_event and event["event"] != "log":
-            self._output(self.on_event, {"time": round(time.time(), 3), **event})
+            self._output(self.on_event, {**event, "time": round(time.time(), 3)})
 
     def _line(self, text: str) -> None:
         if self.print_lines:
             self._print(text)
 
     def _print(self, text: str) -> None:
-        self._output(self.console.print, text, markup=False, highlight=False, soft_wrap=True)
+        self._output(self.console.print, text, highlight=False, soft_wrap=True)
 
     def _output(self, write: Callable[..., None], *arguments: Any, **options: Any) -> None:
         with self._lock:
@@ -302,7 +306,6 @@ class Bulk:
     def _table(self) -> Table:
         table = Table("node", "step", "state", "changed", "s", box=None)
         for row in self.rows.values():
-            state = f"[{STYLES[row.state]}]{row.state}[/]" if row.state in STYLES else row.state
-            step = Text(row.activity)  # not markup: the node sends the detail
-            table.add_row(row.name, step, state, " ".join(row.changed), f"{row.seconds:.0f}")
+            state = Text(row.state, STYLES.get(row.state, ""))
+            table.add_row(row.name, row.activity, state, " ".join(row.changed), f"{row.seconds:.0f}")
         return table

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import os
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rpiomega.remote import ssh_config
+from rpiomega.remote import boundary, ssh_config
 
 if TYPE_CHECKING:
     from rpiomega.remote.ssh import Remote
 
 Keys = set[tuple[str, str]]
+PUBLIC_KEY = re.compile(r"[a-z][a-z0-9@.-]{1,63} [A-Za-z0-9+/]{1,4096}={0,2}")
+MAX_HOST_KEYS = 8
 
 
 def keys(name: str, paths: list[str]) -> Keys:
@@ -31,6 +36,14 @@ def fingerprint(path: Path) -> str:
     """Return the fingerprint of the first key in a file of known hosts ("SHA256:..."), empty if there is none."""
     words = ssh_config.run("ssh-keygen", "-l", "-f", str(path)).stdout.split()
     return next((word for word in words if word.startswith("SHA256:")), "")
+
+
+def fingerprints(remote: Remote) -> set[str]:
+    """Return the fingerprints ("SHA256:...") of the host keys that are stored for a connected board."""
+    config = remote.effective()
+    stored = keys(ssh_config.known_as(config), remote.files(config))
+    digests = [hashlib.sha256(base64.b64decode(key)).digest() for _, key in stored]
+    return {"SHA256:" + base64.b64encode(digest).decode().rstrip("=") for digest in digests}
 
 
 def forget(name: str, path: str) -> None:
@@ -58,7 +71,12 @@ def remember_address(remote: Remote, address: str) -> None:
 
 
 def replace(remote: Remote, public: list[str]) -> None:
-    """Replace a board's keys by `public` (lines "type key"), under every name it is reached at."""
+    """Replace a board's keys by `public` (lines "type key"), under every name it is reached at.
+
+    :raises SshError: ``invalid_answer``: a key has another form, and could add a line for another host
+    """
+    if len(public) > MAX_HOST_KEYS or not all(PUBLIC_KEY.fullmatch(key) for key in public):
+        raise boundary.invalid("its new host keys are not public keys")
     config = remote.effective()
     # A board is known by its alias in ssh_config, by the name it was reached at, and by its address.
     names = {ssh_config.known_as(remote.effective(at)) for at in {remote.at, *remote.destinations}}

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
+import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
-from rpiomega.errors import CallError, NodeError
-from rpiomega.node import schema
+from rpiomega.errors import CallError, NodeError, about_node
 from rpiomega.node.step import Step
 from rpiomega.node.steps.call import Call, CallResult, Request
 from rpiomega.remote import agent
-from rpiomega.remote.report import printable
+from rpiomega.remote.boundary import decode, invalid
 from rpiomega.remote.ssh import Remote, SshError
 
 Result = TypeVar("Result")
 Event = dict[str, Any]
 MAX_RECONNECTS = 5  # in a row, without progress in between
+# Seconds until the workstation gives up on a node that keeps its connection open. Steps and functions have their own,
+# shorter timeouts, so these only end the wait for a node that is stuck or hostile.
+QUERY_TIMEOUT = 300.0  # of a dry run
+JOB_TIMEOUT = 12 * 3600.0
+CALL_TIMEOUT = 7 * 86400.0  # of a call without a timeout, such as a restore
 
 
 @dataclass(frozen=True)
@@ -75,14 +81,17 @@ class Node:
         :param dry_run: change nothing: apply no step, do not take the board's lock, do not install Python
         :raises NodeError: a step failed, or its result is invalid
         """
-        events = agent.run(self.remote, steps, self.on_event, dry_run)
-        if len(events) != len(steps):
-            raise _invalid(f"{len(events)} results for {len(steps)} steps")
-        return Outcomes({type(step): _outcome(step, event) for step, event in zip(steps, events)})
+        with self._attributed():
+            events = agent.run(self.remote, steps, self.on_event, _timeout(steps, dry_run), dry_run)
+            if len(events) != len(steps):
+                raise invalid(f"{len(events)} results for {len(steps)} steps")
+            return Outcomes({type(step): _outcome(step, event) for step, event in zip(steps, events)})
 
     def follow(self, step: Step[Result]) -> Result:
         """Run a read-only step that waits for something on the node; run it again if the connection is lost."""
-        return self._reconnecting(lambda on_event: Node(self.remote, on_event).step(step, dry_run=True))
+        return self._reconnecting(
+            lambda on_event: Node(self.remote, on_event).step(step, dry_run=True), _timeout([step], dry_run=True)
+        )
 
     def call(
         self,
@@ -112,8 +121,8 @@ class Node:
         :param cleanup: with `detach`, a function to run with ``--local`` after the job, also if the job was killed
         :param read_only: the function changes nothing, so after Ctrl-C the call does not wait for it
         :param keywords: the function's arguments, as JSON values
-        :return: the function's return value as JSON, whatever ``retcode`` it has set. It is untrusted input: validate
-            it, for example with `rpiomega.node.schema.decode`.
+        :return: the function's return value as JSON, whatever ``retcode`` it has set. It is untrusted input: pass
+            that of a worker to `rpiomega.remote.boundary.decode`.
         :raises CallError: the function did not return
         """
         if cleanup and not detach:
@@ -121,14 +130,26 @@ class Node:
         request = Request(function, {**(arguments or {}), **keywords}, local, detach, timeout, cleanup)
         job = _Job(self.remote, request, read_only)
         self.on_event({"event": "start", "step": function})
-        result = self._reconnecting(job.run) if detach else job.run(self.on_event)
-        if result.failure:
-            raise CallError(result.failure.kind, printable(result.failure.message), printable(result.failure.hint))
+        with self._attributed():
+            result = self._reconnecting(job.run, job.timeout) if detach else job.run(self.on_event)
+            if result.failure:
+                raise CallError(result.failure.kind, result.failure.message, result.failure.hint)
         return result.value
 
-    def _reconnecting(self, attempt: Callable[[Callable[[Event], None]], Result]) -> Result:
-        """Return ``attempt(on_event)``; after a lost connection, reconnect and call it again."""
-        reconnects = 0
+    @contextlib.contextmanager
+    def _attributed(self) -> Iterator[None]:
+        """Name the node in an invalid answer and in any error of a worker, whose text must not pass for another's."""
+        try:
+            yield
+        except NodeError as error:
+            if not self.remote.is_worker and error.kind != "invalid_answer":
+                raise
+            with about_node(self.remote.name):
+                raise
+
+    def _reconnecting(self, attempt: Callable[[Callable[[Event], None]], Result], timeout: float) -> Result:
+        """Return ``attempt(on_event)``; after a lost connection within `timeout` seconds, reconnect and try again."""
+        reconnects, deadline = 0, time.monotonic() + timeout
 
         def on_event(event: Event) -> None:
             nonlocal reconnects
@@ -141,7 +162,7 @@ class Node:
                 return attempt(on_event)
             except SshError as error:
                 reconnects += 1
-                if not error.transient or reconnects > MAX_RECONNECTS:
+                if not error.transient or reconnects > MAX_RECONNECTS or time.monotonic() > deadline:
                     raise
                 self.remote.log(f"connection lost ({error.message}): the job continues on the node, reconnecting")
                 self.remote.end_master()
@@ -152,6 +173,7 @@ class _Job:
     """The workstation's state of one call, which outlives a connection."""
 
     def __init__(self, remote: Remote, request: Request, read_only: bool):
+        self.timeout = request.timeout + QUERY_TIMEOUT if request.timeout else CALL_TIMEOUT
         self._remote = remote
         self._read_only = read_only
         self._step = Call(request, uuid.uuid4().hex)
@@ -161,23 +183,27 @@ class _Job:
         """Start the job or resume following it; return its result."""
         try:
             agent.run(
-                self._remote, [self._step], lambda event: self._handle(event, on_event), read_only=self._read_only
+                self._remote,
+                [self._step],
+                lambda event: self._handle(event, on_event),
+                self.timeout,
+                read_only=self._read_only,
             )
         except SshError:
             if self._result is None:
                 raise
         if self._result is None:
-            raise _invalid(f"no result of {self._step.request.function}")
+            raise invalid(f"no result of {self._step.request.function}")
         return self._result
 
     def _handle(self, event: Event, on_event: Callable[[Event], None]) -> None:
         kind, function = event["event"], self._step.request.function
         if kind == "job":
-            self._step = replace(self._step, job_id=decode(str, event.get("id"), "job"), started=True)
+            self._step = replace(self._step, job_id=event["id"], started=True)
             if event.get("attached"):
                 on_event({"event": "note", "step": function, "text": f"{function} was already running: reattached"})
         elif kind == "result":
-            self._result = decode(CallResult, event.get("result"), function)
+            self._result = decode(CallResult, event["result"], function)
         elif kind in ("progress", "note", "waiting"):
             self._step = replace(self._step, offset=decode(int, event.pop("offset", None), "offset"))
             on_event({"step": function, **event})
@@ -185,23 +211,10 @@ class _Job:
             on_event(event)
 
 
+def _timeout(steps: Sequence[Step[Any]], dry_run: bool) -> float:
+    return (QUERY_TIMEOUT if dry_run else JOB_TIMEOUT) + sum(step.wait_timeout for step in steps)
+
+
 def _outcome(step: Step[Result], event: Event) -> Outcome[Result]:
-    name = step.step_name
-    return Outcome(
-        status=decode(str, event.get("status"), f"{name}.status"),
-        diff=decode(list[str], event.get("diff"), f"{name}.diff"),
-        reboot=decode(str, event.get("reboot"), f"{name}.reboot"),
-        result=decode(step.result_type(), event.get("data"), name),
-    )
-
-
-def decode(kind: Any, value: Any, path: str) -> Any:
-    """Return a value from a node as the type `kind`; see `rpiomega.node.schema.decode`. Raise NodeError."""
-    try:
-        return schema.decode(kind, value, path)
-    except ValueError as error:
-        raise _invalid(str(error)) from None
-
-
-def _invalid(problem: str) -> NodeError:
-    return NodeError(f"the node sent an invalid answer: {printable(problem)}", "see this node's log")
+    result = decode(step.result_type(), event["data"], step.step_name)
+    return Outcome(event["status"], event["diff"], event["reboot"], result)

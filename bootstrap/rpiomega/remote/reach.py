@@ -85,6 +85,16 @@ class Board(Remote):
     any_mark: bool = False
     machine: Machine | None = None
 
+    @property
+    def name(self) -> str:
+        """Return the node's name."""
+        return self.node.name
+
+    @property
+    def is_worker(self) -> bool:
+        """Return whether the site file gives the node neither the role manager nor the role master."""
+        return not {"manager", "master"} & set(self.node.roles)
+
     def inherit_host_settings(self) -> None:
         """Apply the ssh_config settings of the node's `host` (port, jump host, key) to its address as well.
 
@@ -196,7 +206,6 @@ class Board(Remote):
             "GlobalKnownHostsFile": "/dev/null",
             "StrictHostKeyChecking": "accept-new",
             "HashKnownHosts": "no",
-            "UpdateHostKeys": "no",
             "CheckHostIP": "no",
             "ControlMaster": "no",
             "ControlPath": "none",

@@ -1,4 +1,8 @@
-"""Formatting of results for the terminal."""
+"""Formatting of results for the terminal.
+
+Any text may come from a node. `write` and `Terminal` therefore escape all that they print, including line breaks, with
+which a node could print a line that seems to be about another node.
+"""
 
 from __future__ import annotations
 
@@ -6,25 +10,38 @@ import re
 import sys
 import time
 from collections.abc import Iterable
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
 
 from omega.core import rfc3339
-from rpiomega.remote.bulk import Bulk
+
+if TYPE_CHECKING:
+    from rpiomega.remote.bulk import Bulk
+
+MAX_LINE = 4000  # characters
+
+
+class Terminal(Console):
+    """A console that prints each string, also in a table, as `printable` text without markup. Use `Text` for styles."""
+
+    def render_str(self, text: str, **options: Any) -> Text:
+        """Convert a string to `Text`; rich calls this for every string that it prints or measures."""
+        return super().render_str(printable(text), **{**options, "markup": False, "emoji": False})
 
 
 def console(stderr: bool = False) -> Console:
     """Return a console for standard output or error. Without a terminal it is 200 columns wide, to avoid truncation."""
     if (sys.stderr if stderr else sys.stdout).isatty():
-        return Console(stderr=stderr)
-    return Console(stderr=stderr, width=200, force_terminal=False)
+        return Terminal(stderr=stderr)
+    return Terminal(stderr=stderr, width=200, force_terminal=False)
 
 
 def write(stream: TextIO, lines: Iterable[str]) -> None:
-    """Write lines without rich, which would expand the tabs in a diff. Invalid UTF-8 is written as escapes."""
-    stream.write("".join(f"{line}\n" for line in lines).encode("utf-8", "backslashreplace").decode())
+    """Write `printable` lines without rich, which would expand the tabs in a diff."""
+    stream.write("".join(f"{printable(line)}\n" for line in lines))
     stream.flush()
 
 
@@ -44,7 +61,9 @@ def keys(out: Console, minion_keys: list[Any]) -> None:
         return
     table = Table("node", "key", "on the minion / on the master", box=None)
     for key in minion_keys:
-        table.add_row(key.name, key.state, f"{key.fingerprint}\n" + ("\n".join(key.on_master.values()) or "none"))
+        table.add_row(key.name, key.state, key.fingerprint)
+        for fingerprint in key.on_master.values() or ["none"]:
+            table.add_row("", "", fingerprint)
     out.print(table)
 
 
@@ -78,7 +97,10 @@ def local(text: str) -> str:
     """Convert the UTC times in a text (``2026-01-02T18:00:00Z``) to the workstation's time zone."""
 
     def convert(match: re.Match[str]) -> str:
-        return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(rfc3339.seconds(match[0])))
+        try:
+            return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(rfc3339.seconds(match[0])))
+        except ValueError:  # there is no such date
+            return match[0]
 
     return re.sub(r"\b\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\dZ", convert, text)
 
@@ -92,7 +114,13 @@ def size(number: float) -> str:
 
 
 def printable(text: str) -> str:
-    """Escape the control characters and invalid UTF-8 in a text, such as a file name."""
-    return "".join(
-        char if char.isprintable() else char.encode("unicode_escape", "surrogatepass").decode() for char in text
-    )
+    """Return a text as one harmless line.
+
+    Escapes control characters other than the tab, format characters such as bidi overrides, and invalid UTF-8. A text
+    of more than MAX_LINE characters loses its middle, because either end may name the node.
+    """
+    if len(text) > MAX_LINE:
+        text = f"{text[: MAX_LINE // 2]} ... {text[-MAX_LINE // 2 :]}"
+    if text.isprintable():
+        return text
+    return "".join(char if char.isprintable() or char == "\t" else ascii(char)[1:-1] for char in text)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import os
 import re
 import shlex
@@ -15,12 +16,12 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from omega.core.polling import TimedOut, until
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.remote import ssh_config
-from rpiomega.remote.ssh_config import Settings
+from rpiomega.remote import boundary, ssh_config
+from rpiomega.remote.ssh_config import NO_MULTIPLEXING, Settings
 from rpiomega.remote.ssh_errors import SshError, classify, classify_jump, most_relevant
 
 __all__ = ["Pool", "Remote", "Settings", "SshError", "classify", "shell"]
@@ -33,6 +34,9 @@ HANDSHAKE_TIMED_OUT = re.compile(rb"timed out during banner exchange|Connection 
 # Seconds between keepalives, and how many may go unanswered. A busy board replies within this minute.
 ALIVE_INTERVAL, ALIVE_COUNT = 10, 6
 PAUSE = 1.0
+MAX_LOGIN_BYTES = 1 << 20  # of `Remote.ask`
+MAX_OUTPUT_BYTES = 96 << 20  # of `Remote.run`; the largest is the master's archive
+MAX_DOWNLOAD_BYTES = 1 << 30
 NO_HOST_KEYS_WARNING = (
     "ssh_config stores no host keys for {at} (UserKnownHostsFile), so a different machine at that address would go "
     "unnoticed; set users.known_hosts in the site file"
@@ -42,10 +46,6 @@ NO_HOST_KEYS_WARNING = (
 def shell(*words: str) -> str:
     """Quote and join words into a command for a remote POSIX shell."""
     return shlex.join(words)
-
-
-# Options for a connection that bypasses multiplexing.
-NO_MULTIPLEXING: dict[str, object] = {"ControlMaster": "no", "ControlPath": "none", "ControlPersist": "no"}
 
 
 class Pool:
@@ -92,6 +92,10 @@ class Pool:
         if line not in self._owners:
             self._owners[line] = ssh_config.effective(list(line))
         return self._owners[line]
+
+    def environment(self) -> dict[str, str]:
+        """Return the environment for ssh, for all destinations whose command line has been built."""
+        return ssh_config.environment(list(self._owners.values()))
 
     def warn(self, text: str) -> None:
         """Report something about the whole run to the user, once."""
@@ -142,6 +146,16 @@ class Remote:
     _running: list[subprocess.Popen[bytes]] = field(default_factory=list)
     _read_only: list[subprocess.Popen[bytes]] = field(default_factory=list)  # the read-only subset
 
+    @property
+    def name(self) -> str:
+        """Return the machine's name for error messages."""
+        return self.at or self.destinations[0]
+
+    @property
+    def is_worker(self) -> bool:
+        """Return whether the machine is a node that is neither a manager nor the master."""
+        return False
+
     def argv(
         self, *command: str, at: str = "", timeout: float = CONNECT_TIMEOUT, options: dict[str, object] | None = None
     ) -> list[str]:
@@ -163,7 +177,7 @@ class Remote:
             "ControlPath": self.control_path(at),
             "ControlPersist": 60,
             "LogLevel": "ERROR",
-            **ssh_config.NON_INTERACTIVE,
+            **ssh_config.overrides(config),
         }
         if self._discards_host_keys(config):
             self.pool.warn(NO_HOST_KEYS_WARNING.format(at=at))
@@ -283,12 +297,13 @@ class Remote:
         # A shared connection needs no login, and ConnectTimeout does not notice that its board has died.
         shared = "ControlPath" not in options and os.path.exists(self.control_path(at))
         limit = timeout + CONNECT_TIMEOUT * 2 if shared else COMMAND_TIMEOUT
-        result = self._run(self.argv(command, at=at, timeout=timeout, options=options), None, limit)
+        result = self._run(self.argv(command, at=at, timeout=timeout, options=options), None, limit, MAX_LOGIN_BYTES)
         # Through a proxy, a dead board causes the same message.
         if not HANDSHAKE_TIMED_OUT.search(result.stderr) or ssh_config.jump(self._owner(at)):
             return result
         self.log(f"{at} is up, but its SSH server is slow: waiting up to {BUSY_TIMEOUT} s")
-        result = self._run(self.argv(command, at=at, timeout=BUSY_TIMEOUT, options=options), None, COMMAND_TIMEOUT)
+        line = self.argv(command, at=at, timeout=BUSY_TIMEOUT, options=options)
+        result = self._run(line, None, COMMAND_TIMEOUT, MAX_LOGIN_BYTES)
         if HANDSHAKE_TIMED_OUT.search(result.stderr):
             cause = f"{at} is up, but too busy for an SSH login within {BUSY_TIMEOUT} s"
             raise SshError("busy", cause, "try again in a few minutes; if nothing changes, power-cycle the board")
@@ -298,7 +313,7 @@ class Remote:
         self, script: str, stdin: bytes | None = None, timeout: float = COMMAND_TIMEOUT
     ) -> subprocess.CompletedProcess[bytes]:
         """Run a POSIX shell script on the board; return its exit code and output (bytes). Raise SshError, Stopped."""
-        result = self._run(self.argv(shell("sh", "-c", script)), stdin, timeout)
+        result = self._run(self.argv(shell("sh", "-c", script)), stdin, timeout, MAX_OUTPUT_BYTES)
         if result.returncode == 255:
             raise classify(result.stderr.decode(errors="replace"), self.at, self.pool.settings)
         return result
@@ -318,8 +333,7 @@ class Remote:
         self.log(f"fetching {source}")
         script = self.as_root(shell("cat", "--", source))
         with target.open("wb") as stream:
-            process = self._start(self.argv(shell("sh", "-c", script)), stdout=stream)
-        self._copied(process, source, timeout)
+            self._copied(self._start(self.argv(shell("sh", "-c", script))), source, timeout, stream)
 
     def pipe_to(self, script: str, other: Remote, into: str, timeout: float = 1800) -> None:
         """Run `script` on this board and pipe its output into the script `into` on `other`.
@@ -334,8 +348,11 @@ class Remote:
         other._copied(sink, f"the data from {self.at}", timeout)
         self._copied(source, f"the data for {other.at}", timeout)
 
-    def _copied(self, process: subprocess.Popen[bytes], name: str, timeout: float) -> None:
-        stderr = self._finish(process, None, timeout)[1].decode(errors="replace")
+    def _copied(
+        self, process: subprocess.Popen[bytes], name: str, timeout: float, target: IO[bytes] | None = None
+    ) -> None:
+        max_bytes = MAX_DOWNLOAD_BYTES if target else MAX_LOGIN_BYTES
+        stderr = self._finish(process, target or io.BytesIO(), timeout, max_bytes).decode(errors="replace")
         if process.returncode == 255:
             raise classify(stderr, self.at, self.pool.settings)
         if "No space left" in stderr:
@@ -363,16 +380,16 @@ class Remote:
                 known.remove(process)
 
     def _start(
-        self, argv: list[str], stdin: Any = subprocess.DEVNULL, stdout: Any = subprocess.PIPE, read_only: bool = False
+        self, argv: list[str], stdin: Any = subprocess.DEVNULL, read_only: bool = False
     ) -> subprocess.Popen[bytes]:
         if self.pool.stop.is_set():
             raise Stopped
         # In a new session: Ctrl-C reaches only this program, which then ends its children in order.
         process = subprocess.Popen(
             argv,
-            env=ssh_config.environment(),
+            env=self.pool.environment(),
             stdin=stdin,
-            stdout=stdout,
+            stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             start_new_session=True,
         )
@@ -386,31 +403,29 @@ class Remote:
             raise Stopped
         return process
 
-    def _run(self, argv: list[str], stdin: bytes | None, timeout: float) -> subprocess.CompletedProcess[bytes]:
+    def _run(
+        self, argv: list[str], stdin: bytes | None, timeout: float, max_bytes: int
+    ) -> subprocess.CompletedProcess[bytes]:
         process = self._start(argv, stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE)
-        out, err = self._finish(process, stdin, timeout)
-        return subprocess.CompletedProcess(argv, process.returncode, out, err)
+        if stdin is not None:
+            boundary.send(process, stdin, close=True)
+        stdout = io.BytesIO()
+        stderr = self._finish(process, stdout, timeout, max_bytes)
+        return subprocess.CompletedProcess(argv, process.returncode, stdout.getvalue(), stderr)
 
-    def _finish(self, process: subprocess.Popen[bytes], stdin: bytes | None, timeout: float) -> tuple[bytes, bytes]:
+    def _finish(self, process: subprocess.Popen[bytes], target: IO[bytes], timeout: float, max_bytes: int) -> bytes:
+        """Copy the standard output of a process to `target` until it exits; return the end of its standard error."""
+        output = boundary.Output(process, self.at or self.destinations[0], timeout, max_bytes)
         try:
-            out, err = process.communicate(stdin, timeout=timeout)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
-            # communicate() would wait: the shared connection keeps the pipes open until the remote command ends.
-            for stream in (process.stdin, process.stdout, process.stderr):
-                if stream:
-                    stream.close()
-            raise SshError(
-                "timeout",
-                f"{self.at or self.destinations[0]} did not answer within {timeout:.0f} s",
-                "try ssh manually",
-            ) from None
+            target.writelines(output.chunks())
+        except (SshError, OSError):
+            output.abort()
+            raise
         finally:
             self.ended(process)
         if self.pool.stop.is_set() and process.returncode:
             raise Stopped
-        return out or b"", err or b""
+        return output.stderr
 
     def hang_up(self, read_only: bool = False) -> None:
         """Close the standard input of all running commands, which ends them on the board.

@@ -1,21 +1,30 @@
-"""Reads the user's ssh_config, and overrides the options that would break non-interactive commands."""
+"""Reads the user's ssh_config, and overrides the options that would break commands or lend something to a node."""
 
 from __future__ import annotations
 
+import fnmatch
 import os
 import subprocess
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-# Overrides for interactive settings (ssh_config(5)) that would replace our commands, run extra commands, or fail
-# because a forwarded local port is in use. The last three need OpenSSH 8.7.
-NON_INTERACTIVE = {
+# Overrides for the settings (ssh_config(5)) that would give a node access to the workstation, its keys or its network.
+ISOLATION = {
+    "ForwardAgent": "no",
+    "ForwardX11": "no",
+    "ClearAllForwardings": "yes",
+    "Tunnel": "no",
+    "PermitLocalCommand": "no",
+    "UpdateHostKeys": "no",
+    "SetEnv": "LC_ALL=C",  # there is no value for "nothing", and ssh uses only the first SetEnv
+}
+# A shared connection keeps the forwardings with which it was opened, so the user's own is never used.
+NO_MULTIPLEXING = {"ControlMaster": "no", "ControlPath": "none", "ControlPersist": "no"}
+# Overrides for interactive settings that would replace our commands. The last three need OpenSSH 8.7.
+_NON_INTERACTIVE = {
     "RemoteCommand": "none",
     "RequestTTY": "no",
-    "PermitLocalCommand": "no",
-    "ClearAllForwardings": "yes",
-    "ForwardX11": "no",
-    "Tunnel": "no",
     "NoHostAuthenticationForLocalhost": "no",
     "EscapeChar": "none",
     "SessionType": "default",
@@ -24,6 +33,8 @@ NON_INTERACTIVE = {
 }
 # Values of UserKnownHostsFile with which ssh stores no host keys.
 _NOWHERE = {"/dev/null", "none"}
+# Variables that ssh or a ProxyCommand needs, even if `SendEnv *` sends them.
+_REQUIRED_VARIABLES = {"HOME", "PATH", "SSH_AUTH_SOCK"}
 
 
 @dataclass(frozen=True)
@@ -37,9 +48,23 @@ class Settings:
     config: Path | None = None
 
 
-def environment() -> dict[str, str]:
-    """Return the environment for ssh and its tools: `ssh_errors` knows their messages in English only."""
-    return {**os.environ, "LC_ALL": "C"}
+def overrides(settings: dict[str, list[str]]) -> dict[str, str]:
+    """Return the options that every connection to a node needs. `settings`: the user's, see `effective`."""
+    options = ISOLATION | _NON_INTERACTIVE
+    if value(settings, "gssapidelegatecredentials") == "yes":  # an ssh without GSSAPI complains about the option
+        options["GSSAPIDelegateCredentials"] = "no"
+    return options
+
+
+def environment(settings: Iterable[dict[str, list[str]]] = ()) -> dict[str, str]:
+    """Return the environment for ssh and its tools: `ssh_errors` knows their messages in English only.
+
+    :param settings: the user's, for the destinations. The variables that their SendEnv names are left out, because no
+        option can cancel a SendEnv in ssh_config.
+    """
+    patterns = {pattern for each in settings for pattern in each.get("sendenv", [])}
+    sent = {name for pattern in patterns for name in fnmatch.filter(os.environ, pattern)} - _REQUIRED_VARIABLES
+    return {name: text for name, text in os.environ.items() if name not in sent} | {"LC_ALL": "C"}
 
 
 def run(*argv: str) -> subprocess.CompletedProcess[str]:

@@ -31,7 +31,7 @@ _CAUSES = [
         "name the right key in users.identity of the site file",
     ),
     (
-        r'Load key "(?P<key>.+)": (?P<reason>[^\r\n]+)[\s\S]*Permission denied',
+        r'(?m)^Load key "(?P<key>[^"\n]+)": (?P<reason>[^\r\n]+)\r?\n[\s\S]*Permission denied',
         "auth",
         "ssh cannot use the key {key}: {reason}",
         "set users.identity in the site file to a private key with mode 600",
@@ -82,7 +82,8 @@ class SshError(ClassifiedFailure, NodeError):
     """A connection, a login or a command over SSH failed.
 
     `kind`: unreachable, busy (up, but overloaded), silent (a ProxyCommand exited without a message), refused, host key,
-    auth, sudo, python, space, lost, timeout or other. A board that is down or still booting is one of TRANSIENT.
+    auth, sudo, python, space, lost, timeout, invalid_answer or other. A board that is down or still booting is one of
+    TRANSIENT.
     """
 
     TRANSIENT = frozenset({"unreachable", "busy", "silent", "refused", "lost"})

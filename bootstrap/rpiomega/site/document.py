@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 import yaml
 
@@ -10,6 +11,13 @@ from omega.site import file as site_file
 from rpiomega.site.errors import KeyPath, Problem
 
 TOP = "rpiomega"
+
+
+def settings(text: str) -> dict[str, Any]:
+    """Return the mapping below the top-level key of a site file; {} if the text has none."""
+    data = Document(text).data
+    body = data.get(TOP) if isinstance(data, dict) else None
+    return body if isinstance(body, dict) else {}
 
 
 def same_settings(text: str, other: str) -> bool:

@@ -299,7 +299,7 @@ class Replacement:
     def _end_maintenance(self) -> None:
         _, manager = connect_manager(self.session, avoid=self.name)
         if self.name in manager.call("swarm.maintenance"):
-            self.session.say(manager.call("swarm.undrain", node=self.name, detach=True)["comment"])
+            self.session.say(*manager.call("swarm.undrain", node=self.name, detach=True)["comment"].splitlines())
 
     def _finish(self) -> None:
         board.remove_marker(self.session.node(self.name).remote)

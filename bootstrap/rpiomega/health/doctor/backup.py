@@ -53,14 +53,14 @@ def check(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]
 
 def failure_cause(result: dict[str, Any]) -> str:
     """Return in one line why a backup or drill failed: its own cause, or those of its failed groups or checks."""
-    parts = [*result.get("groups", []), *result.get("checks", [])]
+    parts = [*(result.get("groups") or ()), *(result.get("checks") or ())]
     causes = [f"{part['name']}: {part.get('message', '')}" for part in parts if not part.get("ok")]
     return result.get("message") or "; ".join(causes) or "unknown cause"
 
 
 def backup_hint(result: dict[str, Any]) -> str:
     """Return the hint of a failed backup: its own, or those of its failed groups. Empty if there is none."""
-    hints = (group.get("hint", "") for group in result.get("groups", []) if not group.get("ok"))
+    hints = (group.get("hint", "") for group in result.get("groups") or () if not group.get("ok"))
     return result.get("hint") or steps(hints, "rpiomega backup status")
 
 
@@ -80,12 +80,12 @@ def _timers(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
         required.append(FORGET_TIMER)
     for timer in required:
         unit = facts.units.get(timer)
-        if not unit or unit["active"] == "active":
+        if not unit or unit.get("active") == "active":
             continue
-        if unit["load"] == "not-found":
+        if unit.get("load") == "not-found":
             state, hint = "not installed", apply_hint(name)
         else:
-            state, hint = unit["active"], f"on {name}: sudo systemctl enable --now {timer}"
+            state, hint = unit.get("active", "unknown"), f"on {name}: sudo systemctl enable --now {timer}"
         yield Finding(name, "backup-timer", "error", f"{timer} is {state}: {TIMERS[timer]}", hint)
 
 

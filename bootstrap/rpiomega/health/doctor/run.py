@@ -12,7 +12,7 @@ from rpiomega.health.doctor.evaluate import evaluate
 from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.steps.doctor import BARRIER_TIMEOUT, BoardFacts, Examine
-from rpiomega.remote import reach
+from rpiomega.remote import boundary, reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
 from rpiomega.remote.session import Session
@@ -70,6 +70,8 @@ def _probe_ports(
         step = steps[row.name]
         try:
             results = Node(remotes[row.name], on_event).step(step, dry_run=True)
+            if len(results) != len(step.outbound):
+                raise boundary.invalid(f"{len(results)} results for {len(step.outbound)} ports")
         except NodeError:
             barrier.abort()
             raise

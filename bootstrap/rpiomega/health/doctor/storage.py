@@ -35,7 +35,7 @@ def _space(node: str, path: str, state: FileSystem) -> Iterator[Finding]:
     message = f"only {state.free_mb} of {state.total_mb} MB free on {path}"
     if path.startswith("/boot"):
         if state.free_mb < BOOT_FREE_MB_WARNING:
-            hint = f"ls -la {path}; then remove the files that belong to neither the firmware nor the kernel"
+            hint = f"on {node}: ls -la {path}; then remove the files that belong to neither the firmware nor the kernel"
             yield Finding(node, "space", "warning", f"{message}: a kernel update will not fit", hint)
     elif state.free_mb < FREE_MB_WARNING:
         hint = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Iterator
 
@@ -156,7 +157,7 @@ def _split_swarm(cluster: ClusterView) -> Iterator[Finding]:
 
 def _swarm_init(cluster: ClusterView) -> Iterator[Finding]:
     if cluster.record.get("state") == "initializing":
-        name = cluster.record.get("by", "")
+        name = cluster.record.get("by") or ""
         message = "the swarm's initialisation did not finish; the other nodes are waiting for it"
         yield Finding(name, "swarm-init", "error", message, apply_hint(name))
 
@@ -229,8 +230,9 @@ def _remove_command(node: NodeEntry) -> str:
 
 def _removal_hint(cluster: ClusterView, node: NodeEntry) -> str:
     """Return how to remove a swarm node that is not in the site file."""
+    remove = f"rpiomega remove {shlex.quote(node.name)}"  # a node chooses its own hostname
     if node.name in cluster.published:
-        return f"rpiomega remove {node.name}"
+        return remove
     if node.state == "down":
         hint = f"on a manager: {_remove_command(node)}"
     else:
@@ -240,7 +242,7 @@ def _removal_hint(cluster: ClusterView, node: NodeEntry) -> str:
         )
     if cluster.published:  # Consul lists our nodes, and this is not one of them
         return hint
-    return f"if it was one of your nodes: rpiomega remove {node.name}; otherwise {hint}"
+    return f"if it was one of your nodes: {remove}; otherwise {hint}"
 
 
 def _hostname(cluster: ClusterView, node: NodeEntry) -> Iterator[Finding]:
@@ -280,7 +282,7 @@ def _salt_services(cluster: ClusterView, name: str) -> Iterator[Finding]:
         message = f"{unit} is not running"
         hint = f"rpiomega bootstrap {name}, or on {name}: sudo systemctl start {unit}"
         running_on = next((node for node, facts in cluster.facts.items() if facts.services.get(unit)), "")
-        if unit == "salt-master" and running_on:
+        if unit == "salt-master" and running_on and not cluster.facts[name].site:
             message = f"the site file makes this node the master, but salt-master runs on {running_on}"
             hint = f"rpiomega move-master {name}, or give the role master back to {running_on}"
         yield Finding(name, unit, "error", message, hint)

@@ -7,14 +7,13 @@ from typing import Any
 
 from rich.console import Console
 from rich.table import Table
-from rich.text import Text
 
 from rpiomega.health.doctor.backup import MAX_CLOCK_SKEW
 from rpiomega.health.finding import Finding, print_findings
 from rpiomega.health.status.view import ClusterView, Quorum
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.remote.report import age, count, printable
+from rpiomega.remote.report import age, count
 
 
 def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
@@ -48,8 +47,7 @@ def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
 def _service_table(cluster: ClusterView) -> Table:
     table = Table("SERVICE", "REPLICAS", "NODES", box=None, pad_edge=False, header_style="bold")
     for row in service_rows(cluster):
-        cells = (row["name"], f"{row['running']}/{row['desired']}", ", ".join(row["nodes"]))
-        table.add_row(*(Text(printable(cell)) for cell in cells))  # not markup: the nodes send the names
+        table.add_row(row["name"], f"{row['running']}/{row['desired']}", ", ".join(row["nodes"]))
     return table
 
 

@@ -1,4 +1,7 @@
-"""Combines the facts that the nodes report into one view of the cluster. Pure functions."""
+"""Combines the facts that the nodes report into one view of the cluster. Pure functions.
+
+A worker is believed only about itself. What it reports about the cluster is used only if no other node can report it.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from typing import Any
 from omega.core import quorum, rfc3339
 from rpiomega.errors import NodeError, is_busy
 from rpiomega.node.backup import BackupState
-from rpiomega.node.steps.cluster import ClusterStatus, Member, Published, SwarmNode
+from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Published, SwarmNode
 from rpiomega.node.steps.services import Service
 from rpiomega.remote.ssh_errors import SshError
 from rpiomega.site import Site
@@ -60,6 +63,7 @@ class ClusterView:
     facts: dict[str, ClusterStatus]
     unreachable: dict[str, NodeError]
     backups: dict[str, BackupState] = field(default_factory=dict)
+    managers: dict[str, ClusterStatus] = field(default_factory=dict)  # those that are believed about the swarm
     cluster_id: str = ""
     cluster_ids: dict[str, list[str]] = field(default_factory=dict)  # swarm ID -> its managers
     swarm_leader: str = ""
@@ -103,9 +107,8 @@ class ClusterView:
     @property
     def reporting_manager(self) -> str:
         """Return the manager whose list of services is used, preferably the leader; "" if no manager lists any."""
-        return next(
-            (name for name in (self.swarm_leader, *self.facts) if self.facts.get(name, ClusterStatus()).deployed), ""
-        )
+        candidates = [name for name in (self.swarm_leader, *self.managers) if name in self.managers]
+        return next((name for name in candidates if self.managers[name].deployed), "")
 
     @property
     def services(self) -> dict[str, Service]:
@@ -159,26 +162,27 @@ def compose(
     :param backups: node -> its backup state, if that was queried
     """
     cluster = ClusterView(site, facts, unreachable, backups or {})
-    _add_consul(cluster)
+    servers = {site.master.name, *(node.name for node in site.managers)}
+    agents = {name: status.consul for name, status in facts.items() if status.consul.members}
+    _add_consul(cluster, [consul for name, consul in agents.items() if name in servers] or list(agents.values()))
+    managers = {name: status for name, status in facts.items() if status.swarm.manager}
+    cluster.managers = {name: status for name, status in managers.items() if name in servers}
+    if not cluster.managers and servers <= facts.keys():  # the site file has new roles that were not applied yet
+        cluster.managers = managers
     _add_swarm(cluster)
     return cluster
 
 
 def _add_swarm(cluster: ClusterView) -> None:
-    managers = {name: facts for name, facts in cluster.facts.items() if facts.swarm.manager}
-    for name, facts in managers.items():
+    managers = cluster.managers
+    for name, facts in cluster.facts.items():
         # Without a leader the engine does not report the ID of its swarm.
-        if facts.swarm.cluster_id:
+        if facts.swarm.manager and facts.swarm.cluster_id:
             cluster.cluster_ids.setdefault(facts.swarm.cluster_id, []).append(name)
-    cluster.record = next((facts.consul.record for facts in cluster.facts.values() if facts.consul.record), {})
     recorded = cluster.record.get("cluster_id") or ""
-    largest = max(cluster.cluster_ids, key=lambda swarm_id: len(cluster.cluster_ids[swarm_id]), default="")
-    cluster.cluster_id = recorded if recorded in cluster.cluster_ids else largest or recorded
-    node_lists = [managers[name].nodes for name in cluster.cluster_ids.get(cluster.cluster_id, [])]
-    publications = (facts.consul.published for facts in cluster.facts.values())
-    cluster.published = next((published for published in publications if published), {})
-    records = (facts.consul.maintenance for facts in cluster.facts.values())
-    cluster.maintenance = next((record for record in records if record), {})
+    sizes = Counter(facts.swarm.cluster_id for facts in managers.values() if facts.swarm.cluster_id)
+    cluster.cluster_id = recorded if recorded in sizes or not sizes else sizes.most_common(1)[0][0]
+    node_lists = [facts.nodes for facts in managers.values() if sizes and facts.swarm.cluster_id == cluster.cluster_id]
     cluster.swarm_nodes = [_identify(cluster, node) for node in next((nodes for nodes in node_lists if nodes), [])]
     if cluster.swarm_nodes:
         voters = [node for node in cluster.swarm_nodes if node.manager]
@@ -210,14 +214,16 @@ def _identify(cluster: ClusterView, node: SwarmNode) -> NodeEntry:
     return NodeEntry(**{**vars(node), "hostname": hostname, "reachable": node.reachable and not offline, **identity})
 
 
-def _add_consul(cluster: ClusterView) -> None:
-    agents = {name: facts.consul for name, facts in cluster.facts.items() if facts.consul.members}
+def _add_consul(cluster: ClusterView, agents: list[Consul]) -> None:
     if not agents:
         return
-    leaders = Counter(consul.leader for consul in agents.values() if consul.leader)
+    cluster.record = next((consul.record for consul in agents if consul.record), {})
+    cluster.published = next((consul.published for consul in agents if consul.published), {})
+    cluster.maintenance = next((consul.maintenance for consul in agents if consul.maintenance), {})
+    leaders = Counter(consul.leader for consul in agents if consul.leader)
     address = leaders.most_common(1)[0][0] if leaders else ""
     # The node that sees the most members alive has the best view.
-    best = max(agents.values(), key=lambda consul: sum(member.state == "alive" for member in consul.members.values()))
+    best = max(agents, key=lambda consul: sum(member.state == "alive" for member in consul.members.values()))
     cluster.members = best.members
     names = {member.address: name for name, member in cluster.members.items()}
     cluster.consul_leader = names.get(address, address)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 import sys
 import tempfile
@@ -11,12 +10,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from rpiomega.errors import NodeError
+from rpiomega.remote import boundary
 from rpiomega.remote.ssh import Remote
-from rpiomega.remote.ssh_config import NON_INTERACTIVE, known_as, path_value, value
+from rpiomega.remote.ssh_config import environment, known_as, overrides, path_value, value
 from rpiomega.site import Node
 
 FOLDER = Path(__file__).parent / "suite"
 TIMEOUT = 3600.0  # seconds; a last resort, because SSH's keepalives detect a dead node
+MAX_OUTPUT_BYTES = 8 << 20  # of pytest
+# testinfra keeps all output of a command in memory. The limit is in KiB; macOS does not enforce it.
+LIMIT_MEMORY = ["sh", "-c", 'ulimit -d 1048576 2>/dev/null; exec "$@"', "sh"]
 OPTIONS = ["-q", "-p", "no:cacheprovider", "--tb=line"]
 # pytest's exit codes after a complete run: all passed, some failed, none selected.
 COMPLETED = (0, 1, 5)
@@ -60,7 +63,7 @@ class NodeResult:
 
 def listed(only: str = "") -> list[Check]:
     """Return the checks that match `only` (pytest's -k), without running them. Raise NodeError if there are none."""
-    process, rows = _pytest(["--collect-only", *(["-k", only] if only else [])])
+    process, rows = _pytest(["--collect-only", *(["-k", only] if only else [])], environment())
     if only and process.returncode:
         cause = (
             f"no check is named {only}"
@@ -83,7 +86,7 @@ def over_ssh(site_file: Path, node: Node, remote: Remote, only: str = "") -> lis
     config.write_text(ssh_config(remote, node.name))
     arguments = [f"--hosts=ssh://{node.name}", f"--ssh-config={config}", f"--site={site_file.resolve()}"]
     arguments += [] if remote.pool.settings.user == "root" else ["--sudo"]
-    process, rows = _pytest(arguments + (["-k", only] if only else []))
+    process, rows = _pytest(arguments + (["-k", only] if only else []), remote.pool.environment())
     if process.returncode not in COMPLETED:
         raise NodeError(
             f"the checks did not run: {_last_line(process)}", "run them by hand: docs/reference/verify.md", "verify"
@@ -97,7 +100,7 @@ def ssh_config(remote: Remote, name: str) -> str:
     lines = [f"Host {name}", f"    HostName {remote.at}", f"    User {settings.user}"]
     lines += [f"    Port {value(effective, 'port', '22')}", f"    HostKeyAlias {known_as(effective)}"]
     lines += [f'    ControlPath "{remote.control_path(remote.at)}"', "    BatchMode yes", "    LogLevel ERROR"]
-    lines += [f"    {key} {setting}" for key, setting in NON_INTERACTIVE.items()]
+    lines += [f"    {key} {setting}" for key, setting in overrides(effective).items()]
     for key in ("ProxyJump", "ProxyCommand"):
         lines += [f"    {key} {value(effective, key.lower())}"] if value(effective, key.lower()) else []
     if settings.identity:
@@ -108,16 +111,13 @@ def ssh_config(remote: Remote, name: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _pytest(arguments: list[str]) -> tuple[subprocess.CompletedProcess[str], list[Check]]:
+def _pytest(arguments: list[str], env: dict[str, str]) -> tuple[subprocess.CompletedProcess[str], list[Check]]:
     with tempfile.NamedTemporaryFile(prefix="rpiomega-verify-", suffix=".jsonl") as report:
         command = [sys.executable, "-m", "pytest", str(FOLDER), f"--rootdir={FOLDER}", f"--report={report.name}"]
-        env = {**os.environ, "PYTEST_ADDOPTS": ""}  # a `-k` there would deselect checks
-        try:
-            process = subprocess.run(
-                [*command, *OPTIONS, *arguments], env=env, capture_output=True, text=True, timeout=TIMEOUT, check=False
-            )
-        except subprocess.TimeoutExpired:
-            raise NodeError(f"the checks took more than {TIMEOUT:.0f} s", "rpiomega doctor", "verify") from None
+        env = {**env, "PYTEST_ADDOPTS": ""}  # a `-k` there would deselect checks
+        process = boundary.run(
+            [*LIMIT_MEMORY, *command, *OPTIONS, *arguments], env, "the node", TIMEOUT, MAX_OUTPUT_BYTES
+        )
         lines = Path(report.name).read_text(encoding="utf-8").splitlines()
         return process, [Check(**json.loads(line)) for line in lines]
 

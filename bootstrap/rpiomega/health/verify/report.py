@@ -15,10 +15,10 @@ def text(out: Console, results: dict[str, NodeResult], verbose: bool = False) ->
     """Print a line per node, followed by each failed check with its cause and hint."""
 
     def line(content: str, style: str | None = None) -> None:
-        out.print(content, style=style, markup=False, highlight=False, soft_wrap=True)
+        out.print(content, style=style, highlight=False, soft_wrap=True)
 
     for name, node in results.items():
-        out.print(f"[bold]{name}[/]: ", end="", highlight=False)
+        out.print(f"{name}: ", style="bold", end="", highlight=False)
         if node.error:
             line(f"FAILED: {node.error.message}", "red")
             line(f"  hint: {node.error.hint}")

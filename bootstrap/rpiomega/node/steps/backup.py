@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 
 from rpiomega.node import backup
-from rpiomega.node.backup import BackupState
+from rpiomega.node.backup import BackupState, JobResult
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
@@ -36,7 +36,7 @@ class BackupFollowResult:
     :param unit: the unit's state; see `rpiomega.node.backup.unit`
     """
 
-    result: Optional[dict[str, Any]]
+    result: Optional[JobResult]
     journal: str
     unit: dict[str, Any] = field(default_factory=dict)
 
@@ -112,6 +112,7 @@ class BackupFollow(Step[BackupFollowResult]):
     """
 
     step_name = "backup_follow"
+    wait_timeout = FOLLOW_TIMEOUT
 
     what: str
     before: str = ""

@@ -8,12 +8,13 @@ import glob
 import json
 import os
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any
 
 from omega.core import dockerd, service_data
 from rpiomega.node import api, mark, saved
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
+from rpiomega.node.schema import Keys, Name
 from rpiomega.node.step import Step
 from rpiomega.node.steps import services
 from rpiomega.node.steps.membership import served_site
@@ -24,7 +25,9 @@ PUBLISHED = "/v1/kv/rpiomega/swarm/nodes/?recurse&stale"
 MAINTENANCE = "/v1/kv/rpiomega/swarm/maintenance/?recurse&stale"
 # Consul's serf states by number (hashicorp/serf, serf/serf.go: MemberStatus).
 MEMBER = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}
+MAX_HOSTNAME = 253  # a worker reports its own, and must not make the answer of a manager too large
 B2 = "/usr/local/bin/b2"
+SwarmRecord = Annotated[dict[str, Any], Keys({}, state=str, by=Name, cluster_id=Name)]
 
 
 @dataclass(frozen=True)
@@ -34,9 +37,9 @@ class Swarm:
     error: str = ""
     state: str = ""
     manager: bool = False
-    node_id: str = ""
+    node_id: Name = ""
     address: str = ""
-    cluster_id: str = ""
+    cluster_id: Name = ""
     version: str = ""
     running: int = 0
 
@@ -48,7 +51,7 @@ class SwarmNode:
     `data`: its labels of services' data.
     """
 
-    id: str = ""
+    id: Name = ""
     name: str = ""
     state: str = ""
     manager: bool = False
@@ -82,9 +85,9 @@ class Consul:
     members: dict[str, Member] = field(default_factory=dict)
     leader: str = ""
     peers: list[str] = field(default_factory=list)
-    record: dict[str, Any] = field(default_factory=dict)
+    record: SwarmRecord = field(default_factory=dict)
     published: dict[str, Published] = field(default_factory=dict)
-    maintenance: dict[str, dict[str, str]] = field(default_factory=dict)
+    maintenance: dict[Name, dict[str, str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -227,7 +230,7 @@ def _node(node: dict[str, Any]) -> SwarmNode:
     return SwarmNode(
         id=node["ID"],
         # A node that has joined and not yet reported has no description.
-        name=(node.get("Description") or {}).get("Hostname") or node["ID"],
+        name=((node.get("Description") or {}).get("Hostname") or node["ID"])[:MAX_HOSTNAME],
         state=node["Status"]["State"],
         manager=bool(manager),
         # A reinstalled board answers at the address of its stale entry, so the engine still calls that one reachable.

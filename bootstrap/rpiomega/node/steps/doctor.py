@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 from rpiomega.node import salt_config
 from rpiomega.node.doctor import identity, ports, storage, system
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
 from rpiomega.node.doctor.system import BootFacts, ClockFacts, PowerFacts
+from rpiomega.node.schema import Ipv4Address, Keys
 from rpiomega.node.step import Step
 
 BARRIER_TIMEOUT = 120.0  # seconds to wait for the slowest node
+# The other nodes probe this address.
+AssignedAddress = Annotated[dict[str, Any], Keys({"address": Ipv4Address, "dynamic": bool})]
 
 
 @dataclass(frozen=True)
@@ -26,7 +29,7 @@ class BoardFacts:
     container: bool
     machine_id: str
     host_keys: dict[str, str]
-    addresses: list[dict[str, Any]]
+    addresses: list[AssignedAddress]
     boot: BootFacts
     memory_mb: int
     power: PowerFacts
@@ -86,6 +89,7 @@ class ProbePorts(Step[list[str]]):
     """
 
     step_name = "ports"
+    wait_timeout = 2 * BARRIER_TIMEOUT
 
     address: str
     inbound: list[Endpoint]

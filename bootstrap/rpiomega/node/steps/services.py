@@ -15,6 +15,7 @@ from rpiomega.node.step import Step
 
 ENDED = "its last task ended with exit code 0"  # `Service.error` of a service that Swarm takes for finished
 FAILED = ("failed", "rejected")
+MAX_ERROR = 2000  # characters; a worker reports the errors, and must not make the answer of a manager too large
 NO_IMAGE = "No such image"
 # The placement constraint of a service that waits for a node in maintenance (omega.swarm.maintenance: here).
 MAINTENANCE_CONSTRAINT = "node.labels.rpiomega.maintenance=="
@@ -129,7 +130,7 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         running=len([node for node in running if node not in down]),
         desired=_desired(entry, own),
         nodes=sorted({*running} - down),
-        error=errors[-1] if errors else "",
+        error=errors[-1][:MAX_ERROR] if errors else "",
         awaited_node=waits[0].removeprefix(MAINTENANCE_CONSTRAINT) if waits else "",
         data=service_data.of_service(spec),
         pins=pins,

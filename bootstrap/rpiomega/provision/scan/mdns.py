@@ -9,6 +9,7 @@ lookups. Its packet classes would save 50 lines, at the cost of 4.4 MB of compil
 from __future__ import annotations
 
 import contextlib
+import ipaddress
 import select
 import socket
 import struct
@@ -22,6 +23,7 @@ SERVICES = ("_ssh._tcp.local", "_sftp-ssh._tcp.local", "_workstation._tcp.local"
 NAMES = ("raspberrypi.local", "odroid.local", "armbian.local", "ubuntu.local")
 REVERSE = ".in-addr.arpa"
 _MAX_POINTERS = 16
+_MAX_ADDRESSES, _MAX_NAMES_PER_ADDRESS, _MAX_NAME_LENGTH = 2048, 8, 253
 # This many questions fit into a 1500-byte packet.
 _QUESTIONS_PER_PACKET = 24
 
@@ -33,8 +35,15 @@ class Answers:
     names: dict[str, set[str]] = field(default_factory=dict)
 
     def add(self, address: str, name: str) -> None:
-        """Record a host name for an address."""
-        self.names.setdefault(address, set()).add(name.removesuffix(".local"))
+        """Record a host name for an address. Any device can respond, so invalid and surplus records are ignored."""
+        try:
+            ipaddress.IPv4Address(address)
+        except ValueError:
+            return
+        if address in self.names or len(self.names) < _MAX_ADDRESSES:
+            names = self.names.setdefault(address, set())
+            if len(names) < _MAX_NAMES_PER_ADDRESS:
+                names.add(name.removesuffix(".local")[:_MAX_NAME_LENGTH])
 
 
 def reverse(address: str) -> str:

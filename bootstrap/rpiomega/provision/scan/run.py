@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
@@ -14,12 +13,14 @@ from typing import Any
 from rpiomega.errors import NodeError
 from rpiomega.node import mark as marks
 from rpiomega.provision.scan import hosts, mdns
-from rpiomega.remote import ssh_config
+from rpiomega.remote import boundary, ssh_config
 from rpiomega.site import Site
 
 _BOARD_NAME = re.compile(r"^(raspberrypi|rpi|pi\d|odroid|armbian|rock|nanopi|orangepi)", re.IGNORECASE)
 # Raspberry Pi OS and Armbian add a suffix to the version of their OpenSSH package.
 _BOARD_BANNER = re.compile(r"raspbian|\+rpt|\+rpi|armbian", re.IGNORECASE)
+FACTS_TIMEOUT = 12.0
+MAX_FACTS_BYTES = 1 << 20
 FACTS_SCRIPT = (
     "tr -d '\\000' </proc/device-tree/model 2>/dev/null; echo; "
     "sed -n 's/^BOARD_NAME=//p' /etc/armbian-release 2>/dev/null | tr -d '\"\\n'; echo; "
@@ -115,8 +116,11 @@ def scan(networks: list[str], timeout: float, login: SshLogin, site: Site | None
 
 def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) -> None:
     """Log in with the owner's key and fill in the host's model, operating system and node name."""
+    command = ["ssh", "-T", "-p", str(login.port), "-l", login.user]
+    config = ssh_config.effective([*command, "--", host.address])
     options = {
-        **ssh_config.NON_INTERACTIVE,
+        **ssh_config.overrides(config),
+        **ssh_config.NO_MULTIPLEXING,
         "BatchMode": "yes",
         "ConnectTimeout": 4,
         "StrictHostKeyChecking": "no",
@@ -125,17 +129,14 @@ def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) 
         "LogLevel": "ERROR",
         "PreferredAuthentications": "publickey",
     }
-    command = ["ssh", "-T", "-p", str(login.port), "-l", login.user]
     for key, value in options.items():
         command += ["-o", f"{key}={value}"]
     if login.identity:
         command += ["-i", str(login.identity), "-o", "IdentitiesOnly=yes"]
+    command += ["--", host.address, FACTS_SCRIPT]
     try:
-        process = subprocess.run(
-            [*command, "--", host.address, FACTS_SCRIPT], env=ssh_config.environment(), capture_output=True, text=True,
-            stdin=subprocess.DEVNULL, timeout=12, check=False,
-        )  # fmt: skip
-    except (OSError, subprocess.TimeoutExpired):
+        process = boundary.run(command, ssh_config.environment([config]), host.address, FACTS_TIMEOUT, MAX_FACTS_BYTES)
+    except (OSError, NodeError):
         host.login = "no answer"
         return
     if process.returncode:

@@ -22,6 +22,7 @@ FAILED = re.compile(
     r"_stdout=b(['\"])(?P<stdout>.*?)\4, _stderr=b(['\"])(?P<stderr>.*?)\6\)",
     re.DOTALL,
 )
+MAX_MESSAGE = 20_000  # characters; a message may quote any amount of a node's output
 APPLY = "rpiomega apply {node}"
 
 
@@ -70,7 +71,7 @@ def pytest_runtest_makereport(item, call):
 
 def cause(error):
     """Return the first line of a failed check's message, without the expression that pytest adds."""
-    text = str(getattr(error, "msg", "") or error)
+    text = str(getattr(error, "msg", "") or error)[:MAX_MESSAGE]
     # testinfra raises this error for a failed command, whose own output explains more.
     if failed := FAILED.search(text):
         command = failed["command"].removeprefix("sudo /bin/sh -c ").strip("'")
