@@ -2,6 +2,9 @@
 
 import dataclasses
 import json
+import os
+import pathlib
+import re
 import subprocess
 from types import SimpleNamespace
 
@@ -10,6 +13,7 @@ import pytest
 import restic_program
 import restic_repository
 from backup_master import client, init, refusal
+from click.testing import CliRunner
 
 from omega.backup import config_files, history, repositories, restic, restore
 from omega.backup.settings import BackupDirs
@@ -17,8 +21,11 @@ from omega.core import layout
 from omega.secrets.store import Store
 from rpiomega.actions import backup as backups
 from rpiomega.actions.backup_access import KeyRevocation, lend_access
+from rpiomega.actions.remove import Removal
 from rpiomega.backup import kit
+from rpiomega.backup.account import format_key_file
 from rpiomega.backup.repositories import Repositories
+from rpiomega.commands import cli
 from rpiomega.errors import Refused
 from rpiomega.node import backup as backup_facts
 from rpiomega.node.board import Board
@@ -75,9 +82,8 @@ class Cluster:
         source = ["--stdin-filename", "/data", "--stdin-from-command", "--", "printf", text]
         restic.run(repository, ["backup", "--time", f"{date} 01:00:00", "--tag", tags, *source])
 
-    def revoke(self, node, admin_key, names=("pi1", "pi2"), **options):
+    def revoke(self, node, admin_key, **options):
         """Run the phase of `remove` and `replace`."""
-        self.session.site = backup_master.site(self.service, names=names)
         keys = KeyRevocation(self.session, [node], lambda: admin_key)
         for phase in keys.phases(**options):
             phase.run()
@@ -224,12 +230,23 @@ def test_a_resumed_replacement_keeps_the_new_key_and_repository(cluster):
     assert cluster.secrets("pi2") == before
 
 
-def test_a_removed_node_loses_its_key_and_the_kit_still_opens_its_repository(cluster):
+def test_a_removed_node_loses_its_key_and_the_kit_still_opens_its_repository(cluster, tmp_path, monkeypatch):
     first_backup(cluster, "pi2")
     old = cluster.secrets("pi2")
-    cluster.revoke("pi2", cluster.admin_key, names=("pi1",)).require_complete("removed")
+    (tmp_path / "site.sls").write_text(backup_master.text(cluster.service, names=("pi1",)))
+    (tmp_path / "admin").write_text(format_key_file(*cluster.admin_key))
+    (tmp_path / "admin").chmod(0o600)
+    monkeypatch.setattr(Removal, "phases", lambda _removal: [])  # those of the swarm, Consul and Salt
+    monkeypatch.setattr(Removal, "facts", SimpleNamespace(removed=True), raising=False)
+
+    def remove(*options):
+        command = ["remove", "pi2", "--yes", "--site", f"{tmp_path}/site.sls", "--log-dir", f"{tmp_path}/logs"]
+        return CliRunner().invoke(cli.main, [*command, *options])
+
+    assert remove().exception.__cause__.kind == "key_not_revoked"
+    assert remove("--admin-key-file", f"{tmp_path}/admin").exit_code == 0
     assert cluster.is_refused(old, "hosts/pi2/")
-    cluster.revoke("pi2", None, names=("pi1",)).require_complete("removed")  # a second run has nothing to do
+    assert remove().exit_code == 0
     assert "pi2" in cluster.kit()["nodes"]
     assert cluster.read_with_kit(cluster.kit(), "pi2") == ["old"]
 
@@ -257,7 +274,7 @@ def test_a_master_from_an_older_backup_restores_the_newest_data_without_the_admi
 def test_the_new_board_of_a_demoted_manager_is_lent_the_old_repository(cluster):
     cluster.set_roles(pi2=["manager"])
     first_backup(cluster, "pi2")
-    with lend_access(cluster.session, ROW, denied=False) as lent:
+    with lend_access(cluster.session, ROW, denied=True) as lent:  # a lie: the node's key is valid
         assert not lent
     cluster.set_roles(pi2=["worker"])
     cluster.secrets("pi2")
@@ -268,6 +285,22 @@ def test_the_new_board_of_a_demoted_manager_is_lent_the_old_repository(cluster):
     with pytest.raises(restic.ResticError) as caught:
         history.snapshots(new)
     assert caught.value.kind == "no_repository"
+
+
+def test_the_documented_command_empties_an_old_repository_and_keeps_the_new(cluster, tmp_path):
+    first_backup(cluster, "pi2")
+    cluster.revoke("pi2", None)
+    cluster.create_repository("pi2")
+    new = cluster.configure("pi2", "new")
+    cluster.back_up(new, "new", "2026-01-03")
+    master = cluster.configure("pi1", "master")
+    document = (pathlib.Path(__file__).parents[2] / "docs/how-to/backup.md").read_text()
+    script = re.search(r"### Delete an old repository.*?sudo -i\n(.*?)```", document, re.DOTALL)[1]
+    script = script.replace(layout.BACKUP_CONFIG, master.folder).replace("rpiomega-2", "pi2")
+    script = script.replace("restic ", f"{master.program} ")
+    environment = {"PATH": os.defpath, "HOME": str(tmp_path)}
+    subprocess.run(["sh", "-ec", script], env=environment, check=True, capture_output=True, timeout=120)
+    assert cluster.read_with_kit(cluster.kit(), "pi2") == ["new"]
 
 
 def test_a_stolen_master_is_reported_until_init_has_replaced_the_recovery_phrase(cluster):

@@ -356,3 +356,14 @@ def test_remote_text_cannot_inject_terminal_escapes(board):
     assert all(char.isprintable() or char == "\n" for char in plain)
     assert "[bold]c[/bold]" in plain
     assert json.loads(render.status_json(["w"], facts, []))["nodes"]["w"]["last"]["groups"][0]["message"] == HOSTILE
+
+
+@pytest.mark.parametrize(
+    ("keys", "severity"),
+    [({"nodes/w/key": "exposed"}, "warning"), ({"recovery": "exposed"}, "error"), ({"nodes/x/key": "deleted"}, None)],
+)
+def test_an_exposed_key_is_reported_on_the_master(board, keys, severity):
+    os.makedirs(board.path(backup_kit.FOLDER))
+    put(board, f"{backup_kit.FOLDER}/generations.json", {"nodes": {}, "keys": keys})
+    finding = found(board, "m").get("backup-key")
+    assert (finding and finding.severity) == severity

@@ -266,6 +266,11 @@ def test_managers_save_the_swarm_and_the_master_its_secrets_and_consul():
     assert named(result)["salt"].paths == ("/etc/salt", "/etc/rpiomega/secrets")
 
 
+def test_a_manager_that_awaits_its_demotion_does_not_save_the_swarm():
+    result = plan(facts(paths={"/docker/swarm": FOLDER}, manager=True), BackupSettings("pi1", roles=("worker",)))
+    assert ([item.name for item in result.groups], [item.name for item in result.skipped]) == (["files"], ["swarm"])
+
+
 @pytest.mark.parametrize("unlocked", [True, False])
 def test_autolock_fails_the_backup_because_the_swarm_cannot_be_restored(unlocked):
     result = plan(facts(paths={"/docker/swarm": FOLDER}, manager=unlocked, autolocked=True), BackupSettings("pi1"))

@@ -1,5 +1,6 @@
 """`replace` and `restore cluster` on fake nodes: secrets and data are restored before any state can recreate them."""
 
+import contextlib
 import time
 from types import SimpleNamespace
 
@@ -11,7 +12,7 @@ from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.replace import board, run
 from rpiomega.backup import restore
 from rpiomega.backup.archive import live
-from rpiomega.errors import NodesFailed
+from rpiomega.errors import CallError, NodesFailed
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.backup_secrets import BackupSecrets
@@ -69,7 +70,7 @@ def cluster(monkeypatch):
         {
             "state.apply": cluster.apply,
             ReadBackupState: lambda *_: BackupState(state={"restored": cluster.restored}),
-            BackupSecrets: SimpleNamespace(oldest={}),
+            BackupSecrets: SimpleNamespace(oldest={}, keys={}),
             Services: cluster.record("services", SimpleNamespace(services={})),
         }
     ).install(monkeypatch)
@@ -191,3 +192,20 @@ def test_a_node_whose_volume_is_not_restored_joins_only_with_skip_failed(cluster
         replace(session, "w")
     assert not {"highstate", "apply"}.intersection(cluster.of("w"))
     assert len(restore_all(session, skip_failed=True).lost) == len(session.site.nodes)
+
+
+def test_a_restore_that_b2_refuses_is_repeated_with_lent_access(cluster, session, monkeypatch):
+    def restore_with_revoked_key(*arguments):
+        if "lend" not in cluster.of("w"):
+            raise CallError("denied", "Access Denied")
+        return cluster.restore(*arguments)
+
+    @contextlib.contextmanager
+    def lend_access(_session, _row, denied):
+        yield cluster.record("lend", denied)()
+        cluster.record("end_loan")()
+
+    monkeypatch.setattr(restore, "run", restore_with_revoked_key)
+    monkeypatch.setattr(recovery, "lend_access", lend_access)
+    replace(session, "w")
+    assert cluster.of("w") == [*WORKER, PREPARE, "lend", "node", "end_loan", *JOIN]

@@ -133,7 +133,9 @@ def lend_access(session: Session, row: Row, denied: bool) -> Iterator[bool]:
     :return: yields False if the node can already read all its repositories, so that nothing was lent
     """
     name, master = row.name, session.master()
-    if not denied and master.step(BackupSecrets(), dry_run=True).oldest.get(name, 1) == 1:
+    stored = master.step(BackupSecrets(), dry_run=True)
+    key_is_outdated = denied and key_path(name) in stored.keys  # the board's report alone is not trusted
+    if not key_is_outdated and stored.oldest.get(name, 1) == 1:
         yield False
         return
     kit = kits.read_from_master(master.remote, session.site.master.name)
