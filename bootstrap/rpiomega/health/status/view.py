@@ -163,7 +163,7 @@ def compose(
     """
     cluster = ClusterView(site, facts, unreachable, backups or {})
     servers = {site.master.name, *(node.name for node in site.managers)}
-    agents = {name: status.consul for name, status in facts.items() if status.consul.members}
+    agents = {name: status.consul for name, status in facts.items() if status.consul.members or status.consul.record}
     _add_consul(cluster, [consul for name, consul in agents.items() if name in servers] or list(agents.values()))
     managers = {name: status for name, status in facts.items() if status.swarm.manager}
     cluster.managers = {name: status for name, status in managers.items() if name in servers}
