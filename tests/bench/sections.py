@@ -147,7 +147,7 @@ def _set_up(meter: Meter, section: Section, **environment: str) -> None:
         log = (meter.lab.results / f"{meter.master}.log").read_text()
         section.data["salt install"] = max(map(float, re.findall(r" salt: changed \(([\d.]+) s\)", log)))
         # The log has the result of state.apply as indented JSON, with durations in milliseconds.
-        states = json.loads(re.findall(r"^\S+ \S+ (\{$.*?^\})", log, re.MULTILINE | re.DOTALL)[-1]).values()
+        states = json.loads(re.findall(r"^\S+ \S+ (\{$.*?^  \})", log, re.MULTILINE | re.DOTALL)[-1]).values()
         slowest = sorted(states, key=lambda state: state.get("duration", 0), reverse=True)[:SLOWEST_STATES]
         section.data["states"] = {state["__id__"]: round(state["duration"] / 1000, 1) for state in slowest}
 
