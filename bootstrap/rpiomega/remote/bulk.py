@@ -20,7 +20,7 @@ from rich.table import Table
 from rich.text import Text
 
 from rpiomega.errors import NodeError, NodesFailed, Stopped
-from rpiomega.remote.report import printable
+from rpiomega.remote.report import escaped
 
 MAX_LOG_SIZE = 5_000_000  # bytes; a larger log is rotated to NAME.log.1
 HEARTBEAT_INTERVAL = 30  # seconds between progress lines when there is no live table
@@ -42,7 +42,7 @@ class Log:
         with contextlib.suppress(OSError):  # there is no log yet, or another command has just rotated it
             if self.path.stat().st_size > MAX_LOG_SIZE:
                 self.path.replace(f"{self.path}.1")
-        entry = "\n  ".join(map(printable, text[:MAX_LOG_SIZE].split("\n")))
+        entry = "\n  ".join(map(escaped, text[:MAX_LOG_SIZE].split("\n")))
         try:
             handle = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
             with open(handle, "a", encoding="utf-8") as file:

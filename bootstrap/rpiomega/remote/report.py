@@ -114,13 +114,14 @@ def size(number: float) -> str:
 
 
 def printable(text: str) -> str:
-    """Return a text as one harmless line.
-
-    Escapes control characters other than the tab, format characters such as bidi overrides, and invalid UTF-8. A text
-    of more than MAX_LINE characters loses its middle, because either end may name the node.
-    """
+    """Return a text `escaped`. Above MAX_LINE characters it loses its middle, because either end may name the node."""
     if len(text) > MAX_LINE:
         text = f"{text[: MAX_LINE // 2]} ... {text[-MAX_LINE // 2 :]}"
+    return escaped(text)
+
+
+def escaped(text: str) -> str:
+    """Escape control characters other than the tab, format characters such as bidi overrides, and invalid UTF-8."""
     if text.isprintable():
         return text
     return "".join(char if char.isprintable() or char == "\t" else ascii(char)[1:-1] for char in text)
