@@ -4,6 +4,7 @@ All functions work with ``salt-call --local``, without a Salt master.
 """
 
 import contextlib
+import os
 
 from omega.backup import drill as drills
 from omega.backup import restic, restore, restore_node, restore_volume, settings
@@ -71,7 +72,8 @@ def volume(name, at=None, dry_run=False, force=False):
         salt-call --local backup_restore.volume db_data dry_run=True
     """
     with _engine() as client:
-        options = restore.RestoreOptions(at, bool(dry_run), bool(force))
+        named = (*restore_node.named_paths(settings.load()), os.path.normpath(str(name)))
+        options = restore.RestoreOptions(at, bool(dry_run), bool(force), named)
         report = restore_volume.restore_volume(
             restic.node_repository(), client, str(name), options, settings.BackupDirs()
         )
@@ -84,7 +86,9 @@ def volume(name, at=None, dry_run=False, force=False):
 def node(at=None, dry_run=False, force=False, only=()):
     """Restore this node's backup on its replacement board: `backup.paths` outside /etc, then all volumes.
 
-    Current data that differs is kept as NAME.before-restore-DATE. A failed item does not stop the others.
+    Current data that differs is kept as NAME.before-restore-DATE. A failed item does not stop the others. Login
+    files such as .ssh/authorized_keys and .bashrc are restored as NAME.from-backup; a bind mount in a system location
+    such as /etc or /var/lib is restored only if `backup.volumes` names it.
 
     :param at: use the latest backup up to this time (2026-11-28, '2026-11-28 14:00' or Unix time); by default, the
         latest backup from before this node was reinstalled, or else the latest
@@ -104,7 +108,7 @@ def node(at=None, dry_run=False, force=False, only=()):
     options = restore.RestoreOptions(at, bool(dry_run), bool(force))
     with _optional_engine() as (client, problem):
         report = restore_node.NodeRestore(
-            restic.node_repository(), client, settings.load().node, options, settings.BackupDirs(), problem, only or ()
+            restic.node_repository(), client, settings.load(), options, settings.BackupDirs(), problem, only or ()
         ).run()
     if report["stopped"] or any(item["failed"] for item in report["left"]):
         __context__["retcode"] = 1

@@ -33,6 +33,23 @@ def make(folder, *passwords):
         _write(pathlib.Path(folder, "keys"), key, plain, password)
 
 
+def edit(config, **fields):
+    """Change fields in the file `config` of a repository from `make`, as anybody with its password can."""
+    content = json.loads(_opened(config.read_bytes(), _master_key()))
+    config.write_bytes(_sealed(json.dumps({**content, **fields}).encode(), _master_key()))
+
+
+def add_snapshot(folder, fields):
+    """Add a snapshot with any fields to a repository from `make`."""
+    data = _sealed(json.dumps(fields).encode(), _master_key())
+    (folder / "snapshots" / hashlib.sha256(data).hexdigest()).write_bytes(data)
+
+
+def _master_key():
+    key = json.loads(_template()[2])
+    return b"".join(map(base64.b64decode, (key["encrypt"], key["mac"]["k"], key["mac"]["r"])))
+
+
 def _write(folder, key, plain, password):
     made = {**key, **QUICK, "salt": base64.b64encode(os.urandom(64)).decode()}
     made["data"] = base64.b64encode(_sealed(plain, _derived(made, password))).decode()

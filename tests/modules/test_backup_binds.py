@@ -59,7 +59,7 @@ def filled(folder, text="saved"):
 
 
 def restored_node(node):
-    return restore_node.NodeRestore(node.repository, node.client, "pi1", RestoreOptions(), node.dirs).run()
+    return restore_node.NodeRestore(node.repository, node.client, node.settings, RestoreOptions(), node.dirs).run()
 
 
 def restored_volume(node, name, **options):

@@ -55,7 +55,7 @@ def test_a_directory_is_restored_with_all_metadata(repo, home, get, tmp_path):
 def test_the_existing_target_is_kept_intact(repo, home, get, tmp_path):
     repo.save(home)
     before = backup_repository.picture(home)
-    (home / "suid").unlink()
+    (home / "program").unlink()
     (home / "later").write_text("made after the snapshot")
     changed = backup_repository.picture(home)
     report = get(str(home))

@@ -90,7 +90,9 @@ def restore(node, name, **options):
 
 
 def restore_all(node, **options):
-    return restore_node.NodeRestore(node.repository, node.client, "pi1", RestoreOptions(**options), node.dirs).run()
+    return restore_node.NodeRestore(
+        node.repository, node.client, node.settings, RestoreOptions(**options), node.dirs
+    ).run()
 
 
 def inventory(node):

@@ -145,7 +145,7 @@ def test_with_force_its_containers_see_the_restored_data(box):
     paused.unpause()
     for one in (container, paused):
         assert seen_in(one) == "gone"
-        assert seen_in(one, "/data/suid") == "there"
+        assert seen_in(one, "/data/program") == "there"
     assert box.picture() == box.saved
 
 

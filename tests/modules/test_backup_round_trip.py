@@ -21,7 +21,7 @@ def test_a_run_is_verified_and_restored(node):
     backup_repository.fill(node.path(first))
     with sqlite3.connect(node.path(second) / "one.db") as database:
         database.execute("create table t (x)")
-    check = f"[ -e /{first.name}/suid ] && [ -e $RPIOMEGA_RESTORED/{second.name}/one.db ]"
+    check = f"[ -e /{first.name}/program ] && [ -e $RPIOMEGA_RESTORED/{second.name}/one.db ]"
     service = node.container(volumes=[first, second], labels={"rpiomega.backup.check": check})
     labels = {
         "rpiomega.backup": "dump",

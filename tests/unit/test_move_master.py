@@ -1,5 +1,6 @@
 """`rpiomega move-master`: which node is the working master, what remains to be done, and what is refused."""
 
+import dataclasses
 import json
 
 import pytest
@@ -79,6 +80,12 @@ def test_a_move_is_given_up_by_the_old_site_file():
     assert plan_move(site("a"), half) == MovePlan("a", ALL[3:5]), "the new one died: the old one starts again"
 
 
+def test_a_master_that_has_handed_over_names_its_successor():
+    members = facts("aba", "ab", {"b": "done"}, "a")
+    members["a"] = dataclasses.replace(members["a"], successor="b")
+    assert plan_move(site("a"), members) == MovePlan("b", ALL, ["b"])
+
+
 def test_without_a_master_that_answers_only_a_whole_copy_goes_on():
     assert refusal(plan_move, site(), facts(serving="")).kind == "no_master"
     dead = facts(takeover={"b": "copied"}, held="ab")
@@ -86,6 +93,15 @@ def test_without_a_master_that_answers_only_a_whole_copy_goes_on():
     assert plan_move(site(), dead) == MovePlan("a", ["take_over", "reconnect", "apply"])
     dead["b"].takeover["stage"] = "begun"
     assert refusal(plan_move, site(), dead).kind == "no_master"
+
+
+@pytest.mark.parametrize("stage", ["", "done"])
+def test_a_worker_that_claims_to_be_the_master_is_never_the_source(stage):
+    members = facts("aac", "ac", {"c": stage})
+    assert refusal(plan_move, site(), members).kind == "two_masters"
+    assert plan_move(site(), facts("aac", "ac", {"c": stage}, held="c")).old == "a"
+    del members["a"]
+    assert refusal(plan_move, site(), members).kind == "no_master"
 
 
 def test_a_node_that_the_old_master_does_not_know_is_refused():

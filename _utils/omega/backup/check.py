@@ -16,6 +16,7 @@ from omega.backup.facts import Volume, mount_name, volume_path
 from omega.consul import snapshot as consul_snapshot
 from omega.consul.client import ConsulError
 from omega.core import dockerd
+from omega.core.service_data import within
 from omega.docker.engine import EngineError, api_errors
 
 if TYPE_CHECKING:
@@ -149,7 +150,9 @@ def _mounts(client: DockerClient, manifest: dict[str, Any], root: str) -> list[M
 
     dump_info = manifest.get("dump")
     if dump_info:
-        return [Mount(MOUNT_POINT, os.path.dirname(root + dump_info["path"]), type="bind", read_only=True)]
+        return [
+            Mount(MOUNT_POINT, _restored_path(root, os.path.dirname(dump_info["path"])), type="bind", read_only=True)
+        ]
     mounts = []
     for entry in manifest.get("volumes") or ():
         volume = Volume(
@@ -159,8 +162,16 @@ def _mounts(client: DockerClient, manifest: dict[str, Any], root: str) -> list[M
             bind_target=entry.get("data") or "",
         )
         for target in (f"{MOUNT_POINT}/{volume.name.lstrip('/')}", *_destinations(client, volume.name)):
-            mounts.append(Mount(target, root + volume_path(volume), type="bind"))
+            mounts.append(Mount(target, _restored_path(root, volume_path(volume)), type="bind"))
     return mounts
+
+
+def _restored_path(root: str, path: str) -> str:
+    """Return where a path was restored. Raise RestoreError (damaged) if a symlink leads to the node's own files."""
+    real = os.path.realpath(root + path)
+    if not within(real, os.path.realpath(root)):
+        raise RestoreError("damaged", "a symlink in the snapshot leads out of the restored data", "", path)
+    return real
 
 
 def _destinations(client: DockerClient, name: str) -> list[str]:

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import catalog, dump, fetch, standalone
+from omega.backup.destinations import Destinations
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import Container
 from omega.backup.restic import Repository
@@ -35,22 +36,22 @@ ACCEPT_TIMEOUT = 60.0  # seconds to retry while a freshly started server refuses
 _OUTPUT_TAIL = 2000
 
 
-def running_container(manifest: dict[str, Any], users: Iterable[Container]) -> Container | None:
-    """Return the running container to load the dump into, or None."""
-    # Only managers can read service labels, so also match the service name recorded in the manifest.
-    saved = _saved_container(manifest)["name"].split(".")[0]
-    candidates = (
-        container for container in users if container.labels.get(LABEL) or container.name.split(".")[0] == saved
-    )
-    return next((container for container in candidates if container.status == "running"), None)
+def running_container(users: Iterable[Container]) -> Container | None:
+    """Return the running container to load the dump into, or None.
+
+    The container must have both commands as its own labels. A command from a manifest runs only in a temporary
+    container.
+    """
+    labelled = (container for container in users if container.labels.get(LABEL) and container.labels.get(DUMP_LABEL))
+    return next((container for container in labelled if container.status == "running"), None)
 
 
 def restore_command(manifest: dict[str, Any], container: Container | None) -> str:
-    """Return the restore command from the running container's label, or else from the manifest.
+    """Return the restore command from the running container's label or, without a container, from the manifest.
 
-    :raises RestoreError: not_restored: neither has a restore command
+    :raises RestoreError: not_restored: there is no restore command
     """
-    command = (container.labels.get(LABEL) if container else "") or _saved_container(manifest)["labels"].get(LABEL)
+    command = (container.labels if container else _saved_container(manifest)["labels"]).get(LABEL)
     if not command:
         path = manifest["dump"]["path"]
         hint = (
@@ -88,15 +89,13 @@ def downloaded(
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def load_into_container(
-    client: DockerClient, container: Container, manifest: dict[str, Any], path: str, kept: str
-) -> None:
+def load_into_container(client: DockerClient, container: Container, path: str, kept: str) -> None:
     """Dump the database of a running container to `kept`, then load the dump at `path` into it.
 
     :raises RestoreError: not_restored: the dump command or the restore command failed
     """
     try:
-        dump.write(client, container, container.labels.get(DUMP_LABEL) or manifest["dump"]["command"], kept)
+        dump.write(client, container, container.labels[DUMP_LABEL], kept)
     except ResticError as error:
         service = container.labels.get(dockerd.SERVICE_NAME)
         stop = f"docker service scale {service}=0" if service else f"docker stop {container.name}"
@@ -104,13 +103,18 @@ def load_into_container(
         raise RestoreError("not_restored", f"cannot dump the current database: {error.message}", hint) from error
     with open(kept, "rb") as file:
         os.fsync(file.fileno())
-    if problem := _run_restore_command(client, container.id, restore_command(manifest, container), path):
+    if problem := _run_restore_command(client, container.id, container.labels[LABEL], path):
         hint = f"the database may be incomplete; a dump from before the restore is at {kept}"
         raise RestoreError("not_restored", problem, hint, f"container {container.name}")
 
 
 def load_into_directories(
-    client: DockerClient, manifest: dict[str, Any], path: str, folders: Mapping[str, str], dirs: BackupDirs
+    client: DockerClient,
+    manifest: dict[str, Any],
+    path: str,
+    folders: Mapping[str, str],
+    dirs: BackupDirs,
+    destinations: Destinations,
 ) -> None:
     """Build a database from the dump at `path`, using a temporary container.
 
@@ -122,7 +126,7 @@ def load_into_directories(
 
     def load(idle: bool, prefix: str = "") -> None:
         with standalone.temporary_container(
-            client, manifest["container"], folders, _secrets_dir(dirs), idle
+            client, manifest["container"], folders, _secrets_dir(dirs), destinations, idle
         ) as container:
             timeout = 0 if idle else ACCEPT_TIMEOUT
             if problem := until_clear(
@@ -151,7 +155,7 @@ def _secrets_dir(dirs: BackupDirs) -> str:
 
 def _saved_container(manifest: dict[str, Any]) -> dict[str, Any]:
     """Return the manifest entry of the container that produced the dump."""
-    return next(container for volume in manifest["volumes"] for container in volume["containers"])
+    return next(container for volume in manifest["volumes"] for container in volume.get("containers") or ())
 
 
 def _run_restore_command(client: DockerClient, container: str, command: str, path: str) -> str:

@@ -18,7 +18,7 @@ from omega.core.errors import ClassifiedFailure
 class RestoreError(ClassifiedFailure):
     """A restore or a drill failed.
 
-    `kind` is one of: bad_request, not_found, in_use, no_space, damaged, busy, mounted, not_restored, link.
+    `kind` is one of: bad_request, not_found, in_use, no_space, damaged, busy, mounted, not_restored, link, forbidden.
     """
 
 

@@ -7,11 +7,12 @@ import json
 import os
 import re
 import shutil
+import stat
 import tempfile
 from collections.abc import Callable
 from typing import Any
 
-from omega.backup import restic
+from omega.backup import manifest_schema, restic
 from omega.backup.catalog import format_time, time_of
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.manifest import NAME as MANIFEST
@@ -19,6 +20,7 @@ from omega.backup.restic import Repository
 from omega.core import files
 
 MARGIN = 32 << 20  # bytes to leave free on the disk
+MAX_MANIFEST_SIZE = 16 << 20  # bytes
 
 
 def restore_arguments(snapshot: dict[str, Any], path: str) -> list[str]:
@@ -86,17 +88,20 @@ def restore_into(
 def read_manifest(repository: Repository, snapshot: dict[str, Any]) -> dict[str, Any]:
     """Return the manifest of a snapshot, or {} if it has none.
 
-    :raises RestoreError: damaged: the manifest is not a JSON object
+    :raises RestoreError: damaged: the manifest is invalid; see `manifest_schema`
     """
     path = next((path for path in snapshot.get("paths") or () if path.endswith(f"/{MANIFEST}")), None)
     if not path:
         return {}
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
-        text = files.read(restore_into(repository, snapshot, path, scratch))
-    try:
-        return dict(json.loads(text or ""))
-    except (ValueError, TypeError) as error:
-        raise RestoreError("damaged", f"cannot read the manifest ({error})", "", _describe(snapshot)) from None
+        restored = restore_into(repository, snapshot, path, scratch)
+        status = os.lstat(restored)
+        try:
+            if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_MANIFEST_SIZE:
+                raise ValueError("not a regular file, or too large")
+            return manifest_schema.validate(json.loads(files.read(restored) or ""))
+        except (ValueError, RecursionError) as error:
+            raise RestoreError("damaged", f"cannot read the manifest ({error})", "", _describe(snapshot)) from None
 
 
 def require_space(folder: str, required: int, subject: str) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from omega.backup import catalog, swap
+from omega.backup.destinations import is_system_location
 from omega.backup.facts import (
     BackupFacts,
     Container,
@@ -56,10 +57,20 @@ def plan_volumes(draft: PlanDraft) -> None:
         elif problem := _volume_problem(volume, mode, facts, draft):
             draft.failed.append(FailedItem(_group_name(volume), mode, *problem))
         else:
-            ready.append((volume, mode, warnings))
+            ready.append((volume, mode, (*warnings, *_location_warnings(volume, draft))))
             if is_bind(volume.name):
                 draft.binds[volume.name] = volume.disk
     _add_volume_groups(ready, users, draft)
+
+
+def _location_warnings(volume: Volume, draft: PlanDraft) -> list[str]:
+    """Warn now about data that the restore of a node would refuse; see `destinations`."""
+    path, named = volume_path(volume), (*draft.settings.volumes, *draft.settings.paths)
+    if not (is_bind(volume.name) or bound_folder(volume.options)) or not is_system_location(path):
+        return []
+    if any(within(path, other) for other in named if other != "/etc"):
+        return []
+    return [f"{path} is a system location: `rpiomega replace` restores it only if `backup.volumes` names it"]
 
 
 def _group_name(volume: Volume) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import json
 import os
@@ -15,8 +16,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from omega.backup import confinement
 from omega.backup.errors import ResticError, RetryLimit, classify, lock_refused, timeout_error
 from omega.core import layout, restic_release
+from omega.core.snapshots import validated
 
 # With these settings, a backup of 922 MB in 8,153 files used 94 MB of memory instead of 168 MB.
 _ENVIRONMENT = {"GOGC": "20", "GOMAXPROCS": "1", "RESTIC_PROGRESS_FPS": "2", "LC_ALL": "C.UTF-8"}
@@ -122,6 +125,15 @@ def _run(
     lock_optional: bool,
 ) -> list[dict[str, Any]]:
     environment = _environment(repository)
+    writable = _writable_directories(repository, arguments)
+    if writable is not None:
+        environment["TMPDIR"] = repository.cache
+
+    def prepare_child() -> None:
+        _exit_with_parent()
+        if writable is not None:
+            confinement.restrict_writes(writable)
+
     try:
         process = subprocess.Popen(
             [repository.program, *_OPTIONS, *arguments],
@@ -131,11 +143,24 @@ def _run(
             env=environment,
             text=True,
             errors="replace",
-            preexec_fn=_exit_with_parent,
+            preexec_fn=prepare_child,
         )
     except OSError as error:
         raise ResticError("missing", f"cannot start {repository.program} ({error.strerror})", _APPLY_HINT) from None
     return _follow(process, on_event, timeout, lock_optional)
+
+
+def _writable_directories(repository: Repository, arguments: Sequence[str]) -> list[str] | None:
+    """Create and return the directories that a command may write to; None for a command that is not confined."""
+    if arguments[0] in ("init", "backup"):  # a new repository, or the one that only this node writes to
+        return None
+    folders = [repository.cache]
+    if "--target" in arguments and "--dry-run" not in arguments:
+        folders.append(arguments[arguments.index("--target") + 1])
+    for folder in folders:
+        with contextlib.suppress(OSError):  # restic reports it, if it needs the directory
+            os.makedirs(folder, mode=0o700, exist_ok=True)
+    return [*folders, repository.url] if os.path.isdir(repository.url) else folders
 
 
 def require_recent(program: str) -> None:
@@ -145,13 +170,12 @@ def require_recent(program: str) -> None:
 
 
 def snapshots(repository: Repository, tags: Sequence[str] = ()) -> list[dict[str, Any]]:
-    """Return the output of `restic snapshots --json`, oldest first.
+    """Return the validated output of `restic snapshots --json`, oldest first.
 
     :param tags: return only snapshots that have all of these tags
     """
     options = ["--tag", ",".join(tags)] if tags else []
-    listed = [item for item in run(repository, ["snapshots", *options]) if "time" in item]
-    return sorted(listed, key=lambda item: str(item["time"]))
+    return validated((item for item in run(repository, ["snapshots", *options]) if "time" in item), tags)
 
 
 def unlock(repository: Repository) -> None:

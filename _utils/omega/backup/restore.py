@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import catalog, fetch, history, ssh_keys, state, swap
+from omega.backup.destinations import Destinations, remove_privileges, resolve_parent
 from omega.backup.errors import RestoreError
 from omega.backup.facts import mount_name
 from omega.backup.progress import Progress
@@ -34,6 +35,7 @@ class RestoreOptions:
     at: str | float | None = None  # restore the latest backup up to this time; see `catalog.parse_time`
     dry_run: bool = False  # report the actions without performing them
     force: bool = False  # restore data that is in use; does not apply to files
+    named: tuple[str, ...] = ()  # the system locations that a volume may be restored to; see `Destinations`
 
 
 @dataclass
@@ -66,15 +68,17 @@ def restore_file(
     to: str | None = None,
     dirs: BackupDirs | None = None,
     client: DockerClient | None = None,
+    destinations: Destinations | None = None,
 ) -> RestoreReport:
     """Restore a file or directory.
 
     If the current version differs, it is kept as NAME.before-restore-DATE. The current
-    `authorized_keys` lines are merged into the restored files.
+    `authorized_keys` lines are merged into the restored files. Privileges are removed; see `remove_privileges`.
 
     :param path: absolute path at the time of the backup
     :param to: directory to restore into, created if missing; None for the original location
     :param client: None if this node has no Docker Engine
+    :param destinations: keep its reserved paths, such as login files; None if the owner asked for exactly this path
     :raises RestoreError: in_use: a running container would keep using the replaced files; link: a symlink to a missing
         target would replace a directory with SSH keys; also not_found, no_space, mounted, busy, bad_request
     :raises ResticError: see `restic.run`
@@ -112,18 +116,23 @@ def restore_file(
                 raise RestoreError(
                     "link", risk, f"{target} was not changed; mount or restore the link target first", path
                 )
-            key_actions = [] if to else ssh_keys.merge(target, restored_path)
+            notes = remove_privileges(restored_path)
             preserved = swap.existing_paths(target, catalog.excluded_below(snapshot, path))
+            notes += [f"skip {item}: excluded from this snapshot" for item in preserved]
+            if destinations:
+                renamed, reserved = destinations.protect(target, restored_path)
+                notes, preserved = notes + renamed, preserved + reserved
+            notes += [] if to else ssh_keys.merge(target, restored_path)
             if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
                 # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
                 swap.apply_renames(swap.plan_renames(restored_path, target, report.kept, preserved))
                 report.kept = report.kept if os.path.lexists(report.kept) else ""
-                report.actions += [*key_actions, *(f"skip {item}: excluded from this snapshot" for item in preserved)]
+                report.actions += notes
             elif report.kept and swap.identical(restored_path, target):
                 report.kept, report.actions = "", [f"skip {target}: matches the backup"]
             else:
                 swap.into_place(restored_path, target, report.kept or None)
-                report.actions += key_actions
+                report.actions += notes
         finally:
             files.remove_tree(staging)
         if not to:
@@ -167,8 +176,7 @@ def _is_open(target: str) -> bool:
 def _find_path(repository: Repository, path: str, at: float | None) -> tuple[dict[str, Any], str, dict[str, int]]:
     """Return the snapshot, the path as it is named in the snapshot, and the path's {"files", "bytes"}."""
     snapshots = history.snapshots(repository)
-    real = os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
-    names = list(dict.fromkeys((path, real)))  # paths in a snapshot never pass through a symlink
+    names = list(dict.fromkeys((path, resolve_parent(path))))  # paths in a snapshot never pass through a symlink
 
     def covers(snapshot: dict[str, Any]) -> bool:
         return any(catalog.covers(snapshot, name) for name in names)

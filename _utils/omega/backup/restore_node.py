@@ -1,7 +1,8 @@
 """Restores a node's backup on its replacement board: first the directories, then volumes and bind mounts.
 
 Data that is specific to a board (/etc, with host keys, network settings and the minion key) or replicated by the rest
-of the cluster (swarm, Consul) is listed in the report but not restored.
+of the cluster (swarm, Consul) is listed in the report but not restored. Neither is a directory that the site
+file does not back up: the snapshots may come from a compromised card (see `destinations`).
 """
 
 from __future__ import annotations
@@ -11,14 +12,16 @@ import os
 import re
 import time
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import catalog, fetch, history, restic, restore, restore_volume, ssh_keys, state
+from omega.backup.destinations import Destinations, resolve_parent
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import is_bind, probe_path, volume_path
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions, RestoreReport
-from omega.backup.settings import BackupDirs
+from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import consul_agent
 from omega.core.errors import Failure
 from omega.core.service_data import within
@@ -71,9 +74,8 @@ def select_run(
     return best, candidates[best]
 
 
-def split_paths(snapshot: dict[str, Any]) -> tuple[list[str], list[str]]:
-    """Split the paths of a `files` snapshot into (paths to restore, board-specific paths)."""
-    paths = catalog.data_paths(snapshot)
+def split_paths(paths: list[str]) -> tuple[list[str], list[str]]:
+    """Split backed-up paths into (paths to restore, board-specific paths)."""
     # A parent of a board path, such as /var, also contains system state and lacks Docker's data.
     board_paths = [
         path
@@ -82,6 +84,12 @@ def split_paths(snapshot: dict[str, Any]) -> tuple[list[str], list[str]]:
         or any(f"{path}/".startswith(f"{board}/") or board.startswith(f"{path}/") for board in BOARD_PATHS)
     ]
     return [path for path in paths if path not in board_paths], board_paths
+
+
+def named_paths(settings: BackupSettings) -> tuple[str, ...]:
+    """Return the restorable directories and the bind mounts that the site file names; see `Destinations`."""
+    paths = [os.path.normpath(path) for path in (*split_paths(list(settings.paths))[0], *settings.volumes)]
+    return tuple(filter(is_bind, paths))
 
 
 class NodeRestore:
@@ -96,17 +104,16 @@ class NodeRestore:
         self,
         repository: Repository,
         client: DockerClient | None,
-        node: str,
+        settings: BackupSettings,
         options: RestoreOptions,
         dirs: BackupDirs,
         problem: str = "",
         only: Iterable[str] = (),
     ):
-        self.repository, self.client, self.node, self.options = repository, client, node, options
+        self.repository, self.client, self.node, self.options = repository, client, settings.node, options
+        self.settings, self._destinations = settings, Destinations(named_paths(settings))
         self.dirs, self.problem, self.only = dirs, problem, set(only)
         self.report: dict[str, Any] = {}
-        self._docker_root = ""
-        self._deferred_links: list[str] = []  # symlinks whose target has not been restored yet
         self._matched: set[str] = set()  # the names in `only` that the run contains
         self._read_error: Failure | None = None  # from a part of the run that may contain the unmatched names
 
@@ -119,7 +126,7 @@ class NodeRestore:
         start = time.monotonic()
         if self.client:
             with api_errors("cannot read Docker's data root"):
-                self._docker_root = self.client.info()["DockerRootDir"]
+                self._destinations = Destinations(self._destinations.named, self.client.info()["DockerRootDir"])
         snapshots = history.snapshots(self.repository)
         first = state.read(self.dirs.state_file).get("first")
         try:
@@ -165,26 +172,39 @@ class NodeRestore:
     # -- files and directories ------------------------------------------------------------------------------
 
     def _restore_files(self, snapshot: dict[str, Any]) -> None:
-        paths, board_paths = split_paths(snapshot)
-        for path in paths:
-            if self.only and not any(f"{name}/".startswith(f"{path}/") for name in self.only):
-                continue
-            with self._recording_failure(path, f"rpiomega restore file {self.node}:{path}"):
-                for entry in self._entries(snapshot, path):
-                    if entry in BOOTSTRAP_PATHS:
-                        board_paths.append(entry)
-                        continue
-                    for target in self._selected_paths(path, entry):
-                        with self._recording_failure(target, f"rpiomega restore file {self.node}:{target}", path):
-                            self._restore_tree(snapshot, target)
-        # The link targets may have been restored by now.
-        for target in self._deferred_links:
-            parents = [name for name in self.only if f"{target}/".startswith(f"{name}/")]
-            with self._recording_failure(target, f"rpiomega restore file {self.node}:{target}", *parents):
-                self._restore_path(snapshot, target, last=True)
+        remaining, board_paths = split_paths(catalog.data_paths(snapshot))
+        for path in map(os.path.normpath, self.settings.paths):
+            if path in remaining:
+                remaining.remove(path)
+                board_paths += self._restore_directory(snapshot, path)
+            # For a symlink, which may just have been restored, the snapshot also contains the link's target.
+            if (real := os.path.realpath(path)) in remaining:
+                remaining.remove(real)
+                if path in self.only:
+                    self.only.add(real)
+                board_paths += self._restore_directory(snapshot, real)
         for path in () if self.only else board_paths:
-            hint = f"rpiomega restore file {self.node}:{path} --to /root/saved"
-            self._not_restored(path, "specific to the old board; copy what you need", hint)
+            self._skip_path(path, "specific to the old board; copy what you need")
+        for path in () if self.only else remaining:
+            self._skip_path(path, "not in `backup.paths`")
+
+    def _restore_directory(self, snapshot: dict[str, Any], path: str) -> list[str]:
+        """Restore the entries of a backed-up directory. Return the entries that belong to the bootstrap instead."""
+        if self.only and not any(within(name, path) for name in self.only):
+            return []
+        skipped = []
+        with self._recording_failure(path, f"rpiomega restore file {self.node}:{path}"):
+            for entry in self._entries(snapshot, path):
+                if entry in BOOTSTRAP_PATHS:
+                    skipped.append(entry)
+                    continue
+                for target in self._selected_paths(path, entry):
+                    with self._recording_failure(target, f"rpiomega restore file {self.node}:{target}", path):
+                        self._restore_tree(snapshot, target)
+        return skipped
+
+    def _skip_path(self, path: str, why: str) -> None:
+        self._not_restored(path, why, f"rpiomega restore file {self.node}:{path} --to /root/saved")
 
     def _selected_paths(self, path: str, entry: str) -> list[str]:
         """Return the entry if it is to be restored entirely, otherwise the paths in `only` below it."""
@@ -205,7 +225,7 @@ class NodeRestore:
     def _restore_tree(self, snapshot: dict[str, Any], path: str) -> None:
         """Restore a path. If it contains a mount point or Docker's data root, restore its entries individually."""
         try:
-            if f"{self._docker_root}/".startswith(f"{path}/"):
+            if f"{self._destinations.docker_root}/".startswith(f"{path}/"):
                 raise RestoreError("mounted", "contains Docker's data root", "", path)
             self._restore_path(snapshot, path)
         except RestoreError as error:
@@ -213,21 +233,24 @@ class NodeRestore:
             if error.kind != "mounted" or below == [path]:
                 raise
             for inner in below:
-                self._restore_tree(snapshot, inner)
+                parents = [name for name in self.only if within(inner, name)]
+                with self._recording_failure(inner, f"rpiomega restore file {self.node}:{inner}", *parents):
+                    self._restore_tree(snapshot, inner)
 
-    def _restore_path(self, snapshot: dict[str, Any], path: str, last: bool = False) -> None:
+    def _restore_path(self, snapshot: dict[str, Any], path: str) -> None:
         if os.path.lexists(path) and matches_snapshot(
             self.repository, snapshot, path, path, (AUTHORIZED_KEYS, os.path.dirname(AUTHORIZED_KEYS))
         ):
             self.report["actions"].append(f"skip {path}: matches the backup")
             return
+        if self._destinations.is_reserved(resolve_parent(path)):
+            self._skip_path(path, "grants a login, or belongs to the node itself; review it before you use it")
+            return
+        self._destinations.require(resolve_parent(path), path)
         options = RestoreOptions(catalog.time_of(snapshot), self.options.dry_run)
-        try:
-            self._merge_report(restore.restore_file(self.repository, path, options, None, self.dirs, self.client))
-        except RestoreError as error:
-            if error.kind != "link" or last:
-                raise
-            self._deferred_links.append(path)
+        self._merge_report(
+            restore.restore_file(self.repository, path, options, None, self.dirs, self.client, self._destinations)
+        )
 
     # -- volumes --------------------------------------------------------------------------------------------
 
@@ -269,7 +292,7 @@ class NodeRestore:
         ):
             self.report["actions"].append(f"skip volume {name}: matches the backup")
             return
-        options = RestoreOptions(catalog.time_of(snapshot), self.options.dry_run, self.options.force)
+        options = replace(self.options, at=catalog.time_of(snapshot), named=self._destinations.named)
         result = restore_volume.restore_volume(self.repository, self.client, name, options, self.dirs)
         if result.in_use and self.options.dry_run and not self.options.force:
             raise RestoreError("in_use", f"used by {', '.join(result.in_use)}", "", f"volume {name}")
@@ -321,6 +344,8 @@ class NodeRestore:
             if not self._is_selected(name, *aliases):  # restored by an earlier attempt, so it must not count as failed
                 self._read_error = error
                 return
+            if error.kind == "forbidden":  # the usual hint would name the forged path, which permits it
+                hint = error.hint
             force = " --force" if error.kind == "in_use" else ""
             self._not_restored(name, error.message, hint + force, failed=True)
 

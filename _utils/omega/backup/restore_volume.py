@@ -31,6 +31,7 @@ from omega.backup import (
     state,
     swap,
 )
+from omega.backup.destinations import Destinations, remove_privileges
 from omega.backup.errors import RestoreError
 from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount_name, mount_point, volume_path
 from omega.backup.restic import Repository
@@ -38,7 +39,7 @@ from omega.backup.restore import RestoreOptions, RestoreReport, disk_errors, pro
 from omega.backup.settings import BackupDirs
 from omega.core import dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
-from omega.core.service_data import within
+from omega.core.service_data import bound_folder, within
 from omega.docker.engine import api_errors
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ class VolumeBackup:
     source: str  # path of the data in the snapshot
     volume: Volume | None  # as it exists now, or else as the manifest describes it
     data: str  # path of the current data; "" if the volume is missing
+    destinations: Destinations
 
 
 def restore_volume(
@@ -69,7 +71,7 @@ def restore_volume(
     :param name: volume name or bind mount path; a missing volume is created from the manifest
     :param options: with `force`, containers that use the volume are paused for the swap and then restarted, and a
         running database is dumped to the report's `kept` and then replaced
-    :raises RestoreError: in_use, no_space, not_found, mounted, damaged, not_restored, busy
+    :raises RestoreError: in_use, no_space, not_found, mounted, damaged, not_restored, busy, forbidden, link
     :raises ResticError: see `restic.run`
     :raises omega.docker.engine.EngineError: a Docker request failed
     """
@@ -81,7 +83,7 @@ def restore_volume(
             stack.enter_context(run_lock(dirs))
             stack.enter_context(disk_errors(f"volume {name}"))
             recovery = finish(client, name, dirs)
-        backup = _find_backup(repository, client, name, at)
+        backup = _find_backup(repository, client, name, at, options.named)
         repository = history.source(backup.snapshot)
         names = [member["name"] for member in backup.manifest["volumes"]] if _is_dump(backup) else [name]
         users = list({item.id: item for member in names for item in containers_using(client, member)}.values())
@@ -163,7 +165,9 @@ def journal_path(dirs: BackupDirs, name: str) -> str:
     return os.path.join(dirs.state, "restores", quote(name, safe="") + ".json")
 
 
-def _find_backup(repository: Repository, client: DockerClient, name: str, at: float | None) -> VolumeBackup:
+def _find_backup(
+    repository: Repository, client: DockerClient, name: str, at: float | None, named: tuple[str, ...]
+) -> VolumeBackup:
     volume = inspect(client, name)
     data = volume_path(volume) if volume else ""
     snapshots = history.snapshots(repository)
@@ -176,7 +180,32 @@ def _find_backup(repository: Repository, client: DockerClient, name: str, at: fl
     entry = next((item for item in manifest.get("volumes") or () if item["name"] == name), None)
     saved = _parse_volume(entry) if entry else None
     source = catalog.volume_path(snapshot, name) or (volume_path(saved) if saved else data)
-    return VolumeBackup(snapshot, manifest, source, volume or saved, data)
+    with api_errors("cannot read Docker's data root"):
+        destinations = Destinations(named, client.info()["DockerRootDir"])
+    # A dump rebuilds all volumes of its database.
+    members = map(_parse_volume, manifest["volumes"]) if manifest.get("dump") else ()
+    for member in (saved or Volume(name), *members):
+        _check_destination(member, inspect(client, member.name), destinations)
+    return VolumeBackup(snapshot, manifest, source, volume or saved, data, destinations)
+
+
+def _check_destination(saved: Volume, existing: Volume | None, destinations: Destinations) -> None:
+    """Raise RestoreError (forbidden) if restoring a volume would replace or expose files of the node itself.
+
+    :param saved: the volume as the manifest describes it
+    """
+    subject, volume = f"volume {saved.name}", existing or saved
+    device = bound_folder(volume.options)
+    if is_bind(volume.name):
+        destinations.require(os.path.realpath(volume.name), subject)
+    elif device and (not existing or os.path.realpath(device) != device):
+        # The owner chose the directory of an existing volume, unless a restored symlink redirects it.
+        destinations.require(os.path.realpath(device), subject)
+    harmless = destinations.may_mount(device) if device else set(volume.options) <= {"size"}
+    if not existing and not (volume.driver == "local" and harmless):
+        cause = "the backup asks for a driver or mount options that could expose the node's own files"
+        hint = f"create the volume with `docker volume create`, then run `rpiomega restore volume {volume.name}`"
+        raise RestoreError("forbidden", cause, hint, subject)
 
 
 def _plan_report(
@@ -193,7 +222,7 @@ def _plan_report(
     if users:
         report.hint = "stop the containers, or use --force to pause them for the swap and restart them"
     if _is_dump(backup):
-        container = dump_restore.running_container(backup.manifest, users)
+        container = dump_restore.running_container(users)
         command = dump_restore.restore_command(backup.manifest, container)
         report.files, report.bytes = 1, int(backup.manifest["dump"]["size"])
         if container:
@@ -244,8 +273,19 @@ def _restore_files(
         restored_path = fetch.restore_into(
             repository, backup.snapshot, backup.source, staging, progress_callback(dirs, report.what, report.bytes)
         )
+        preserved += _sanitize(backup, target, restored_path, report)
         report.actions += ssh_keys.merge(target, restored_path) if is_bind(name) else []
     report.target = _install(client, backup.volume or Volume(name), restored_path, report.kept, dirs, preserved)
+
+
+def _sanitize(backup: VolumeBackup, target: str, restored_path: str, report: RestoreReport) -> list[str]:
+    """Make restored data safe to install at `target`. Return the existing paths below `target` that must stay."""
+    if os.path.islink(restored_path):  # Docker would mount the link's target; a backup refuses such a volume
+        raise RestoreError("forbidden", "the backup has a symlink in place of the data", "", report.what)
+    report.actions += remove_privileges(restored_path)
+    actions, reserved = backup.destinations.protect(target, restored_path)
+    report.actions += actions
+    return reserved
 
 
 def _preserved_paths(backup: VolumeBackup, target: str) -> list[str]:
@@ -270,26 +310,27 @@ def _restore_dump(
 ) -> None:
     """Load a dump into its running database or, if none is running, rebuild all volumes of that database."""
     with dump_restore.downloaded(repository, backup.snapshot, backup.manifest, report.what, dirs) as path:
-        if container := dump_restore.running_container(backup.manifest, users):
-            dump_restore.load_into_container(client, container, backup.manifest, path, report.kept)
+        if container := dump_restore.running_container(users):
+            dump_restore.load_into_container(client, container, path, report.kept)
             return
         volumes = [_parse_volume(volume) for volume in backup.manifest["volumes"]]
         current = {
             volume.name: volume_path(existing) for volume in volumes if (existing := inspect(client, volume.name))
         }
-        folders = {}
+        folders, targets = {}, {}
         for number, volume in enumerate(volumes):
             _refuse_mounts(volume.name, target := current.get(volume.name) or _future_data_path(client, volume))
             staging = f"{swap.staging_dir(target)}-{number}"
             files.remove_tree(staging)
             os.makedirs(staging, mode=0o700)
-            folders[volume.name] = os.path.join(staging, "data")
+            folders[volume.name], targets[volume.name] = os.path.join(staging, "data"), target
         with _staged(client, volumes[0].name, [*map(os.path.dirname, folders.values())], dirs):
-            dump_restore.load_into_directories(client, backup.manifest, path, folders, dirs)
+            dump_restore.load_into_directories(client, backup.manifest, path, folders, dirs, backup.destinations)
+            preserved = {name: _sanitize(backup, targets[name], folders[name], report) for name in folders}
     for volume in volumes:
         data, requested = current.get(volume.name), volume.name == (backup.volume and backup.volume.name)
         kept = report.kept if requested else swap.kept_path(data, catalog.file_timestamp(time.time())) if data else ""
-        data = _install(client, volume, folders[volume.name], kept, dirs)
+        data = _install(client, volume, folders[volume.name], kept, dirs, preserved[volume.name])
         report.target = data if requested else report.target
 
 

@@ -2,6 +2,8 @@
 
 This allows a dump to be loaded before the service starts. `describe` records the necessary configuration at backup
 time. It includes the container's environment and secrets, so it must be stored only in the encrypted snapshot.
+
+A snapshot may be forged, so the container gets only Docker's default capabilities, and no file of the node itself.
 """
 
 from __future__ import annotations
@@ -14,9 +16,11 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump
+from omega.backup.destinations import Destinations
 from omega.backup.errors import RestoreError
-from omega.core import files, mounts
+from omega.core import consul_agent, files, mounts
 from omega.core.polling import until_clear
+from omega.core.service_data import bound_folder
 from omega.docker.engine import EngineError, api_errors
 
 if TYPE_CHECKING:
@@ -26,7 +30,7 @@ LABEL = "rpiomega.restore"  # marks the temporary containers
 START_TIMEOUT = 900.0  # seconds; a database first initializes its files, which is slow on an SD card
 STOP_TIMEOUT = 30  # seconds, unless the service sets a longer timeout
 _CONFIG = ("Hostname", "User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "Tty", "OpenStdin")
-_HOST_CONFIG = ("CapAdd", "CapDrop", "GroupAdd", "Init", "ShmSize", "Tmpfs", "Ulimits")
+_HOST_CONFIG = ("GroupAdd", "Init", "ShmSize", "Tmpfs", "Ulimits")
 _LISTEN = "0A"  # socket state in /proc/net/tcp; see proc_net(5)
 _LOOPBACK = ("0100007F", "00000000000000000000000001000000")
 
@@ -74,26 +78,33 @@ def pid_of(info: Mapping[str, Any]) -> int:
 
 @contextlib.contextmanager
 def temporary_container(
-    client: DockerClient, description: Mapping[str, Any], folders: Mapping[str, str], scratch: str, idle: bool = False
+    client: DockerClient,
+    description: Mapping[str, Any],
+    folders: Mapping[str, str],
+    scratch: str,
+    destinations: Destinations,
+    idle: bool = False,
 ) -> Iterator[str]:
     """Start a temporary container and yield its ID once it is ready. Afterwards, stop it cleanly and remove it.
 
     :param description: result of `describe`
-    :param folders: {volume name or bind mount path: replacement path}; other mounts are used if they exist
+    :param folders: {volume name or bind mount path: replacement path}; other mounts are used if they exist and
+        `destinations` permits them
     :param scratch: a directory on tmpfs for the secrets
     :param idle: run an idle shell instead of the container's command
     :raises StartError: the container exited or did not become ready in time
     :raises EngineError: the image cannot be pulled, or a Docker request failed
     """
     image = _ensure_image(client, description)
-    config = {**description["config"], "Image": image, "Labels": {LABEL: ""}, "Healthcheck": {"Test": ["NONE"]}}
+    config = {key: description["config"].get(key) for key in _CONFIG}
+    config.update(Image=image, Labels={LABEL: ""}, Healthcheck={"Test": ["NONE"]})
     if idle:
         config.update(Entrypoint=["sh"], Cmd=[], OpenStdin=True)
     try:
         with api_errors(f"cannot run a temporary container of {description['image']}"):
-            mounted = [*_mounts(client, description, folders), *_secret_mounts(description, scratch)]
-            config["HostConfig"] = {**description["host_config"], "NetworkMode": "none", "Mounts": mounted}
-            config["HostConfig"]["LogConfig"] = {"Type": "local"}
+            mounted = [*_mounts(client, description, folders, destinations), *_secret_mounts(description, scratch)]
+            config["HostConfig"] = {key: description["host_config"].get(key) for key in _HOST_CONFIG}
+            config["HostConfig"].update(NetworkMode="none", Mounts=mounted, LogConfig={"Type": "local"})
             container = client.api.create_container_from_config(config)["Id"]
             client.api.start(container)
             if not idle:
@@ -205,9 +216,10 @@ def _ensure_image(client: DockerClient, description: Mapping[str, Any]) -> str:
 
 
 def _mounts(
-    client: DockerClient, description: Mapping[str, Any], folders: Mapping[str, str]
+    client: DockerClient, description: Mapping[str, Any], folders: Mapping[str, str], destinations: Destinations
 ) -> Iterator[dict[str, Any]]:
-    volumes = {volume["Name"] for volume in client.api.volumes()["Volumes"] or ()}
+    volumes = {volume["Name"]: volume.get("Options") or {} for volume in client.api.volumes()["Volumes"] or ()}
+    volumes.pop(consul_agent.VOLUME, None)
     for entry in description["mounts"]:
         mount = {
             "Type": entry["type"],
@@ -224,8 +236,16 @@ def _mounts(
             yield {**mount, **(as_volume if entry["type"] == "volume" else {"Source": path})}
         elif entry["type"] == "tmpfs":
             yield {**mount, "Source": ""}
-        elif entry["source"] in volumes or os.path.isdir(entry["source"]) or os.path.isfile(entry["source"]):
-            yield mount  # never a missing volume: Docker would create it, and a service could start on it
+        elif entry["source"] in volumes:  # never a missing volume: Docker would create it, and a service could start
+            device = bound_folder(volumes[entry["source"]])
+            if not device or destinations.may_mount(device):
+                yield mount
+        elif _is_file_or_directory(entry["source"]) and destinations.may_mount(entry["source"]):
+            yield mount
+
+
+def _is_file_or_directory(path: str) -> bool:
+    return os.path.isabs(path) and (os.path.isdir(path) or os.path.isfile(path))
 
 
 def _secret_mounts(description: Mapping[str, Any], scratch: str) -> Iterator[dict[str, Any]]:

@@ -26,8 +26,9 @@ from rpiomega.provision import preflight
 from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, run_phases
+from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
-from rpiomega.site import load
+from rpiomega.site import Site, load
 
 FAILURE_HINT = "fix the cause, or add --skip-failed: a service that you pinned yourself then starts without that data"
 NO_DATA = "all volumes, folders, swarm secrets and configs, and Consul's data: the site file has no backup.bucket"
@@ -59,7 +60,7 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
 
     :return: one line for each item that was not restored, and for each service that is down; and the revocation of the
         old boards' B2 keys, for the caller to check
-    :raises Refused: see `master_archive.load`
+    :raises Refused: see `master_archive.load` and `require_former_manager`
     :raises NodesFailed: a phase failed, or a node is still running
     """
     source = request.source
@@ -76,6 +77,8 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     elif session.dry_run:
         repositories = Repositories(source, restic_program.path())
         session.say(*(f"{name}: {_describe_backup(repositories, name, request.at)}" for name in session.site.nodes))
+    if session.site.backup.bucket and session.site.swarm.enabled and not request.new_swarm:
+        require_former_manager(session.site, archive.site)
     keys = KeyRevocation(session, session.select(), request.admin_key)
     completed = run_phases(
         session, phases(recovery, keys, files_for_new_boards(archive), request.new_swarm, request.force)
@@ -83,6 +86,22 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     if completed and session.site.backup.bucket:
         session.say(f"note: {OLD_MASTER_NOTE}")
     return recovery.lost + recovery.down, keys
+
+
+def require_former_manager(site: Site, saved_site: Site) -> None:
+    """Raise Refused (``not_a_manager``) if the swarm would be restored from the repository of a former worker.
+
+    :param saved_site: the site file in the master's backup or archive
+    """
+    name = _swarm_source(site)
+    if name != site.master.name and name not in [node.name for node in saved_site.managers]:
+        cause = f"the swarm would be restored from the backup of {name}, which was not a manager"
+        raise Refused("not_a_manager", cause, "list a former manager first in the site file, or add --new-swarm")
+
+
+def _swarm_source(site: Site) -> str:
+    """Return the node whose saved state becomes the swarm."""
+    return site.master.name if site.master in site.managers or not site.managers else site.managers[0].name
 
 
 def files_for_new_boards(archive: MasterArchive) -> list[MasterFile]:
@@ -99,8 +118,7 @@ def phases(
     """Return the phases. `files`: those of the lost master; for the others see `ClusterRestoreRequest`."""
     session, site = recovery.session, recovery.session.site
     nodes, salt_master = session.select(), site.master.name
-    # The node whose saved state becomes the swarm.
-    manager = salt_master if site.master in site.managers or not site.managers else site.managers[0].name
+    manager = _swarm_source(site)
 
     resumed: set[str] = set()  # the nodes whose new board an earlier run has bootstrapped
 
@@ -170,4 +188,4 @@ def _describe_backup(repositories: Repositories, name: str, at: float) -> str:
     tags = [dict(tag.partition("=")[::2] for tag in snapshot.get("tags") or ()) for snapshot in snapshots]
     groups = sorted(tag["group"] for tag in tags if tag.get("run") == tags[-1].get("run") and tag.get("group"))
     created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds(snapshots[-1]["time"])))
-    return f"backup of {created}: {', '.join(groups)}"
+    return printable(f"backup of {created}: {', '.join(groups)}")

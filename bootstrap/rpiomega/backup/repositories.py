@@ -13,6 +13,7 @@ from omega.core import generations
 from omega.core.errors import ClassifiedFailure
 from omega.core.process import last_line
 from omega.core.service_data import within
+from omega.core.snapshots import validated
 from rpiomega.backup.account import kit_account
 from rpiomega.backup.discovery import newest_generation
 from rpiomega.backup.kit import Kit, aws_credentials
@@ -34,7 +35,6 @@ trap 'rm -rf "$folder"' EXIT
 trap 'exit 129' HUP INT TERM
 IFS= read -r line && printf '%s\n' "$line" >"$folder/password" && cat >"$folder/aws" || exit 93
 export RESTIC_PASSWORD_FILE="$folder/password" AWS_SHARED_CREDENTIALS_FILE="$folder/aws"
-export RESTIC_CACHE_DIR="$folder/cache"
 "$@" </dev/null
 """
 
@@ -56,16 +56,16 @@ class Repositories:
 
         They come from all generations of the node's repository. The other methods take the IDs of these snapshots.
         """
-        tags, newest = f"rpiomega,group={group}" if group else "rpiomega", self._newest_generation(node)
+        tags, newest = ["rpiomega", f"group={group}"] if group else ["rpiomega"], self._newest_generation(node)
         listed: list[list[dict[str, Any]]] = []
         for generation in range(1, newest + 1):
             try:
-                output = self._run(node, generation, "snapshots", "--json", "--tag", tags)
+                output = self._run(node, generation, "snapshots", "--json")
             except RepositoryError as error:
                 if error.kind == "no_repository" and (listed or generation < newest):
                     continue  # a generation that ended before the master created it
                 raise
-            listed.append(sorted(json.loads(output or b"null") or [], key=lambda snapshot: snapshot["time"]))
+            listed.append(validated(json.loads(output or b"null") or [], tags))
             self._generations.update({(node, snapshot["id"]): generation for snapshot in listed[-1]})
         return generations.merge(listed)
 
@@ -95,7 +95,8 @@ class Repositories:
     def _run(self, node: str, generation: int, *arguments: str) -> bytes:
         kit = self.kit
         url = generations.url(kit, node, generation)
-        command = ["sh", "-c", WITH_SECRETS, "sh", self.restic, "-r", url, "--no-lock", *arguments]
+        # No cache: restic uses the repository's ID as a path in it, and the node can change that ID.
+        command = ["sh", "-c", WITH_SECRETS, "sh", self.restic, "-r", url, "--no-lock", "--no-cache", *arguments]
         secrets = f"{kit['recovery']}\n{aws_credentials(kit)}".encode()
         # restic would prefer the user's own key or password to those of the kit.
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "RESTIC_"))}

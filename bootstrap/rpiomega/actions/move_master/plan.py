@@ -29,17 +29,23 @@ def plan_move(site: Site, members: dict[str, Membership]) -> MovePlan:
 
     :param site: its master is the new master
     :param members: the membership of each reachable node
-    :raises Refused: ``no_master``: no master is reachable; ``not_a_minion``: the master does not know the new master
+    :raises Refused: ``no_master``: no master is reachable; ``not_a_minion``: the master does not know the new master;
+        ``two_masters``: another node claims to be the active master
     """
     new = site.master
     takeover = members[new.name].takeover
     masters = [name for name, member in members.items() if _cluster_name(member.site) == site.cluster]
-    old = _active_master(site, members, masters)
-    if not old and takeover.get("stage") == "copied" and takeover["from"] not in members:
-        return MovePlan(takeover["from"], ["take_over", "reconnect", "apply"])
-    if not old:
+    old = _active_master(site, members)
+    rivals = [name for name in masters if name != old and not members[name].held]
+    if old not in masters:
+        if not rivals and takeover.get("stage") == "copied" and old and old not in members:
+            return MovePlan(old, ["take_over", "reconnect", "apply"])
         hint = "switch the master on; if its card died: `rpiomega replace NODE --from FILE`, with the old site file"
-        raise Refused("no_master", f"the master of cluster {site.cluster} is unreachable", hint)
+        raise Refused("no_master", f"the master of {new.name} ({old or 'unknown'}) is unreachable or retired", hint)
+    if rivals:
+        cause = f"{rivals[0]} claims to be the master, but {new.name} knows {old} as the master"
+        hint = f"unless you made {rivals[0]} a master, it is compromised: see docs/security.md"
+        raise Refused("two_masters", cause, hint)
     retired = [name for name in members if name != new.name and (name in masters or members[name].takeover)]
     if old != new.name:
         if new.name not in members[old].accepted:
@@ -93,14 +99,18 @@ def _cluster_name(site_text: str) -> str:
     return str(body.get("cluster", "")) if isinstance(body, dict) else ""
 
 
-def _active_master(site: Site, members: dict[str, Membership], masters: list[str]) -> str:
-    """Return a master that has taken over, else a master that is not being set up; empty if there is none.
+def _active_master(site: Site, members: dict[str, Membership]) -> str:
+    """Return the name of the active master; empty if it is not a node of the site.
 
-    Of several candidates, return the master that most minions are configured for.
+    Any node can claim to be a master, so only two are believed: the new master, which the owner chose, and the node
+    that it knows as its master. If that node has handed the role over, it names its successor.
     """
-
-    def minions(name: str) -> int:
-        return sum(member.master == site.nodes[name].address for member in members.values())
-
-    taken_over = [name for name in masters if members[name].takeover.get("stage") == "done"]
-    return max(taken_over or [name for name in masters if not members[name].takeover], key=minions, default="")
+    new = members[site.master.name]
+    if new.takeover.get("stage") == "done":
+        return site.master.name
+    configured = next((node.name for node in site.nodes.values() if node.address == new.master), "")
+    name = str(new.takeover.get("from") or configured)
+    successor = members[name].successor if name in members else ""
+    if successor in members and members[successor].site and members[successor].takeover.get("stage", "done") == "done":
+        return successor
+    return name if name in site.nodes else ""

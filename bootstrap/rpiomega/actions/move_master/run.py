@@ -25,7 +25,7 @@ from rpiomega.node import mark
 from rpiomega.node.steps.master_restore import MasterRestore
 from rpiomega.node.steps.master_retire import MasterRetire
 from rpiomega.node.steps.master_saved import MasterSaved
-from rpiomega.node.steps.membership import HELD, KEPT, TAKEOVER, Membership
+from rpiomega.node.steps.membership import HELD, KEPT, SUCCESSOR, TAKEOVER, Membership
 from rpiomega.provision import preflight
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.keys import unresponsive_minions
@@ -52,7 +52,7 @@ DISABLE = (
     "! systemctl is-active --quiet salt-master || { echo 'salt-master does not stop' >&2; false; }; }"
 )
 # The master runs, and starts at boot.
-ENABLE = f"rm -f {HELD} && systemctl daemon-reload && systemctl start salt-master"
+ENABLE = f"rm -f {HELD} {SUCCESSOR} && systemctl daemon-reload && systemctl start salt-master"
 NO_UPGRADE_RUNNING = f"[ ! -e {layout.UPGRADE_LOCK} ] || flock --nonblock --shared {layout.UPGRADE_LOCK} true"
 
 # The files of the archive that are not copied: the node has its own, and the bootstrap writes the new site file.
@@ -157,7 +157,7 @@ class MasterMove:
     def _copy(self) -> None:
         try:
             self._make_standby()
-            self._run_as_root(self.old, RUN_UNTIL_BOOT)
+            self._run_as_root(self.old, f"{RUN_UNTIL_BOOT} && echo {shell(self.new)} > {SUCCESSOR} && sync {SUCCESSOR}")
             self.active = self.old
             self._copy_archive()  # first: the bootstrap refuses a master without the key that its own minion knows
             self._bootstrap([self.new], standby=True)
@@ -219,7 +219,7 @@ class MasterMove:
     def _clean_up(self) -> None:
         """Delete the files that `MasterRetire` set aside. The new master has them, and has proved to work."""
         for name in self.members:
-            self._run_as_root(name, f"rm -rf -- {KEPT.format('*')}")
+            self._run_as_root(name, f"rm -rf -- {SUCCESSOR} {KEPT.format('*')}")
 
     def _finish(self) -> None:
         self._run_as_root(self.new, f"rm -f {TAKEOVER}")
@@ -239,7 +239,7 @@ class MasterMove:
 
     def _require_old_master_down(self) -> None:
         """Raise Refused if any node can reach the old master, which this workstation cannot reach."""
-        command = ["python3", "-c", PROBE_PORTS, self.site.nodes[self.old].address, str(self.site.users.port), "4506"]
+        command = ["python3", "-Ic", PROBE_PORTS, self.site.nodes[self.old].address, str(self.site.users.port), "4506"]
         for name in self.members:
             if self._remote(name).run(shell(*command)).stdout:
                 cause = f"{self.old} is reachable from {name}, but not from here: there would be two masters"

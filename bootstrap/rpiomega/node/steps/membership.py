@@ -19,6 +19,8 @@ ACCEPTED = "/etc/salt/pki/master/minions"
 # so that a Salt master runs only where that command starts it.
 TAKEOVER = "/etc/rpiomega/takeover.json"
 HELD = "/etc/systemd/system/salt-master.service.d/rpiomega-move.conf"
+# On the old master, from the start of a move to its end: the name of the new master.
+SUCCESSOR = "/etc/rpiomega/successor"
 # Folder with the files of a former master, until the new one works.
 KEPT = "/root/rpiomega-master-until-{}"
 
@@ -35,7 +37,7 @@ class Membership:
 
     While the master moves to another node: `takeover`: {} unless this board becomes the master (``from``: the former
     one; ``stage``: begun, copied, done); `held`: only `rpiomega move-master` can start a Salt master there; `kept`: the
-    board still has the files of a former master, set aside.
+    board still has the files of a former master, set aside; `successor`: the node that this master hands over to.
     """
 
     start: list[str]
@@ -50,6 +52,7 @@ class Membership:
     takeover: dict[str, Any] = field(default_factory=dict)
     held: bool = False
     kept: bool = False
+    successor: str = ""
     architecture: str = ""
 
 
@@ -79,6 +82,7 @@ class ReadMembership(Step[Membership]):
             takeover=_mapping(self.board.read(TAKEOVER)),
             held=self.board.exists(HELD),
             kept=bool(self.board.glob(KEPT.format("*"))),
+            successor=(self.board.read(SUCCESSOR) or "").strip(),
             accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
             architecture=self._architecture(),
         )
