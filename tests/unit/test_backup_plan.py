@@ -619,3 +619,11 @@ def test_a_home_on_another_disk_is_compared_at_its_link_target(tmp_path):
 def test_a_dump_is_found_by_each_of_its_volumes(tags, has):
     """By its group alone, an older save of the other volume was taken, and put over the restored dump."""
     assert catalog.has_volume({"tags": tags, "paths": ["/var/lib/rpiomega/backup/dumps/x/dump"]}, "db_data") is has
+
+
+def test_a_bind_mount_in_a_system_location_warns_until_the_site_names_it():
+    known = facts([Volume("/etc/pihole", path="/etc/pihole")], [container("a", "/etc/pihole")])
+    (warning,) = named(plan(known, BackupSettings("pi1")))["volume:/etc/pihole"].warnings
+    assert "backup.volumes" in warning
+    settings = BackupSettings("pi1", volumes={"/etc/pihole": "pause"})
+    assert named(plan(known, settings))["volume:/etc/pihole"].warnings == ()

@@ -1,13 +1,14 @@
 """A cluster of which no board is left: what is decided from plain values."""
 
 import contextlib
+import json
 
 import pytest
 from fake_node import FakeNode
 
 from omega.backup.restore import RestoreOptions
 from omega.recovery import consul
-from rpiomega.actions.restore_cluster import files_for_new_boards, refuse_live_node
+from rpiomega.actions.restore_cluster import files_for_new_boards, refuse_live_node, require_former_manager
 from rpiomega.actions.states import apply_states
 from rpiomega.backup.archive.content import MasterArchive, parse_site
 from rpiomega.errors import NodeError, Refused
@@ -86,3 +87,15 @@ def test_a_restore_of_consul_that_was_cut_off_is_completed(catalog):
     done = consul.restore(None, client, "pi1", RestoreOptions(), None)
     assert client.catalog == ({"pi1": "new"} if lost else catalog)
     assert len(done["actions"]) == 1 + len(catalog) * lost
+
+
+def test_the_swarm_is_not_restored_from_the_backup_of_a_former_worker():
+    def site(manager, worker):
+        nodes = {"pi1": ["master", "worker"], manager: ["manager"], worker: ["worker"]}
+        content = {name: {"address": f"10.0.0.{name[-1]}", "roles": roles} for name, roles in nodes.items()}
+        return parse_site(json.dumps({"rpiomega": {"cluster": "home", "nodes": content}}), "test")
+
+    require_former_manager(site("pi2", "pi3"), site("pi2", "pi3"))
+    with pytest.raises(Refused) as caught:
+        require_former_manager(site("pi3", "pi2"), site("pi2", "pi3"))
+    assert caught.value.kind == "not_a_manager"
