@@ -57,7 +57,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-single
       pillars_from_files: {site.sls: tests/kitchen/single.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, registry, b2, consul, swarm, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, registry, b2, consul, swarm, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
@@ -69,7 +69,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-master
       pillars_from_files: {site.sls: tests/kitchen/cluster.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, registry, b2, consul, swarm, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, registry, b2, consul, swarm, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
@@ -81,7 +81,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-manager
       pillars_from_files: {site.sls: tests/kitchen/cluster.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, b2, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, b2, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
@@ -92,7 +92,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-worker
       pillars_from_files: {site.sls: tests/kitchen/cluster.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, b2, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, b2, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID

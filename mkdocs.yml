@@ -22,6 +22,7 @@ nav:
   - How-to guides:
       - how-to/boards.md
       - how-to/network.md
+      - how-to/firewall.md
       - how-to/stacks.md
       - how-to/backup.md
       - how-to/restore.md

@@ -65,6 +65,10 @@ rpiomega:
   swarm:
     enabled: true
 
+  # The cluster's ports accept only the nodes. To restrict other ports: docs/how-to/firewall.md
+  firewall:
+    enabled: true
+
   # Package caches, mirrors and certificate authorities of the site.
   sources:
     apt_proxy: ""

@@ -9,6 +9,7 @@ include:
   - b2.clean
   - registry.clean
   - packages.clean
+  - firewall.clean
   - docker.clean
   - upgrades.clean
   - swap.clean

@@ -63,6 +63,23 @@ cache:
     folder: /var/lib/docker-registry
     container: rpiomega-registry
 
+firewall:
+  # Ports that accept only the site's nodes. They are closed whatever a node's roles are, so a new role opens nothing.
+  cluster_ports:
+    tcp:
+      - 4505    # Salt
+      - 4506
+      - 2377    # swarm management
+      - 7946    # swarm gossip
+      - 8300    # Consul RPC
+      - 8301    # Consul gossip
+      - 8302
+    udp:
+      - 7946    # swarm gossip
+      - 4789    # overlay networks (VXLAN)
+      - 8301    # Consul gossip
+      - 8302
+
 upgrades:
   config: /etc/apt/apt.conf.d/60rpiomega-upgrades
   # Origins-Pattern of unattended-upgrades: the distributions' security fixes. One of them must match a source.

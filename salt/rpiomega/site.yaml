@@ -7,6 +7,10 @@ site:
     manage: true
     wifi: null
     rollback: 120
+  firewall:
+    enabled: true
+    allow: {}
+    trusted: []
   users:
     admin: pi
     identity: ''

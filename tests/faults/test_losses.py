@@ -157,6 +157,13 @@ def test_f31_a_managers_address_changes(fault, cluster):
         change = f"ip addr del {old}/24 dev eth0; ip addr replace {new}/24 dev eth0; {route}"
         cluster.run(node, f"{change}; systemctl reset-failed docker; systemctl restart docker", 120)
 
+    def edit_firewalls(action):
+        for name in cluster.names:
+            cluster.run(name, f"nft {action} element inet rpiomega nodes '{{ {other} }}'", check=action == "add")
+
+    # Otherwise the node cannot reach the master, and runs no state at all.
+    fault.undo_later("the firewalls", lambda: edit_firewalls("delete"))
+    edit_firewalls("add")
     fault.undo_later("the address", lambda: move(other, address))
     fault.begins(f"{node} has {other} instead of {address}, and its engine restarts")
     move(address, other)

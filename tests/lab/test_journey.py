@@ -16,6 +16,7 @@ import sys
 import time
 
 import commands
+import port_scan
 import pytest
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, failed, run
 
@@ -79,6 +80,17 @@ def test_deploy(cluster):
     seen = cluster.salt_all("*", "probe_memory.seen")
     remote.run_everywhere(cluster.lab, f"sudo rm {PROBE_PATH}")
     assert seen == dict.fromkeys(cluster.names, [])
+
+
+def test_a_port_scan_finds_only_ssh_and_the_published_port(cluster):
+    """The scan also sends a VXLAN packet to each UDP port, 4789 included."""
+    web = f"{household.PORT}/tcp"
+    with_web = cluster.running("web") if "ipvs" in cluster.lab.limits else cluster.names
+    for node in cluster.names:
+        ipv4, *ipv6 = port_scan.addresses(cluster, node)
+        assert port_scan.open_ports(cluster, node, ipv4) == ({"22/tcp", web} if node in with_web else {"22/tcp"})
+        for address in ipv6:
+            assert port_scan.open_ports(cluster, node, address) - {web} == {"22/tcp"}
 
 
 def test_back_up(cluster):

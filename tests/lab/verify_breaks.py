@@ -151,6 +151,14 @@ BREAKS = {
     "no compressed memory at the next boot": Break(
         ["zram_is_enabled_at_boot_only_if_configured"], site={"system": {"swap": "zram"}}
     ),
+    "no firewall": Break(
+        ["the_firewall_is_loaded_and_starts_at_boot", "the_firewall_admits_exactly_the_nodes_of_the_site"],
+        "nft delete table inet rpiomega",
+        "systemctl reload rpiomega-firewall",
+    ),
+    "a port that is not restricted": Break(
+        ["the_firewall_restricts_the_configured_ports"], site={"firewall": {"allow": {"8080/tcp": []}}}
+    ),
     "journal elsewhere": Break(["the_journal_uses_the_configured_storage"], site={"journal": "other storage"}),
     "journal without that limit": Break(
         ["the_journal_has_the_configured_size_limit"], site={"journal": {"max_use": "7M"}}

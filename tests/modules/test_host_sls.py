@@ -446,3 +446,16 @@ def test_a_missing_or_hung_docker_command_ends_the_reboot_check(can_reboot, prog
     done = can_reboot(program, timeout=1)
     assert done.returncode == 1
     assert "no reboot: " in done.stderr
+
+
+def test_the_firewall_closes_the_cache_ports_only_where_a_cache_runs(render):
+    ports = {
+        name: render("firewall", name, cache={"images": True})["firewall.ruleset"]["context"]["cache_ports"]
+        for name in ("pi1", "pi2")
+    }
+    assert ports == {"pi1": [5000], "pi2": []}
+
+
+def test_the_firewall_does_not_take_the_owners_bridge_for_dockers(render):
+    interfaces = {"ip4_interfaces": {"eth0": [], "br-lan": [], "br-0123456789ab": []}}
+    assert render("firewall", grains=interfaces)["firewall.ruleset"]["context"]["other_bridges"] == ["br-lan"]

@@ -55,6 +55,7 @@ def healthy(name="n1", address=None):
         "dns_error": "",
         "vxlan_error": "",
         "has_ipvs": True,
+        "firewall": {"configured": False, "loaded": False, "nodes": [], "docker_rules_missing": False},
         "stopped_units": {},
         "conflicting_software": [],
         "unsafe_master_settings": [],
@@ -94,6 +95,9 @@ FAULTS = [
     ("dns_error", "cannot resolve mirror.example.org", "dns", "error"),
     ("vxlan_error", "Unknown device type", "vxlan", "error"),
     ("has_ipvs", False, "ipvs", "warning"),
+    ("firewall configured", True, "firewall", "error"),
+    ("firewall loaded", True, "firewall", "warning"),
+    ("firewall docker_rules_missing", True, "docker-rules", "error"),
     ("stopped_units", {"docker": "failed"}, "docker", "error"),
     ("conflicting_software", ["k3s"], "conflict", "warning"),
     ("unsafe_master_settings", ["auto_accept"], "master-config", "error"),
@@ -165,6 +169,14 @@ def test_only_examined_nodes_are_probed_at_their_current_address():
     steps = ports.plan(site(), decoded(n1=healthy(), n2=healthy("n2", "192.168.1.77")))
     assert {(endpoint.node, endpoint.address) for endpoint in steps["n1"].outbound} == {("n2", "192.168.1.77")}
     assert steps["n1"].outbound == steps["n2"].inbound
+
+
+def test_a_board_that_our_firewall_does_not_admit_yet_is_not_probed():
+    member = healthy()
+    member["firewall"].update(loaded=True, nodes=["192.168.1.1", "192.168.1.2"])
+    steps = ports.plan(site(), decoded(n1=member, n2=healthy("n2"), n3=healthy("n3")))
+    targets = {name: {endpoint.node for endpoint in step.outbound} for name, step in steps.items()}
+    assert targets == {"n1": {"n2"}, "n2": {"n1", "n3"}, "n3": {"n2"}}
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ from rpiomega.remote.phases import run_phases
 from rpiomega.remote.session import Session
 from rpiomega.site import Site
 
-PREPARE, CONSUL = "rpiomega.modules,docker,backup", "rpiomega.modules,docker,backup,consul"
+PREPARE, CONSUL = "rpiomega.modules,docker,firewall,backup", "rpiomega.modules,docker,firewall,backup,consul"
 
 
 class Cluster:

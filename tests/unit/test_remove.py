@@ -99,10 +99,11 @@ def cluster(tmp_path, monkeypatch):
             "swarm.removal": {"published": "x", "entries": [READY], "data": {}},
         }
     ).install(monkeypatch)
-    fake.changes, fake.marks = [], {"192.168.1.10": "m", "192.168.1.12": "old"}
+    fake.changes, fake.marks = [], {"192.168.1.10": "m", "192.168.1.11": "w", "192.168.1.12": "old"}
     results = {
         SiteFile: None,
         "state.single": {"state": {"result": True, "comment": "left"}},
+        "state.apply": {"state": {"result": True}},
         "rpiomega.leave_consul": "left",
         "rpiomega.leave_clock": [],
         "rpiomega.leave_backup": [],
@@ -129,18 +130,20 @@ def cluster(tmp_path, monkeypatch):
 def test_the_node_leaves_before_its_credentials_are_revoked(cluster, site_file):
     done = call(site_file, "old", "--yes")
     assert done.exit_code == 0, done.output
-    assert cluster.changes == [
+    assert cluster.changes[:-3] == [
         ("m", SiteFile),
         ("old", "state.single"),
         ("old", "rpiomega.leave_consul"),
         ("old", "rpiomega.leave_clock"),
         ("old", "rpiomega.leave_backup"),
+        ("old", "state.apply"),
         ("old", "service.disable"),
         ("old", "service.stop"),
         ("m", "swarm.drop"),
         ("m", "rpiomega.forget"),
-        ("m", DeleteKey),
     ]
+    assert sorted(cluster.changes[-3:-1]) == [("m", "state.apply"), ("w", "state.apply")]  # the firewalls
+    assert cluster.changes[-1] == ("m", DeleteKey)
     assert ("swarm.drop", {"node": "old", "dead": False}) in cluster.sent
     assert "rpiomega reset old --at 192.168.1.12" in done.output
 
@@ -151,7 +154,8 @@ def test_a_dead_node_is_not_contacted(cluster, site_file):
     cluster.answers["swarm.removal"]["entries"] = [DOWN]
     del cluster.marks["192.168.1.12"]
     assert call(site_file, "old", "--yes", "--force-dead").exit_code == 0
-    assert [key for _, key in cluster.changes] == [SiteFile, "swarm.drop", "rpiomega.forget", DeleteKey]
+    firewalls = ["state.apply", "state.apply"]
+    assert [key for _, key in cluster.changes] == [SiteFile, "swarm.drop", "rpiomega.forget", *firewalls, DeleteKey]
     assert ("swarm.drop", {"node": "old", "dead": True}) in cluster.sent
 
 

@@ -119,7 +119,7 @@ def _matches(value: str, spec: dict[str, Any]) -> bool:
         return False
     if spec.get("ipv6") and ":" in value:
         try:
-            ipaddress.IPv6Address(value.partition("%")[0])
+            ipaddress.IPv6Address(re.split("[%/]", value)[0])
         except ValueError:
             return False
     return True

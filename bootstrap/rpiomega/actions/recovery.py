@@ -22,7 +22,7 @@ from rpiomega.remote.phases import NodePhase, Phase
 from rpiomega.remote.session import Session
 
 # The states that a node needs before its data can be restored. They do not join the swarm.
-RESTORE_STATES = ["docker", "backup"]
+RESTORE_STATES = ["docker", "firewall", "backup"]
 # The restore of a node's data lists these as skipped; other phases or other nodes restore them.
 RESTORED_ELSEWHERE = ("swarm", "consul", "salt", f"volume {consul_agent.VOLUME}")
 SERVICES_TIMEOUT = 240.0

@@ -159,14 +159,18 @@ class Removal:
             phases.append(Phase("Copy the site file to the master", self._copy_site, done=lambda: self.facts.removed))
         if self.site.swarm.enabled:
             phases.append(Phase("Drain the node and leave the swarm", self._leave_swarm, done=self._is_gone))
-        phases.append(Phase("Leave Consul, and disable backups and the minion", self._leave, done=self._is_gone))
+        phases.append(
+            Phase("Leave Consul, and disable backups, the firewall and the minion", self._leave, done=self._is_gone)
+        )
         if self.site.swarm.enabled:
             phases.append(Phase("Remove its swarm entry", self._remove_entry, done=lambda: not self.facts.in_swarm))
-        return [
-            *phases,
-            Phase("Revoke its Consul token and secrets", self._revoke_consul, done=lambda: not self.facts.in_consul),
-            Phase("Delete its Salt key", self._delete_key, done=lambda: not self.facts.has_key),
-        ]
+        phases.append(
+            Phase("Revoke its Consul token and secrets", self._revoke_consul, done=lambda: not self.facts.in_consul)
+        )
+        if self.site.firewall.enabled and not self.request.reset:
+            title = "Remove its address from the other nodes' firewalls"
+            phases.append(Phase(title, self._update_firewalls, done=lambda: self.facts.removed))
+        return [*phases, Phase("Delete its Salt key", self._delete_key, done=lambda: not self.facts.has_key)]
 
     def gather(self) -> RemovalFacts:
         """Query the master, Consul and a manager about the node; set and return `facts`. Changes nothing."""
@@ -250,16 +254,22 @@ class Removal:
         self._master.step(SiteFile(self.session.site_file.read_text(encoding="utf-8")))
 
     def _leave_swarm(self) -> None:
+        run = self._run_states("state.single", fun="swarm.absent", name=self.site.cluster)
+        self.session.say(*(printable(change.message) for change in run.changes))
+
+    def _run_states(self, function: str, **arguments: Any) -> states.StateRun:
+        """Call a state function on the leaving node. Raise NodeError if a state fails."""
         assert self._node
-        run = states.parse(self._node.call("state.single", fun="swarm.absent", name=self.site.cluster, detach=True))
+        run = states.parse(self._node.call(function, detach=True, **arguments))
         if run.failures:
             raise NodeError(printable(run.failures[0].message), "fix the cause, then run the same command again")
-        self.session.say(*(printable(change.message) for change in run.changes))
+        return run
 
     def _leave(self) -> None:
         assert self._node
         for function in ("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup"):
             self._node.call(function, detach=True)
+        self._run_states("state.apply", mods="firewall.clean", queue=states.QUEUE)
         # Last: a resumed run skips this phase if the minion does not respond.
         for function in ("service.disable", "service.stop"):
             if self._node.call(function, name="salt-minion") is not True:
@@ -274,6 +284,12 @@ class Removal:
     def _revoke_consul(self) -> None:
         for action in self._master.call("rpiomega.forget", node=self.name, detach=True):
             self._say(str(action))
+
+    def _update_firewalls(self) -> None:
+        """Apply the state `firewall` on the remaining nodes. A node that is down does not stop the removal."""
+        runs = states.apply_highstate(self.session, self.site.nodes, mods="firewall")
+        for name in states.failed_nodes(runs):
+            self._say(f"still admitted by the firewall of {name}: later, run `rpiomega apply {name}`")
 
     def _delete_key(self) -> None:
         self._master.step(DeleteKey(self.name))

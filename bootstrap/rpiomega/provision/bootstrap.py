@@ -12,6 +12,7 @@ from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.step import Step
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cmdline import Cmdline
+from rpiomega.node.steps.firewall import AdmitNodes
 from rpiomega.node.steps.hostname import Hostname
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
@@ -19,7 +20,7 @@ from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.sources import Sources
-from rpiomega.provision import keys, prepare, salt_builds, static_address, upload
+from rpiomega.provision import firewall, keys, prepare, salt_builds, static_address, upload
 from rpiomega.provision.preflight import Preflight, warn_about_pool
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Builders, Cache
@@ -64,6 +65,7 @@ class Bootstrap:
         self.preflight = Preflight(
             self.site, self.pool, session.wait, self.options.new_master, self.options.renew_identity
         )
+        self._other_firewalls = firewall.OtherNodes(session)
 
     def run(self, bulk: Bulk) -> bool:
         """Bootstrap the nodes of `bulk`; return False if interrupted. Each row has its node's result."""
@@ -73,6 +75,7 @@ class Bootstrap:
         self.identities.ask(
             self.pool, self.site, [node for name, node in self.site.nodes.items() if name not in bulk.rows]
         )
+        self._other_firewalls.pending = [name for name in self.site.nodes if name not in bulk.rows]
         self.preflight.open({name: row.log for name, row in bulk.rows.items()})
         finished = bulk.run(self._node, self._stop)
         if finished and not self.session.dry_run and self.fingerprints and not self.master_fingerprint.exception():
@@ -106,6 +109,7 @@ class Bootstrap:
         if is_master and membership:
             warn_about_pool(self.session, membership)
         outcomes = self._run_steps(remote, row, self._first_steps(node))
+        row.notes += self._other_firewalls.admit_nodes()
         if outcomes[Hostname].status == "changed":
             remote = prepare.renamed(remote, node.name)
         renewal_reboot = self._prepare(Node(remote, row.event), row.name, outcomes[ReadIdentity].result)
@@ -169,6 +173,7 @@ class Bootstrap:
         )
         return [
             Hostname(node.name, site.cluster, nodes),
+            AdmitNodes(list(nodes.values())),
             Cmdline(),
             ReadIdentity(),
             # Both must precede any step that may install a package.

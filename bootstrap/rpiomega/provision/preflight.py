@@ -17,6 +17,7 @@ from typing import NamedTuple
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.mark import Mark
 from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.provision import firewall
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
@@ -60,7 +61,8 @@ class Preflight:
         try:
             remote = reach.board(self.pool, self.site, self.site.nodes[name], log, any_mark=True)
             remote.connect(self.wait)
-            data = membership(remote)
+            peer = next((node.address for node in self.site.nodes.values() if node.name != name), "")
+            data = membership(remote, peer)
         except BaseException as error:  # noqa: BLE001 - `passed` raises it in the node's worker
             with self._changed:
                 self._errors[name] = error
@@ -103,10 +105,10 @@ class Preflight:
             self._changed.wait(0.2)
 
 
-def membership(remote: Remote) -> Membership:
-    """Return the cluster membership of a connected board."""
+def membership(remote: Remote, peer: str = "") -> Membership:
+    """Return the cluster membership of a connected board. `peer`: the address of another node, for its `source`."""
     try:
-        return Node(remote).step(ReadMembership(), dry_run=True)
+        return Node(remote).step(ReadMembership(peer), dry_run=True)
     except SshError as error:
         if error.kind != "python":
             raise
@@ -159,6 +161,8 @@ def refusals(
             if not fingerprint and _moved(site, data):
                 new = site.master.name
                 hint = f"`rpiomega move-master {new}` makes {new} the master; else give that role to the old one again"
+            refuse(name, cause, hint, site_wide=name == site.master.name)
+        for cause, hint in firewall.conflicts(site, name, data):
             refuse(name, cause, hint, site_wide=name == site.master.name)
     return conflicts
 

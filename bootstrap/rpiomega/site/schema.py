@@ -10,6 +10,7 @@ from pydantic import Field
 from omega.core import quorum
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
+from rpiomega.site.firewall import Firewall
 from rpiomega.site.maintenance import Cache, Journal, Time, Upgrades
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
 from rpiomega.site.values import Name, Section
@@ -23,6 +24,7 @@ class Site(Section):
     cluster: Name = Field(description="Cluster name.")
     nodes: dict[str, Node] = Field(min_length=1, description="One entry per board.")
     network: Network = Network()
+    firewall: Firewall = Firewall()
     users: Users = Users()
     system: System = System()
     salt: Salt = Salt()

@@ -26,7 +26,7 @@ class StringFormat:
     :param hint: how to write a valid value
     :param sensitive: an invalid value may contain a secret, so errors never show it
     :param max_bytes: maximum length in UTF-8; 0 for no limit
-    :param ipv6: a value with a colon must be an IPv6 address, which a pattern cannot check well
+    :param ipv6: a value with a colon must be an IPv6 address or network, which a pattern cannot check well
     """
 
     pattern: str
@@ -44,7 +44,7 @@ class StringFormat:
             return False
         if self.ipv6 and ":" in value:
             try:
-                ipaddress.IPv6Address(value.partition("%")[0])
+                ipaddress.IPv6Address(re.split("[%/]", value)[0])
             except ValueError:
                 return False
         return True
@@ -194,6 +194,14 @@ SaltFile = _string(
 # limited to the 63 characters of a DNS label.
 StackName = _string(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?", "a stack name", "use lowercase letters, digits, - and _")
 Subnet = _string(rf"({_BYTE}\.){{3}}{_BYTE}/([89]|1\d|2\d)", "a subnet in CIDR notation", "example: 10.20.0.0/16")
+SourceNetwork = _string(
+    rf"({_BYTE}\.){{3}}{_BYTE}(/(3[0-2]|[12]?\d))?|[0-9A-Fa-f]*:[0-9A-Fa-f:]+(/(12[0-8]|1[01]\d|[1-9]?\d))?",
+    "an IP address or a network in CIDR notation",
+    'examples: 192.168.1.20, 192.168.1.0/24, "fd00::/8"',
+    ipv6=True,
+)
+_PORT = r"([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5])"
+FirewallPort = _string(rf"default|{_PORT}/(tcp|udp)", "a port with its protocol", "use 22/tcp, 53/udp or default")
 # Must satisfy both B2 (backblaze.com/docs/cloud-storage-buckets) and S3: restic rejects a leading or trailing hyphen.
 BackupBucket = _string(
     r"|(?!b2-)[A-Za-z0-9][A-Za-z0-9-]{4,61}[A-Za-z0-9]",

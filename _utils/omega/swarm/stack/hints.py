@@ -100,7 +100,7 @@ def _first(table: Iterable[tuple[str, str]], output: str) -> tuple[str, tuple[st
 # A warning from the CLI's logger. Deprecation warnings are dropped: those settings still work.
 _WARNING = re.compile(r'^time="[^"]*" level=warning msg="(.*)"$', re.MULTILINE)
 _WARNING_HINTS = (
-    ("ignoring IP-address", "a port of a stack is open on every address of the nodes: filter it in a firewall"),
+    ("ignoring IP-address", "a port of a stack is open on every address of the nodes: use firewall.allow"),
 )
 
 

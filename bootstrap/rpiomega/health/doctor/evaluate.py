@@ -30,6 +30,7 @@ def _node(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     yield from power.check(name, facts.power)
     yield from network.address(node, facts, site)
     yield from network.dns(name, facts)
+    yield from network.firewall(name, facts.firewall, site)
     if site.swarm.enabled:
         yield from network.swarm_pool(node, site)
         yield from network.kernel(name, facts)

@@ -1,11 +1,12 @@
-"""Findings about a board's address, name resolution, and the kernel's network features."""
+"""Findings about a board's address, name resolution, firewall, and the kernel's network features."""
 
 from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterator
 
-from rpiomega.health.finding import Finding
+from rpiomega.health.finding import Finding, apply_hint
+from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.site import Node, Site, checks
 
@@ -36,6 +37,25 @@ def dns(node: str, facts: BoardFacts) -> Iterator[Finding]:
     if facts.dns_error:
         hint = f"set network.dns in the site file to a working server, then rpiomega bootstrap {node}"
         yield Finding(node, "dns", "error", facts.dns_error, hint)
+
+
+def firewall(node: str, facts: FirewallFacts, site: Site) -> Iterator[Finding]:
+    """Check that Docker's rules and rpiomega's table are loaded, and that the table admits every node."""
+    if facts.docker_rules_missing:
+        message = "Docker's firewall rules are gone, so published ports and the containers' outbound connections fail"
+        hint = (
+            f"on {node}: sudo systemctl restart docker (restarts its containers); "
+            "remove `flush ruleset` from /etc/nftables.conf and your scripts"
+        )
+        yield Finding(node, "docker-rules", "error", message, hint)
+    if site.firewall.enabled and facts.configured and not facts.loaded:
+        message = "the nftables table rpiomega is not loaded, so the cluster's ports are open to the network"
+        yield Finding(node, "firewall", "error", message, apply_hint(node))
+    blocked = [other.name for other in site.nodes.values() if facts.loaded and other.address not in facts.nodes]
+    if blocked:
+        yield Finding(
+            node, "firewall", "warning", f"the firewall does not admit {', '.join(blocked)} yet", "rpiomega up"
+        )
 
 
 def kernel(node: str, facts: BoardFacts) -> Iterator[Finding]:

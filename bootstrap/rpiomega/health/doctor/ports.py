@@ -67,8 +67,15 @@ def plan(site: Site, facts: dict[str, BoardFacts]) -> dict[str, ProbePorts]:
         configured, assigned = site.nodes[name].address, [item["address"] for item in board.addresses]
         if assigned:
             steps[name] = ProbePorts(configured if configured in assigned else assigned[0], [], [])
+
+    def admits(name: str, other: str) -> bool:
+        # The bootstrap opens our firewall to a new board, so until then a probe would report a false error.
+        firewall = facts[name].firewall
+        return not firewall.loaded or steps[other].address in firewall.nodes
+
     for connection in required_connections(site):
-        if connection.source in steps and connection.target in steps:
+        pair = (connection.source, connection.target)
+        if all(name in steps for name in pair) and admits(*pair) and admits(*reversed(pair)):
             target = steps[connection.target]
             endpoint = Endpoint(connection.target, target.address, connection.protocol, connection.port)
             steps[connection.source].outbound.append(endpoint)

@@ -128,9 +128,15 @@ def carrier(interface: str) -> bool:
 
 
 def ssh_server_address() -> str:
-    """Return the local address of the workstation's SSH session, or "" if it is unknown.
+    """Return the local address of the workstation's SSH session, or "" if it is unknown."""
+    connection = ssh_connection()
+    return connection[2] if connection else ""
 
-    sshd sets SSH_CONNECTION (client, port, server, port), but sudo removes it, so search the parent processes.
+
+def ssh_connection() -> list[str]:
+    """Return client address, client port, server address and server port of the workstation's SSH session, or [].
+
+    sshd sets SSH_CONNECTION, but sudo removes it, so search the parent processes.
     """
     process = os.getpid()
     while process > 1:
@@ -138,12 +144,22 @@ def ssh_server_address() -> str:
             with open(f"/proc/{process}/environ", "rb") as handle:
                 for item in handle.read().split(b"\0"):
                     if item.startswith(b"SSH_CONNECTION="):
-                        return item.decode().split()[2]
+                        return item.decode().partition("=")[2].split()
             with open(f"/proc/{process}/stat", encoding="utf-8") as handle:
                 process = int(handle.read().rpartition(")")[2].split()[1])
         except (OSError, ValueError, IndexError):
             break
-    return ""
+    return []
+
+
+def source_address(destination: str) -> str:
+    """Return the source address of connections to an IPv4 address, or "" without a route. Sends no packet."""
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.connect((destination, 9))
+            return str(probe.getsockname()[0])
+    except OSError:
+        return ""
 
 
 def wireless(interface: str) -> bool:

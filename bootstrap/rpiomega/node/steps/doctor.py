@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from typing import Annotated, Any
 
 from rpiomega.node import salt_config
-from rpiomega.node.doctor import identity, ports, storage, system
+from rpiomega.node.doctor import firewall, identity, ports, storage, system
+from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
 from rpiomega.node.doctor.system import BootFacts, ClockFacts, PowerFacts
@@ -39,6 +40,7 @@ class BoardFacts:
     dns_error: str
     vxlan_error: str
     has_ipvs: bool
+    firewall: FirewallFacts
     stopped_units: dict[str, str]
     conflicting_software: list[str]
     unsafe_master_settings: list[str]
@@ -71,6 +73,7 @@ class Examine(Step[BoardFacts]):
             dns_error=system.dns_error(board, self.apt_proxy),
             vxlan_error=system.vxlan_error(board),
             has_ipvs=system.has_ipvs(board),
+            firewall=firewall.facts(board),
             stopped_units=system.stopped_units(board),
             conflicting_software=system.conflicting_software(board),
             unsafe_master_settings=salt_config.unsafe_master_settings(board),

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import os
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any
 
 from omega.core import layout
 from rpiomega.node import mark, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity
+from rpiomega.node.network import links
+from rpiomega.node.schema import Matches
 from rpiomega.node.step import Step
 from rpiomega.node.steps.machineid import in_swarm
 
@@ -33,7 +35,8 @@ class Membership:
     (rpiomega.node.mark); `swarm`: whether it is a member of one; `cached_master`: fingerprint of the master's key that
     its minion has stored; `master_finger`: fingerprint of its own key as a master; `site`: text of the site file that
     it serves as a master; `accepted`: the minions whose keys it has accepted; `architecture`: Debian's name, "" if
-    unknown.
+    unknown; `ssh`: client address, client port, server address and server port of the workstation's connection, [] if
+    unknown; `source`: the address from which it connects to `ReadMembership.peer`, "" if unknown.
 
     While the master moves to another node: `takeover`: {} unless this board becomes the master (``from``: the former
     one; ``stage``: begun, copied, done); `held`: only `rpiomega move-master` can start a Salt master there; `kept`: the
@@ -54,6 +57,8 @@ class Membership:
     kept: bool = False
     successor: str = ""
     architecture: str = ""
+    ssh: list[Annotated[str, Matches(r"[\w.:%-]{1,64}")]] = field(default_factory=list)
+    source: str = ""
 
 
 def served_site(board: Board) -> str:
@@ -63,9 +68,14 @@ def served_site(board: Board) -> str:
 
 @dataclass
 class ReadMembership(Step[Membership]):
-    """Returns the cluster that a board belongs to, and the site that it serves as a master."""
+    """Returns the cluster that a board belongs to, and the site that it serves as a master.
+
+    :param peer: the address of another node, or ""
+    """
 
     step_name = "membership"
+
+    peer: str = ""
 
     def result(self) -> Membership:
         found = mark.of_board(self.board)
@@ -85,6 +95,8 @@ class ReadMembership(Step[Membership]):
             successor=(self.board.read(SUCCESSOR) or "").strip(),
             accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
             architecture=self._architecture(),
+            ssh=links.ssh_connection(),
+            source=links.source_address(self.peer) if self.peer else "",
         )
 
     def _architecture(self) -> str:

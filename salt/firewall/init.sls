@@ -1,0 +1,106 @@
+{#- An nftables table of our own. The bootstrap adds new addresses to it: see rpiomega.node.steps.firewall. -#}
+{% from 'rpiomega/map.jinja' import omega, roles with context %}
+{% set ruleset = '/etc/rpiomega/firewall.nft' %}
+{% set cache_ports = [] %}
+{% if 'master' in roles and omega.cache.packages %}{% do cache_ports.append(omega.cache.packages_port) %}{% endif %}
+{% if 'master' in roles and omega.cache.images %}{% do cache_ports.append(omega.cache.registry.port) %}{% endif %}
+{#- Docker names the bridge of a network br-ID. A bridge such as br-lan is the owner's, and may lead to the LAN. #}
+{% set other_bridges = [] %}
+{% for name in grains.get('ip4_interfaces', {}) | sort if name | regex_match('(br-(?![0-9a-f]{12}$))') %}
+{% do other_bridges.append(name) %}
+{% endfor %}
+
+{% if omega.firewall.enabled %}
+{% if not salt['file.file_exists']('/usr/sbin/nft') %}
+include:
+  - packages.dpkg
+
+{#- The package leaves nftables.service disabled. That service flushes all tables, including Docker's. #}
+firewall.package:
+  pkg.installed:
+    - name: nftables
+    - install_recommends: False
+    - cache_valid_time: 900
+    - require_in:
+      - cmd: firewall.table
+{% endif %}
+
+firewall.ruleset:
+  file.managed:
+    - name: {{ ruleset }}
+    - source: salt://firewall/files/ruleset.nft
+    - template: jinja
+    - context:
+        firewall: {{ omega.firewall | json }}
+        addresses: {{ omega.get('nodes', {}).values() | map(attribute='address') | list | json }}
+        cache_ports: {{ cache_ports | json }}
+        other_bridges: {{ other_bridges | json }}
+    - makedirs: True
+
+{#- Loads the file on every run and compares the result. This also repairs a table that was flushed or edited. #}
+firewall.table:
+  cmd.run:
+    - name: |
+        before=$(nft list table inet rpiomega 2>&1)
+        if ! nft --file {{ ruleset }}; then
+            echo "{{ grains['id'] }} cannot load {{ ruleset }}: reboot if the kernel was updated;" \
+                "for a kernel without nf_tables, set firewall.enabled to false in the site file" >&2
+            exit 1
+        fi
+        [ "$before" = "$(nft list table inet rpiomega)" ] || echo "changed=yes comment='Loaded {{ ruleset }}'"
+    - shell: /bin/sh
+    - stateful:
+      - test_name: nft list table inet rpiomega >/dev/null 2>&1 || echo "changed=yes comment='Would load {{ ruleset }}'"
+    - require:
+      - file: firewall.ruleset
+
+firewall.unit:
+  file.managed:
+    - name: /etc/systemd/system/rpiomega-firewall.service
+    - contents: |
+        # Written by rpiomega. Stopping this unit keeps the table loaded.
+        [Unit]
+        Description=rpiomega firewall
+        DefaultDependencies=no
+        RequiresMountsFor={{ ruleset }}
+        Wants=network-pre.target
+        Before=network-pre.target docker.service
+
+        [Service]
+        Type=oneshot
+        RemainAfterExit=yes
+        ExecStart=/usr/sbin/nft --file {{ ruleset }}
+        ExecReload=/usr/sbin/nft --file {{ ruleset }}
+
+        [Install]
+        WantedBy=sysinit.target
+
+firewall.nftables_service:
+  file.managed:
+    - name: /etc/systemd/system/nftables.service.d/rpiomega.conf
+    - makedirs: True
+    - contents: |
+        # Written by rpiomega. This service flushes all tables, so load rpiomega's table again.
+        [Service]
+        ExecStartPost=-/usr/sbin/nft --file {{ ruleset }}
+        ExecReload=-/usr/sbin/nft --file {{ ruleset }}
+        ExecStopPost=-/usr/sbin/nft --file {{ ruleset }}
+
+firewall.units:
+  cmd.run:
+    - name: systemctl daemon-reload
+    - onchanges:
+      - file: firewall.unit
+      - file: firewall.nftables_service
+
+firewall.service:
+  service.running:
+    - name: rpiomega-firewall
+    - enable: True
+    - require:
+      - cmd: firewall.table
+      - cmd: firewall.units
+{% elif salt['file.file_exists'](ruleset) %}
+include:
+  - firewall.clean
+{% endif %}
