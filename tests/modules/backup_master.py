@@ -37,6 +37,8 @@ class Board:
     """A fake `rpiomega.remote.ssh.Remote` with `root` as /. `fail`: the error that the next job raises."""
 
     as_root = staticmethod(Remote.as_root)
+    is_worker = False
+    at = "the master"
 
     def __init__(self, root):
         self.root, self.fail, self.jobs = root, None, 0
