@@ -236,8 +236,13 @@ def test_a_removed_node_loses_its_key_and_the_kit_still_opens_its_repository(clu
     (tmp_path / "site.sls").write_text(backup_master.text(cluster.service, names=("pi1",)))
     (tmp_path / "admin").write_text(format_key_file(*cluster.admin_key))
     (tmp_path / "admin").chmod(0o600)
-    monkeypatch.setattr(Removal, "phases", lambda _removal: [])  # those of the swarm, Consul and Salt
-    monkeypatch.setattr(Removal, "facts", SimpleNamespace(removed=True), raising=False)
+
+    def already_removed(removal):
+        """Stand in for the phases of the swarm, Consul and Salt."""
+        removal.facts = SimpleNamespace(removed=True)
+        return []
+
+    monkeypatch.setattr(Removal, "phases", already_removed)
 
     def remove(*options):
         command = ["remove", "pi2", "--yes", "--site", f"{tmp_path}/site.sls", "--log-dir", f"{tmp_path}/logs"]
