@@ -159,8 +159,8 @@ def test_no_volume_is_created_that_exposes_the_system(node, system):
     assert (os.listdir(system), {*data} & {volume.name for volume in node.client.volumes.list()}) == (["job"], set())
 
 
-def forge_dump(node, command, mounts=(), **host_config):
-    """Write the dump of a volume `db`, whose container has these further mounts and settings."""
+def forge_dump(node, command, mounts=(), others=(), **host_config):
+    """Write the dump of a volume `db`, whose container has these further mounts and settings; `others`: volumes."""
     dump = node.root / "dump"
     dump.write_text("")
     owner = {"uid": 0, "gid": 0, "mode": stat.S_IFDIR | 0o755, "read_only": False, "subpath": ""}
@@ -179,7 +179,7 @@ def forge_dump(node, command, mounts=(), **host_config):
     user = {"name": "db", "labels": {"rpiomega.backup.restore": command}}
     empty = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
     content = {"dump": {"path": str(dump), "size": 0, "sha256": empty, "command": "echo"}, "container": container}
-    content["volumes"] = [{"name": "db", "containers": [user]}]
+    content["volumes"] = [{"name": "db", "containers": [user]}, *({"name": name} for name in others)]
     forge(node, dump, group="volume:db", mode="dump", content=content)
 
 
@@ -204,6 +204,14 @@ def test_the_subpath_of_a_dump_stays_in_its_volume(node, system):
     mount = {"type": "volume", "source": "db", "target": "/x", "subpath": f"{'../' * 20}{system}/marker"}
     forge_dump(node, "true", [mount])
     assert replace(node) == {"volume:db": True}
+    assert os.listdir(system) == ["job"]
+
+
+@with_docker
+def test_the_further_volumes_of_a_dump_are_checked_too(node, system):
+    for name in (str(system), "rpiomega-consul"):
+        forge_dump(node, "true", [{"type": "bind", "source": name, "target": "/x"}], others=[name])
+        assert replace(node) == {"volume db": True}
     assert os.listdir(system) == ["job"]
 
 

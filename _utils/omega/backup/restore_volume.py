@@ -37,7 +37,7 @@ from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions, RestoreReport, disk_errors, progress_callback, run_lock
 from omega.backup.settings import BackupDirs
-from omega.core import dockerd, files, mounts, rfc3339
+from omega.core import consul_agent, dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
 from omega.core.service_data import bound_folder, within
 from omega.docker.engine import api_errors
@@ -183,7 +183,9 @@ def _find_backup(
     with api_errors("cannot read Docker's data root"):
         destinations = Destinations(named, client.info()["DockerRootDir"])
     # A dump rebuilds all volumes of its database.
-    members = map(_parse_volume, manifest["volumes"]) if manifest.get("dump") else ()
+    members = [_parse_volume(item) for item in manifest["volumes"]] if manifest.get("dump") else []
+    if any(member.name == consul_agent.VOLUME for member in members):
+        raise RestoreError("forbidden", "the dump would replace the data of the Consul agent", "", f"volume {name}")
     for member in (saved or Volume(name), *members):
         _check_destination(member, inspect(client, member.name), destinations)
     return VolumeBackup(snapshot, manifest, source, volume or saved, data, destinations)
