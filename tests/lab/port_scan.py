@@ -31,8 +31,8 @@ while True:
             break
         print(port)
 """
-# These UDP sockets are the operating system's: mDNS and the DHCP client.
-SYSTEM_PROGRAMS = ("avahi-daemon", "NetworkManager")
+# These UDP sockets are the operating system's: mDNS, and the DHCP and NTP clients.
+SYSTEM_PROGRAMS = ("avahi-daemon", "NetworkManager", "systemd-timesyn")
 
 
 def addresses(cluster, node):

@@ -29,7 +29,8 @@ VOTERS = {"swarm": 2377, "Consul": 8300}
 def pinned(make_lab):
     """Five nodes with the older engine, the household stack, and the services that must stay available."""
     cluster = Cluster(make_lab("upgrade", NODES))
-    cluster.edit_site(docker={"version": OLDER})
+    # This machine probes the ports in VOTERS.
+    cluster.edit_site(docker={"version": OLDER}, firewall={"trusted": [cluster.lab.address(1)]})
     cluster.set_up().deploy()
     smoke.load(cluster.lab)
     for name, (port, tasks) in SERVICES.items():
