@@ -61,7 +61,6 @@ def follow(cluster, heading):
     answers = {
         "remove": ["--yes", *admin_key],
         "replace": ["--yes", *admin_key],
-        "backup init": admin_key,
         "backup master": ["--passphrase-file", str(folder / "phrase")],
     }
     block = re.search(rf"## {heading}\n.*?```sh\n(.*?)```", DOCUMENT.read_text(), re.DOTALL)[1]
@@ -198,7 +197,9 @@ def test_a_worker_that_keeps_running(cluster):
 
 
 def test_a_manager_that_keeps_running(cluster, docker):
-    cluster.on(MASTER, f"salt-call consul.put key=rpiomega/mine value=kept token=$(cat /{SECRETS}/consul/management.token)")
+    cluster.on(
+        MASTER, f"salt-call consul.put key=rpiomega/mine value=kept token=$(cat /{SECRETS}/consul/management.token)"
+    )
     still_valid, swarm = steal(cluster, MANAGER), cluster.swarm_id()
     follow(cluster, "A manager")
     assert still_valid() == []

@@ -85,18 +85,17 @@ class Eviction:
 
     def rotation_phases(self) -> list[Phase]:
         """Return the phases that follow the revocations. They need `record`."""
-        phases = [Phase("Rotate Consul's secrets, and restart its agents", self._rotate_consul)]
-        if not self.session.site.swarm.enabled:
-            return phases
-        return [
-            Phase(
-                "Remove the compromised board from the swarm, and revoke the join tokens",
-                self._evict,
-                done=self._is_rotating,
-            ),
-            *phases,
-            Phase("Publish a new join token; for a manager, rotate the swarm's CA", self._rotate_swarm),
-        ]
+        site, phases = self.session.site, []
+        if site.swarm.enabled:
+            # Before the firewall: the demotion of one of two managers needs that manager's vote.
+            title = "Remove the compromised board from the swarm, and revoke the join tokens"
+            phases.append(Phase(title, self._evict, done=self._is_rotating))
+        if site.firewall.enabled and self.name not in site.nodes:
+            phases.append(Phase("Remove it from the firewalls", lambda: self._apply("firewall")))
+        phases.append(Phase("Rotate Consul's secrets, and restart its agents", self._rotate_consul))
+        if site.swarm.enabled:
+            phases.append(Phase("Publish a new join token; for a manager, rotate the swarm's CA", self._rotate_swarm))
+        return phases
 
     def report(self) -> list[str]:
         """Return the lines that list the credentials that only the user can change, and the data that is lost."""
@@ -229,7 +228,8 @@ class Eviction:
             node = self.session.node(row.name, row)
             self._unreachable.remove(row.name)
             states.apply_states(node, [state])
-            node.call("saltutil.refresh_pillar")  # the minion's own jobs use the pillar in its memory
+            if state == "consul" and self.record.manager:
+                node.call("saltutil.refresh_pillar")  # the minion's own jobs use the token in its memory
 
         names = [name for name in self.session.select() if name not in self._unreachable]
         errors = self.session.run(names, apply, all_at_once=True).errors

@@ -87,7 +87,6 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
     if eviction := replacement.eviction:
         replacement.keys.rotate_all()
         session.say(*eviction.report())
-        eviction.require_complete()
     if files and session.site.backup.bucket and not request.compromised:
         session.say(f"note: {OLD_MASTER_NOTE}")
     if recovery.down:
@@ -302,4 +301,6 @@ class Replacement:
             self.session.say(*manager.call("swarm.undrain", node=self.name, detach=True)["comment"].splitlines())
 
     def _finish(self) -> None:
+        if self.eviction:
+            self.eviction.require_complete()  # first: without the marker, the command cannot resume
         board.remove_marker(self.session.node(self.name).remote)
