@@ -11,11 +11,12 @@ from rpiomega.actions import apply, recovery, restore_cluster
 from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.replace import board, run
 from rpiomega.backup import restore
-from rpiomega.backup.archive import live
+from rpiomega.backup.archive import content, live
 from rpiomega.errors import CallError, NodesFailed
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.backup_secrets import BackupSecrets
+from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.services import Services
 from rpiomega.provision import preflight
@@ -138,6 +139,20 @@ def test_a_resumed_replacement_keeps_the_new_boards_keys_and_data(cluster, sessi
     cluster.marker, cluster.restored = board.marker_text(session.site, "w", time.time()), {"run": "1"}
     replace(session, "w")
     assert cluster.of("w") == ["b2_key", "trust", "bootstrap", PREPARE, *JOIN]
+
+
+def test_a_stolen_master_is_restored_without_salts_keys_and_then_rotates_the_other_secrets(
+    cluster, session, monkeypatch
+):
+    session.site, written = site(managers=3), []
+    monkeypatch.setattr(live, "write", lambda _node, files, resume: written.extend(files) or len(files))
+    for method in ("evict", "rotate_consul", "rotate_swarm"):
+        monkeypatch.setattr(run.Eviction, f"_{method}", cluster.record(method))
+    files = [MasterFile(path, "file") for path in (content.PRIVATE_KEY, f"{content.MINION_KEYS}/m", content.CONSUL_CA)]
+    run_phases(session, run.Replacement(session, run.ReplaceRequest("m", compromised=True), files).phases())
+    assert [item.path for item in written] == [content.CONSUL_CA]
+    assert cluster.of("m").count("bootstrap") == 2, "the other nodes get the new master key"
+    assert cluster.of("m")[-5:] == ["services", "evict", "rotate_consul", "rotate_swarm", "finish"]
 
 
 def test_a_dry_run_of_replace_changes_nothing(cluster, session):
