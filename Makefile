@@ -10,6 +10,7 @@
 # make lab-stacks  addresses on virtual Pis of every network stack
 # make bench       the benchmarks of docs/explanation/benchmarks.md: all, or ONLY=ansible,cluster
 # make kitchen     the states in test-kitchen where it is installed, else on virtual Pis of the same roles
+# make lock        update the lock files from which the nodes install Python packages
 # make clean       remove what was built here (not a running demo)
 NODES ?=
 RELEASE ?=
@@ -30,7 +31,7 @@ options = $(if $(NODES),--nodes $(NODES)) $(if $(RELEASE),--release $(RELEASE)) 
 started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
-.PHONY: demo demo-down test test-cluster test-long test-vm test-salt faults nemesis lint lab-stacks bench kitchen clean
+.PHONY: demo demo-down test test-cluster test-long test-vm test-salt faults nemesis lint lab-stacks bench kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
@@ -112,6 +113,15 @@ kitchen:
 	  for nodes in 1 4; do \
 	    .venv/bin/rpiomega lab demo --name kitchen --nodes $$nodes && .venv/bin/rpiomega lab down --name kitchen || exit 1; \
 	  done; fi
+
+# uv's other settings are in pyproject.toml.
+locks = salt/rpiomega/locks
+compile = .venv-lock/bin/uv pip compile --quiet --upgrade
+lock:
+	@sh bootstrap/workstation.sh lock
+	for input in $(filter-out %/onedir.in,$(wildcard $(locks)/*.in)); do \
+	  $(compile) $$input -o $${input%.in}.txt || exit 1; done
+	$(compile) --no-deps --python-version 3.10 $(locks)/onedir.in -o $(locks)/onedir.txt
 
 clean:
 	rm -rf .venv .venv-* .mypy_cache .pytest_cache .ruff_cache .hypothesis build dist *.egg-info

@@ -32,7 +32,7 @@ def followed(
     :param remote: the repository's git URL
     :param rev: branch or tag
     :param signers: public keys (ssh allowed-signers lines or armored OpenPGP keys), one of which must have signed the
-        commit; empty: signatures are not checked
+        commit; empty: signatures are not checked, and an ``http://`` or ``git://`` remote is refused
     :param allow_rewrite: accept a revision that does not descend from the active one
     :param master_config: the master's configuration file; the revision is rendered with its roots
     :param master_service: the master's systemd unit. If modules changed, the minions sync them once no job is running,
@@ -58,6 +58,9 @@ def followed(
             "comment": f"{name} is not a git checkout; run `rpiomega bootstrap` for the master",
         }
     try:
+        # The scheduled update runs despite errors in the site file (salt/repo/init.sls).
+        if git.needs_signers(remote) and not signers:
+            raise git.FormulaError(*git.UNVERIFIED)
         checks.no_local_edits(name)
         new, ref = tip(remote, rev)
         if new == old:

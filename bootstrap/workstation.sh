@@ -5,6 +5,7 @@
 #   sh bootstrap/workstation.sh vm           as `test`, and an emulator that builds images of another architecture
 #   sh bootstrap/workstation.sh salt 3007    .venv-3007: what tests/modules needs, with another release of Salt
 #   sh bootstrap/workstation.sh bench        what `lab` installs, and .venv-bench with Ansible and Matplotlib
+#   sh bootstrap/workstation.sh lock         .venv-lock with uv
 #   sh bootstrap/workstation.sh stop         stops the Docker daemon, if it was this script that started it
 set -eu
 cd "$(dirname "$0")/.."
@@ -22,6 +23,7 @@ emulator_registered() { [ "$(uname -m)" = aarch64 ] || [ -e /proc/sys/fs/binfmt_
 
 missing_packages() {
     python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
+    [ "$1" != lock ] || return 0
     have ssh || echo openssh-client
     have ip || echo iproute2
     have iptables || echo iptables
@@ -190,6 +192,10 @@ case ${1:-} in
         # Compiling all of Ansible's collections takes minutes, and the playbook uses one of them.
         export PIP_COMPILE=false
         make_venv .venv-bench bench
+        ;;
+    lock)
+        install_packages lock
+        make_venv .venv-lock lock
         ;;
     stop) stop_docker ;;
     *) sed -n '2,/^set /{/^#/p;}' "$0"; exit 2 ;;

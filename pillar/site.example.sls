@@ -52,7 +52,6 @@ rpiomega:
   # The Backblaze B2 command on every node; credentials: docs/reference/states.md
   b2:
     enabled: true
-    version: "5.0.2"
 
   packages:
     extra: []

@@ -11,7 +11,8 @@ include:
 b2.cli:
   python_venv.installed:
     - name: {{ omega.b2.venv }}
-    - requirement: b2{{ '==' ~ omega.b2.version if omega.b2.version else '>=4.5' }}
+    - tool: b2
+    - lock: salt://rpiomega/locks/b2.txt
     - links:
         /usr/local/bin/b2: bin/b2
     - require:

@@ -52,7 +52,6 @@ site:
     raft_multiplier: 5
   b2:
     enabled: true
-    version: 5.0.2
     endpoint: ''
     credentials: {}
   backup:

@@ -251,7 +251,6 @@ BREAKS = {
         " chmod +x /usr/local/bin/b2",
         f"mv {KEPT}/gone /usr/local/bin/b2",
     ),
-    "b2 of another version": Break(["b2_has_the_configured_version"], site={"b2": {"version": "4.0.0"}}),
     "an account left": Break(
         ["b2_credentials_are_private_and_exist_only_if_configured"],
         "touch /etc/rpiomega/b2.env",

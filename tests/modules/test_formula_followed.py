@@ -123,6 +123,10 @@ def refused(answer, *named):
         assert text in answer["comment"]
 
 
+def test_an_unauthenticated_remote_without_signers_is_not_contacted(follow):
+    refused(follow(remote="git://127.0.0.1:9/x.git"), "formula.signers")
+
+
 def test_a_new_revision_is_activated_atomically(follow, remote, tree):
     new = remote.commit({"salt/one/init.sls": "one:\n  probe.present: []\n", "salt/new.txt": "new"})
     answer = follow()
@@ -308,7 +312,7 @@ def test_an_unresponsive_remote_times_out(follow, remote, monkeypatch):
     # Over HTTP it is a child of git that waits, and it has to be ended as well.
     with socket.create_server(("127.0.0.1", 0)) as silent:
         start = time.monotonic()
-        refused(follow(remote=f"http://127.0.0.1:{silent.getsockname()[1]}/x"), "timed out")
+        refused(follow(remote=f"https://127.0.0.1:{silent.getsockname()[1]}/x"), "timed out")
     assert time.monotonic() - start < 35
 
 

@@ -2,29 +2,23 @@
 
 import json
 import os
-import pathlib
 import subprocess
 import textwrap
-import zipfile
 
 import pytest
+
+from tests import greet_wheel
 
 pytestmark = pytest.mark.long
 
 
 @pytest.fixture
 def wheels(tmp_path, monkeypatch):
-    """Two versions of a tool named `greet`; pip looks nowhere else."""
+    """Two versions of a tool named `greet`, each with a lock file; pip looks nowhere else."""
     folder = tmp_path / "wheels"
-    folder.mkdir()
     for version in ("1.0", "2.0"):
-        info = f"greet-{version}.dist-info"
-        with zipfile.ZipFile(folder / f"greet-{version}-py3-none-any.whl", "w") as wheel:
-            wheel.writestr("greet.py", f"def main():\n    print('greet {version}')\n")
-            wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: greet\nVersion: {version}\n")
-            wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-            wheel.writestr(f"{info}/entry_points.txt", "[console_scripts]\ngreet = greet:main\n")
-            wheel.writestr(f"{info}/RECORD", "")
+        wheel = greet_wheel.build(folder, version)
+        (tmp_path / f"{version}.txt").write_text(greet_wheel.lock(wheel))
     config = tmp_path / "pip.conf"
     config.write_text(textwrap.dedent(f"[global]\nno-index = true\nfind-links = {folder}\n"))
     monkeypatch.setenv("PIP_CONFIG_FILE", str(config))
@@ -34,10 +28,14 @@ def wheels(tmp_path, monkeypatch):
 
 @pytest.fixture
 def install(states, tmp_path, wheels):
-    def install(requirement="greet>=1", test=False, python="/usr/bin/python3"):
+    def install(version="2.0", test=False, python="/usr/bin/python3"):
         with states(test=test) as loaded:
             return loaded["python_venv.installed"](
-                str(tmp_path / "venv"), requirement, {str(tmp_path / "greet"): "bin/greet"}, python
+                str(tmp_path / "venv"),
+                "greet",
+                str(tmp_path / f"{version}.txt"),
+                {str(tmp_path / "greet"): "bin/greet"},
+                python,
             )
 
     return install
@@ -56,12 +54,12 @@ def test_a_tool_is_installed_and_linked_idempotently(install, tmp_path, monkeypa
     assert install()["changes"] == {}
 
 
-def test_a_pinned_version_replaces_another_once_installed(install, tmp_path):
+def test_a_changed_lock_file_replaces_the_tool_after_a_successful_build(install, tmp_path):
     install()
-    assert install("greet==1.0", python="/no/python")["result"] is False
+    assert install("1.0", python="/no/python")["result"] is False
     assert greeting(tmp_path) == "greet 2.0"
-    assert install("greet==1.0", test=True)["changes"] == {"greet": {"old": "2.0", "new": "1.0"}}
-    assert install("greet==1.0")["changes"] == {"greet": {"old": "2.0", "new": "1.0"}}
+    assert install("1.0", test=True)["changes"] == {"greet": {"old": "2.0", "new": "1.0"}}
+    assert install("1.0")["changes"] == {"greet": {"old": "2.0", "new": "1.0"}}
     assert greeting(tmp_path) == "greet 1.0"
     assert {entry.name for entry in (tmp_path / "venv").iterdir()} == {"b", "current"}
 
@@ -96,14 +94,26 @@ def test_an_environment_of_a_vanished_python_is_recreated(install, tmp_path):
     assert install()["changes"]
 
 
-def test_a_package_that_does_not_exist_is_reported(install):
-    answer = install("nosuchtool==3")
-    assert answer["result"] is False
-    assert "nosuchtool" in answer["comment"]
-    # For a release that requires another Python, pip only reports that no release exists.
-    python = pathlib.Path("/usr/bin/python3").resolve().name
-    assert f"for {python}" in answer["comment"]
-    assert answer["changes"] == {}
+def test_a_tampered_package_is_refused_and_the_installed_tool_stays(install, tmp_path, wheels):
+    install("1.0")
+    greet_wheel.build(wheels, "2.0", greeting="tampered")
+    answer = install("2.0")
+    assert (answer["result"], answer["changes"]) == (False, {})
+    assert "hash" in answer["comment"]
+    assert greeting(tmp_path) == "greet 1.0"
+
+
+def test_the_predicted_version_is_the_one_for_this_python(install, tmp_path, wheels):
+    old, new = sorted(wheels.iterdir())
+    text = greet_wheel.lock(old, "python_full_version < '3.9'") + greet_wheel.lock(new, "python_full_version >= '3.9'")
+    (tmp_path / "both.txt").write_text(text)
+    assert install("both", test=True)["changes"]["greet"] == {"old": None, "new": "2.0"}
+
+
+def test_a_missing_package_or_lock_file_is_reported(install, wheels):
+    (wheels / "greet-2.0-py3-none-any.whl").unlink()
+    assert "greet==2.0" in install()["comment"]
+    assert install("3.0")["result"] is False
 
 
 def test_without_venv_the_packages_are_reported(install):

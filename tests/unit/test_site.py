@@ -83,7 +83,7 @@ def test_the_example_file_is_valid_and_its_defaults_are_the_schemas():
         (("users", "identity"), "x" * 256, "users.identity", "unreadable"),
         (("sources", "apt_proxy"), "proxy:3142", "sources.apt_proxy", "format"),
         (("packages", "extra"), ["Vim!"], "packages.extra.0", "format"),
-        (("b2", "version"), "newest", "b2.version", "format"),
+        (("docker", "version"), "newest", "docker.version", "format"),
         (("packages", "roles"), {"boss": ["vim"]}, "packages.roles.boss", "choice"),
         (("upgrades", "start"), "25:00", "upgrades.start", "format"),
         (("upgrades",), {"security": True, "gap": 721}, "upgrades.gap", "range"),
@@ -185,6 +185,27 @@ def test_the_masters_cache_uses_an_upstream_proxy(tmp_path, proxy, packages):
     site = {**GOOD, "sources": {"apt_proxy": proxy}, "cache": {"packages": packages}}
     (tmp_path / "site.sls").write_text(yaml.safe_dump({"rpiomega": site}))
     assert load(tmp_path / "site.sls").sources.apt_proxy == proxy
+
+
+@pytest.mark.parametrize(("source", "version"), [("pip", "3007"), ("onedir", "3008.1"), ("auto", "3008.1")])
+def test_a_version_of_salt_that_can_be_verified_is_accepted(tmp_path, source, version):
+    (tmp_path / "site.sls").write_text(changed("salt", value={"source": source, "version": version}))
+    assert load(tmp_path / "site.sls").salt.version == version
+
+
+@pytest.mark.parametrize("version", ["3008.1", "3009"])
+def test_pip_needs_a_locked_version_of_salt(tmp_path, version):
+    problems = on_workstation(tmp_path, changed("salt", value={"source": "pip", "version": version}))
+    assert kinds(problems) == [("salt.version", "not_locked")]
+
+
+def test_an_image_may_have_a_digest_unless_it_comes_from_an_archive(tmp_path):
+    image = f"hashicorp/consul:1.22.7@sha256:{'0' * 64}"
+    (tmp_path / "site.sls").write_text(changed("consul", value={"image": image}))
+    assert load(tmp_path / "site.sls").consul.image == image
+    (tmp_path / "consul.tar").touch()
+    problems = on_workstation(tmp_path, changed("consul", value={"image": image, "archive": "consul.tar"}))
+    assert kinds(problems) == [("consul.image", "conflict")]
 
 
 def nested(path, value):

@@ -106,7 +106,6 @@ def test_remotes_with_credentials(tmp_path, remote):
         "https://h/~me/x.git",
         "https://h/a:b/x.git",
         "https://h:8443",
-        "git://h/x.git",
         "file:///srv/a:b@c.git",
         "/srv/a:b@c.git",
         "",
@@ -114,6 +113,14 @@ def test_remotes_with_credentials(tmp_path, remote):
 )
 def test_remotes_without_credentials(tmp_path, remote):
     assert verdicts(tmp_path, f"  formula: {{remote: {quoted(remote)}}}\n") == ("", "")
+
+
+@pytest.mark.parametrize("remote", ["http://h/x.git", "git://h/x.git", "HTTP://h/x", "ftp://h/x", "https::http://h/x"])
+def test_an_unauthenticated_remote_needs_signers(tmp_path, remote):
+    refusals = verdicts(tmp_path, f"  formula: {{remote: {quoted(remote)}}}\n")
+    assert all("formula.signers" in refusal for refusal in refusals)
+    signers = '["you@example.com ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"]'
+    assert verdicts(tmp_path, f"  formula: {{remote: {quoted(remote)}, signers: {signers}}}\n") == ("", "")
 
 
 @pytest.mark.parametrize(

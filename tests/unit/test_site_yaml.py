@@ -91,7 +91,7 @@ REFUSED = [
     "  docker: {daemon: {a: .inf}}\n",
     "  docker: {daemon: {010: a}}\n",
     "  docker: {daemon: {a: 2026-01-01}}\n",
-    "  b2: {version: 5.0}\n",
+    "  docker: {version: 28.5}\n",
     "  upgrades: {start: '0２:30'}\n",
     "  time: {servers: ['192.168.1.1:123']}\n",
     "  swarm: {stacks: {web: {compose: a.yml, env: {PORT: 8080}}}}\n",

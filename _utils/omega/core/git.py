@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -13,6 +14,13 @@ from omega.core.errors import Failure
 
 TIMEOUT = 40
 PGP = "-----BEGIN PGP PUBLIC KEY BLOCK-----"
+# The prefixes of remotes whose server is authenticated (git-fetch(1), "GIT URLS").
+AUTHENTICATED = ("https://", "ssh://", "git+ssh://", "ssh+git://", "file://")
+# (cause, hint) for a remote that `needs_signers` and has none
+UNVERIFIED = (
+    "the remote's protocol does not authenticate the server, so anyone on the network path could change the formula",
+    "use an https:// or SSH remote, or set formula.signers",
+)
 
 
 class FormulaError(Failure):
@@ -76,6 +84,12 @@ def _environment() -> dict[str, str]:
         "GIT_OPTIONAL_LOCKS": "0",
         "GIT_SSH_COMMAND": "ssh -o BatchMode=yes -o ConnectTimeout=10",
     }
+
+
+def needs_signers(remote: str) -> bool:
+    """Return whether only a signature can authenticate the commits of a remote, as with ``http://`` and ``git://``."""
+    # Without a scheme or a remote helper (NAME::ADDRESS), a remote is a local path or SSH's HOST:PATH.
+    return bool(re.match(r"[A-Za-z0-9][\w+.-]*(://|::)", remote)) and not remote.startswith(AUTHENTICATED)
 
 
 def check_signature(folder: str, commit: str, signers: Iterable[str]) -> None:

@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from omega.core import mask
+from omega.core import git, mask
 from omega.site import nodes as site_nodes
 
 TOP = "rpiomega"
@@ -33,11 +33,16 @@ class Problem(NamedTuple):
 
 
 def problems(site: Any, schema: dict[str, Any]) -> list[Problem]:
-    """Return the schema violations of a site or, if there are none, the conflicts between its nodes.
+    """Return the schema violations of a site or, if there are none, the conflicts between its keys.
 
     :param site: the value of the top-level key `rpiomega`
     """
-    return list(_check(site, schema, TOP)) or list(_node_conflicts(site))
+    return list(_check(site, schema, TOP)) or [*_node_conflicts(site), *_formula(site.get("formula", {}))]
+
+
+def _formula(formula: dict[str, Any]) -> Iterator[Problem]:
+    if git.needs_signers(formula.get("remote", "")) and not formula.get("signers"):
+        yield Problem(f"{TOP}.formula.remote", "unverified", "; ".join(git.UNVERIFIED))
 
 
 def _node_conflicts(site: dict[str, Any]) -> Iterator[Problem]:

@@ -23,7 +23,7 @@ from rpiomega.remote.session import Session
 from rpiomega.site.load import unknown_node
 
 # A dry run does not send the site file. If the master's differs, these sections override it.
-VERSION_SECTIONS = {"docker", "consul", "b2"}
+VERSION_SECTIONS = {"docker", "consul"}
 
 
 @dataclass(frozen=True)

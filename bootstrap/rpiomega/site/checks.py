@@ -9,6 +9,7 @@ import zoneinfo
 from collections.abc import Iterator
 from pathlib import Path
 
+from omega.core import git
 from rpiomega.site import checks_backup, locks
 from rpiomega.site.errors import Problem
 from rpiomega.site.schema import Site
@@ -37,7 +38,7 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     yield from _upgrades(site)
     yield from checks_backup.problems(site)
     yield from _b2(site)
-    yield from _salt(site)
+    yield from _downloads(site)
     if any("master" in node.roles for node in site.nodes.values()):
         yield from _cache(site)
 
@@ -235,8 +236,14 @@ def _b2(site: Site) -> Iterator[Problem]:
             yield Problem(("b2", "credentials", name), "unknown_node", f"unknown node {name}", hint)
 
 
-def _salt(site: Site) -> Iterator[Problem]:
-    """With `source: auto`, only the bootstrap knows whether a board needs pip, and so a lock file."""
+def _downloads(site: Site) -> Iterator[Problem]:
+    """Yield a problem for each download that could not be verified as the site file specifies it."""
+    if git.needs_signers(site.formula.remote) and not site.formula.signers:
+        yield Problem(("formula", "remote"), "unverified", *git.UNVERIFIED)
+    if site.consul.archives and "@" in site.consul.image:
+        cause = "an image from consul.archive cannot be found by its digest, which `docker save` omits"
+        yield Problem(("consul", "image"), "conflict", cause, "remove the digest: the archive determines the image")
+    # With `source: auto`, only the bootstrap knows whether a board needs pip.
     if site.salt.source == "pip" and not locks.salt_version(site.salt.version):
         yield Problem(("salt", "version"), "not_locked", *locks.missing_salt(site.salt.version))
 

@@ -20,7 +20,6 @@ from rpiomega.site.values import (
     Mirror,
     Package,
     Registry,
-    Release,
     Remote,
     Role,
     SaltVersion,
@@ -124,7 +123,7 @@ class Snapshots(Section):
 class Consul(Section):
     """The Consul agent, a container on every node."""
 
-    image: Image = Field("hashicorp/consul:1.22.7", description="Image, with a pinned tag.")
+    image: Image = Field("hashicorp/consul:1.22.7", description="Image, as `NAME:TAG` or `NAME:TAG@sha256:DIGEST`.")
     archive: ArchitectureFiles = Field(
         "",
         description="`docker save` archive of the image, relative to the site file, for offline sites. For mixed "
@@ -160,7 +159,6 @@ class B2(Section):
     """The `b2` command on every node."""
 
     enabled: bool = Field(True, description="Install the command; false removes the credentials but keeps the command.")
-    version: Release = Field("5.0.2", description="Version; empty: the latest at installation.")
     endpoint: Url = Field("", description="API URL of a compatible service; empty: Backblaze.")
     credentials: dict[str, AccountFile] = Field(
         {},
@@ -183,7 +181,8 @@ class Formula(Section):
     branch: Branch = Field("main", description="Branch or tag.")
     signers: list[Signer] = Field(
         [],
-        description="Public keys, one of which must have signed the commit; empty: no verification.",
+        description="Public keys, one of which must have signed the commit; empty: no verification. Required for an "
+        "`http://` or `git://` remote.",
     )
     every: int = Field(0, ge=0, le=10080, description="Fetch interval in minutes; 0: only on `state.apply`.")
 

@@ -84,9 +84,15 @@
         groups: docker
         append: true
 
+    - name: Copy the lock file of b2
+      ansible.builtin.copy:
+        src: ../../../salt/rpiomega/locks/b2.txt
+        dest: /opt/b2.txt
+        mode: "0644"
+
     - name: Install b2 in a virtual environment
       ansible.builtin.pip:
-        name: b2=={{ site.b2.version }}
+        requirements: /opt/b2.txt
         virtualenv: "{{ b2.venv }}"
         virtualenv_command: python3 -m venv
       environment:

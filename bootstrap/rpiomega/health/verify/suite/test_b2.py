@@ -35,15 +35,6 @@ def test_the_admin_user_can_run_b2(host, site):
     assert int(version[1]) >= 4, f"b2 is version {version[1]}"
 
 
-@pytest.mark.usefixtures("enabled")
-def test_b2_has_the_configured_version(host, site):
-    version = site["b2"]["version"]
-    if not version:
-        pytest.skip("the site file sets no version")
-    actual = host.run("b2 version").stdout
-    assert version in actual.split(), f"`b2 version` prints {actual.strip()}"
-
-
 def test_b2_credentials_are_private_and_exist_only_if_configured(host, has_account):
     account = host.file("/etc/rpiomega/b2.env")
     assert account.exists == has_account, f"/etc/rpiomega/b2.env is {'present' if account.exists else 'missing'}"
