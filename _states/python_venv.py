@@ -48,7 +48,7 @@ def installed(name, tool, lock, links=None, python="/usr/bin/python3"):
     links = {link: os.path.join(current, target) for link, target in (links or {}).items()}
     ret = {"name": name, "result": True, "changes": {}, "comment": f"{tool} is installed in {name}"}
     lock_file = __salt__["cp.cache_file"](lock)
-    if not lock_file:
+    if not lock_file or not os.path.exists(lock_file):
         return {**ret, "result": False, "comment": f"the lock file {lock} was not found: check the formula's checkout"}
     build = not _built(current, tool, lock_file)
     relink = [link for link, target in links.items() if not _links_to(link, target)]

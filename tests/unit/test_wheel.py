@@ -95,3 +95,8 @@ def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python,
     assert {row["node"] for row in rows.values()} == {OWN}
     assert rows["the_hostname_is_correct"]["result"] == "ok"
     assert not [row for row in rows.values() if "Error" in row["message"]]
+
+
+def test_an_installed_rpiomega_has_the_lock_files(python, tmp_path):
+    program = "from rpiomega.site import locks; print(locks.salt_version('3008'), len(locks.read('salt-3008')))"
+    assert run(python, "-c", program, cwd=tmp_path) == run(sys.executable, "-c", program)
