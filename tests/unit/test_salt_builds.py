@@ -72,7 +72,7 @@ def bootstrap(tmp_path, monkeypatch):
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path / "cache"))
     monkeypatch.setattr(upload, "content_steps", lambda *_: [])
     answers = {
-        ReadIdentity: lambda node, _: Identity(node.remote.name, {"ed25519": node.remote.name}, swarm=False),
+        ReadIdentity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
         ReadInventory: lambda node, _: Inventory(SaltKind("pip", node.remote.platform, ""), [], "", ""),
         Salt: lambda node, step: node.remote.install(step),
         Clock: 0.0,
@@ -87,6 +87,7 @@ def bootstrap(tmp_path, monkeypatch):
         session.pool = SimpleNamespace(stop=threading.Event())
         boards = {name: Board(name, (platforms or {}).get(name, ARM64)) for name in names}
         run = Bootstrap(session)
+        monkeypatch.setattr(run, "_prepare", lambda *_: "")
         monkeypatch.setattr(run, "_wait_for_master", lambda row: "aa:bb")
         all_started = threading.Barrier(len(names) if jobs >= len(names) else 1, timeout=60)
 
