@@ -157,7 +157,12 @@ def test_a_drill_reports_failed_checks_and_does_not_start_during_a_backup(backup
     assert "a backup is running on this node" in refused.stderr
     node.play(GOOD)
     assert result().returncode == 0
-    node.play({"ok": False, "checks": [{"name": "canary", "ok": False, "message": "an old snapshot"}, {"ok": True}]})
+    node.play(
+        {
+            "ok": False,
+            "checks": [{"name": "canary", "ok": False, "message": "an old snapshot"}, {"name": "files", "ok": True}],
+        }
+    )
     done = backup("drill", "--json")
     assert done.returncode == 1
     assert json.loads(done.stdout)["errors"]["pi-1"]["message"] == "canary: an old snapshot"

@@ -41,7 +41,7 @@ class RestoreNode(SaltNode):
         backup.mkdir()
         (backup / "password").write_text("for tests only")
         (backup / "repository").write_text(str(folder / "repo"))
-        (backup / "settings.json").write_text(json.dumps({"node": "pi-1"}))
+        (backup / "settings.json").write_text(json.dumps({"node": "pi-1", "paths": [str(self.data)]}))
         command = [restic_program.path(), "-r", str(folder / "repo"), "-p", str(backup / "password"), "--no-cache"]
         subprocess.run([*command, "init"], check=True, capture_output=True, timeout=TIMEOUT)
         tags = "rpiomega,group=files,run=1,mode=hot"
