@@ -22,7 +22,6 @@ from rpiomega.provision import preflight
 from rpiomega.remote.boundary import decode
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import Phase, run_phases
-from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 from rpiomega.site import Site, SiteError
 from rpiomega.site.document import TOP, comment_out
@@ -117,7 +116,7 @@ class Eviction:
         if exposure.data:
             lines.append(f"These services are down, because {self.name} had the only copy of their data:")
             lines += [f"  {service}: {data}" for service, data in exposure.data.items()]
-        return [printable(line) for line in lines]
+        return lines
 
     def next_steps(self) -> list[str]:
         """Return the commands that the user must run after the eviction, one per line."""
@@ -136,7 +135,7 @@ class Eviction:
     def require_complete(self) -> None:
         """Print the `problems` and raise ChecksFailed, if there are any."""
         if self.problems:
-            lines = (f"  {printable(problem)}" for problem in self.problems)
+            lines = (f"  {problem}" for problem in self.problems)
             self.session.warn("Incomplete; fix the following, then run the same command again:", *lines)
             raise ChecksFailed
 
@@ -201,7 +200,7 @@ class Eviction:
             self.record.manager = self.record.manager or exposure.manager
             self._save()
         removed = decode(list[str], manager.call("swarm.evict", node=self.name, detach=True), "swarm.evict")
-        self.session.say(*(printable(f"removed from the swarm: {entry}") for entry in removed))
+        self.session.say(*(f"removed from the swarm: {entry}" for entry in removed))
 
     def _rotate_consul(self) -> None:
         self.record.rotating = True

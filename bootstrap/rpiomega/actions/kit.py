@@ -84,7 +84,7 @@ def download_repository(
     :raises NodeError: the folder has other content, or the repository did not exist at that time
     """
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", node):
-        raise BadInput(f"{report.printable(node)} is not a valid node name")
+        raise BadInput(f"{node} is not a valid node name")
     kit = kit or kits.read_from_master(session.master().remote, session.site.master.name)
     account, bucket = kit_account(kit), kit["bucket"]
     marker = _start_download(folder, {"bucket": bucket, "node": node, "at": at})

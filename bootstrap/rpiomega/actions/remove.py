@@ -19,7 +19,6 @@ from rpiomega.provision import preflight
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase
-from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
@@ -221,7 +220,7 @@ class Removal:
         return steps
 
     def _say(self, text: str) -> None:
-        self.session.say(f"{self.name}: {printable(text)}")
+        self.session.say(f"{self.name}: {text}")
 
     def _is_gone(self) -> bool:
         return self._node is None
@@ -255,14 +254,14 @@ class Removal:
 
     def _leave_swarm(self) -> None:
         run = self._run_states("state.single", fun="swarm.absent", name=self.site.cluster)
-        self.session.say(*(printable(change.message) for change in run.changes))
+        self.session.say(*(change.message for change in run.changes))
 
     def _run_states(self, function: str, **arguments: Any) -> states.StateRun:
         """Call a state function on the leaving node. Raise NodeError if a state fails."""
         assert self._node
         run = states.parse(self._node.call(function, detach=True, **arguments))
         if run.failures:
-            raise NodeError(printable(run.failures[0].message), "fix the cause, then run the same command again")
+            raise NodeError(run.failures[0].message, "fix the cause, then run the same command again")
         return run
 
     def _leave(self) -> None:

@@ -26,7 +26,6 @@ from rpiomega.provision import preflight
 from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, run_phases
-from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
 from rpiomega.site import Site, load
 
@@ -188,4 +187,4 @@ def _describe_backup(repositories: Repositories, name: str, at: float) -> str:
     tags = [dict(tag.partition("=")[::2] for tag in snapshot.get("tags") or ()) for snapshot in snapshots]
     groups = sorted(tag["group"] for tag in tags if tag.get("run") == tags[-1].get("run") and tag.get("group"))
     created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds(snapshots[-1]["time"])))
-    return printable(f"backup of {created}: {', '.join(groups)}")
+    return f"backup of {created}: {', '.join(groups)}"

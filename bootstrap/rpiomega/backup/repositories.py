@@ -18,7 +18,6 @@ from rpiomega.backup.account import kit_account
 from rpiomega.backup.discovery import newest_generation
 from rpiomega.backup.kit import Kit, aws_credentials
 from rpiomega.errors import NodeError
-from rpiomega.remote.report import printable
 
 TIMEOUT = 1800.0  # seconds, for one run of restic
 NO_REPOSITORY, WRONG_PASSWORD = 10, 12  # exit codes of restic (its documentation, "Scripting")
@@ -87,7 +86,7 @@ class Repositories:
             return newest_generation(kit_account(self.kit), self.kit["bucket"], node)
         except ClassifiedFailure as error:
             kind, hint = ("denied", NEW_KIT_HINT) if error.kind == "denied" else ("failed", ENDPOINT_HINT)
-            raise RepositoryError(kind, printable(error.message), hint, f"repository of {node}") from None
+            raise RepositoryError(kind, error.message, hint, f"repository of {node}") from None
 
     def _read(self, node: str, snapshot: str, path: str, *command: str) -> bytes:
         return self._run(node, self._generations[node, snapshot], *command, "--", snapshot, path)
@@ -121,7 +120,7 @@ def _classify(exit_code: int, message: str) -> tuple[str, str, str]:
     if exit_code == WRONG_PASSWORD and "Access Denied" not in message:
         hint = "apply the state `backup` on the master, then run `rpiomega backup kit`"
         return "wrong_phrase", "the recovery phrase does not open it", hint
-    cause = printable(re.sub(r'^\{.*"message":"(.*?)".*\}$', r"\1", message))
+    cause = re.sub(r'^\{.*"message":"(.*?)".*\}$', r"\1", message)
     if any(text in cause for text in KEY_ERRORS):
         return "denied", cause, NEW_KIT_HINT
     return "failed", cause, ENDPOINT_HINT

@@ -13,7 +13,6 @@ from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.steps.call import RETRY_HINT
 from rpiomega.node.volume.pipe import STARTED, CopyPass
 from rpiomega.remote import agent
-from rpiomega.remote.report import printable
 from rpiomega.remote.ssh import Remote, classify
 
 SSH_FAILED = 255  # ssh's exit code for its own errors
@@ -61,7 +60,7 @@ class Peer:
         if self._process.returncode == SSH_FAILED:
             error = classify(text, self._remote.at, self._remote.pool.settings)
             return NodeError(error.message, error.hint, subject=self._node)
-        cause = printable("; ".join(text.splitlines())) or "no output"
+        cause = "; ".join(text.splitlines()) or "no output"
         return NodeError(f"the copy failed: {cause}", RETRY_HINT, subject=self._node)
 
     def close(self) -> None:

@@ -17,7 +17,7 @@ from omega.core import layout
 from omega.core.service_data import within
 from rpiomega.errors import Refused
 from rpiomega.node.steps.master_restore import MasterFile
-from rpiomega.remote.report import count, printable
+from rpiomega.remote.report import count
 from rpiomega.site import Site, SiteError, load
 
 SALT = "/etc/salt"
@@ -86,9 +86,7 @@ def create(files: list[MasterFile], created: float, origin: str) -> MasterArchiv
         for parent in map(str, PurePosixPath(path).parents):
             # Restoring such a file would write to wherever the link points.
             if parent in by_path and by_path[parent].kind != "folder":
-                raise Refused(
-                    "unsafe", printable(f"{path} is below {parent}, which is no folder"), DAMAGED_HINT, origin
-                )
+                raise Refused("unsafe", f"{path} is below {parent}, which is no folder", DAMAGED_HINT, origin)
     _resolve_key_links(by_path)
     included = list(by_path.values())
     require(included, (PRIVATE_KEY, PUBLIC_KEY, SITE_FILE), origin, DAMAGED_HINT)
@@ -143,7 +141,7 @@ def from_tar(data: bytes, origin: str) -> MasterArchive:
         manifest = json.loads(_read(files, MANIFEST))
         if manifest["version"] != VERSION:
             cause = f"the archive has format version {manifest['version']}; this rpiomega reads version {VERSION}"
-            raise Refused("version", printable(cause), "use the rpiomega that wrote it, or a newer version", origin)
+            raise Refused("version", cause, "use the rpiomega that wrote it, or a newer version", origin)
         created = int(manifest["created"])
     except (ValueError, KeyError, TypeError):
         hint = "use a file from `rpiomega backup master`"

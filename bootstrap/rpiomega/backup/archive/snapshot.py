@@ -16,7 +16,6 @@ from rpiomega.backup.archive.content import BUCKET_FILE, SALT, MasterArchive
 from rpiomega.backup.repositories import Repositories
 from rpiomega.errors import Refused
 from rpiomega.node.steps.master_restore import MasterFile
-from rpiomega.remote.report import printable
 
 BACKUP_MANIFEST = "/rpiomega-manifest.json"
 RECOVERY_PHRASE = f"{layout.SECRETS}/backup/recovery"
@@ -128,5 +127,5 @@ def _parse_json(text: bytes, name: str, origin: str) -> dict[str, Any]:
 def _expect(actual: dict[str, Any], expected: dict[str, str], name: str, origin: str) -> None:
     for key, value in expected.items():
         if actual.get(key) != value:
-            cause = printable(f"{name} has {key} {actual.get(key)}, expected {value}")
+            cause = f"{name} has {key} {actual.get(key)}, expected {value}"
             raise Refused("other_cluster", cause, "use the kit and the site file of the same cluster", origin)
