@@ -120,7 +120,8 @@ def exposure(manager=False):
 
     :param manager: the compromised node is known to have been a manager, which receives everything
     :return: dict: manager (bool), services (names), seen ("secret NAME" or "config NAME" of their known tasks), others
-        (the remaining secrets and configs, which forgotten tasks may have used), data (as in `swarm.removal`)
+        (the remaining secrets and configs, which forgotten tasks may have used), data (as in `swarm.removal`),
+        labels (their data labels)
     :raises CommandExecutionError: as `swarm.removal`
 
     CLI Example:
@@ -150,6 +151,26 @@ def evict(node):
         salt rpiomega-master swarm.evict rpiomega-4
     """
     return swarm_removal.evict(_engine(), _store(), str(node), site_nodes.nodes(_newest_site()))
+
+
+@execution.errors_of_node
+def restore_labels(node, labels):
+    """
+    Assign the data of an evicted node to its replacement; on a manager. `rpiomega replace` calls this.
+
+    :param node: the node's name
+    :param labels: the labels that `swarm.exposure` has returned; those that another node has are skipped
+    :return: True
+    :raises CommandExecutionError: as `swarm.removal`; the node has not joined
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master swarm.restore_labels rpiomega-4 '[rpiomega.volume.shop_db]'
+    """
+    swarm_removal.restore_labels(_engine(), _store(), str(node), labels)
+    return True
 
 
 @execution.errors_of_node

@@ -32,6 +32,9 @@ def test_a_worker_that_lies_and_has_joined_twice_is_removed_from_the_swarm(consu
         client.services.create("none", name="app", secrets=[reference], constraints=["node.hostname==second"])
         swarm_site.until(lambda: any(task.get("NodeID") for task in engine.listed("tasks")), 60, "a task")
 
+        label = "rpiomega.volume.db"
+        engine.update_node(engine.find("pi2").id, lambda spec: {**spec, "Labels": {label: "here", "disk": "ssd"}})
+
         exposure = removal.exposure(engine, store, ["pi1"], manager=False)
         assert (exposure["seen"], exposure["others"]) == (["secret used"], ["secret unused"])
         assert removal.exposure(engine, store, ["pi1"], manager=True)["seen"] == ["secret unused", "secret used"]
@@ -39,6 +42,8 @@ def test_a_worker_that_lies_and_has_joined_twice_is_removed_from_the_swarm(consu
         assert [node.hostname for node in engine.nodes()] == ["pi1"]
         assert kv.get(NODES + "pi2") is None
         assert store.snapshot().token != engine.worker_token()
+        removal.restore_labels(engine, store, "pi1", exposure["labels"])
+        assert engine.find("pi1").labels == {label: "missing"}
         second.client(60).swarm.leave(force=True)
         with pytest.raises(docker.errors.APIError):
             second.client(40).swarm.join([manager], token, advertise_addr=second.address)

@@ -134,7 +134,25 @@ def exposure(engine: Engine, store: Store, site: Collection[str], manager: bool)
         "seen": sorted(seen),
         "others": sorted(existing - seen),
         "data": _data(engine, entries),
+        "labels": sorted({label for node in entries for label in node.labels if service_data.is_node_label(label)}),
     }
+
+
+def restore_labels(engine: Engine, store: Store, name: str, labels: Collection[str]) -> None:
+    """
+    Give the successor of an evicted node its data labels, except those that another node has by now.
+
+    The labels are MISSING until a manager has confirmed the data (omega.services.pinning).
+
+    :raises SwarmError: "not_found" if the node has not joined
+    """
+    published, nodes = store.snapshot().published, engine.nodes()
+    entry = next((node for node in nodes if owner.current(published, node) == name), None)
+    if entry is None:
+        raise SwarmError("not_found", f"{name} has not joined the swarm", f"rpiomega apply {name}")
+    placed = {label for node in nodes for label in node.labels}
+    missing = {label: service_data.MISSING for label in labels if label not in placed}
+    engine.update_node(entry.id, lambda spec: {**spec, "Labels": {**missing, **spec["Labels"]}})
 
 
 def evict(engine: Engine, store: Store, name: str, site: Collection[str]) -> list[str]:

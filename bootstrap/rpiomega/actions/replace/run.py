@@ -23,6 +23,7 @@ from rpiomega.backup.archive import live
 from rpiomega.backup.archive.content import CONSUL_MARKER, PKI
 from rpiomega.backup.restore import BackupNotFound
 from rpiomega.errors import BadInput, NodeError, Refused
+from rpiomega.node.steps.eviction import ReadEviction
 from rpiomega.node.steps.keys import DeleteKey
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.provision.accept import accept
@@ -290,10 +291,26 @@ class Replacement:
         if self.name in unresponsive:
             raise NodeError(f"{self.name} does not respond to the master", f"rpiomega doctor {self.name}")
         session.say(*(f"{name}: skipped: does not respond to the master" for name in unresponsive))
+        self._restore_labels()
         runs = states.apply_highstate(session, [name for name in targets if name not in unresponsive])
         session.say(*states.lines(runs), states.summary(runs))
         if failures := runs[self.name].failures:
             raise NodeError(f"{report.count(len(failures), 'state')} failed", subject=self.name)
+
+    def _restore_labels(self) -> None:
+        """Let an evicted worker's successor join, and give it the data labels that were lost with the swarm entry.
+
+        The managers do not place data on a worker merely because the worker reports that it has the data.
+        """
+        session = self.session
+        if self.site.nodes[self.name] in self.site.managers:
+            return
+        record = session.master().step(ReadEviction(self.name), dry_run=True)
+        if not (record and record.exposure and record.exposure.labels):
+            return
+        states.apply_states(session.master(), ["consul"])  # registers the node's token
+        states.apply_states(session.node(self.name), ["swarm"])
+        connect_manager(session)[1].call("swarm.restore_labels", node=self.name, labels=record.exposure.labels)
 
     def _end_maintenance(self) -> None:
         _, manager = connect_manager(self.session, avoid=self.name)

@@ -22,6 +22,7 @@ class Exposure:
     seen: list[str] = field(default_factory=list)
     others: list[str] = field(default_factory=list)
     data: dict[str, str] = field(default_factory=dict)
+    labels: list[str] = field(default_factory=list)
 
 
 @dataclass
