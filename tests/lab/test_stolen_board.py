@@ -80,8 +80,8 @@ def read_card(cluster, node):
 
 
 def consul(cluster, path, token):
-    """Return (status, body) of a request to the agent of WITNESS."""
-    status, _, body = cluster.on(WITNESS, remote.quote("python3", "-c", CONSUL_REQUEST, path, token)).partition(" ")
+    """Return (status, body) of a request to the master's agent, which is always a server."""
+    status, _, body = cluster.on(MASTER, remote.quote("python3", "-c", CONSUL_REQUEST, path, token)).partition(" ")
     return int(status), body
 
 
