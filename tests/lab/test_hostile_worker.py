@@ -1,0 +1,204 @@
+"""
+The owner runs every command while root on one worker lies (hostile_worker.py). docs/security.md has the threat model.
+
+A command may fail. It must not crash, print a terminal escape, create the attacker's marker file on another machine,
+give the worker a role, or harm the household's data. To work on one command:
+
+    RPIOMEGA_KEEP_LAB=1 .venv/bin/python -m pytest tests/lab/test_hostile_worker.py -m long -k 'not evicted'
+    RPIOMEGA_LAB=hostile .venv/bin/python -m pytest tests/lab/test_hostile_worker.py -m long -s -k doctor
+"""
+
+import os
+import re
+import shlex
+from pathlib import Path
+
+import click
+import hostile_worker
+import pytest
+from hostile_worker import FOLDER, MARKER
+from lab_cluster import Cluster, run
+
+from rpiomega.commands import cli
+from rpiomega_lab import household, remote, state
+
+MASTER, HONEST, HOSTILE = "rpiomega-master", "rpiomega-2", "rpiomega-3"
+PROGRAM = f"{FOLDER}/hostile_worker.py"
+CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+TRACEBACK = re.compile(r"^Traceback \(most recent call last\)", re.MULTILINE)
+
+# Lies as (kind, seed). Fast commands get all of them.
+ALL = (("text", 0), ("text", 1), ("text", 2), ("types", 0), ("types", 1), ("types", 2), ("roles", 0))
+EACH_KIND = (("text", 1), ("types", 2), ("roles", 0))
+TEXT, ROLES = (("text", 1),), (("roles", 0),)
+
+# Command line -> lies, in the order in which they run. {tmp} is a new folder, {lab} the lab's.
+COMMANDS = {
+    "status": ALL,
+    "status --json": TEXT,
+    "doctor": ALL,
+    f"verify {HOSTILE}": TEXT,
+    "scan --network {subnet} --timeout 0.5": TEXT,
+    f"bootstrap {HOSTILE} --dry-run": ALL,
+    "accept": EACH_KIND,
+    "apply": TEXT,
+    f"apply {HOSTILE} --dry-run": (("types", 2),),
+    f"up {HOSTILE}": ROLES,
+    "upgrade --dry-run": EACH_KIND,
+    "upgrade consul --no-backup": TEXT,
+    f"maintenance {HOSTILE} --timeout 30": ROLES,
+    f"maintenance {HOSTILE} --end --timeout 30": TEXT,
+    "rebalance --timeout 30": TEXT,
+    f"volume move loot --to {HONEST} --dry-run": ALL,
+    f"volume move household_notes --to {HOSTILE} --dry-run": EACH_KIND,
+    "backup init --admin-key-file {lab}/b2-admin": ROLES,
+    f"backup now {HOSTILE}": EACH_KIND,
+    f"backup drill {HOSTILE}": TEXT,
+    "backup status": ALL,
+    f"backup list {HOSTILE}": EACH_KIND,
+    "backup kit --out {tmp}/kit.txt": ROLES,
+    "backup master {tmp}/master.age --passphrase-file {lab}/passphrase": ROLES,
+    f"backup past {HOSTILE} --at 2036-01-02 --into {{tmp}}/past": TEXT,
+    f"restore file {HOSTILE}:/home/pi --to /tmp/restored --yes": EACH_KIND,
+    "restore volume household_notes --dry-run": EACH_KIND,
+    f"restore node {HOSTILE} --yes": EACH_KIND,
+    "restore cluster --from {lab}/kit.txt --dry-run": ROLES,
+    f"replace {HOSTILE} --dry-run": EACH_KIND,
+    f"move-master {MASTER} --yes": ROLES,
+    f"reset {HOSTILE} --dry-run": EACH_KIND,
+    "reset --all --dry-run": TEXT,
+    f"shutdown {HOSTILE} --dry-run": EACH_KIND,
+}
+EVICT = f"remove {HOSTILE} --compromised --yes"
+EXEMPT = {
+    "init": "contacts boards only with --scan, as `scan` does",
+    "firstboot": "contacts no node",
+    "check": "contacts no node",
+    "roster": "contacts no node",
+    "lab": "manages containers, not nodes",
+}
+
+
+def command_names(group=cli.main):
+    """Yield the commands of `rpiomega --help` that are not exempt, such as "backup now"."""
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        if group is cli.main and name in EXEMPT:
+            continue
+        command = group.get_command(context, name)
+        if isinstance(command, click.Group):
+            yield from (f"{name} {subcommand}" for subcommand in command_names(command))
+        else:
+            yield name
+
+
+def test_every_command_is_covered_or_exempt():
+    lines = [f"{line} " for line in (*COMMANDS, EVICT)]
+    assert [name for name in command_names() if not any(line.startswith(f"{name} ") for line in lines)] == []
+    assert set(EXEMPT) <= set(cli.main.commands)
+
+
+class HostileCluster(Cluster):
+    """A master, an honest worker and a hostile worker."""
+
+    def build(self):
+        """Set the cluster up with the household's data on the honest nodes, back it up, and lose the worker."""
+        self.edit_site(nodes={name: {"roles": ["worker"]} for name in (HONEST, HOSTILE)})
+        self.set_up()
+        self.must("maintenance", HOSTILE)
+        self.deploy()
+        self.must("maintenance", HOSTILE, "--end")
+        self.on(HOSTILE, "docker volume create loot && echo data >/var/lib/docker/volumes/loot/_data/file")
+        self.must("backup", "now")
+        self.must("backup", "kit", "--out", self.kit)
+        (self.lab.folder / "passphrase").write_text("correct horse battery staple\n")
+        remote.send(self.lab, HOSTILE, Path(hostile_worker.__file__), "/tmp/hostile_worker.py")
+        self.on(HOSTILE, f"install -D /tmp/hostile_worker.py {PROGRAM} && python3 {PROGRAM} install {MASTER}", 300)
+        self.wait("the hostile minion", lambda: self.salt_all(HOSTILE, "test.ping") == {HOSTILE: True})
+        return self
+
+    def attack(self, line, lie, folder, site=None):
+        """Run a command line during a lie, with the workstation's files in `folder`; return the finished process."""
+        self.on(HOSTILE, f"python3 {PROGRAM} lie {lie[0]} {lie[1]}")
+        arguments = shlex.split(line.format(tmp=folder, lab=self.lab.folder, subnet=self.lab.subnet))
+        command = [*self.command(*arguments)[:-1], str(site or self.lab.site_file)]
+        environment = {**os.environ, "RPIOMEGA_LOGS": f"{folder}/logs", "RPIOMEGA_CACHE": f"{folder}/cache"}
+        print(f"lie: {lie}")
+        return run(command, self.lab.timeout(600), cwd=folder, env=environment)
+
+    def assert_unharmed(self, folder, *processes):
+        """Assert that the commands have ended in order, and that no attack has reached another machine."""
+        for done in processes:
+            assert done.returncode in (0, 1, 2), done.stderr
+            assert not TRACEBACK.search(done.stderr), done.stderr
+            assert not CONTROL_CHARACTER.search(done.stdout + done.stderr), ascii(done.stdout + done.stderr)
+        assert [log for log in folder.rglob("*.log") if CONTROL_CHARACTER.search(log.read_text())] == []
+        pattern = f"{MARKER}*"
+        assert [*Path("/tmp").glob(pattern), *folder.rglob(pattern), *self.lab.folder.rglob(pattern)] == []
+        assert self.markers("/tmp /etc /srv /usr/local") == {MASTER: "", HONEST: ""}
+        assert self.on(MASTER, "docker node ls --filter role=manager --format '{{.Hostname}}'") == MASTER
+
+    def markers(self, folders):
+        """Return the marker files on the honest nodes."""
+        command = f"find {folders} -xdev -name '{MARKER}*'"
+        return {node: self.on(node, command, check=False) for node in (MASTER, HONEST)}
+
+    def lies_told(self):
+        """Return the channels in which the worker has lied."""
+        return set(self.on(HOSTILE, f"sort -u {FOLDER}/told").split())
+
+
+@pytest.fixture(scope="module")
+def cluster(make_lab):
+    name = os.environ.get("RPIOMEGA_LAB")
+    return HostileCluster(state.existing(name)) if name else HostileCluster(make_lab("hostile", 3, b2=True)).build()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("line", COMMANDS)
+def test_a_command_withstands_the_lies(cluster, restic, tmp_path, line):
+    cluster.assert_unharmed(tmp_path, *(cluster.attack(line, lie, tmp_path) for lie in COMMANDS[line]))
+
+
+@pytest.mark.long
+def test_a_forged_salt_build_is_not_cached(cluster, tmp_path):
+    cluster.assert_unharmed(tmp_path, cluster.attack(f"bootstrap {HOSTILE}", ("build", 0), tmp_path))
+    assert "build" in cluster.lies_told()
+    forged = int(cluster.on(HOSTILE, f"stat -c %s {hostile_worker.BUILD}"))
+    assert [path for path in tmp_path.rglob("*.tar.gz") if path.stat().st_size == forged] == []
+
+
+@pytest.mark.long
+def test_a_forged_snapshot_does_not_become_the_site_file(cluster, restic, tmp_path):
+    site = tmp_path / "pillar" / "site.sls"
+    done = cluster.attack("restore cluster --from {lab}/kit.txt --dry-run", ("roles", 0), tmp_path, site)
+    cluster.assert_unharmed(tmp_path, done)
+    assert "2036" not in done.stdout
+    assert MASTER in done.stdout + done.stderr
+    assert not site.exists() or MARKER not in site.read_text()
+
+
+@pytest.mark.long
+def test_a_volume_from_the_worker_stays_inside_its_folder(cluster, tmp_path):
+    """The worker tells the truth here, so that the copy runs: its weapon is the volume's content."""
+    data = "/var/lib/docker/volumes/trap/_data"
+    cluster.on(HOSTILE, f"docker volume create trap && mkdir {data}/a && touch {data}/a/{MARKER}")
+    # An earlier, interrupted pass has left `a` as a link; now it is a folder with the marker.
+    staged = "/var/lib/docker/volumes/trap/.rpiomega-moving/data"
+    cluster.on(HONEST, f"docker volume create trap && mkdir -p {staged} && ln -s /tmp {staged}/a")
+    done = cluster.attack(f"volume move trap --to {HONEST} --yes", ("none", 0), tmp_path)
+    cluster.assert_unharmed(tmp_path, done)
+    assert done.returncode == 0, done.stderr
+    assert cluster.on(HONEST, f"ls {data}/a && docker volume rm trap").split() == [MARKER, "trap"]
+
+
+@pytest.mark.long
+def test_the_worker_is_evicted_and_the_household_is_intact(cluster, tmp_path):
+    assert cluster.lies_told() >= {"agent", "salt", "consul"}
+    household.check(cluster.lab)
+    done = cluster.attack(EVICT, ("roles", 0), tmp_path)
+    cluster.assert_unharmed(tmp_path, done)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert [row.split()[0] for row in cluster.swarm_nodes()] == sorted([MASTER, HONEST])
+    assert cluster.markers("/ /tmp /run /var/lib/docker") == {MASTER: "", HONEST: ""}
+    household.check(cluster.lab)
