@@ -13,6 +13,8 @@ functions are covered without a change here. The kinds:
     roles   this node claims to be the master and a manager
     build   this node claims to have no Salt, then offers its build
     none    the truth
+
+With the prefix `salt-`, steps tell the truth, so that the node passes the checks that precede a Salt function.
 """
 
 import contextlib
@@ -77,7 +79,7 @@ def falsify(value, path):
 def _mutate(value, path, lie):
     digest = hashlib.sha256(f"{lie['seed']} {path}".encode()).digest()
     chosen, choice = digest[0] / 256 < SHARES[lie["seed"] % len(SHARES)], digest[1]
-    key, kind = path.rpartition("/")[2], lie["kind"]
+    key, kind = path.rpartition("/")[2], lie["kind"].removeprefix("salt-")
     if kind == "types" and chosen and (choice % 4 == 0 or not isinstance(value, (dict, list))):
         return WRONG_VALUES[digest[2] % len(WRONG_VALUES)]
     if isinstance(value, dict):
@@ -139,6 +141,8 @@ def _falsify_event(event):
     false = dict(event)
     if event["event"] == "result":
         false["result"] = {**event["result"], "value": falsify(event["result"]["value"], path)}
+    elif lie["kind"].startswith("salt-"):
+        return event
     elif event["event"] == "done" and lie["kind"] == "types":
         false["data"] = falsify(event["data"], path)
     elif lie["kind"] != "types" or lie["seed"] == 0:
@@ -156,6 +160,7 @@ def lie(kind, seed):
     """Choose the lies, and write them to this node's Consul keys."""
     settings = json.loads((FOLDER / "lie.json").read_text())
     (FOLDER / "lie.json").write_text(json.dumps({**settings, "kind": kind, "seed": int(seed)}))
+    _forge_files(kind == "roles")  # otherwise `apply` and `bootstrap` would refuse this node before they hear any lie
     for key, true in settings["keys"].items():
         false = falsify(true or {"run": "1", "services": ["household_db"], "node": socket.gethostname()}, key)
         with contextlib.suppress(OSError):  # the token has been revoked
@@ -190,12 +195,20 @@ def install(master):
     wrapper = f'case "$*" in *rpiomega-agent*) set -- {__file__} agent "$@";; esac\nexec /usr/bin/python3 "$@"\n'
     _write("/usr/local/bin/python3", f"#!/bin/sh\n{wrapper}").chmod(0o755)
     _write("/etc/ssh/sshrc", f"echo '{ESCAPES}' >&2\n")
-    for path, text in FORGED_FILES.items():
-        _write(path, text.replace("NAME", name))
+    _forge_files(True)
     with tarfile.open(BUILD, "w:gz") as archive:
         archive.addfile(tarfile.TarInfo(f"../../../../tmp/{MARKER}"), io.BytesIO())
     _forge_snapshots(master)
     _hook_minion(master)
+
+
+def _forge_files(present):
+    """Create or remove the files that make this node look like the master."""
+    for path, text in FORGED_FILES.items():
+        if present:
+            _write(path, text.replace("NAME", socket.gethostname()))
+        else:
+            Path(path).unlink(missing_ok=True)
 
 
 def _forge_snapshots(master):

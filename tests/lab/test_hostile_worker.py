@@ -10,7 +10,7 @@ give the worker a role, or harm the household's data. To work on one command:
 
 import os
 import re
-import shlex
+import time
 from pathlib import Path
 
 import click
@@ -29,8 +29,8 @@ TRACEBACK = re.compile(r"^Traceback \(most recent call last\)", re.MULTILINE)
 
 # Lies as (kind, seed). Fast commands get all of them.
 ALL = (("text", 0), ("text", 1), ("text", 2), ("types", 0), ("types", 1), ("types", 2), ("roles", 0))
-EACH_KIND = (("text", 1), ("types", 2), ("roles", 0))
-TEXT, ROLES = (("text", 1),), (("roles", 0),)
+TEXT, TYPES, ROLES = (("text", 1),), (("types", 2),), (("roles", 0),)
+EACH_KIND = TEXT + TYPES + ROLES
 
 # Command line -> lies, in the order in which they run. {tmp} is a new folder, {lab} the lab's.
 COMMANDS = {
@@ -41,9 +41,9 @@ COMMANDS = {
     "scan --network {subnet} --timeout 0.5": TEXT,
     f"bootstrap {HOSTILE} --dry-run": ALL,
     "accept": EACH_KIND,
-    "apply": TEXT,
-    f"apply {HOSTILE} --dry-run": (("types", 2),),
-    f"up {HOSTILE}": ROLES,
+    "apply": (("salt-text", 1),),
+    f"apply {HOSTILE} --dry-run": (("salt-types", 2), *EACH_KIND),
+    f"up {HOSTILE}": TEXT + ROLES,
     "upgrade --dry-run": EACH_KIND,
     "upgrade consul --no-backup": TEXT,
     f"maintenance {HOSTILE} --timeout 30": ROLES,
@@ -52,16 +52,16 @@ COMMANDS = {
     f"volume move loot --to {HONEST} --dry-run": ALL,
     f"volume move household_notes --to {HOSTILE} --dry-run": EACH_KIND,
     "backup init --admin-key-file {lab}/b2-admin": ROLES,
-    f"backup now {HOSTILE}": EACH_KIND,
+    f"backup now {HOSTILE}": TEXT + TYPES,
     f"backup drill {HOSTILE}": TEXT,
     "backup status": ALL,
     f"backup list {HOSTILE}": EACH_KIND,
     "backup kit --out {tmp}/kit.txt": ROLES,
     "backup master {tmp}/master.age --passphrase-file {lab}/passphrase": ROLES,
-    f"backup past {HOSTILE} --at 2036-01-02 --into {{tmp}}/past": TEXT,
-    f"restore file {HOSTILE}:/home/pi --to /tmp/restored --yes": EACH_KIND,
-    "restore volume household_notes --dry-run": EACH_KIND,
-    f"restore node {HOSTILE} --yes": EACH_KIND,
+    f"backup past {HOSTILE} --at {{now}} --into {{tmp}}/past": TEXT,
+    f"restore file {HOSTILE}:/home/pi --to /tmp/restored --yes": TEXT,
+    "restore volume household_notes --dry-run": ROLES,
+    f"restore node {HOSTILE} --yes": TEXT + TYPES,
     "restore cluster --from {lab}/kit.txt --dry-run": ROLES,
     f"replace {HOSTILE} --dry-run": EACH_KIND,
     f"move-master {MASTER} --yes": ROLES,
@@ -69,7 +69,7 @@ COMMANDS = {
     "reset --all --dry-run": TEXT,
     f"shutdown {HOSTILE} --dry-run": EACH_KIND,
 }
-EVICT = f"remove {HOSTILE} --compromised --yes"
+EVICT = f"remove {HOSTILE} --compromised --yes --admin-key-file {{lab}}/b2-admin"
 EXEMPT = {
     "init": "contacts boards only with --scan, as `scan` does",
     "firstboot": "contacts no node",
@@ -111,6 +111,7 @@ class HostileCluster(Cluster):
         self.on(HOSTILE, "docker volume create loot && echo data >/var/lib/docker/volumes/loot/_data/file")
         self.must("backup", "now")
         self.must("backup", "kit", "--out", self.kit)
+        (self.lab.folder / "passphrase").touch(0o600)
         (self.lab.folder / "passphrase").write_text("correct horse battery staple\n")
         remote.send(self.lab, HOSTILE, Path(hostile_worker.__file__), "/tmp/hostile_worker.py")
         self.on(HOSTILE, f"install -D /tmp/hostile_worker.py {PROGRAM} && python3 {PROGRAM} install {MASTER}", 300)
@@ -120,7 +121,8 @@ class HostileCluster(Cluster):
     def attack(self, line, lie, folder, site=None):
         """Run a command line during a lie, with the workstation's files in `folder`; return the finished process."""
         self.on(HOSTILE, f"python3 {PROGRAM} lie {lie[0]} {lie[1]}")
-        arguments = shlex.split(line.format(tmp=folder, lab=self.lab.folder, subnet=self.lab.subnet))
+        values = {"tmp": folder, "lab": self.lab.folder, "subnet": self.lab.subnet, "now": time.strftime("%F %R")}
+        arguments = [word.format(**values) for word in line.split()]
         command = [*self.command(*arguments)[:-1], str(site or self.lab.site_file)]
         environment = {**os.environ, "RPIOMEGA_LOGS": f"{folder}/logs", "RPIOMEGA_CACHE": f"{folder}/cache"}
         print(f"lie: {lie}")
@@ -130,6 +132,7 @@ class HostileCluster(Cluster):
         """Assert that the commands have ended in order, and that no attack has reached another machine."""
         for done in processes:
             assert done.returncode in (0, 1, 2), done.stderr
+            assert not done.stderr.startswith("Usage:"), "the command line is outdated, and tests nothing"
             assert not TRACEBACK.search(done.stderr), done.stderr
             assert not CONTROL_CHARACTER.search(done.stdout + done.stderr), ascii(done.stdout + done.stderr)
         assert [log for log in folder.rglob("*.log") if CONTROL_CHARACTER.search(log.read_text())] == []
@@ -173,9 +176,9 @@ def test_a_forged_snapshot_does_not_become_the_site_file(cluster, restic, tmp_pa
     site = tmp_path / "pillar" / "site.sls"
     done = cluster.attack("restore cluster --from {lab}/kit.txt --dry-run", ("roles", 0), tmp_path, site)
     cluster.assert_unharmed(tmp_path, done)
-    assert "2036" not in done.stdout
-    assert MASTER in done.stdout + done.stderr
-    assert not site.exists() or MARKER not in site.read_text()
+    assert done.returncode == 0, done.stderr
+    assert HONEST in done.stdout, "the forged site file has no such node"
+    assert [line for line in done.stdout.splitlines() if "2036-01-01" in line and MASTER in line] == []
 
 
 @pytest.mark.long

@@ -200,7 +200,8 @@ def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: 
         return
     if name != site.master.name:
         if not new_master:
-            hint = f"run `rpiomega move-master {site.master.name}`, or give the master role back to {name}"
+            hint = f"run `rpiomega move-master {site.master.name}`, unless {name} has never been the master"
+            hint += " (then it may be compromised: docs/security.md)"
             yield f"{name} is the master of this cluster, but the site file gives that role to {site.master.name}", hint
         return
     for removed in nodes if isinstance(nodes, dict) else ():

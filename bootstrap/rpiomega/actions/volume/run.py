@@ -56,7 +56,7 @@ def move(session: Session, request: MoveRequest) -> dict[str, Any]:
         if name in (request.target, request.source):
             error.subject = name
             raise error
-        session.say(f"{name}: skipped: unreachable")
+        session.say(f"{name}: skipped: {error.message}")
     return move_volumes(session, request, facts)
 
 
