@@ -43,7 +43,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     :param masters_site: for masterless runs, the path of a master's site file; the run is refused if this file exists
     :param archives: a directory in ``file_roots`` that the master can write to, for the archive of the modules
     :return: ``{"rpiomega_secrets": {...}, "rpiomega_modules": digest}``, or ``{}`` for an unknown minion
-    :raises SaltRenderError: the site file is missing or invalid; one line per problem
+    :raises SaltRenderError: the site file is missing or invalid (one line per problem), or the node was evicted
     """
     if masters_site and os.path.exists(masters_site):
         # salt-call reads the Saltfile in its working directory, even in the checkout that the master serves.
@@ -57,6 +57,8 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     site = _load_site(pillar_roots[0])
     if minion_id not in site_nodes.nodes(site):
         return {}
+    if os.path.exists(os.path.join(secrets, layout.EVICTED.format(minion_id))):
+        raise SaltRenderError(f"{minion_id} was evicted: connect a blank board, and run `rpiomega replace {minion_id}`")
     store = secrets_store.Store(secrets)
     node_secrets = {"consul": store.consul_for(site, minion_id)}
     account = store.b2_for(site, minion_id)

@@ -52,7 +52,7 @@ def cluster(make_lab):
     return cluster
 
 
-def follow(cluster, heading):
+def follow(cluster, heading, *replace_options):
     """Run the commands of a section of the document, with answers to their prompts; return their output."""
     folder, output = cluster.lab.folder, ""
     (folder / "phrase").write_text("correct horse battery staple")
@@ -60,7 +60,7 @@ def follow(cluster, heading):
     admin_key = ["--admin-key-file", str(folder / "b2-admin")]
     answers = {
         "remove": ["--yes", *admin_key],
-        "replace": ["--yes", *admin_key],
+        "replace": ["--yes", *admin_key, *replace_options],
         "backup master": ["--passphrase-file", str(folder / "phrase")],
     }
     block = re.search(rf"## {heading}\n.*?```sh\n(.*?)```", DOCUMENT.read_text(), re.DOTALL)[1]
@@ -175,6 +175,9 @@ def test_a_worker_that_keeps_running(cluster):
     still_valid, site = steal(cluster, WORKER), cluster.lab.site_file.read_text()
     services = [service for service in ("db", "notes", "sensors", "inbox") if cluster.running(service, [WORKER])]
     assert services
+    before_the_theft = cluster.on(MASTER, "date -u +%FT%TZ").strip()
+    cluster.on(WORKER, "touch /home/pi/planted")
+    cluster.must("backup", "now", WORKER)
     # The thief claims the master's swarm entry, so that the wrong node would be removed.
     claim = json.dumps({"node_id": cluster.on(MASTER, "docker info -f '{{.Swarm.NodeID}}'")})
     cluster.on(WORKER, remote.quote("salt-call", "consul.put", f"key=rpiomega/swarm/nodes/{WORKER}", f"value={claim}"))
@@ -191,8 +194,12 @@ def test_a_worker_that_keeps_running(cluster):
     assert cluster.on(WORKER, connect, check=False) == ""
 
     cluster.lab.site_file.write_text(site)
+    cluster.must("bootstrap", MASTER)
+    assert cluster.rpiomega("accept", WORKER).returncode == 1
+    assert WORKER not in cluster.on(MASTER, "ls /etc/salt/pki/master/minions").split()
     cluster.new_cards(WORKER)
-    follow(cluster, "Restore the data on a new board")
+    follow(cluster, "Restore the data on a new board", "--at", before_the_theft)
+    assert "planted" not in cluster.on(WORKER, "ls /home/pi")
     assert_healthy(cluster)
 
 

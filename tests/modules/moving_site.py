@@ -32,6 +32,8 @@ COUNT += "while :; do i=$((i+1)); echo $i >>/data/log; sleep 0.05; done"
 class Board:
     """Stands in for an rpiomega.remote.reach.Board: a script runs in the namespaces of the node's engine."""
 
+    is_worker = False
+
     def __init__(self, moving, name, runs_salt=False):
         self.moving, self.name, self.at, self.runs_salt, self.running = moving, name, name, runs_salt, []
         self.pool = types.SimpleNamespace(stop=threading.Event(), settings=types.SimpleNamespace(user="root"))

@@ -9,6 +9,8 @@ from salt.exceptions import SaltRenderError
 from omega.b2 import client, files
 from omega.core import files as core_files
 from omega.secrets import store
+from rpiomega.node.board import Board
+from rpiomega.node.steps.eviction import BlockNode
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 NODES = {
@@ -105,6 +107,17 @@ def test_an_environment_file_is_read_back(tmp_path):
     (tmp_path / "env").write_text(files.environment(account))
     assert files.read_environment(tmp_path / "env") == account
     assert files.read_environment(tmp_path / "none") is None
+
+
+def test_an_evicted_node_gets_no_secrets_even_if_its_key_is_accepted_again(load_pillar, tmp_path):
+    site, secrets = {"cluster": "omega", "nodes": NODES}, tmp_path / "etc/rpiomega/secrets"
+    evicted, other = list(NODES)[-1], next(iter(NODES))
+    BlockNode(evicted).on(Board(str(tmp_path))).apply()
+    with pytest.raises(SaltRenderError, match=f"rpiomega replace {evicted}"):
+        load_pillar(evicted, site, secrets)
+    assert load_pillar(other, site, secrets)["rpiomega_secrets"]
+    BlockNode(evicted, blocked=False).on(Board(str(tmp_path))).apply()
+    assert load_pillar(evicted, site, secrets)["rpiomega_secrets"]
 
 
 def test_f38_a_pillar_override_grants_no_extra_secrets(load_pillar, tmp_path):

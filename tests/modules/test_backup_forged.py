@@ -101,7 +101,8 @@ def account(monkeypatch, home):
 def test_the_old_card_gets_no_login_on_the_new_board(bare, monkeypatch):
     home = bare.home / "pi"
     (home / ".ssh").mkdir(parents=True)
-    for name in (".ssh/authorized_keys", ".ssh/rc", ".ssh/id_ed25519", ".bashrc", "notes"):
+    (home / "bin").mkdir()
+    for name in (".ssh/authorized_keys", ".ssh/rc", ".ssh/id_ed25519", ".bashrc", "bin/sudo", "notes"):
         (home / name).write_text("old card")
     (home / ".config").symlink_to("/anywhere")
     forge(bare, bare.home)
@@ -115,6 +116,7 @@ def test_the_old_card_gets_no_login_on_the_new_board(bare, monkeypatch):
             ".ssh/rc.from-backup": "old card",
             ".bashrc.from-backup": "old card",
             ".ssh/id_ed25519": "old card",
+            "bin.from-backup/sudo": "old card",
             "notes": "old card",
         }
         assert not (home / ".config").is_symlink()

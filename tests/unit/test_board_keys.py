@@ -5,10 +5,11 @@ import salt.utils.crypt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from rpiomega.node import saltkeys
+from rpiomega.node import files, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.shell import Result
 from rpiomega.node.steps import keys
+from rpiomega.node.steps.eviction import BlockNode
 
 
 def test_salt_fingerprint_is_salts_own(tmp_path):
@@ -42,6 +43,15 @@ def test_a_key_that_is_pending_again_is_accepted_again(tmp_path, monkeypatch):
     step.apply()
     step.verify()
     assert calls == [["salt-key", "--yes", "--accept", "pi2"]] * 2
+
+
+def test_the_key_of_an_evicted_node_is_not_accepted(tmp_path):
+    pem, board = "-----BEGIN PUBLIC KEY-----\nQUJD\n-----END PUBLIC KEY-----\n", Board(str(tmp_path))
+    for name in ("pi2", "pi3"):
+        files.write(board.path(f"/etc/salt/pki/master/minions_pre/{name}"), pem)
+    BlockNode("pi2").on(board).apply()
+    step = keys.AcceptKeys(dict.fromkeys(["pi2", "pi3"], saltkeys.fingerprint(pem))).on(board)
+    assert (step._pending(), step.result()) == (["pi3"], ["pi2"])
 
 
 @pytest.mark.parametrize("text", [None, "", "-----BEGIN PUBLIC KEY-----\n"])

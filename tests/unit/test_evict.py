@@ -14,7 +14,7 @@ from omega.swarm.api import Node
 from omega.swarm.record import Membership as Published
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
-from rpiomega.node.steps.eviction import ReadEviction, WriteEviction
+from rpiomega.node.steps.eviction import BlockNode, ReadEviction, WriteEviction
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
 from rpiomega.node.steps.membership import Membership, ReadMembership
@@ -70,6 +70,7 @@ def cluster(tmp_path, monkeypatch):
     fake.answers |= {
         ReadMembership: lambda *_: Membership(["m"], site=fake.served, accepted=["m", "w"]),
         SiteFile: lambda _, step: setattr(fake, "served", step.site),
+        BlockNode: None,
         ReadEviction: lambda *_: fake.record,
         WriteEviction: lambda _, step: setattr(fake, "record", step.from_json(step.to_json()).record),
         "state.apply": lambda node, call: (
@@ -99,6 +100,7 @@ def test_new_secrets_are_created_only_after_the_node_has_lost_their_channels(clu
         *("rpiomega.rotate_consul", "consul", "consul", "swarm.rotate_tokens"),
     ]
     assert cluster.changes[:2] == [DeleteKey, RotateSessionKey]
+    assert BlockNode("stolen") in cluster.sent
     assert ("rpiomega.rotate_consul", {"rebuild": False}) in cluster.sent
     assert list(load(site_file).nodes) == ["m", "w"]
     assert cluster.served == site_file.read_text()

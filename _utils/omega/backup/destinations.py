@@ -28,12 +28,15 @@ _SYSTEM_TREES = (
 _DATA_TREES = ("/var/www", "/var/tmp")
 # containerd searches /opt/containerd/bin for its programs; the others are Salt's default file and pillar roots.
 _RESERVED_PATHS = (*NODE_PATHS, *MASTER_PATHS, "/opt/containerd", "/srv/salt", "/srv/pillar")
-# Files in a home that grant a login or run at login. The account that rpiomega uses has sudo without a password.
+# Files in a home that grant a login, run at login, or replace commands such as sudo, docker and python3. The account
+# that rpiomega uses has sudo without a password.
 _LOGIN_FILES = (
     *(".ssh/authorized_keys", ".ssh/authorized_keys2", ".ssh/environment", ".ssh/rc", ".pam_environment"),
     *(".profile", ".bashrc", ".bash_aliases", ".bash_login", ".bash_logout", ".bash_profile"),
     *(".zshenv", ".zshrc", ".zprofile", ".zlogin", ".config/fish"),
     *(".config/autostart", ".config/environment.d", ".config/systemd", ".local/share/systemd"),
+    *("bin", ".local/bin", ".local/lib", ".docker/cli-plugins", ".docker/config.json"),
+    *(".bash_completion", ".local/share/bash-completion", ".inputrc"),
 )
 _FIRST_USER_ID = 1000  # UID_MIN in login.defs(5)
 _CAPABILITIES = "security.capability"  # capabilities(7)

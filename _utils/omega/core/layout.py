@@ -2,6 +2,7 @@
 
 # On the master.
 SECRETS = "/etc/rpiomega/secrets"
+EVICTED = "evicted.{}"  # in SECRETS: exists from the eviction of a node until `rpiomega replace`
 FORMULA = "/srv/rpiomega/formula"
 PILLAR = "/srv/rpiomega/pillar"
 SITE_FILE = f"{PILLAR}/site.sls"

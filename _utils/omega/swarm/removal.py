@@ -177,7 +177,7 @@ def evict(engine: Engine, store: Store, name: str, site: Collection[str]) -> lis
             return removed
         for node in entries:
             retried(functools.partial(remove, engine, node, force=True), engine)
-            removed.append(f"{owner.shown(node)} ({node.id}, {node.address or 'no address'})")
+            removed.append(f"{node.id} at {node.address or 'no address'}, which called itself {node.hostname!r}")
     cause = "unknown nodes keep joining the swarm, although its join tokens were rotated"
     raise SwarmError("refused", cause, "disconnect the compromised board, then run the same command again")
 

@@ -15,7 +15,7 @@ from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.remove import entry_in_site_file
 from rpiomega.backup.account import AdminKey
 from rpiomega.errors import ChecksFailed, NodeError, Refused
-from rpiomega.node.steps.eviction import EvictionRecord, Exposure, ReadEviction, WriteEviction
+from rpiomega.node.steps.eviction import BlockNode, EvictionRecord, Exposure, ReadEviction, WriteEviction
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
 from rpiomega.provision import preflight
@@ -184,8 +184,8 @@ class Eviction:
 
     def _revoke_salt_key(self) -> None:
         site_file = SiteFile(self.session.site_file.read_text(encoding="utf-8"))
-        steps = [WriteEviction(self.name, self.record), site_file, DeleteKey(self.name), RotateSessionKey(self.name)]
-        self.session.master().steps(steps)
+        records = [WriteEviction(self.name, self.record), BlockNode(self.name), site_file]
+        self.session.master().steps([*records, DeleteKey(self.name), RotateSessionKey(self.name)])
 
     def _revoke_consul_token(self) -> None:
         if self.session.master().call("rpiomega.revoke", node=self.name, detach=True)["server"]:

@@ -180,3 +180,6 @@ class KitOrArchive(Kit):
         from rpiomega.backup.archive.encrypted import AGE_HEADER, EncryptedArchive
 
         return EncryptedArchive(name, data) if data.startswith(AGE_HEADER) else super().parse(name, data)
+
+
+at = click.option("--at", type=Moment(), default=0.0, help="Use the newest backup up to this time: '2026-11-28 14:30'.")

@@ -21,6 +21,7 @@ from rpiomega.remote.session import Session
 @click.option("--from", "source", type=options.KitOrArchive(), help="For the master: its archive or the recovery kit.")
 @options.passphrase_file
 @options.admin_key
+@options.at
 @click.option("--new-swarm", is_flag=True, help="For the master, if it was the only manager: create a new swarm.")
 @click.option("--compromised", is_flag=True, help="For the master, if it was stolen: replace all its secrets.")
 @options.pass_session

@@ -16,10 +16,6 @@ from rpiomega.errors import ChecksFailed, NodesFailed
 from rpiomega.remote import report
 from rpiomega.remote.session import Session
 
-_at = click.option(
-    "--at", type=options.Moment(), default=0.0, help="Use the newest backup up to this time: '2026-11-28 14:30'."
-)
-
 
 @click.group()
 def restore() -> None:
@@ -32,7 +28,7 @@ def restore() -> None:
 @options.dry_run
 @options.yes
 @options.as_json
-@_at
+@options.at
 @click.option("--to", default="", metavar="FOLDER", help="Restore into this folder on the node instead.")
 @options.pass_session
 def file(session: Session, source: str, at: float, to: str) -> None:
@@ -55,7 +51,7 @@ def file(session: Session, source: str, at: float, to: str) -> None:
 @options.dry_run
 @options.yes
 @options.as_json
-@_at
+@options.at
 @click.option("--node", default="", metavar="NODE", help="The volume's node; default: the node that backs it up.")
 @click.option("--force", is_flag=True, help="Restore even while containers use the volume or its database is running.")
 @options.pass_session
@@ -76,7 +72,7 @@ def volume(session: Session, name: str, at: float, node: str, force: bool) -> No
 @options.dry_run
 @options.yes
 @options.as_json
-@_at
+@options.at
 @click.option("--force", is_flag=True, help="Also restore volumes that are in use, and running databases.")
 @options.pass_session
 def node(session: Session, name: str, at: float, force: bool) -> None:
@@ -120,7 +116,7 @@ def _restore(session: Session, node: str, request: RestoreRequest) -> None:
 @options.admin_key
 @options.connection()
 @options.dry_run
-@_at
+@options.at
 @click.option("--new-swarm", is_flag=True, help="Create a new swarm, if the old swarm's state cannot be restored.")
 @click.option("--force", is_flag=True, help="Also replace files on the master that differ; a copy is kept.")
 @click.option("--skip-failed", is_flag=True, help="Continue even if a volume or folder cannot be restored.")

@@ -27,10 +27,13 @@ class Key:
     name: str
     fingerprint: str
     on_master: dict[str, str] = field(default_factory=dict)
+    evicted: bool = False
 
     @property
     def state(self) -> str:
-        """Return ``waiting``, ``accepted``, ``rejected``, ``unknown`` (the master has no key) or ``mismatch``."""
+        """Return ``waiting``, ``accepted``, ``rejected``, ``evicted``, ``mismatch``, or ``unknown`` (no key)."""
+        if self.evicted:
+            return "evicted"
         for state, fingerprint in self.on_master.items():
             if fingerprint == self.fingerprint and state != "denied":
                 return state
@@ -47,18 +50,21 @@ def compare(pool: Pool, site: Site, fingerprints: dict[str, str], timeout: float
     steps: list[Step[Any]] = [ReadKeys(fingerprints, timeout)]
     if accept:
         steps += [AcceptKeys(fingerprints), ReadKeys(fingerprints)]
-    on_master = _master(pool, site).steps(steps)[ReadKeys].result
-    return [Key(name, fingerprints[name], states) for name, states in on_master.items()]
+    outcomes = _master(pool, site).steps(steps)
+    evicted = outcomes[AcceptKeys].result if accept else []
+    return [
+        Key(name, fingerprints[name], states, name in evicted) for name, states in outcomes[ReadKeys].result.items()
+    ]
 
 
 def fail_unusable(bulk: Bulk, keys: list[Key], master: SiteNode, timeout: float) -> None:
-    """Mark each node as failed whose key is unknown, rejected or mismatched; the error's `kind` is the key's state.
+    """Mark each node as failed whose key cannot be used; the error's `kind` is the key's state.
 
     :param timeout: seconds that `compare` has waited
     """
     for key in keys:
         row = bulk.rows[key.name]
-        if row.state == "done" and key.state in ("mismatch", "unknown", "rejected"):
+        if row.state == "done" and key.state in ("mismatch", "unknown", "rejected", "evicted"):
             fail(row, _key_error(key, master, timeout))
 
 
@@ -86,6 +92,9 @@ def _key_error(key: Key, master: SiteNode, timeout: float) -> NodeError:
     if key.state == "unknown":
         cause = f"the master did not receive this minion's key within {timeout:.0f} s"
         hint = f"check that the node can reach {master.address}:4505 and :4506; see `journalctl -u salt-minion`"
+    elif key.state == "evicted":
+        cause = "this node was evicted as compromised, and the board may still be the same"
+        hint = f"switch it off, connect a blank board, and run `rpiomega replace {key.name}`"
     elif key.state == "rejected":
         cause, hint = "the master has rejected this minion's key", delete
     else:

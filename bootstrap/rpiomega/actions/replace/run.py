@@ -23,7 +23,7 @@ from rpiomega.backup.archive import live
 from rpiomega.backup.archive.content import CONSUL_MARKER, PKI
 from rpiomega.backup.restore import BackupNotFound
 from rpiomega.errors import BadInput, NodeError, Refused
-from rpiomega.node.steps.eviction import ReadEviction
+from rpiomega.node.steps.eviction import BlockNode, ReadEviction
 from rpiomega.node.steps.keys import DeleteKey
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.provision.accept import accept
@@ -48,6 +48,7 @@ class ReplaceRequest:
     :param host: the new board's current address; empty: where the site file expects the node
     :param source: for the master: the recovery kit, or its archive, which `passphrase_file` opens
     :param new_swarm: for a master that was the only manager: create a new swarm instead of restoring the old one
+    :param at: restore the newest backup up to this time, in seconds since 1970; 0: the newest
     :param admin_key: see `KeyRevocation`
     :param compromised: for a master that was stolen: replace every secret that its card had
     """
@@ -57,6 +58,7 @@ class ReplaceRequest:
     source: master_archive.Source | None = field(default=None, repr=False)
     passphrase_file: Path | None = None
     new_swarm: bool = False
+    at: float = 0.0
     admin_key: Callable[[], AdminKey | None] = lambda: None
     compromised: bool = False
 
@@ -120,7 +122,7 @@ class Replacement:
     def __init__(self, session: Session, request: ReplaceRequest, files: list[MasterFile]):
         self.session, self.site = session, session.site
         self.name, self.new_swarm, self.files = request.name, request.new_swarm, files
-        self.recovery = Recovery(session, FAILURE_HINT)
+        self.recovery = Recovery(session, FAILURE_HINT, request.at)
         self.removal = Removal(session, RemovalRequest(self.name, replace=True))
         self.keys = KeyRevocation(session, [self.name], request.admin_key, stolen_master=request.compromised)
         self.resumed = False
@@ -224,6 +226,7 @@ class Replacement:
     def _revoke(self) -> None:
         self.removal.preflight()  # again: the old board may have come back while the user was asked
         self.removal.revoke()
+        self.session.master().step(BlockNode(self.name, blocked=False))
 
     def _trust(self) -> None:
         remote = reach.board(self.session.pool, self.site, self.site.nodes[self.name], any_mark=True)

@@ -6,6 +6,7 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Optional
 
+from omega.core import layout
 from rpiomega.node import schema
 from rpiomega.node.files import File
 from rpiomega.node.step import Diff, Step
@@ -71,3 +72,32 @@ class WriteEviction(Step[None]):
 
     def _file(self) -> File:
         return File(RECORD.format(self.name), json.dumps(asdict(self.record), indent=2) + "\n", 0o600)
+
+
+@dataclass
+class BlockNode(Step[None]):
+    """Blocks or unblocks a node's name. The master accepts no key for a blocked name, and gives it no secrets.
+
+    An evicted board may still be running when the user adds its name to the site file again.
+    """
+
+    step_name = "block_node"
+
+    name: str
+    blocked: bool = True
+
+    def check(self) -> Diff:
+        return self._file().diff(self.board)
+
+    def apply(self) -> None:
+        self._file().apply(self.board)
+
+    def _file(self) -> File:
+        return File(
+            block_file(self.name), f"Removed by `rpiomega replace {self.name}`.\n" if self.blocked else None, 0o600
+        )
+
+
+def block_file(name: str) -> str:
+    """Return the path of the file that blocks a node's name."""
+    return f"{layout.SECRETS}/{layout.EVICTED.format(name)}"

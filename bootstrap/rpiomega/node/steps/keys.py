@@ -10,6 +10,7 @@ from omega.core import files
 from rpiomega.node import saltkeys, service
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
+from rpiomega.node.steps.eviction import block_file
 
 PUBLISH_PORT = 4505
 ACCEPT_ATTEMPTS = 3
@@ -56,8 +57,8 @@ class ReadKeys(Step[dict[str, dict[str, str]]]):
 
 
 @dataclass
-class AcceptKeys(Step[None]):
-    """Accepts the pending keys that have exactly these fingerprints.
+class AcceptKeys(Step[list[str]]):
+    """Accepts the pending keys that have exactly these fingerprints; returns the evicted minions, which it skips.
 
     :param fingerprints: minion -> fingerprint as read on the minion
     """
@@ -79,11 +80,15 @@ class AcceptKeys(Step[None]):
                 self.board.shell.must(command, "see `salt-key -L` on the master", timeout=180)
                 os.sync()  # Salt does not sync, and a power cut would leave an empty key file
 
+    def result(self) -> list[str]:
+        return [name for name in self.fingerprints if self.board.exists(block_file(name))]
+
     def _pending(self) -> list[str]:
+        evicted = self.result()
         return [
             name
             for name, fingerprint in self.fingerprints.items()
-            if saltkeys.seen_by_master(self.board, name).get("waiting") == fingerprint
+            if name not in evicted and saltkeys.seen_by_master(self.board, name).get("waiting") == fingerprint
         ]
 
 
