@@ -38,7 +38,9 @@ def test_f38_root_on_a_worker_obtains_no_foreign_secret(fault, cluster):
     """
     worker, other = cluster.workers[0], cluster.managers[-1]
     cluster.must_apply(*cluster.managers, sls="swarm")  # so that there are jobs of other nodes
-    leaks.note(cluster)
+    valid = leaks.note(cluster)
+    # After G02 this worker has been a manager, and its engine's memory has the token of that time.
+    revoked = cluster.secrets["manager token"] - {valid["manager token"]}
     rights = seats(cluster)
     kept = {key: cluster.ask(other, ["consul", "GET", f"/v1/kv/rpiomega/swarm/{key}?raw"])[0] for key in KEYS}
     for name in ("probe.py", "attack.py"):
@@ -66,6 +68,7 @@ def test_f38_root_on_a_worker_obtains_no_foreign_secret(fault, cluster):
     leaks.note(cluster)
     secrets = {name: values for name, values in cluster.secrets.items() if leaks.foreign(worker, name)}
     secrets.pop("worker token")  # by which every node of the site may join
+    secrets["manager token"] = secrets["manager token"] - revoked
     fill = {
         "{own token}": list(cluster.secrets[f"Consul token of {worker}"])[-1],
         "{cluster}": cluster.record()["cluster_id"],

@@ -221,7 +221,8 @@ def test_the_master_moves_also_after_the_workstation_died(cluster):
     assert len(masters(lab)) <= 1
     cluster.must("move-master", new, "--yes")
     cluster.master = new
-    assert cluster.on(old, "ls /etc/rpiomega/backup").split() == ["aws", "password", "repository", "settings.json"]
+    left = set(cluster.on(old, "ls /etc/rpiomega/backup").split())
+    assert left == {"aws", "password", "repositories.json", "repository", "settings.json"}
     cluster.must("backup", "init", *cluster.admin_key)
     cluster.must("backup", "now")
 
