@@ -3,7 +3,7 @@
 import pytest
 from fake_node import FakeNode
 
-from rpiomega.node.steps.keys import ReadFingerprint, ReadKeys, WaitForMinions
+from rpiomega.node.steps.keys import AcceptKeys, ReadFingerprint, ReadKeys, WaitForMinions
 from rpiomega.provision import accept
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
@@ -22,6 +22,7 @@ def test_a_minion_that_does_not_answer_its_master_is_a_failure(tmp_path, monkeyp
     answers = {
         ReadFingerprint: "aa",
         ReadKeys: lambda node, step: {name: {state: "aa"} for name in step.fingerprints},
+        AcceptKeys: [],
         WaitForMinions: ["pi-2"],
     }
     monkeypatch.setattr(reach, "connected", lambda *_: None)

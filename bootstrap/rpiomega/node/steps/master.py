@@ -160,13 +160,14 @@ class Master(Step[str]):
         return any(f'"{option}"' in (self.board.read(path) or "") for path in paths)
 
     def _create_secrets_folder(self, user: str) -> None:
-        os.makedirs(layout.SECRETS, mode=0o700, exist_ok=True)
-        os.chmod(layout.SECRETS, 0o700)
+        folder = self.board.path(layout.SECRETS)
+        os.makedirs(folder, mode=0o700, exist_ok=True)
+        os.chmod(folder, 0o700)
         if user != "root":
             # Salt's packages run the master as an unprivileged user, who has to write the secrets.
             hint = f"check that the user {user} (Salt's `user` option) exists"
             # With -R: files from a backup were written before Salt's package created that user.
-            self.board.shell.must(["chown", "-R", f"{user}:", layout.SECRETS], hint)
+            self.board.shell.must(["chown", "-R", f"{user}:", folder], hint)
 
     def verify(self) -> None:
         super().verify()
