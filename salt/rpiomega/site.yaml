@@ -11,6 +11,9 @@ site:
     enabled: true
     allow: {}
     trusted: []
+  wireguard:
+    network: 172.16.0.0/16
+    mtu: 1380
   users:
     admin: pi
     identity: ''
@@ -120,6 +123,9 @@ site:
     max_use: ''
 node:
   host: ''
+  address: ''
+  remote: false
+  cloud: null
   interface: ''
   roles:
     - worker

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.core import quorum
+from omega.core import quorum, wireguard
 
 # Minions do not get the schema, because Salt syncs only Python files. A test compares these two values with it.
 DEFAULT_ROLES = ["worker"]
@@ -12,8 +12,28 @@ NAME_PATTERN = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 
 
 def nodes(site: dict[str, Any]) -> dict[str, dict[str, Any]]:
-    """Return ``{name: entry}`` of the site's pillar (the value of ``rpiomega``)."""
-    return site.get("nodes") or {}
+    """
+    Return ``{name: entry}`` of the site's pillar (the value of ``rpiomega``).
+
+    A remote node counts only while it is connected to the tunnel: only then does the ext_pillar add its address.
+    """
+    entries = site.get("nodes") or {}
+    return {name: entry for name, entry in entries.items() if not is_remote(entry) or entry.get("address")}
+
+
+def is_remote(entry: dict[str, Any] | None) -> bool:
+    """Return whether the entry of a node describes a cloud instance or another machine outside the home network."""
+    return bool(entry and (entry.get("remote") or entry.get("cloud")))
+
+
+def remote(site: dict[str, Any]) -> list[str]:
+    """Return the names of the remote nodes in the site file, including those that are not connected."""
+    return [name for name, entry in (site.get("nodes") or {}).items() if is_remote(entry)]
+
+
+def tunnel_mtu(site: dict[str, Any]) -> int:
+    """Return the MTU of the tunnel to the remote nodes, in bytes."""
+    return (site.get("wireguard") or {}).get("mtu", wireguard.DEFAULT_MTU)
 
 
 def roles(site: dict[str, Any], name: str) -> list[str]:

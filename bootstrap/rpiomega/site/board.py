@@ -7,6 +7,7 @@ from typing import Literal
 from pydantic import Field
 
 from rpiomega.site.backup import NodeBackup
+from rpiomega.site.remote import Cloud
 from rpiomega.site.values import (
     Address,
     Country,
@@ -34,13 +35,19 @@ class NodeDocker(Section):
 
 
 class Node(Section):
-    """One board. Its key is the host name, the Salt minion ID, and the node name in Consul and Swarm."""
+    """
+    One board or remote machine. Its key is the host name, the Salt minion ID, and the node name in Consul and Swarm.
+    """
 
     name: Name = ""  # filled from the node's key; not allowed in the file
     host: Host = Field(
         "", description="Current SSH destination, if different from `address`; may be an ssh_config alias."
     )
-    address: Address = Field(description="The node's permanent IPv4 address.")
+    address: Address = Field(
+        "", description="The node's permanent IPv4 address. Required, except for remote nodes, which get one."
+    )
+    remote: bool = Field(False, description="The node is outside your network, at the public address of `host`.")
+    cloud: Cloud | None = Field(None, description="The node is a cloud instance; implies `remote`.")
     interface: Interface = Field(
         "", description="Interface that gets the address; empty: the interface of the default route."
     )
@@ -62,8 +69,15 @@ class Node(Section):
     labels: dict[LabelName, str | int] = Field({}, description="Swarm node labels, for placement constraints.")
 
     @property
+    def is_remote(self) -> bool:
+        """Return whether the node joins through the tunnel."""
+        return self.remote or self.cloud is not None
+
+    @property
     def destinations(self) -> list[str]:
-        """Return the SSH destinations to try, in order."""
+        """Return the SSH destinations to try, in order. The workstation has no route into the tunnel."""
+        if self.is_remote:
+            return [self.host]
         return list(dict.fromkeys(filter(None, [self.host, self.address])))
 
 

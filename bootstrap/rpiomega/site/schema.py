@@ -5,13 +5,16 @@ After a change, run ``python -m rpiomega.site.reference --all`` to regenerate th
 
 from __future__ import annotations
 
-from pydantic import Field
+from collections.abc import Mapping
+
+from pydantic import Field, PrivateAttr
 
 from omega.core import quorum
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
 from rpiomega.site.firewall import Firewall
 from rpiomega.site.maintenance import Cache, Journal, Time, Upgrades
+from rpiomega.site.remote import Cloud, Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
 from rpiomega.site.values import Name, Section
 
@@ -25,6 +28,7 @@ class Site(Section):
     nodes: dict[str, Node] = Field(min_length=1, description="One entry per board.")
     network: Network = Network()
     firewall: Firewall = Firewall()
+    wireguard: Wireguard = Wireguard()
     users: Users = Users()
     system: System = System()
     salt: Salt = Salt()
@@ -40,6 +44,42 @@ class Site(Section):
     upgrades: Upgrades = Upgrades()
     time: Time = Time()
     journal: Journal = Journal()
+    _entries: dict[str, Node] = PrivateAttr({})
+
+    def with_instances(self, hosts: Mapping[str, str]) -> Site:
+        """Return the site with only those cloud nodes in `nodes` that have an instance.
+
+        :param hosts: node -> the public address of its instance
+        """
+        entries = self.all_nodes
+        nodes = {
+            name: node.model_copy(update={"host": hosts[name]}) if node.cloud else node
+            for name, node in entries.items()
+            if name in hosts or not node.cloud
+        }
+        site = self.model_copy(update={"nodes": nodes})
+        site._entries = entries if self.cloud_nodes else {}
+        return site
+
+    @property
+    def all_nodes(self) -> dict[str, Node]:
+        """Return all entries of the file: `nodes`, and the cloud nodes that have no instance."""
+        return self._entries | self.nodes
+
+    @property
+    def cloud_nodes(self) -> dict[str, Cloud]:
+        """Return node -> its cloud settings, for the cloud nodes with or without an instance."""
+        return {name: node.cloud for name, node in self.all_nodes.items() if node.cloud}
+
+    @property
+    def home_nodes(self) -> dict[str, Node]:
+        """Return the nodes that are not remote."""
+        return {name: node for name, node in self.nodes.items() if not node.is_remote}
+
+    @property
+    def backed_up(self) -> list[str]:
+        """Return the names of the nodes that have backups if the site has a bucket: all but the cloud nodes."""
+        return [name for name, node in self.nodes.items() if not node.cloud]
 
     @property
     def master(self) -> Node:
