@@ -1,4 +1,5 @@
 # make demo        a whole cluster of virtual Pis on this machine     make demo-down   remove it
+# make cloud-demo  the same with two cloud nodes, at stand-ins for AWS and Google Cloud; `make demo-down` removes it
 # make test        lint, unit tests, the basics with real daemons     make lint        only the linters
 # make test-cluster  the journey on virtual Pis, then the tests marked `cluster`; CI runs this and `make test`
 #                  CPUS=0.2: the journey, or the demo, on nodes as slow as a Raspberry Pi 3
@@ -31,10 +32,15 @@ options = $(if $(NODES),--nodes $(NODES)) $(if $(RELEASE),--release $(RELEASE)) 
 started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
-.PHONY: demo demo-down test test-cluster test-long test-vm test-salt faults nemesis lint lab-stacks bench kitchen lock clean
+.PHONY: demo cloud-demo demo-down test test-cluster test-long test-vm test-salt faults nemesis lint lab-stacks bench
+.PHONY: kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
+
+cloud-demo:
+	@sh bootstrap/workstation.sh cloudlab
+	@.venv/bin/rpiomega lab demo --cloud $(options)
 
 demo-down:
 	@sh bootstrap/workstation.sh lab

@@ -2,6 +2,7 @@
 # Gets a Debian or Ubuntu machine ready for `make demo` and `make test`: packages, .venv, a Docker daemon.
 #
 #   sh bootstrap/workstation.sh lab|test     installs what is missing (as root), or lists it (as another user)
+#   sh bootstrap/workstation.sh cloudlab     as `lab`, and the cloud providers' SDKs and stand-ins
 #   sh bootstrap/workstation.sh vm           as `test`, and an emulator that builds images of another architecture
 #   sh bootstrap/workstation.sh salt 3007    .venv-3007: what tests/modules needs, with another release of Salt
 #   sh bootstrap/workstation.sh bench        what `lab` installs, and .venv-bench with Ansible and Matplotlib
@@ -175,6 +176,10 @@ case ${1:-} in
         install_docker_command "$1"
         make_venv .venv "$1"
         start_docker
+        ;;
+    cloudlab)
+        sh bootstrap/workstation.sh lab
+        make_venv .venv cloudlab
         ;;
     vm)
         sh bootstrap/workstation.sh test

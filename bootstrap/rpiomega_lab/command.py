@@ -10,10 +10,12 @@ from typing import Any
 import click
 
 from rpiomega_lab import engine, image, lifecycle, machine, network, pi, state
+from rpiomega_lab.cloud import instances, internet
 from rpiomega_lab.demo import run as run_demo
+from rpiomega_lab.demo import run_cloud as run_cloud_demo
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.phases import Phases
-from rpiomega_lab.state import Lab
+from rpiomega_lab.state import VPS, Lab
 
 DOCKER = click.option(
     "--docker",
@@ -79,6 +81,8 @@ def lab() -> None:
 @CPUS
 @click.option("--vm", is_flag=True, help="Create the new nodes as QEMU machines, with their own kernel and card.")
 @click.option("--arch", type=click.Choice(machine.ARCHITECTURES), help="Architecture for --vm. Default: this host's.")
+@click.option("--cloud", is_flag=True, help="Add an Internet behind NAT, and stand-ins for AWS and Google Cloud.")
+@click.option("--vps", is_flag=True, help="Add a plain machine on that Internet; implies --cloud.")
 def up(name: str, **options: Any) -> None:
     """Create a lab, or start an existing lab.
 
@@ -89,6 +93,10 @@ def up(name: str, **options: Any) -> None:
         click.echo(f"limit {feature}: {effect}")
     click.echo(f"lab {name}: {started.nodes} nodes; rpiomega lab ssh --name {name} {started.node_names()[0]}")
     click.echo(f"site file: {started.site_file}")
+    if started.cloud:
+        click.echo(f"to use the stand-ins for AWS and Google Cloud in this shell: . {started.cloud_env}")
+    if started.vps:
+        click.echo(f"to use the VPS, add under `nodes`: {VPS}: {{host: {started.vps_address}, remote: true}}")
     click.echo(f"next: rpiomega up --site {os.path.relpath(started.site_file)}")
 
 
@@ -100,11 +108,13 @@ def up(name: str, **options: Any) -> None:
 @SALT
 @B2
 @CPUS
+@click.option("--cloud", is_flag=True, help="Add two cloud nodes, at stand-ins for AWS and Google Cloud.")
 def demo(name: str, **options: Any) -> None:
     """Turn virtual Pis into a verified cluster, with the commands a person would type."""
     phases = Phases(Lab(state.check_name(name)).results / "demo.log")
     click.echo(f"Full log: {phases.log}\n")
-    cluster = run_demo(lambda: lifecycle.bring_up(phases.write, name, **options), phases)
+    run = run_cloud_demo if options["cloud"] else run_demo
+    cluster = run(lambda: lifecycle.bring_up(phases.write, name, **options), phases)
     option = "" if name == "demo" else f" --name {name}"
     click.echo(f"Log in:         .venv/bin/rpiomega lab ssh{option} {cluster.node_names()[0]}")
     click.echo(f"Apply an edit:  .venv/bin/rpiomega apply --site {os.path.relpath(cluster.site_file)}")
@@ -135,12 +145,13 @@ def status(name: str, as_json: bool) -> None:
 def ssh(name: str, node: str, command: tuple[str, ...]) -> None:
     """Log in on NODE as pi, or run COMMAND there; `--` before it keeps ssh from reading its options."""
     current = state.existing(name)
+    options = ["-F", str(current.ssh_config)]
     if node not in current.node_names():
-        raise LabError(f"{node} is not a node of lab {name}; its nodes are {', '.join(current.node_names())}")
+        options += instances.ssh_options(current, node, instances.find(engine.connect(), current, node))
     words = _command(command, node)
     # ssh reads options after the host too, unless they were ended before it.
     host = ["--", node] if command[:1] == ("--",) else [node]
-    os.execvp("ssh", ["ssh", "-F", str(current.ssh_config), *host, *words])
+    os.execvp("ssh", ["ssh", *options, *host, *words])
 
 
 @lab.command(name="exec", context_settings=OPTIONS_FIRST)
@@ -155,7 +166,7 @@ def execute(name: str, node: str, command: tuple[str, ...]) -> None:
     current = state.existing(name)
     if node in current.machines:
         raise LabError(f"{node} is a virtual machine", f"use `rpiomega lab ssh --name {name} {node} -- sudo COMMAND`")
-    container = pi.find(engine.connect(), current, node)
+    container = instances.find(engine.connect(), current, node)
 
     def write(stream: int, data: bytes) -> None:
         out = sys.stderr if stream == 2 else sys.stdout
@@ -172,7 +183,7 @@ def execute(name: str, node: str, command: tuple[str, ...]) -> None:
 def kill(name: str, disks: bool, node: str) -> None:
     """Cut NODE's power."""
     client = engine.connect()
-    container = pi.find(client, state.existing(name), node)
+    container = instances.find(client, state.existing(name), node)
     if disks:
         pi.remove(client, container)
     else:
@@ -185,11 +196,27 @@ def kill(name: str, disks: bool, node: str) -> None:
 def start(name: str, node: str) -> None:
     """Power NODE on, and wait until it has booted."""
     current = state.existing(name)
-    container = pi.find(engine.connect(), current, node)
+    container = instances.find(engine.connect(), current, node)
     with engine.translate_errors(f"cannot start {node}"):
         container.start()
     pi.wait_booted(current, node, container)
-    pi.wait_login(current, node)
+    if node in current.node_names():
+        pi.wait_login(current, node)
+
+
+@lab.command()
+@NAME
+@click.argument("action", type=click.Choice([*internet.LINK_STATES, "renumber"]))
+def link(name: str, action: str) -> None:
+    """Change the link between the home nodes and the lab's Internet.
+
+    down drops all packets; slow adds 150 ms and 2 % loss to UDP; up ends both; renumber changes the public address.
+    """
+    client, current = engine.connect(), state.existing(name)
+    if action == "renumber":
+        click.echo(f"public address: {internet.renumber(client, current)}")
+    else:
+        internet.set_link(client, current, action)
 
 
 @lab.command()

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import click
 
-from rpiomega_lab import household, remote, smoke
+from rpiomega_lab import everywhere, household, remote, sitefile, smoke
+from rpiomega_lab.cloud import apis
+from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.phases import Phases
 from rpiomega_lab.state import Lab
@@ -19,15 +23,13 @@ ROOT = Path(__file__).resolve().parents[2]
 APPLY_TIMEOUT = 1500
 STATE_APPLY = "sudo salt '*' state.apply"
 ACCEPT_ALL = "sudo salt-key -A -y"
+# Architecture -> the instance types for AWS and Google Cloud. Instances are containers with the host's architecture.
+INSTANCE_TYPES = {"amd64": ("t3.small", "e2-small"), "arm64": ("t4g.small", "c4a-standard-1")}
 
 
 def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     """Run the demo on the lab that `bring_up` returns. Raise LabError at the first failure."""
-    log = phases.log
-    with phases.phase("Start the virtual Pis (a first run builds images)"):
-        lab = bring_up()
-        for feature, effect in sorted(lab.limits.items()):
-            phases.write(f"limitation of this host: {feature}: {effect}")
+    lab, log = _start(bring_up, phases), phases.log
     with phases.phase("rpiomega bootstrap"):
         bootstrap(lab, log)
     with phases.phase(ACCEPT_ALL):
@@ -52,6 +54,39 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     return lab
 
 
+def run_cloud(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
+    """Run the demo of cloud nodes on the lab that `bring_up` returns. Raise LabError at the first failure."""
+    lab, log = _start(bring_up, phases), phases.log
+    with phases.phase("rpiomega up (the nodes at home)"):
+        _rpiomega(lab, "up", 3000, log)
+    with phases.phase("rpiomega cloud up (AWS and Google Cloud stand-ins)"):
+        entries = cloud_nodes()
+        sitefile.update(lab, {"nodes": entries})
+        _rpiomega(lab, "cloud up", 3000, log)
+    with phases.phase("rpiomega apply (deploys examples/everywhere)"):
+        everywhere.add(lab)
+        _rpiomega(lab, "apply", APPLY_TIMEOUT, log)
+    names = [*lab.node_names(), *entries]
+    with phases.phase("Send requests over the overlay network"):
+        for node in names:
+            everywhere.check(lab, node, names)
+    phases.print_total()
+    click.echo(f"\nThe task on each node got responses from: {', '.join(names)}\n")
+    _rpiomega(lab, "cloud list", 120)
+    click.echo("\nAWS and Google Cloud are stand-ins on this machine: no real account was used.")
+    click.echo(f"Use them:       . {os.path.relpath(lab.cloud_env)}")
+    click.echo(f"Delete a node:  .venv/bin/rpiomega cloud down cloud-1 --site {os.path.relpath(lab.site_file)}")
+    return lab
+
+
+def cloud_nodes() -> dict[str, dict[str, Any]]:
+    """Return the site file's entries for the demo's cloud nodes: cloud-1 at AWS, cloud-2 at Google Cloud (spot)."""
+    aws_type, gcp_type = INSTANCE_TYPES[binary.architecture()]
+    aws = {"provider": "aws", "region": "eu-central-1", "type": aws_type, "lifetime": "8h"}
+    gcp = {"provider": "gcp", "zone": "europe-west3-a", "type": gcp_type, "lifetime": "7d", "spot": True}
+    return {"cloud-1": {"cloud": aws}, "cloud-2": {"cloud": gcp}}
+
+
 def bootstrap(lab: Lab, log: Path | None = None) -> None:
     """Run `rpiomega bootstrap` on all nodes. `log`: the file for its output, in place of standard output."""
     _rpiomega(lab, "bootstrap", 1800, log)
@@ -62,21 +97,32 @@ def accept(lab: Lab, log: Path | None = None) -> None:
     _rpiomega(lab, "accept", 300, log)
 
 
+def _start(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
+    with phases.phase("Start the virtual Pis (a first run builds images)"):
+        lab = bring_up()
+        for feature, effect in sorted(lab.limits.items()):
+            phases.write(f"limitation of this host: {feature}: {effect}")
+    return lab
+
+
 def _on_master(lab: Lab, command: str, timeout: float, log: Path) -> None:
     master = lab.node_names()[0]
-    _run(remote.argv(lab, master, command), f"`{command}` on {master}", lab.timeout(timeout), log)
+    _run(lab, remote.argv(lab, master, command), f"`{command}` on {master}", timeout, log)
 
 
 def _rpiomega(lab: Lab, command: str, timeout: float, log: Path | None = None) -> None:
-    argv = [sys.executable, "-m", "rpiomega", command, "--site", str(lab.site_file)]
-    _run(argv, f"`rpiomega {command}`", lab.timeout(timeout), log)
+    argv = [sys.executable, "-m", "rpiomega", *command.split(), "--site", str(lab.site_file)]
+    _run(lab, argv, f"`rpiomega {command}`", timeout, log)
 
 
-def _run(argv: list[str], description: str, timeout: float, log: Path | None) -> None:
+def _run(lab: Lab, argv: list[str], description: str, timeout: float, log: Path | None) -> None:
+    timeout, environment = lab.timeout(timeout), os.environ | apis.environment(lab)
     sys.stdout.flush()
     with log.open("a") if log else contextlib.nullcontext() as output:
         try:
-            done = subprocess.run(argv, stdout=output, stderr=output, timeout=timeout, check=False, cwd=ROOT)
+            done = subprocess.run(
+                argv, stdout=output, stderr=output, timeout=timeout, check=False, cwd=ROOT, env=environment
+            )
         except subprocess.TimeoutExpired:
             raise LabError(f"{description} timed out after {timeout:.0f} s") from None
     if done.returncode:

@@ -10,6 +10,7 @@ from typing import Any
 
 import docker
 import docker.errors
+from docker.models.containers import Container
 from docker.models.volumes import Volume
 
 from rpiomega_lab import (
@@ -28,9 +29,10 @@ from rpiomega_lab import (
     state,
     vendor,
 )
+from rpiomega_lab.cloud import apis, instances, internet
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
-from rpiomega_lab.state import Lab
+from rpiomega_lab.state import VPS, Lab
 
 Report = image.Report
 
@@ -38,6 +40,11 @@ Report = image.Report
 def up(client: docker.DockerClient, lab: Lab, report: Report) -> Lab:
     """Create the missing parts of a lab, and return the lab with all nodes booted."""
     machine.check_supported(lab)
+    lab.cloud = lab.cloud or lab.vps
+    if lab.cloud:
+        if lab.machines:
+            raise LabError("a lab cannot have both virtual machines and --cloud", "use another --name")
+        apis.check_installed()
     with folders.cache_lock(report):
         node_image, image_archives = _prepare(client, lab, report)
         machine_images, foreign_consul = _prepare_machines(client, lab, report)
@@ -51,8 +58,10 @@ def up(client: docker.DockerClient, lab: Lab, report: Report) -> Lab:
         for arch in machine.foreign_architectures(lab) if lab.registry else []:
             registry.add_platform(client, lab, image.ensure_card(client, lab.release, report, lab.stack, arch), arch)
         states = dict(zip(names, pool.map(lambda n: pi.wait_booted(lab, n, nodes[n]), names), strict=True))
-        state.write_ssh(lab, {name: pi.wait_host_keys(lab, name, nodes[name]) for name in names})
-        list(pool.map(lambda n: pi.wait_login(lab, n), names))
+        if lab.cloud:
+            nodes |= _start_cloud(client, lab, list(nodes.values()), report)
+        state.write_ssh(lab, {name: pi.wait_host_keys(lab, name, container) for name, container in nodes.items()})
+        list(pool.map(lambda n: pi.wait_login(lab, n), nodes))
     for name, systemd_state in states.items():
         if systemd_state != "running":
             report(f"{name} has booted, but these units failed: {systemd_state.removeprefix('degraded: ')}")
@@ -77,10 +86,13 @@ def bring_up(
     cpus: float | None = None,
     vm: bool = False,
     arch: str | None = None,
+    cloud: bool = False,
+    vps: bool = False,
 ) -> Lab:
     """Start the lab `name`, and return it; an option that is None keeps its previous value.
 
     With `vm`, the nodes that the lab does not have yet are virtual machines of `arch`, by default this host's.
+    `cloud` and `vps` stay switched on.
     """
     if arch and not vm:
         raise LabError("containers have this machine's architecture", "add --vm")
@@ -108,6 +120,7 @@ def bring_up(
             served.discard(part)
     lab.vendor = " ".join(sorted(served))
     lab.b2 = lab.b2 if b2 is None else b2
+    lab.cloud, lab.vps = lab.cloud or cloud, lab.vps or vps
     lab.cpus = lab.cpus if cpus is None else cpus
     client = engine.connect()
     engine.check_routable(client)
@@ -141,6 +154,22 @@ def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str
         report(f"stand-in for B2 at {b2_container.endpoint(lab)}")
         b2_container.ensure(client, lab, b2_image.result())
     return node_image, image_archives
+
+
+def _start_cloud(
+    client: docker.DockerClient, lab: Lab, home_nodes: list[Container], report: Report
+) -> dict[str, Container]:
+    """Start the Internet and the providers' stand-ins. Return name -> container of the VPS, if the lab has one."""
+    pi_image = image.ensure_pi(client, lab.release, report)
+    internet.ensure(client, lab, pi_image)
+    report(f"stand-ins for the Internet, AWS and Google Cloud on {lab.internet}")
+    for container in home_nodes:
+        internet.connect_node(lab, container)
+    vps = {VPS: instances.ensure_vps(client, lab, pi_image)} if lab.vps else {}
+    apis.ensure(client, lab, pi_image)
+    for name, container in vps.items():
+        pi.wait_booted(lab, name, container)
+    return vps
 
 
 def _prepare_machines(
@@ -213,7 +242,8 @@ def down(client: docker.DockerClient, name: str) -> list[str]:
 
     Containers are found by label, so this also cleans up after an interrupted `up` or another checkout.
     """
-    state.check_name(name)
+    lab = Lab(state.check_name(name))
+    apis.stop(lab)
     containers = client.containers.list(all=True, ignore_removed=True, filters={"label": f"{engine.LABEL}={name}"})
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda container: pi.remove(client, container), containers))
@@ -223,11 +253,11 @@ def down(client: docker.DockerClient, name: str) -> list[str]:
         removed.append(f"volume {volume.name}")
     with folders.cache_lock(lambda line: None):
         cache.leave(client, f"rpiomega-{name}")
-    if network.remove(client, f"rpiomega-{name}"):
-        removed.append(f"network rpiomega-{name}")
+    for network_name in (lab.network, lab.internet_network):
+        if network.remove(client, network_name):
+            removed.append(f"network {network_name}")
     removed += _remove_cgroups(name)
     folders.unshare_salt_builds(name)
-    lab = Lab(name)
     if lab.folder.exists():
         lab.remove()
         removed.append(str(lab.folder))
@@ -255,7 +285,7 @@ def leftovers(client: docker.DockerClient, name: str) -> list[str]:
         if c.name.startswith(f"{prefix}-")
     ]
     remains += [f"volume {volume.name}" for volume in _volumes(client, name)]
-    remains += [f"network {n.name}" for n in client.networks.list() if n.name == prefix]
+    remains += [f"network {n.name}" for n in client.networks.list() if n.name in (prefix, Lab(name).internet_network)]
     remains += [f"cgroup {path}" for path in _cgroups(name)]
     return remains + ([str(Lab(name).folder)] if Lab(name).folder.exists() else [])
 

@@ -6,6 +6,7 @@ each slot of the network has one MAC address.
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import json
 import subprocess
@@ -33,30 +34,35 @@ def mac(address: str) -> str:
 
 def ensure(client: docker.DockerClient, lab: Lab) -> None:
     """Create the lab's network unless it exists, and record its subnet in `lab`."""
-    try:
-        network = client.networks.get(lab.network)
-        lab.subnet = network.attrs["IPAM"]["Config"][0]["Subnet"]
-        return
-    except docker.errors.NotFound:
-        pass
+    lab.subnet = create(client, lab, lab.network, CANDIDATES)
+
+
+def create(client: docker.DockerClient, lab: Lab, name: str, candidates: list[str], upper_half: bool = False) -> str:
+    """Create a bridge network on the first free subnet of `candidates`, unless it exists. Return its subnet.
+
+    :param upper_half: Docker allocates addresses only from the upper half of the subnet
+    """
+    with contextlib.suppress(docker.errors.NotFound):
+        return client.networks.get(name).attrs["IPAM"]["Config"][0]["Subnet"]
     used = _used_subnets(client)
     cause = "this machine has routes to all of them; see `ip route`, and disconnect the VPN that adds them"
-    for subnet in CANDIDATES:
-        if any(ipaddress.ip_network(subnet).overlaps(other) for other in used):
+    for subnet in candidates:
+        hosts = ipaddress.IPv4Network(subnet)
+        if any(hosts.overlaps(other) for other in used):
             continue
-        pool = docker.types.IPAMConfig(pool_configs=[docker.types.IPAMPool(subnet=subnet)])
+        ranges = {"gateway": str(hosts[1]), "iprange": str(max(hosts.subnets()))} if upper_half else {}
+        pool = docker.types.IPAMConfig(pool_configs=[docker.types.IPAMPool(subnet=subnet, **ranges)])
         try:
             client.networks.create(
-                lab.network, driver="bridge", ipam=pool, labels={engine.LABEL: lab.name}, check_duplicate=True
+                name, driver="bridge", ipam=pool, labels={engine.LABEL: lab.name}, check_duplicate=True
             )
         except docker.errors.APIError as err:
             cause = err.explanation or str(err)
             if "overlap" in cause.lower():
                 continue
             break
-        lab.subnet = subnet
-        return
-    raise LabError(f"no subnet for the lab's network between {CANDIDATES[0]} and {CANDIDATES[-1]}: {cause}")
+        return subnet
+    raise LabError(f"no subnet for network {name} between {candidates[0]} and {candidates[-1]}: {cause}")
 
 
 def ensure_router(client: docker.DockerClient, lab: Lab, image: str) -> None:

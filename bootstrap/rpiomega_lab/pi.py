@@ -26,6 +26,7 @@ MACHINE_PAUSE = 10  # seconds between probes of a booting machine, on which an S
 REQUEST_TIMEOUT = 15  # seconds for one request to the engine
 CPU_PERIOD = 100_000  # microseconds, as with `docker run --cpus`
 DATA = ("/var/lib/docker", "/var/lib/containerd")
+CONSOLE_LOG = docker.types.LogConfig(type="json-file", config={"max-size": "2m"})
 # Docker's default profiles forbid system calls and mounts that a board's systemd and dockerd need.
 _UNCONFINED = ["seccomp=unconfined", "apparmor=unconfined"]
 _T = TypeVar("_T")
@@ -206,12 +207,11 @@ def _create(client: docker.DockerClient, lab: Lab, node: str, image: str) -> Con
     endpoint = client.api.create_endpoint_config(
         ipv4_address=address, **({"mac_address": network.mac(address)} if modern else {})
     )
-    log = docker.types.LogConfig(type="json-file", config={"max-size": "2m"})
     if node in lab.machines:
         root, settings = machine.CARD, machine.settings(client, lab.machines[node])
     else:
-        root, settings = "", _settings(client, lab, node)
-    settings["host_config"] |= {"LogConfig": log, "NetworkMode": lab.network}
+        root, settings = "", container_settings(client, lab, node)
+    settings["host_config"] |= {"LogConfig": CONSOLE_LOG, "NetworkMode": lab.network}
     created = client.api.create_container(
         image,
         name=name,
@@ -222,12 +222,17 @@ def _create(client: docker.DockerClient, lab: Lab, node: str, image: str) -> Con
         **({} if modern else {"mac_address": network.mac(address)}),
     )
     container = client.containers.get(created["Id"])
-    keys = {".ssh": None, ".ssh/authorized_keys": Path(f"{lab.key}.pub").read_bytes()}
-    container.put_archive(f"{root}/home/pi", archive(keys, mode=0o600, owner=1000))
+    authorize_key(lab, container, root)
     return container
 
 
-def _settings(client: docker.DockerClient, lab: Lab, node: str) -> dict[str, Any]:
+def authorize_key(lab: Lab, container: Container, root: str = "") -> None:
+    """Let the lab's key log in as pi. `root`: the folder of the container that holds the node's files."""
+    keys = {".ssh": None, ".ssh/authorized_keys": Path(f"{lab.key}.pub").read_bytes()}
+    container.put_archive(f"{root}/home/pi", archive(keys, mode=0o600, owner=1000))
+
+
+def container_settings(client: docker.DockerClient, lab: Lab, node: str) -> dict[str, Any]:
     """Return the arguments of `create_container` for a node that shares the host's kernel."""
     volumes = _volumes(container_name(lab, node))
     host = client.api.create_host_config(

@@ -17,6 +17,7 @@ ROOT = Path(os.environ.get("RPIOMEGA_LAB_DIR") or Path(__file__).resolve().paren
 _NAME = re.compile(r"[a-z][a-z0-9]{0,15}")
 _DIAL = Path(__file__).with_name("dial.py")
 FIRST_HOST, FIRST_STATIC = 10, 110
+VPS, VPS_HOST = "vps", 10
 
 
 @dataclass
@@ -27,6 +28,8 @@ class Lab:
     `b2`, `registry`: whether the stand-ins for Backblaze B2 and Docker Hub run.
     `cpus`: the CPU quota of each node in cores, 0 for no quota.
     `machines`: node -> Debian architecture, for the nodes that are virtual machines.
+    `cloud`: whether the lab has an Internet, whose subnet is `internet`, and stand-ins for the cloud providers.
+    `vps`: whether a plain machine runs on that Internet; implies `cloud`.
     """
 
     name: str
@@ -37,6 +40,9 @@ class Lab:
     vendor: str = "docker"
     b2: bool = False
     registry: bool = False
+    cloud: bool = False
+    vps: bool = False
+    internet: str = ""
     cpus: float = 0
     machines: dict[str, str] = field(default_factory=dict)
     limits: dict[str, str] = field(default_factory=dict)
@@ -76,6 +82,21 @@ class Lab:
         """Name of the lab's Docker network; its containers' names start with it too."""
         return f"rpiomega-{self.name}"
 
+    @property
+    def internet_network(self) -> str:
+        """Name of the Docker network that stands for the Internet."""
+        return f"{self.network}-internet"
+
+    @property
+    def cloud_env(self) -> Path:
+        """A shell script with the variables that direct rpiomega to the stand-ins for the cloud providers."""
+        return self.folder / "cloud.env"
+
+    @property
+    def vps_address(self) -> str:
+        """The public address of the VPS."""
+        return self.public_address(VPS_HOST)
+
     def timeout(self, seconds: float) -> float:
         """Scale a timeout that suits nodes with two cores to this lab's CPU quota: tenfold at 0.2 cores.
 
@@ -93,9 +114,13 @@ class Lab:
         """Return an address in the lab's subnet.
 
         1: this machine; 2: DHCP and DNS; 3: download cache; 4: apt repositories; 5: B2 stand-in; 6: registry;
-        7: time server.
+        7: time server; 8: NAT router.
         """
         return self.subnet.split("/")[0].rpartition(".")[0] + f".{number}"
+
+    def public_address(self, number: int) -> str:
+        """Return an address on the lab's Internet (see `rpiomega_lab.cloud.internet`)."""
+        return self.internet.rpartition(".")[0] + f".{number}"
 
     def leased_address(self, name: str) -> str:
         """Return the address that DHCP gives the named node, until the bootstrap sets its static address."""
@@ -165,10 +190,18 @@ def write_ssh(lab: Lab, host_keys: dict[str, list[str]]) -> None:
         lines += [f'    ProxyCommand "{sys.executable}" -I "{_DIAL}" {static} {leased}']
         # Name and address have a line each, so that `ssh-keygen -R ADDRESS` keeps the key of the name.
         known += [f"{host} {key}" for host in (name, leased) for key in host_keys.get(name, [])]
+    rewritten = {*lab.node_names(), *map(lab.leased_address, lab.node_names())}
+    if lab.vps:
+        lines += [f"Host {VPS}", f"    HostName {lab.vps_address}", f"    HostKeyAlias {VPS}"]
+        known += [f"{host} {key}" for host in (VPS, lab.vps_address) for key in host_keys.get(VPS, [])]
+        rewritten |= {VPS, lab.vps_address}
     if lab.known_hosts.exists():
-        # Keep the lines that the bootstrap has written for the nodes' static addresses.
+        # Keep the lines that rpiomega has written for the nodes' static addresses and for cloud instances.
         static_addresses = {lab.node_address(name) for name in lab.node_names()}
-        known += [line for line in lab.known_hosts.read_text().splitlines() if line.split(" ")[0] in static_addresses]
+        for line in lab.known_hosts.read_text().splitlines():
+            host = line.split(" ")[0]
+            if host in static_addresses or (lab.cloud and host not in rewritten):
+                known.append(line)
     lines += [
         "Host *",
         "    User pi",

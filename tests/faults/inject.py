@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 
 from cluster import Cluster, power
-from nodes import FOLDER, HERE, SALT_PYTHON, TROUBLE, Failed, Job, Unsupported
+from nodes import FOLDER, SALT_PYTHON, TROUBLE, Failed, Job, Unsupported
+
+from rpiomega_lab import image
 
 MARK = "rpiomega-faults"
 QUEUE = 7  # of netfilter, for delay.py
@@ -137,7 +139,7 @@ class Injector:
         """
         self.touched.update(self.cluster.names)
         for node in self.cluster.names:
-            self.cluster.put(node, f"{FOLDER}/delay.py", (HERE / "delay.py").read_text())
+            self.cluster.put(node, f"{FOLDER}/delay.py", (image.FILES / "delay.py").read_text())
             words = f"{QUEUE} {mean} {jitter} {loss} {seconds}"
             job = self.cluster.later(node, f"exec python3 {FOLDER}/delay.py {words}")
             self.undo_later(f"delay of {node}", lambda job=job: job.signal("TERM"))

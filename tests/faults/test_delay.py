@@ -4,15 +4,15 @@ import contextlib
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-HERE = Path(__file__).parent
+from rpiomega_lab import image
+
 QUEUE, MEAN, JITTER, QUIET = 7, 0.4, 0.1, 0.8
 START = f"""
 ip link set lo up && iptables -w -I INPUT -i lo -p udp -j NFQUEUE --queue-num {QUEUE} || exit 77
-exec {sys.executable} {HERE / "delay.py"} {QUEUE} {MEAN} {JITTER}"""
+exec {sys.executable} {image.FILES / "delay.py"} {QUEUE} {MEAN} {JITTER}"""
 # Sends itself one packet at a time, each after an idle period; prints each latency.
 SEND = f"""
 import socket, time

@@ -1,6 +1,7 @@
 """A cluster of virtual Pis, as the tests drive it: with the commands of the README."""
 
 import json
+import os
 import subprocess
 import sys
 import time
@@ -11,6 +12,7 @@ from salt.utils.dictupdate import update
 
 from omega.core import polling
 from rpiomega_lab import demo, engine, household, lifecycle, pi, remote
+from rpiomega_lab.cloud import apis, instances
 
 BUCKET = "lab-backup"
 # Two releases of the engine in the lab's repository.
@@ -32,9 +34,14 @@ class Cluster:
         """Return the argv of `rpiomega ARGUMENTS` for this lab."""
         return [sys.executable, "-m", "rpiomega", *arguments, "--site", str(self.lab.site_file)]
 
+    @property
+    def environment(self):
+        """The environment of a command: in a lab with `cloud`, it selects the providers' stand-ins."""
+        return os.environ | apis.environment(self.lab)
+
     def rpiomega(self, *arguments, timeout=1800):
         """Run `rpiomega ARGUMENTS` on this machine; return the finished process."""
-        return run(self.command(*arguments), self.lab.timeout(timeout))
+        return run(self.command(*arguments), self.lab.timeout(timeout), env=self.environment)
 
     def must(self, *arguments, timeout=1800):
         """Run `rpiomega ARGUMENTS`, which has to succeed; return its standard output."""
@@ -43,7 +50,10 @@ class Cluster:
         return done.stdout
 
     def on(self, node, script, timeout=120, check=True):
-        """Run a shell script on a node as root; return its output."""
+        """Run a shell script on a node as root; return its output, on a remote node with standard error."""
+        if node not in self.lab.node_names():
+            container = instances.find(engine.connect(), self.lab, node)
+            return engine.run(container, script, check, self.lab.timeout(timeout))
         return remote.run(self.lab, node, f"sudo sh -c {remote.quote(script)}", timeout, check)
 
     def on_master(self, command, timeout=120):
@@ -203,8 +213,8 @@ def changed(results):
 
 
 def reboot(lab, node):
-    """Reboot a node from within, wait until it has booted and pi can log in."""
-    container = pi.find(engine.connect(), lab, node)
+    """Reboot a node from within, wait until it has booted and, at home, pi can log in."""
+    container = instances.find(engine.connect(), lab, node)
     started = container.attrs["State"]["StartedAt"]
     engine.run(container, "systemctl reboot", check=False)
 
@@ -214,7 +224,8 @@ def reboot(lab, node):
 
     poll(f"{node} to go down and come back", lab.timeout(180), restarted)
     pi.wait_booted(lab, node, container)
-    pi.wait_login(lab, node)
+    if node in lab.node_names():
+        pi.wait_login(lab, node)
 
 
 def poll(what, timeout, probe):

@@ -1,4 +1,4 @@
-"""Runs on a node: delay and drop packets like poor Wi-Fi, for kernels without netem.
+"""Runs on a node or the NAT router: delays and drops packets, for kernels without netem.
 
 Usage: delay.py QUEUE MEAN JITTER LOSS SECONDS
 
@@ -22,18 +22,18 @@ REQUEST = 1
 NETLINK_NETFILTER = 12  # linux/netlink.h
 
 
-def attribute(kind, data):
+def attribute(kind: int, data: bytes) -> bytes:
     """One netlink attribute, padded."""
     return struct.pack("=HH", len(data) + 4, kind) + data + b"\0" * (-len(data) % 4)
 
 
-def message(kind, queue, *attributes):
+def message(kind: int, queue: int, *attributes: bytes) -> bytes:
     """One nfnetlink message to a queue."""
     body = struct.pack("=BBH", socket.AF_UNSPEC, 0, socket.htons(queue)) + b"".join(attributes)
     return struct.pack("=IHHII", len(body) + 16, NFNL_SUBSYS_QUEUE << 8 | kind, REQUEST, 0, 0) + body
 
 
-def packet_ids(data):
+def packet_ids(data: bytes) -> list[int]:
     """IDs of the packets that the kernel announces in one read."""
     found, at = [], 0
     while at + 16 <= len(data):
@@ -53,7 +53,7 @@ def packet_ids(data):
     return found
 
 
-def main(queue, mean, jitter, loss, seconds):
+def main(queue: int, mean: float, jitter: float, loss: float, seconds: float) -> None:
     """Delay packets until the time is up; closing the socket removes the queue."""
     link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
     link.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
@@ -61,7 +61,8 @@ def main(queue, mean, jitter, loss, seconds):
     link.send(message(CONFIG, queue, attribute(CFG_CMD, struct.pack("!BxH", BIND, socket.AF_INET))))
     link.send(message(CONFIG, queue, attribute(CFG_PARAMS, struct.pack("!IB", 0, COPY_META))))
     link.send(message(CONFIG, queue, attribute(CFG_QUEUE_MAXLEN, struct.pack("!I", 20000))))
-    held, counts, end = [], {"delayed": 0, "lost": 0}, time.monotonic() + seconds
+    held: list[tuple[float, int]] = []
+    counts, end = {"delayed": 0, "lost": 0}, time.monotonic() + seconds
     print("ready", flush=True)
     while (now := time.monotonic()) < end:
         while held and held[0][0] <= now:
@@ -84,7 +85,7 @@ def main(queue, mean, jitter, loss, seconds):
     print(counts, flush=True)
 
 
-def verdict(link, queue, packet, decision):
+def verdict(link: socket.socket, queue: int, packet: int, decision: int) -> None:
     """Accept or drop a packet."""
     link.send(message(VERDICT, queue, attribute(2, struct.pack("!II", decision, packet))))
 
