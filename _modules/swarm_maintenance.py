@@ -43,6 +43,11 @@ def _newest_site():
     return salt_pillar.site(pillar)
 
 
+def _newest_addresses():
+    site = _newest_site()
+    return {name: site_nodes.address(site, name) for name in site_nodes.nodes(site)}
+
+
 @execution.errors_of_node
 def promote_waiting():
     """
@@ -130,7 +135,7 @@ def exposure(manager=False):
 
         salt rpiomega-master swarm.exposure
     """
-    return swarm_removal.exposure(_engine(), _store(), site_nodes.nodes(_newest_site()), bool(manager))
+    return swarm_removal.exposure(_engine(), _store(), _newest_addresses(), bool(manager))
 
 
 @execution.errors_of_node
@@ -142,7 +147,8 @@ def evict(node):
 
     :param node: name of the compromised node, whose keys in Consul are deleted
     :return: list with a description of each removed entry
-    :raises CommandExecutionError: as `swarm.removal`; the remaining managers have no quorum
+    :raises CommandExecutionError: as `swarm.removal`; the remaining managers have no quorum; an entry has the address
+        of a site node whose NodeID is missing from Consul
 
     CLI Example:
 
@@ -150,7 +156,7 @@ def evict(node):
 
         salt rpiomega-master swarm.evict rpiomega-4
     """
-    return swarm_removal.evict(_engine(), _store(), str(node), site_nodes.nodes(_newest_site()))
+    return swarm_removal.evict(_engine(), _store(), str(node), _newest_addresses())
 
 
 @execution.errors_of_node

@@ -35,10 +35,11 @@ def test_a_worker_that_lies_and_has_joined_twice_is_removed_from_the_swarm(consu
         label = "rpiomega.volume.db"
         engine.update_node(engine.find("pi2").id, lambda spec: {**spec, "Labels": {label: "here", "disk": "ssd"}})
 
-        exposure = removal.exposure(engine, store, ["pi1"], manager=False)
+        site = {"pi1": dockerds["pi1"].address}
+        exposure = removal.exposure(engine, store, site, manager=False)
         assert (exposure["seen"], exposure["others"]) == (["secret used"], ["secret unused"])
-        assert removal.exposure(engine, store, ["pi1"], manager=True)["seen"] == ["secret unused", "secret used"]
-        assert len(removal.evict(engine, store, "pi2", ["pi1"])) == 2
+        assert removal.exposure(engine, store, site, manager=True)["seen"] == ["secret unused", "secret used"]
+        assert len(removal.evict(engine, store, "pi2", site)) == 2
         assert [node.hostname for node in engine.nodes()] == ["pi1"]
         assert kv.get(NODES + "pi2") is None
         assert store.snapshot().token != engine.worker_token()

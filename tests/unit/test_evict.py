@@ -2,6 +2,7 @@
 
 import json
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -10,7 +11,7 @@ from fake_node import FakeNode
 from omega.consul import discovery
 from omega.secrets.store import Store
 from omega.swarm import removal
-from omega.swarm.api import Node
+from omega.swarm.api import Node, SwarmError
 from omega.swarm.record import Membership as Published
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
@@ -183,6 +184,51 @@ def test_the_entries_of_a_compromised_node_are_found_by_exclusion():
     published = {"m": Published("m"), "w": Published("w", previous=("w-before", "w-clone")), "stolen": Published("m")}
     found = removal.untrusted_entries(nodes, published, ["m", "w"])
     assert [node.id for node in found] == ["w-clone", "stolen", "second"]
+
+
+@pytest.fixture
+def swarm(monkeypatch):
+    """The engine and the store of the manager `m`. The entry `stolen` has taken the hostname of the worker `w`."""
+    entries = [
+        Node("m", "m", "manager", "active", "ready", "192.168.1.10"),
+        Node("stolen", "w", "worker", "active", "ready", "192.168.1.11", labels={"rpiomega.volume.lost": "here"}),
+        Node("w", "w", "worker", "active", "ready", "192.168.1.12", labels={"rpiomega.volume.kept": "here"}),
+    ]
+    engine, store = Mock(), Mock(node="m")
+    engine.nodes = lambda: list(entries)
+    engine.local.return_value.node_id = "m"
+    engine.listed.return_value = engine.services.return_value = []
+    store.snapshot.return_value.published = published = {"m": Published("m"), "w": Published("w")}
+    monkeypatch.setattr(removal, "remove", lambda _engine, node, force: entries.remove(node))
+    monkeypatch.setattr(removal, "_delete_keys", lambda *_: None)
+    return SimpleNamespace(engine=engine, store=store, entries=entries, published=published)
+
+
+ADDRESSES = {"m": "192.168.1.10", "w": "192.168.1.12"}
+
+
+@pytest.mark.parametrize("key", [{}, {"w": Published("outdated")}])
+def test_a_remaining_node_without_its_key_keeps_its_entry_but_the_compromised_node_does_not(swarm, key):
+    del swarm.published["w"]
+    swarm.published.update(key)
+    assert removal.exposure(swarm.engine, swarm.store, ADDRESSES, manager=False)["labels"] == ["rpiomega.volume.lost"]
+    with pytest.raises(SwarmError, match="rpiomega apply w") as caught:
+        removal.evict(swarm.engine, swarm.store, "stolen", ADDRESSES)
+    assert (caught.value.kind, [node.id for node in swarm.entries]) == ("refused", ["m", "w"])
+    swarm.published["w"] = Published("w")
+    assert removal.evict(swarm.engine, swarm.store, "stolen", ADDRESSES) == []
+
+
+def test_the_hostname_and_address_of_a_node_with_a_known_entry_protect_no_other_entry(swarm):
+    swarm.entries.append(Node("forged", "w", "worker", "active", "ready", ADDRESSES["w"]))
+    removal.evict(swarm.engine, swarm.store, "stolen", ADDRESSES)
+    assert [node.id for node in swarm.entries] == ["m", "w"]
+
+
+def test_a_node_that_has_never_joined_does_not_block_an_eviction(swarm):
+    del swarm.published["w"], swarm.entries[2]
+    removal.evict(swarm.engine, swarm.store, "stolen", ADDRESSES)
+    assert [node.id for node in swarm.entries] == ["m"]
 
 
 NODES = {"m": {"address": "192.168.1.10", "roles": ["master", "manager"]}, "stolen": {"address": "192.168.1.11"}}

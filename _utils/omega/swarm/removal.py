@@ -97,25 +97,46 @@ def untrusted_entries(nodes: list[Node], published: Mapping[str, Membership], si
     return [node for node in nodes if node.id not in current and not (node.id in former and node.state == "down")]
 
 
-def _untrusted(engine: Engine, store: Store, site: Collection[str]) -> list[Node]:
-    published = store.snapshot().published
-    entries = untrusted_entries(retried(engine.nodes, engine), published, site)
+def _untrusted(engine: Engine, store: Store, site: Mapping[str, str]) -> tuple[list[Node], list[Node]]:
+    """
+    Return the `untrusted_entries` as two lists: those to remove, and those that may belong to a node of `site`.
+
+    A node has no known entry if its key in Consul is missing or outdated. An entry at that node's address is probably
+    its own: the address is the source of the engine's connection (swarmkit: dispatcher.go, nodeIPFromContext). But
+    another device can take an address, so such an entry is not trusted either.
+    """
+    published, nodes = store.snapshot().published, retried(engine.nodes, engine)
+    entries = untrusted_entries(nodes, published, site)
     if engine.local().node_id in [node.id for node in entries]:
         cause = f"Consul lacks the NodeID of {store.node}, so the site's nodes cannot be told from others"
         raise SwarmError("refused", cause, "run `rpiomega apply`, then the same command again")
-    return entries
+    node_ids = {node.id for node in nodes}
+    addresses = {site[name] for name in site if published.get(name, Membership()).node_id not in node_ids}
+    ambiguous = [node for node in entries if node.address in addresses]
+    return [node for node in entries if node not in ambiguous], ambiguous
 
 
-def exposure(engine: Engine, store: Store, site: Collection[str], manager: bool) -> dict[str, Any]:
+def _ambiguous_entry(node: Node, site: Mapping[str, str]) -> SwarmError:
+    name = next(name for name, address in site.items() if address == node.address)
+    cause = f"the swarm entry {node.id} has the address of {name}, but {name} has not published this NodeID in Consul"
+    hint = (
+        f"run `rpiomega apply {name}`, then the same command again; if the entry does not belong to {name}, "
+        f"run `docker node rm --force {node.id}` on a manager instead of the apply"
+    )
+    return SwarmError("refused", cause, hint)
+
+
+def exposure(engine: Engine, store: Store, site: Mapping[str, str], manager: bool) -> dict[str, Any]:
     """
     Return what the `untrusted_entries` have received: the result of `swarm.exposure`.
 
     A worker receives the secrets and configs of its tasks. The swarm forgets all but the last tasks of a service, and
     all tasks of a removed service, so it cannot prove that a worker has never seen a secret.
 
+    :param site: as for `evict`
     :param manager: the node is known to have been a manager
     """
-    entries = _untrusted(engine, store, site)
+    entries, _ = _untrusted(engine, store, site)
     manager = manager or any(node.role == MANAGER or node.member for node in entries)
     node_ids = {node.id for node in entries}
     tasks = [task for task in engine.listed("tasks") if task.get("NodeID") in node_ids]
@@ -155,23 +176,26 @@ def restore_labels(engine: Engine, store: Store, name: str, labels: Collection[s
     engine.update_node(entry.id, lambda spec: {**spec, "Labels": {**missing, **spec["Labels"]}})
 
 
-def evict(engine: Engine, store: Store, name: str, site: Collection[str]) -> list[str]:
+def evict(engine: Engine, store: Store, name: str, site: Mapping[str, str]) -> list[str]:
     """
     Revoke both join tokens, and remove the `untrusted_entries` by force; return a description of each removed entry.
 
     The new worker token is not published, because a Consul server could still read it.
 
     :param name: the compromised node, whose keys in Consul are deleted unless it is one of `site`
-    :param site: the names of the trusted nodes
-    :raises SwarmError: "refused" if the remaining managers have no quorum, or if new entries keep appearing
+    :param site: {name: address} of the trusted nodes
+    :raises SwarmError: "refused" if the remaining managers have no quorum, if new entries keep appearing, or if an
+        entry may belong to a trusted node that has not published it
     """
     removed: list[str] = []
     for _ in range(EVICTION_ROUNDS):
         # In each round: a manager has read the new tokens until its demotion.
         for role in (WORKER, MANAGER):
             retried(functools.partial(engine.rotate_token, role), engine)
-        entries = _untrusted(engine, store, site)
+        entries, ambiguous = _untrusted(engine, store, site)
         if not entries:
+            if ambiguous:  # refused last, so that a forged address protects no other entry and no token
+                raise _ambiguous_entry(ambiguous[0], site)
             if name not in site:
                 _delete_keys(engine, store, name)
             return removed
