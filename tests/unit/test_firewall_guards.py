@@ -1,28 +1,35 @@
 """The firewall must block neither the workstation nor a node."""
 
+from pathlib import Path
+
 import pydantic
 import pytest
+import yaml
 
 from omega.core import layout
 from rpiomega.node.board import Board
 from rpiomega.node.steps.firewall import AdmitNodes
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision.preflight import refusals
-from rpiomega.site.firewall import Firewall
+from rpiomega.site import checks
+from rpiomega.site.firewall import CLUSTER_PORTS, Firewall
 from rpiomega.site.schema import Site
 
 LAN, ELSEWHERE = "192.168.1.0/24", "203.0.113.0/24"
 ADDRESSES = {"m": "192.168.1.10", "w": "192.168.1.11"}
 
 
-def refused(firewall, name="m", client="192.168.1.20", port=22, **facts):
+def site_with(firewall):
     nodes = {
         "m": {"name": "m", "address": ADDRESSES["m"], "roles": ["master", "manager"]},
         "w": {"name": "w", "address": ADDRESSES["w"]},
     }
-    site = Site.model_validate({"cluster": "omega", "nodes": nodes, "firewall": firewall})
+    return Site.model_validate({"cluster": "omega", "nodes": nodes, "firewall": firewall})
+
+
+def refused(firewall, name="m", client="192.168.1.20", port=22, **facts):
     facts = {"start": [ADDRESSES[name]], "node": name, "ssh": [client, "50000", ADDRESSES[name], str(port)], **facts}
-    return refusals(site, {name: Membership(**facts)}).get(name)
+    return refusals(site_with(firewall), {name: Membership(**facts)}).get(name)
 
 
 @pytest.mark.parametrize(
@@ -65,6 +72,24 @@ def test_a_node_that_connects_from_a_second_address_needs_that_address_to_be_tru
 def test_a_value_that_nft_would_reject_is_invalid(allow):
     with pytest.raises(pydantic.ValidationError):
         Firewall(allow=allow)
+
+
+@pytest.mark.parametrize(
+    ("firewall", "keys"),
+    [
+        ({"trusted": ["0.0.0.0/0", LAN, "::/0"]}, ["firewall.trusted"] * 2),
+        ({"trusted": ["0.0.0.0/0"], "enabled": False}, []),
+        ({"allow": {"2377/tcp": [LAN], "2377/udp": [LAN], "443/tcp": ["0.0.0.0/0"]}}, ["firewall.allow.2377/tcp"]),
+    ],
+)
+def test_trusting_everybody_or_allowing_a_cluster_port_causes_a_warning(firewall, keys):
+    assert [warning.partition(":")[0] for warning in checks.warnings(site_with(firewall))] == keys
+
+
+def test_the_workstation_knows_the_formulas_cluster_ports():
+    defaults = yaml.safe_load((Path(__file__).parents[2] / "salt/rpiomega/defaults.yaml").read_text())
+    ports = defaults["firewall"]["cluster_ports"]
+    assert {f"{port}/{protocol}" for protocol in ports for port in ports[protocol]} == CLUSTER_PORTS
 
 
 def test_the_bootstrap_adds_only_missing_addresses_and_only_to_an_existing_ruleset(tmp_path, monkeypatch):

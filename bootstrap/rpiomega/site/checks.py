@@ -45,7 +45,14 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
 
 def warnings(site: Site) -> list[str]:
     """Return ``key.path: message`` for each valid setting that is likely to cause trouble."""
-    return [*_managers(site), *_loopback(site), *_time_zone(site), *pool_warnings(site), *_bridge(site)]
+    return [
+        *_managers(site),
+        *_loopback(site),
+        *_time_zone(site),
+        *pool_warnings(site),
+        *_bridge(site),
+        *site.firewall.warnings(),
+    ]
 
 
 def address_pools(site: Site) -> list[ipaddress.IPv4Network]:

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Iterator
 
 from pydantic import Field
 
 from rpiomega.site.values import FirewallPort, Section, SourceNetwork
+
+# firewall.cluster_ports in salt/rpiomega/defaults.yaml
+CLUSTER_PORTS = {
+    *(f"{port}/tcp" for port in (2377, 4505, 4506, 7946, 8300, 8301, 8302)),
+    *(f"{port}/udp" for port in (4789, 7946, 8301, 8302)),
+}
 
 
 class Firewall(Section):
@@ -30,6 +37,16 @@ class Firewall(Section):
         """
         networks = self.allow.get(port, self.allow.get("default"))
         return networks is None or self.trusts(address) or _within(address, [*networks, "127.0.0.0/8", "::1"])
+
+    def warnings(self) -> Iterator[str]:
+        """Yield ``key.path: message`` for each entry that defeats the firewall or has no effect."""
+        if not self.enabled:
+            return
+        for network in self.trusted:
+            if ipaddress.ip_network(network, strict=False).prefixlen == 0:
+                yield f"firewall.trusted: {network} opens Salt, Consul and the swarm to everybody; list single machines"
+        for port in sorted(CLUSTER_PORTS & self.allow.keys()):
+            yield f"firewall.allow.{port}: this cluster port accepts only the nodes; use firewall.trusted to add others"
 
 
 def _within(address: str, networks: list[str]) -> bool:
