@@ -98,6 +98,18 @@ def test_all_reachable_nodes_are_powered_off_even_if_one_fails(site_file, tmp_pa
     assert all(board.asked == [] for name, board in boards.items() if name != "b")
 
 
+def test_a_node_with_an_invalid_status_is_powered_off_and_reported_as_off(site_file, tmp_path, monkeypatch):
+    sent = []
+    monkeypatch.setattr(reach, "connected", lambda _pool, _site, name, *_: Board(name, sent))
+
+    def status(*_):
+        raise SshError("invalid_answer", "not JSON", "")
+
+    FakeNode({ReadClusterStatus: status}).install(monkeypatch)
+    done = CliRunner().invoke(cli.main, ["shutdown", "--yes", "--site", str(site_file), "--log-dir", str(tmp_path)])
+    assert (done.exit_code, sorted(sent)) == (0, sorted("mabw"))
+
+
 def test_a_proxy_command_that_hides_the_power_state_is_reported(monkeypatch):
     monkeypatch.setattr(shutdown, "POWEROFF_TIMEOUT", 0)
     board = Board("a", [])

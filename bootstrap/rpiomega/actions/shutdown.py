@@ -47,8 +47,8 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
     targets = names or list(session.site.nodes)
     session.say(f"to be powered off: {', '.join(targets)}")
     session.say(*(f"  {line}" for line in describe_impact(facts, targets, everything=names is None)))
-    unreachable = [name for name in targets if name in errors]
-    session.warn(*(f"{name}: unreachable: {errors[name].message}" for name in unreachable))
+    session.warn(*(f"{name}: status unknown: {errors[name].message}" for name in targets if name in errors))
+    unreachable = [name for name in targets if name not in remotes]
     reachable = [name for name in targets if name in remotes]
     if not reachable:
         raise ChecksFailed
