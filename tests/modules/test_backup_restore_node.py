@@ -18,9 +18,9 @@ from omega.core import mounts
 daemon, node, bare = backup_site.daemon, backup_site.node, backup_site.bare
 
 
-def restored(node, at=None, **options):
-    wanted = RestoreOptions(at, **options)
-    return restore_node.NodeRestore(node.repository, node.client, node.settings, wanted, node.dirs, "no engine").run()
+def restored(node, at=None, only=(), **options):
+    arguments = (node.repository, node.client, node.settings, RestoreOptions(at, **options), node.dirs)
+    return restore_node.NodeRestore(*arguments, "no engine", only).run()
 
 
 def new_card(node):
@@ -226,16 +226,7 @@ def test_a_retry_restores_only_the_failed_paths(bare):
     (bare.home / "web/page").write_text("written since")
     (bare.home / "pi/notes").unlink()
     login.write_text("ssh-ed25519 NEW pi\n")
-    work = restore_node.NodeRestore(
-        bare.repository,
-        bare.client,
-        bare.settings,
-        RestoreOptions(),
-        bare.dirs,
-        "no engine",
-        [f"{bare.home}/pi", "volume x"],
-    )
-    report = work.run()
+    report = restored(bare, only=[f"{bare.home}/pi", "volume x"])
     assert left(report) == {}, report["left"]
     assert (bare.home / "pi/notes").read_text() == "old notes"
     assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
@@ -260,10 +251,7 @@ def test_homes_symlinked_to_a_disk_keep_the_current_authorized_keys(bare, there)
         assert left(restored(bare)) == {str(bare.home): True, str(disk): False}
         bare.home.rename(disk)  # the owner prepares the disk as on the old board
         bare.home.symlink_to(disk)
-        retry = restore_node.NodeRestore(
-            bare.repository, None, bare.settings, RestoreOptions(), bare.dirs, "no engine", [str(bare.home)]
-        )
-        assert left(retry.run()) == {}
+        assert left(restored(bare, only=[str(bare.home)])) == {}
         assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
         assert (bare.home / "pi/notes").read_text() == "old notes"
         return
@@ -285,10 +273,7 @@ def test_a_failure_inside_a_retried_directory_is_reported(bare, monkeypatch):
         return real(repository, path, *more)
 
     monkeypatch.setattr(restore, "restore_file", full)
-    work = restore_node.NodeRestore(
-        bare.repository, bare.client, bare.settings, RestoreOptions(), bare.dirs, "no engine", [str(bare.home)]
-    )
-    assert left(work.run()) == {f"{bare.home}/pi": True}
+    assert left(restored(bare, only=[str(bare.home)])) == {f"{bare.home}/pi": True}
 
 
 def test_a_dangling_link_does_not_affect_the_rest_of_a_home_on_a_separate_disk(bare):
@@ -307,16 +292,7 @@ def test_a_dangling_link_does_not_affect_the_rest_of_a_home_on_a_separate_disk(b
         assert left(restored(bare)) == {str(home / "Videos"): True}
         assert (home / "notes").read_text() == "old notes"
         (home / "Videos/.ssh/authorized_keys").unlink()
-        again = restore_node.NodeRestore(
-            bare.repository,
-            bare.client,
-            bare.settings,
-            RestoreOptions(),
-            bare.dirs,
-            "no engine",
-            [str(home / "Videos")],
-        )
-        assert left(again.run()) == {}
+        assert left(restored(bare, only=[str(home / "Videos")])) == {}
         assert (home / "Videos").is_symlink()
     finally:
         subprocess.run(["umount", home], check=True)
