@@ -13,10 +13,11 @@ from pathlib import Path
 import commands
 import pytest
 
-from rpiomega.node import schema
+from omega.core import schema
 from rpiomega.node import steps as step_package
 from rpiomega.node.backup import BackupState
 from rpiomega.node.board import Board
+from rpiomega.node.files import FileStep
 from rpiomega.node.network.stack import Wifi
 from rpiomega.node.salt_onedir import Repository
 from rpiomega.node.step import Step
@@ -289,7 +290,7 @@ def test_annotations_of_all_steps_can_be_evaluated_by_python_39():
 
     for module in pkgutil.iter_modules(step_package.__path__):
         importlib.import_module(f"{step_package.__name__}.{module.name}")
-    for step in Step.__subclasses__():
+    for step in {*Step.__subclasses__(), *FileStep.__subclasses__()} - {FileStep}:
         assert dataclasses.is_dataclass(step) and step.step_name
         visit(step)
         visit(step.result_type())

@@ -9,10 +9,10 @@ import claims
 import pytest
 from rich.console import Console
 
+from omega.core import schema
 from rpiomega.health.doctor import ports, power, report, run
 from rpiomega.health.doctor.evaluate import evaluate
 from rpiomega.health.finding import Finding
-from rpiomega.node import schema
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import ports as board_ports
 from rpiomega.node.doctor import system

@@ -9,10 +9,10 @@ import pytest
 from click.testing import CliRunner
 from rich.console import Console
 
+from omega.core import schema
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError, Refused
 from rpiomega.health.status import evaluate, gather, render, view
-from rpiomega.node import schema
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps import services
 from rpiomega.node.steps.cluster import ClusterStatus

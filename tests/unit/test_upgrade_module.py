@@ -9,10 +9,9 @@ import pytest
 from salt.exceptions import CommandExecutionError
 from test_upgrade_run import NEW, OLD, Cluster
 
-from omega.core import job, layout
+from omega.core import job, layout, schema
 from omega.upgrade import journal, minions
 from rpiomega.actions.upgrade import UpgradeResult
-from rpiomega.node import schema
 
 MODULE = Path(__file__).parents[2] / "_modules/upgrade.py"
 

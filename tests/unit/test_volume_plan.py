@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.core import job
+from omega.core import job, schema
 from omega.services.view import Service, SwarmView
 from omega.services.volume import markers
 from omega.services.volume import move as manager_side
@@ -21,7 +21,6 @@ from rpiomega.actions.volume.manager_job import ManagerJob
 from rpiomega.actions.volume.plan import MoveRequest, check_move, find_source
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, CallError, NodeError, Refused
-from rpiomega.node import schema
 from rpiomega.node.board import Board
 from rpiomega.node.steps.call import Signal
 from rpiomega.node.steps.services import IsManager

@@ -1,48 +1,62 @@
-"""Validate the types in state.json, the record of a node's backups."""
+"""The types in state.json, the record of a node's backups. `omega.backup.state` writes the file."""
 
-from __future__ import annotations
+from typing import Annotated, Any, Optional
 
-from typing import Any
+from omega.core.schema import Keys, Timestamp, decode
+
+GroupOrCheck = Annotated[
+    dict[str, Any],
+    Keys(
+        {"name": str},
+        message=str,
+        hint=str,
+        warnings=list[str],
+        volumes=list[str],
+        stopped=list[str],
+        files=int,
+        bytes_added=float,
+        bytes_total=float,
+        paused_seconds=float,
+        stopped_seconds=float,
+    ),
+]
+Skipped = Annotated[dict[str, Any], Keys({"name": str, "why": str}, hint=str, volumes=list[str])]
+JobResult = Annotated[
+    dict[str, Any],
+    Keys(
+        {},
+        message=str,
+        hint=str,
+        started=Timestamp,
+        ended=Timestamp,
+        groups=list[GroupOrCheck],
+        checks=list[GroupOrCheck],
+        skipped=list[Skipped],
+    ),
+]
+Restored = Annotated[dict[str, Any], Keys({}, time=Timestamp, failed=list[str])]
+CurrentRun = Annotated[dict[str, Any], Keys({"id": str, "started": Timestamp})]
+_TYPES: dict[str, Any] = {
+    "last": Optional[JobResult],
+    "drill": Optional[JobResult],
+    "success": Optional[Timestamp],
+    "proven": Optional[Timestamp],
+    "current": Optional[CurrentRun],
+    "restored": Optional[Restored],
+    "stored": Optional[int],
+    "files": dict[str, int],
+    "key": str,
+    "binds": dict[str, str],
+}
+StateFile = Annotated[dict[str, Any], Keys({}, **_TYPES)]
 
 
 def invalid_keys(state: dict[str, Any]) -> list[str]:
     """Return the keys whose value has the wrong type. Unknown keys are ignored."""
-    return [key for key, value in state.items() if key in _VALIDATORS and not _VALIDATORS[key](value)]
-
-
-def _is_time(value: Any) -> bool:
-    return value is None or isinstance(value, (int, float)) and not isinstance(value, bool)
-
-
-def _is_size(value: Any) -> bool:
-    return value is None or isinstance(value, int) and 0 <= value < 1 << 63
-
-
-def _is_result(value: Any) -> bool:
-    rows = [(value or {}).get(key) or [] for key in ("groups", "checks")] if isinstance(value or {}, dict) else [None]
-    return all(isinstance(row, list) and all(isinstance(item, dict) and "name" in item for item in row) for row in rows)
-
-
-def _is_current_run(value: Any) -> bool:
-    return not value or isinstance(value, dict) and "id" in value and _is_time(value.get("started"))
-
-
-def _is_int_mapping(value: Any) -> bool:
-    return isinstance(value, dict) and all(isinstance(item, int) for item in value.values())
-
-
-def _is_str_mapping(value: Any) -> bool:
-    return isinstance(value, dict) and all(isinstance(item, str) for item in value.values())
-
-
-_VALIDATORS = {
-    "last": _is_result,
-    "drill": _is_result,
-    "success": _is_time,
-    "proven": _is_time,
-    "current": _is_current_run,
-    "files": _is_int_mapping,
-    "stored": _is_size,
-    "key": lambda value: isinstance(value, str),
-    "binds": _is_str_mapping,
-}
+    invalid = []
+    for key, value in state.items():
+        try:
+            decode(_TYPES.get(key, Any), value, key)
+        except ValueError:
+            invalid.append(key)
+    return invalid

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any
 
 from omega.core.generations import key_path
+from omega.core.schema import Keys, Timestamp
 from rpiomega.actions.states import apply_states
 from rpiomega.backup import runs
 from rpiomega.backup.account import Account, AdminKey
@@ -13,7 +14,6 @@ from rpiomega.errors import NodeError
 from rpiomega.health.doctor.backup import check
 from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.backup import BackupState
-from rpiomega.node.schema import Keys, Timestamp
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Bulk, Row

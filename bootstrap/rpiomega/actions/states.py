@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 from omega.core import mask
+from omega.core.schema import Keys
 from rpiomega.errors import NodeError, on_interrupt
-from rpiomega.node.schema import Keys
 from rpiomega.remote import boundary, report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node

@@ -8,8 +8,8 @@ from typing import Annotated, Any
 
 from omega.core import rfc3339
 from omega.core.process import TIMED_OUT, last_line
+from omega.core.schema import Keys, Name, Timestamp
 from rpiomega.errors import BadInput, CallError, NodeError
-from rpiomega.node.schema import Keys, Name, Timestamp
 from rpiomega.remote import boundary, reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node

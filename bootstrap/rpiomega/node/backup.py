@@ -13,11 +13,11 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
 from omega.core import files, generations, layout
-from omega.core.backup_state import invalid_keys
+from omega.core.backup_state import StateFile, invalid_keys
+from omega.core.schema import Keys, Timestamp
 from rpiomega.node import backup_kit, mark
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.schema import Keys, Timestamp
 
 STATE = f"{layout.BACKUP_STATE}/state.json"
 PROGRESS = f"{layout.BACKUP_RUNTIME}/progress.json"
@@ -28,51 +28,6 @@ KINDS = ("timer", "service")
 _ROUTINE = re.compile(r"^(Starting|Started|Stopping|Stopped|Finished) |: (Consumed |Deactivated |Scheduled restart )")
 PROPERTIES = ("LoadState", "ActiveState", "SubState", "Result", "Job", "NextElapseUSecRealtime")
 
-# The parts of state.json that the workstation reads; `omega.backup.state` writes the file.
-GroupOrCheck = Annotated[
-    dict[str, Any],
-    Keys(
-        {"name": str},
-        message=str,
-        hint=str,
-        warnings=list[str],
-        volumes=list[str],
-        stopped=list[str],
-        files=int,
-        bytes_added=float,
-        bytes_total=float,
-        paused_seconds=float,
-        stopped_seconds=float,
-    ),
-]
-Skipped = Annotated[dict[str, Any], Keys({"name": str, "why": str}, hint=str, volumes=list[str])]
-JobResult = Annotated[
-    dict[str, Any],
-    Keys(
-        {},
-        message=str,
-        hint=str,
-        started=Timestamp,
-        ended=Timestamp,
-        groups=list[GroupOrCheck],
-        checks=list[GroupOrCheck],
-        skipped=list[Skipped],
-    ),
-]
-Restored = Annotated[dict[str, Any], Keys({}, time=Timestamp, failed=list[str])]
-StateFile = Annotated[
-    dict[str, Any],
-    Keys(
-        {},
-        last=JobResult,
-        drill=JobResult,
-        success=Timestamp,
-        proven=Timestamp,
-        stored=int,
-        files=dict[str, int],
-        restored=Restored,
-    ),
-]
 UnitState = Annotated[dict[str, Any], Keys({}, load=str, active=str, next=Timestamp)]
 
 

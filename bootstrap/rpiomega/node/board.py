@@ -116,6 +116,10 @@ class Board:
         pairs = (line.partition("=") for line in text.splitlines() if "=" in line and not line.startswith("#"))
         return {key.strip(): value.strip().strip("\"'") for key, _, value in pairs}
 
+    def architecture(self) -> str:
+        """Return the architecture of the userland as dpkg names it, such as ``armhf``; "" without dpkg."""
+        return self.shell.run(["dpkg", "--print-architecture"]).output.strip() if self.has("dpkg") else ""
+
     def model(self) -> str:
         """Return the board's model, an empty string if it is unknown."""
         # Device tree strings end with a NUL.

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from omega.core.files import replacing, sync_folder
 from rpiomega.node.board import Board, read_file
 from rpiomega.node.errors import StepError
-from rpiomega.node.step import Diff
+from rpiomega.node.step import Diff, Step
 
 
 def write(path: str, text: str | bytes, mode: int | None = None, owner: tuple[int, int] | None = None) -> None:
@@ -129,3 +129,19 @@ class File:
 def apply_all(board: Board, desired: list[File]) -> list[str]:
     """Apply all files; return the paths of those that changed."""
     return [file.path for file in desired if file.apply(board)]
+
+
+class FileStep(Step[None]):
+    """A step that writes or removes a single file."""
+
+    def file(self) -> File:
+        """Return the desired file."""
+        raise NotImplementedError
+
+    def check(self) -> Diff:
+        """Return how the board's file differs."""
+        return self.file().diff(self.board)
+
+    def apply(self) -> None:
+        """Write or remove the file."""
+        self.file().apply(self.board)

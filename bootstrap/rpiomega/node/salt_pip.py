@@ -46,11 +46,7 @@ def platform(board: Board) -> str:
     release = board.release()
     python = "py{}.{}".format(*sys.version_info[:2])
     codename = release.get("VERSION_CODENAME") or release.get("VERSION_ID", "unknown")
-    return "-".join([_architecture(board), release.get("ID", "linux"), codename, python]).lower()
-
-
-def _architecture(board: Board) -> str:
-    return board.shell.run(["dpkg", "--print-architecture"]).output.strip()
+    return "-".join([board.architecture(), release.get("ID", "linux"), codename, python]).lower()
 
 
 def installed(board: Board) -> dict[str, Any]:
@@ -127,7 +123,7 @@ class Pip:
         # (Raspberry Pi OS), because their hashes are not in the lock file.
         packages = ["python3-venv", "gcc", "libc6-dev", "python3-dev"]
         environment = {"TMPDIR": SCRATCH, "PIP_CACHE_DIR": SCRATCH}
-        if _architecture(self.board) == "armhf":
+        if self.board.architecture() == "armhf":
             packages += ["g++", "make", "cmake", "pkg-config", "libffi-dev", "libssl-dev", "libzmq3-dev"]
         else:
             environment["CFLAGS"] = "-O0 -g0"  # optimising timelib, a rarely used date parser, takes minutes on a board

@@ -8,7 +8,7 @@ import re
 from dataclasses import asdict, dataclass, field
 from typing import Any, ClassVar, Generic, TypeVar, cast, get_args
 
-from rpiomega.node import schema
+from omega.core import schema
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 
@@ -48,7 +48,7 @@ class Step(Generic[Result]):
 
     The workstation creates the step and sends it with `Node.step`. The board calls `check`, then `apply` and `verify`
     if something differs, then `result`. A step that only reads implements `result` alone. Fields and `Result` are types
-    that `rpiomega.node.schema` can validate.
+    that `omega.core.schema` can validate.
     """
 
     step_name: ClassVar[str]  # in the progress table and the log

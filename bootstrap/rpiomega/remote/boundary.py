@@ -18,8 +18,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Annotated, Any
 
-from rpiomega.node import schema
-from rpiomega.node.schema import Keys, Matches, Name
+from omega.core import schema
+from omega.core.schema import Keys, Matches, Name
 from rpiomega.remote.ssh_errors import SshError
 
 Event = dict[str, Any]

@@ -60,8 +60,7 @@ class ClockFacts:
 
 def boot(board: Board) -> BootFacts:
     """Return the facts about the running kernel and the architecture."""
-    userland = board.shell.run(["dpkg", "--print-architecture"]).output.strip() if board.has("dpkg") else ""
-    return BootFacts(Cmdline().on(board).effective(), platform.machine(), userland)
+    return BootFacts(Cmdline().on(board).effective(), platform.machine(), board.architecture())
 
 
 def memory_mb() -> int:

@@ -9,8 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
+from omega.core.backup_state import JobResult
 from rpiomega.node import backup
-from rpiomega.node.backup import BackupState, JobResult
+from rpiomega.node.backup import BackupState
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step

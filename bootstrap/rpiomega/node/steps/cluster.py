@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 from omega.core import dockerd, service_data
+from omega.core.schema import Keys, Name
 from rpiomega.node import api, mark, saved
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
-from rpiomega.node.schema import Keys, Name
 from rpiomega.node.step import Step
 from rpiomega.node.steps import services
 from rpiomega.node.steps.membership import served_site

@@ -6,13 +6,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Annotated, Any
 
+from omega.core.schema import Ipv4Address, Keys
 from rpiomega.node import salt_config
 from rpiomega.node.doctor import firewall, identity, ports, storage, system
 from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
 from rpiomega.node.doctor.system import BootFacts, ClockFacts, PowerFacts
-from rpiomega.node.schema import Ipv4Address, Keys
 from rpiomega.node.step import Step
 
 BARRIER_TIMEOUT = 120.0  # seconds to wait for the slowest node

@@ -6,10 +6,9 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Optional
 
-from omega.core import layout
-from rpiomega.node import schema
-from rpiomega.node.files import File
-from rpiomega.node.step import Diff, Step
+from omega.core import layout, schema
+from rpiomega.node.files import File, FileStep
+from rpiomega.node.step import Step
 
 RECORD = "/var/lib/rpiomega/evictions/{}.json"
 
@@ -56,7 +55,7 @@ class ReadEviction(Step[Optional[EvictionRecord]]):
 
 
 @dataclass
-class WriteEviction(Step[None]):
+class WriteEviction(FileStep):
     """Writes the record of a node's eviction."""
 
     step_name = "write_eviction"
@@ -64,18 +63,12 @@ class WriteEviction(Step[None]):
     name: str
     record: EvictionRecord
 
-    def check(self) -> Diff:
-        return self._file().diff(self.board)
-
-    def apply(self) -> None:
-        self._file().apply(self.board)
-
-    def _file(self) -> File:
+    def file(self) -> File:
         return File(RECORD.format(self.name), json.dumps(asdict(self.record), indent=2) + "\n", 0o600)
 
 
 @dataclass
-class BlockNode(Step[None]):
+class BlockNode(FileStep):
     """Blocks or unblocks a node's name. The master accepts no key for a blocked name, and gives it no secrets.
 
     An evicted board may still be running when the user adds its name to the site file again.
@@ -86,16 +79,9 @@ class BlockNode(Step[None]):
     name: str
     blocked: bool = True
 
-    def check(self) -> Diff:
-        return self._file().diff(self.board)
-
-    def apply(self) -> None:
-        self._file().apply(self.board)
-
-    def _file(self) -> File:
-        return File(
-            block_file(self.name), f"Removed by `rpiomega replace {self.name}`.\n" if self.blocked else None, 0o600
-        )
+    def file(self) -> File:
+        text = f"Removed by `rpiomega replace {self.name}`.\n" if self.blocked else None
+        return File(block_file(self.name), text, 0o600)
 
 
 def block_file(name: str) -> str:

@@ -12,7 +12,7 @@ from omega.core import layout, releases, served
 from omega.core.git import PGP, FormulaError, GitFailed, check_signature
 from rpiomega.node import apt, files, service
 from rpiomega.node.errors import StepError
-from rpiomega.node.files import File
+from rpiomega.node.files import File, FileStep
 from rpiomega.node.formula_tree import BARE, commit
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.inventory import SERVED, SUMS, ServedFile, known_sums, missing_files, sum_entry
@@ -159,7 +159,7 @@ class Formula(Step[None]):
 
 
 @dataclass
-class SiteFile(Step[None]):
+class SiteFile(FileStep):
     """Writes the site file on the master; the formula stays as it is.
 
     :param site: the file's text
@@ -169,11 +169,8 @@ class SiteFile(Step[None]):
 
     site: str
 
-    def check(self) -> Diff:
-        return _site_file(self.site).diff(self.board)
-
-    def apply(self) -> None:
-        _site_file(self.site).apply(self.board)
+    def file(self) -> File:
+        return _site_file(self.site)
 
 
 def _site_file(text: str) -> File:

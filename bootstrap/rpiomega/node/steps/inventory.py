@@ -120,7 +120,7 @@ class ReadInventory(Step[Inventory]):
             return source
         if package or pip:
             return "onedir" if package else "pip"
-        architecture = self.board.shell.run(["dpkg", "--print-architecture"]).output.strip()
+        architecture = self.board.architecture()
         if architecture not in salt_onedir.ARCHITECTURES:
             self.notes.append(f"installing Salt with pip: there are no packages for {architecture}")
             return "pip"

@@ -81,15 +81,17 @@ class AcceptKeys(Step[list[str]]):
                 os.sync()  # Salt does not sync, and a power cut would leave an empty key file
 
     def result(self) -> list[str]:
-        return [name for name in self.fingerprints if self.board.exists(block_file(name))]
+        return [name for name in self.fingerprints if self._is_blocked(name)]
 
     def _pending(self) -> list[str]:
-        evicted = self.result()
         return [
             name
             for name, fingerprint in self.fingerprints.items()
-            if name not in evicted and saltkeys.seen_by_master(self.board, name).get("waiting") == fingerprint
+            if not self._is_blocked(name) and saltkeys.seen_by_master(self.board, name).get("waiting") == fingerprint
         ]
+
+    def _is_blocked(self, name: str) -> bool:
+        return self.board.exists(block_file(name))
 
 
 @dataclass

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 from omega.core import layout
+from omega.core.schema import Matches
 from rpiomega.node import mark, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity
 from rpiomega.node.network import links
-from rpiomega.node.schema import Matches
 from rpiomega.node.step import Step
 from rpiomega.node.steps.machineid import in_swarm
 
@@ -94,13 +94,10 @@ class ReadMembership(Step[Membership]):
             kept=bool(self.board.glob(KEPT.format("*"))),
             successor=(self.board.read(SUCCESSOR) or "").strip(),
             accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
-            architecture=self._architecture(),
+            architecture=self.board.architecture(),
             ssh=links.ssh_connection(),
             source=links.source_address(self.peer) if self.peer else "",
         )
-
-    def _architecture(self) -> str:
-        return self.board.shell.run(["dpkg", "--print-architecture"]).output.strip() if self.board.has("dpkg") else ""
 
     def _start(self) -> list[str]:
         """Return boot ID, start of process 1, addresses. A container has its host's boot ID; a board has its own."""

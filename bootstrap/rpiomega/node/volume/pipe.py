@@ -15,8 +15,8 @@ import sys
 from dataclasses import dataclass
 from typing import Any, Optional
 
+from omega.core import schema
 from omega.core.errors import Failure
-from rpiomega.node import schema
 from rpiomega.node.errors import StepError
 from rpiomega.node.shell import ENVIRONMENT
 from rpiomega.node.volume import local, tree

@@ -1,4 +1,4 @@
-"""Validate JSON against type annotations. Both sides use this; a node's answer is untrusted input.
+"""Validate JSON against type annotations. The workstation and the nodes use this for untrusted input.
 
 Boards evaluate the annotations with Python 3.9: write ``Optional[X]``, because ``X | None`` is not supported.
 """
