@@ -8,7 +8,7 @@ version: "3.8"
 services:
   web:
     image: python:3-slim
-    init: true
+    stop_signal: SIGINT
     environment:
       NODE: "{{.Node.Hostname}}"
     command: sh -c 'mkdir -p /www && echo "$$NODE" > /www/index.html && exec python -m http.server -d /www 8000'

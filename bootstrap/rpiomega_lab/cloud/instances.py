@@ -179,7 +179,7 @@ def _profile(lab: Lab, address: str, provider: str) -> str:
 
 def _boot_script(lab: Lab, provider: str, open_ports: list[str]) -> str:
     """Return the shell script that runs early in each boot of a machine."""
-    lines = [internet.CREATE_TUN]
+    lines = [internet.CREATE_TUN, r"[ -s /etc/hosts ] || printf '127.0.0.1 localhost\n127.0.1.1 debian\n' > /etc/hosts"]
     for host in SERVICE_HOSTS:
         lines.append(f"iptables -t nat -A OUTPUT -d {lab.address(host)} -j DNAT --to {lab.public_address(host)}")
     if provider:
