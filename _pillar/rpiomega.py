@@ -26,7 +26,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 from salt.exceptions import SaltRenderError
 
-from omega.core import layout, modules
+from omega.core import layout, modules, wireguard
 from omega.secrets import store as secrets_store
 from omega.site import check, file
 from omega.site import nodes as site_nodes
@@ -42,7 +42,8 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     :param secrets: directory of the secret store, accessible only to its owner
     :param masters_site: for masterless runs, the path of a master's site file; the run is refused if this file exists
     :param archives: a directory in ``file_roots`` that the master can write to, for the archive of the modules
-    :return: ``{"rpiomega_secrets": {...}, "rpiomega_modules": digest}``, or ``{}`` for an unknown minion
+    :return: ``{"rpiomega_secrets": {...}, "rpiomega_modules": digest}``, or ``{}`` for an unknown minion. With remote
+        nodes in the tunnel also ``rpiomega`` (their addresses) and ``rpiomega_wireguard`` (the minion's configuration)
     :raises SaltRenderError: the site file is missing or invalid (one line per problem), or the node was evicted
     """
     if masters_site and os.path.exists(masters_site):
@@ -55,6 +56,13 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     if not pillar_roots:
         return {}
     site = _load_site(pillar_roots[0])
+    peers = wireguard.read_peers(secrets)
+    network = (site.get("wireguard") or {}).get("network", wireguard.DEFAULT_NETWORK)
+    connected = {
+        name: {"address": wireguard.tunnel_address(name, network)} for name in site_nodes.remote(site) if name in peers
+    }
+    for name, values in connected.items():
+        site["nodes"][name] = {**site["nodes"][name], **values}
     if minion_id not in site_nodes.nodes(site):
         return {}
     if os.path.exists(os.path.join(secrets, layout.EVICTED.format(minion_id))):
@@ -70,7 +78,10 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
     roots = (__opts__.get("file_roots") or {}).get("base") or []
-    return {"rpiomega_secrets": node_secrets, "rpiomega_modules": modules.served(roots, archives)}
+    result = {"rpiomega_secrets": node_secrets, "rpiomega_modules": modules.served(roots, archives)}
+    if connected:
+        result.update(rpiomega={"nodes": connected}, rpiomega_wireguard=wireguard.render(site, peers, minion_id))
+    return result
 
 
 def _load_site(folder):

@@ -11,6 +11,7 @@ base:
     - docker
     {#- Before Consul, the swarm and the caches listen. After docker, whose packages usually bring nftables. #}
     - firewall
+    - wireguard
     {% if 'master' in roles %}
     - registry
     {#- The first Consul server needs up to 10 s to elect itself, and does so while the packages are installed. #}

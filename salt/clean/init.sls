@@ -9,6 +9,7 @@ include:
   - b2.clean
   - registry.clean
   - packages.clean
+  - wireguard.clean
   - firewall.clean
   - docker.clean
   - upgrades.clean

@@ -1,9 +1,18 @@
 {#- An nftables table of our own. The bootstrap adds new addresses to it: see rpiomega.node.steps.firewall. -#}
-{% from 'rpiomega/map.jinja' import omega, roles with context %}
+{% from 'rpiomega/map.jinja' import omega, node, roles with context %}
 {% set ruleset = '/etc/rpiomega/firewall.nft' %}
 {% set cache_ports = [] %}
 {% if 'master' in roles and omega.cache.packages %}{% do cache_ports.append(omega.cache.packages_port) %}{% endif %}
 {% if 'master' in roles and omega.cache.images %}{% do cache_ports.append(omega.cache.registry.port) %}{% endif %}
+{#- The routing mesh would publish every port on a remote node's public address, so its default is to drop. SSH stays
+    open to all, because the address at home changes. 51900 is omega.core.wireguard.PORT. #}
+{% set remote = true if node.get('remote') or node.get('cloud') else false %}
+{% set firewall = dict(omega.firewall) %}
+{% if remote %}
+{% set anywhere = ['0.0.0.0/0', '::/0'] %}
+{% set public = {omega.users.port ~ '/tcp': anywhere, '51900/udp': anywhere, 'default': []} %}
+{% do firewall.update({'allow': dict(firewall.allow, **public)}) %}
+{% endif %}
 {#- Docker names the bridge of a network br-ID. A bridge such as br-lan is the owner's, and may lead to the LAN. #}
 {% set other_bridges = [] %}
 {% for name in grains.get('ip4_interfaces', {}) | sort if name | regex_match('(br-(?![0-9a-f]{12}$))') %}
@@ -31,7 +40,8 @@ firewall.ruleset:
     - source: salt://firewall/files/ruleset.nft
     - template: jinja
     - context:
-        firewall: {{ omega.firewall | json }}
+        firewall: {{ firewall | json }}
+        remote: {{ remote | json }}
         addresses: {{ omega.get('nodes', {}).values() | map(attribute='address') | list | json }}
         cache_ports: {{ cache_ports | json }}
         other_bridges: {{ other_bridges | json }}

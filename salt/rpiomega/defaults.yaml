@@ -1,5 +1,17 @@
 # Internal settings of the formula. The site file's defaults are in site.yaml, which is generated from the schema in
 # bootstrap/rpiomega/site/: the workstation needs them without this directory, and the nodes have no pydantic.
+# Settings that replace the site's on some nodes.
+overrides:
+  # Of the home network, a remote node reaches only the cluster's ports.
+  remote:
+    network: {manage: false}
+    firewall: {trusted: []}
+    sources: {apt_proxy: '', pip_index: ''}
+    cache: {packages: false, images: false}
+    time: {servers: []}
+  cloud:
+    backup: {bucket: ''}
+
 packages:
   # Build tools, installed on every node.
   development:

@@ -2,21 +2,46 @@
 The WireGuard tunnel between the nodes at home and the remote nodes. Standard library only.
 
 Every node at home dials every remote node, so no port is opened at home. A node uses its one cluster address inside the
-tunnel too, so nothing that Salt, Consul or the swarm advertises changes. The bootstrap and the state `wireguard` both
-configure the tunnel through this module.
+tunnel too, so nothing that Salt, Consul or the swarm advertises changes. A remote minion needs the tunnel to reach its
+master, so the bootstrap sets it up; the state `wireguard` maintains it. Both use this module.
 
 Sources: wg(8), wg-quick(8).
 """
 
 from __future__ import annotations
 
+import dataclasses
+import glob
 import hashlib
 import ipaddress
+import json
+import os
+import re
+import shutil
+from collections.abc import Mapping
+from typing import Any
+
+from omega.core import files, process
+from omega.core.errors import Failure
 
 INTERFACE = "wg-rpiomega"
+CONFIG = f"/etc/wireguard/{INTERFACE}.conf"  # has the private key, which never leaves the node
+UNIT = f"wg-quick@{INTERFACE}.service"
+DROP_IN = f"/etc/systemd/system/{UNIT}.d/rpiomega.conf"
+RECORDS = "wireguard"  # a folder in the master's secrets, with one Peer for each node
 PORT = 51900  # UDP, on remote nodes; not WireGuard's customary 51820, which a VPS may already use
-DEFAULT_NETWORK = "172.16.0.0/16"  # the only private /16 that Docker, AWS and Google Cloud never use by default
+KEEPALIVE = 15  # seconds; keeps the home router's NAT mapping, and limits the delay after its address changes
+DEFAULT_NETWORK = "172.16.0.0/16"  # a private range that Docker, AWS and Google Cloud do not use by default
 DEFAULT_MTU = 1380  # WireGuard's 80 bytes below the 1460 of Google Cloud and DS-Lite
+TIMEOUT = 120  # seconds for one command
+
+
+@dataclasses.dataclass(frozen=True)
+class Peer:
+    """The master's record of a node in the tunnel. `endpoint`: the public IPv4 address of a remote node, else ""."""
+
+    public_key: str
+    endpoint: str = ""
 
 
 def tunnel_address(name: str, network: str) -> str:
@@ -24,3 +49,138 @@ def tunnel_address(name: str, network: str) -> str:
     hosts = ipaddress.IPv4Network(network, strict=False)
     digest = int.from_bytes(hashlib.sha256(name.encode()).digest()[:8], "big")
     return str(hosts[1 + digest % (hosts.num_addresses - 2)])
+
+
+def record_path(secrets: str, name: str) -> str:
+    """Return the path of a node's Peer, given that of the master's secrets."""
+    return os.path.join(secrets, RECORDS, f"{name}.json")
+
+
+def read_peers(secrets: str) -> dict[str, Peer]:
+    """Return node -> Peer for all records in the master's secrets."""
+    paths = sorted(glob.glob(record_path(glob.escape(secrets), "*")))
+    return {os.path.basename(path)[: -len(".json")]: Peer(**json.loads(files.read(path) or "")) for path in paths}
+
+
+def routes(site: Mapping[str, Any], remote: bool) -> list[str]:
+    """
+    Return the ranges that a node routes into the tunnel. They do not depend on the peers, so a reload suffices.
+
+    :param site: the site file's content
+    :param remote: whether the node is a remote node
+    """
+    ranges = [(site.get("wireguard") or {}).get("network", DEFAULT_NETWORK)]
+    if remote:
+        master = next(entry for entry in site["nodes"].values() if "master" in entry.get("roles", ()))
+        ranges.append(f"{master['address']}/{(site.get('network') or {}).get('prefix', 24)}")
+    return [str(ipaddress.IPv4Network(text, strict=False)) for text in ranges]
+
+
+def render(site: Mapping[str, Any], peers: Mapping[str, Peer], name: str) -> str:
+    """
+    Return a node's configuration without its private key; "" if the node has no peer.
+
+    :param site: the site file's content, with the addresses of the remote nodes
+    :param peers: the master's records; those of nodes that are not in the site are ignored
+    """
+    members = {node: peers[node] for node in site["nodes"] if node in peers}
+    own = members.pop(name, None)
+    others = {node: peer for node, peer in members.items() if own and (own.endpoint or peer.endpoint)}
+    if not own or not others:
+        return ""
+    lines = [
+        # The kernel takes the source of VXLAN packets from the outgoing interface, and peers accept only the advertised
+        # address (moby#53004). A route with `src` would disappear whenever the LAN interface loses its address.
+        f"Address = {site['nodes'][name]['address']}/32",
+        f"MTU = {(site.get('wireguard') or {}).get('mtu', DEFAULT_MTU)}",
+        *([f"ListenPort = {PORT}"] if own.endpoint else []),
+        "Table = off",
+        *(f"PostUp = ip route add {network} dev %i" for network in routes(site, bool(own.endpoint))),
+    ]
+    for node, peer in others.items():
+        lines += ["", "[Peer]", f"# {node}", f"PublicKey = {peer.public_key}"]
+        lines.append(f"AllowedIPs = {site['nodes'][node]['address']}/32")
+        if peer.endpoint:
+            lines += [f"Endpoint = {peer.endpoint}:{PORT}", f"PersistentKeepalive = {KEEPALIVE}"]
+    return "\n".join(lines) + "\n"
+
+
+# -- on a node ----------------------------------------------------------------------------------------------
+
+
+def public_key() -> str:
+    """Return this node's public key; "" if it has no key yet."""
+    key = _private_key()
+    return _run("wg", "pubkey", stdin=key) if key else ""
+
+
+def generate_key() -> None:
+    """Generate this node's private key."""
+    files.write(CONFIG, _with_key("", _run("wg", "genkey")), 0o600)
+
+
+def pending(config: str) -> list[str]:
+    """
+    Return what `configure` would change. Neither the key nor any part of the file is included.
+
+    :param config: the result of `render`
+    :raises Failure: the node has no key
+    """
+    changes = [f"write {path}" for path, text in _files(config).items() if files.read(path) != text]
+    if process.run(["systemctl", "is-enabled", UNIT], TIMEOUT).returncode:
+        changes.append(f"enable {UNIT}")
+    shown = process.run(["wg", "show", INTERFACE, "allowed-ips"], TIMEOUT)
+    desired = re.findall(r"PublicKey = (\S+)\nAllowedIPs = (\S+)", config)
+    if shown.returncode or _interface(files.read(CONFIG) or "") != _interface(_files(config)[CONFIG]):
+        changes.append(f"restart {UNIT}")
+    elif changes or set(desired) != {tuple(line.split()) for line in shown.stdout.splitlines()}:
+        changes.append(f"reload {UNIT}")  # keeps the sessions of the other peers
+    return changes
+
+
+def configure(config: str) -> list[str]:
+    """
+    Bring the tunnel up with a configuration, and return the changes. Arguments and errors are those of `pending`.
+
+    :raises Failure: also if the tunnel does not start
+    """
+    changes = pending(config)
+    if changes:
+        for path, text in _files(config).items():
+            files.write(path, text, 0o600 if path == CONFIG else 0o644)
+        _run("systemctl", "enable", UNIT)  # also reloads systemd
+        _run("systemctl", "restart" if f"restart {UNIT}" in changes else "reload-or-restart", UNIT)
+    return changes
+
+
+def _files(config: str) -> dict[str, str]:
+    key = _private_key()
+    if not key:
+        raise Failure(f"{CONFIG} has no private key", "run `rpiomega bootstrap` for this node")
+    # wg-quick falls back to this program if the kernel has no module. Debian 12 and Ubuntu install it as `wireguard`.
+    userspace = "wireguard" if shutil.which("wireguard") else "wireguard-go"
+    drop_in = (
+        "# Written by rpiomega.\n[Unit]\nBefore=docker.service salt-minion.service\n\n"
+        f"[Service]\nEnvironment=WG_QUICK_USERSPACE_IMPLEMENTATION={userspace}\n"
+    )
+    return {CONFIG: _with_key(config, key), DROP_IN: drop_in}
+
+
+def _with_key(config: str, key: str) -> str:
+    return f"# Written by rpiomega.\n[Interface]\nPrivateKey = {key}\n{config}"
+
+
+def _private_key() -> str:
+    match = re.search(r"^PrivateKey = (\S+)$", files.read(CONFIG) or "", re.MULTILINE)
+    return match[1] if match else ""
+
+
+def _interface(text: str) -> str:
+    return text.partition("[Peer]")[0]
+
+
+def _run(*command: str, stdin: str = "") -> str:
+    result = process.run(command, TIMEOUT, stdin)
+    if result.returncode:
+        raise Failure(f"`{' '.join(command)}` failed: {result.error}", f"on the node: journalctl -u {UNIT}")
+    return result.stdout.strip()

@@ -13,7 +13,7 @@ from omega.backup import config_files
 from omega.consul import acl, policies, servers, transfer
 from omega.consul import client as consul_client
 from omega.consul.client import Client, ConsulError
-from omega.core import consul_agent, files, layout, quorum
+from omega.core import consul_agent, files, layout, quorum, wireguard
 from omega.core import pillar as salt_pillar
 from omega.core.polling import until_clear
 from omega.docker import containers, engine
@@ -54,13 +54,15 @@ def gather_facts(client: Client, site: dict[str, Any], name: str, secrets: str =
     :raises ConsulError: "bad_request" if `name` is not a valid node name
     """
     name = _validated(name)
+    peer = wireguard.read_peers(secrets).get(name)
     return {
         "address": (site_nodes.nodes(site).get(name) or {}).get("address") or _member(client, name).get("Addr", ""),
         "consul": member_state(client, name),
         "refused": quorum_problem(servers.read(client), name),
         "token": bool(tokens(client, name)),
         "policy": acl.read_policy(client, policies.policy_name(name)) is not None,
-        "secrets": os.path.isdir(secrets_folder(name, secrets)),
+        "secrets": os.path.isdir(secrets_folder(name, secrets)) or peer is not None,
+        "endpoint": peer.endpoint if peer else "",
     }
 
 
@@ -161,6 +163,10 @@ def rotate_secrets(client: Client, rebuild: bool, secrets: str = layout.SECRETS)
 
 def _revoke(client: Client, name: str, secrets: str) -> list[str]:
     done = []
+    # First: while a remote node has this record, it is in the pillar, and its secrets would be generated again.
+    if name in wireguard.read_peers(secrets):
+        files.remove(wireguard.record_path(secrets, name))
+        done.append("WireGuard key revoked")
     for accessor in tokens(client, name):
         acl.delete_token(client, accessor)
         done.append("Consul token revoked")

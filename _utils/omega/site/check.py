@@ -56,7 +56,14 @@ def _node_conflicts(site: dict[str, Any]) -> Iterator[Problem]:
     if not site_nodes.with_role(site, "manager"):
         yield Problem(nodes, "no_manager", "no node has the role manager; assign the role to 1, 3 or 5 nodes")
     owners: dict[str, str] = {}
-    for name in site_nodes.nodes(site):
+    for name in site_nodes.remote(site):
+        entry = site["nodes"][name]
+        if entry.get("roles", site_nodes.DEFAULT_ROLES) != ["worker"] or "address" in entry:
+            yield Problem(f"{nodes}.{name}", "remote_role", "a remote node is a worker; remove `roles` and `address`")
+    for name, entry in site_nodes.nodes(site).items():
+        if "address" not in entry:
+            yield Problem(f"{nodes}.{name}.address", "missing", "missing; add this required key")
+            continue
         if len({"manager", "worker"} & set(site_nodes.roles(site, name))) != 1:
             yield Problem(f"{nodes}.{name}.roles", "swarm_role", "invalid swarm role; use either manager or worker")
         address = site_nodes.address(site, name)

@@ -31,6 +31,11 @@ def remote(site: dict[str, Any]) -> list[str]:
     return [name for name, entry in (site.get("nodes") or {}).items() if is_remote(entry)]
 
 
+def backed_up(site: dict[str, Any]) -> list[str]:
+    """Return the names of the nodes that have backups if the site has a bucket: all but the cloud nodes."""
+    return [name for name, entry in nodes(site).items() if not entry.get("cloud")]
+
+
 def tunnel_mtu(site: dict[str, Any]) -> int:
     """Return the MTU of the tunnel to the remote nodes, in bytes."""
     return (site.get("wireguard") or {}).get("mtu", wireguard.DEFAULT_MTU)

@@ -8,6 +8,7 @@ from typing import Any
 
 from rpiomega.actions import states
 from rpiomega.errors import Refused, about_node
+from rpiomega.health.finding import up_hint
 from rpiomega.node.steps.formula import Formula
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.membership import Membership
@@ -24,7 +25,10 @@ from rpiomega.remote.session import Session
 from rpiomega.site.document import TOP, settings
 
 # The keys of the site file that only the bootstrap implements.
-BOOTSTRAP_KEYS = ("nodes.*.address", "nodes.*.interface", "network.*", "system.*", "salt.*", "sources.*")
+BOOTSTRAP_KEYS = (
+    *("nodes.*.address", "nodes.*.interface", "wireguard.network"),
+    *("network.*", "system.*", "salt.*", "sources.*"),
+)
 # The keys from which the master derives the nodes' secrets.
 SECRET_KEYS = ("nodes.*.roles", "b2.*", "backup.bucket")
 
@@ -53,16 +57,18 @@ def up(session: Session, names: Sequence[str], reboot: bool) -> dict[str, states
     boards = session.select([session.site.master.name, *names])
     run = Apply(session, session.select([*boards, *(node.name for node in session.site.managers)]))
     check, _send, highstate = run.phases()  # the bootstrap sends the site file and the formula
-    run_phases(session, [bootstrap_phase(session, boards, reboot), accept_phase(session, boards), check, highstate])
+    run_phases(
+        session, [bootstrap_phase(session, boards, reboot=reboot), accept_phase(session, boards), check, highstate]
+    )
     return run.results
 
 
-def bootstrap_phase(session: Session, names: Sequence[str], reboot: bool, new_master: bool = False) -> Phase:
-    """Return the phase that bootstraps nodes. `reboot` and `new_master` are the options of `rpiomega bootstrap`."""
+def bootstrap_phase(session: Session, names: Sequence[str], **options: bool) -> Phase:
+    """Return the phase that bootstraps nodes. `options`: see `rpiomega.provision.bootstrap.Options`."""
 
     def run() -> None:
         bulk = session.bulk(names)
-        Bootstrap(session, Options(reboot=reboot, new_master=new_master)).run(bulk)
+        Bootstrap(session, Options(**options)).run(bulk)
         session.say(*report.notes(bulk))
         bulk.check()
 
@@ -104,7 +110,7 @@ def require_bootstrapped(session: Session, names: Sequence[str], master: Members
     new_nodes = [name for name in names if name not in master.accepted]
     if new_nodes:
         cause = f"not in the cluster yet: {', '.join(new_nodes)}"
-        raise Refused("needs_bootstrap", cause, f"rpiomega up {' '.join(new_nodes)}{session.site_option}")
+        raise Refused("needs_bootstrap", cause, up_hint(session.site, new_nodes) + session.site_option)
     served = settings(master.site)
     # An unreadable site file on the master must not block its own replacement.
     edits = changed_keys(served, _local_settings(session), BOOTSTRAP_KEYS) if served else []
@@ -135,10 +141,11 @@ class Apply:
             run = Phase("Predict the changes", self._predict, read_only=True)
         else:
             send = Phase("Send the site file and the formula to the master", self._send)
-            run = Phase("Apply the states", self._apply)
-        return [Phase("Check the site file against the cluster", self._check, read_only=True), send, run]
+            run = Phase("Apply the states", self.apply)
+        return [Phase("Check the site file against the cluster", self.check, read_only=True), send, run]
 
-    def _check(self) -> None:
+    def check(self) -> None:
+        """Check the site file against the cluster. Raise as `apply` does."""
         master = self.site.master.name
         self._preflight.open(
             {name: Log(self.session.log_folder / f"{name}.log").write for name in [master, *self.names]}
@@ -149,6 +156,9 @@ class Apply:
         require_bootstrapped(self.session, self.names, membership)
         warn_about_pool(self.session, membership)
         self._served = settings(membership.site)
+        for name in self.site.cloud_nodes:
+            if name in membership.accepted and name not in self.site.nodes:
+                self.session.say(f"{name}: skipped, because it has no instance; clear it: rpiomega cloud down {name}")
 
     def _connect(self, row: Row) -> Node:
         row.start("ssh")
@@ -180,7 +190,8 @@ class Apply:
             for name in keys.unresponsive_minions(session.pool, self.site, reachable):
                 row.notes.append(f"{name}: {keys.NO_RESPONSE}; {keys.NO_RESPONSE_HINT}")
 
-    def _apply(self) -> None:
+    def apply(self) -> None:
+        """Apply the highstate, and set `results`. Call `check` first."""
         self.results = states.apply_highstate(self.session, self.names, self._connect)
 
     def _predict(self) -> None:

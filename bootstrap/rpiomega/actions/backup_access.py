@@ -81,7 +81,7 @@ class KeyRevocation:
         names = [name for name in names if name in session.site.nodes or stored.keys.get(key_path(name)) != DELETED]
         if not names:
             return
-        known = self._discover(stored, list(session.site.nodes) if restored_master else names)
+        known = self._discover(stored, session.site.backed_up if restored_master else names)
         # A node with a newer repository than recorded also has a newer key, which the restored master does not know.
         changed = {name: number for name, number in known.items() if number > stored.generations.get(name, 1)}
         changed |= {name: known[name] + 1 for name in names if not resumed(name)}

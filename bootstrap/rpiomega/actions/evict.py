@@ -23,7 +23,7 @@ from rpiomega.remote.boundary import decode
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
-from rpiomega.site import Site, SiteError
+from rpiomega.site import Site, SiteError, instances
 from rpiomega.site.document import TOP, comment_out
 from rpiomega.site.load import parse
 
@@ -72,7 +72,7 @@ class Eviction:
     def phases(self) -> list[Phase]:
         """Return the phases, and remove the node from `session.site`, so that no phase can connect to it."""
         session, phases = self.session, [Phase("Read the master's records", self._preflight, read_only=True)]
-        if self.name in session.site.nodes:
+        if self.name in session.site.all_nodes:
             self._new_site_text, session.site = self._site_without_node()
             phases.append(Phase(f"Comment out its entry in {session.site_file}", self._edit_site_file))
         phases += [
@@ -90,7 +90,7 @@ class Eviction:
             title = "Remove the compromised board from the swarm, and revoke the join tokens"
             phases.append(Phase(title, self._evict, done=self._is_rotating))
         if site.firewall.enabled and self.name not in site.nodes:
-            phases.append(Phase("Remove it from the firewalls", lambda: self._apply("firewall")))
+            phases.append(Phase("Remove it from the firewalls", lambda: self._apply(states.ADMISSION)))
         phases.append(Phase("Rotate Consul's secrets, and restart its agents", self._rotate_consul))
         if site.swarm.enabled:
             phases.append(Phase("Publish a new join token; for a manager, rotate the swarm's CA", self._rotate_swarm))
@@ -147,7 +147,7 @@ class Eviction:
         keys = [(TOP, "nodes", self.name), (TOP, "b2", "credentials", self.name)]
         try:
             text = comment_out(path.read_text(encoding="utf-8"), keys)
-            return text, parse(text, path, files=False)
+            return text, instances.located(parse(text, path, files=False))
         except (ValueError, SiteError):
             raise entry_in_site_file(self.session, self.name) from None
 
@@ -164,7 +164,7 @@ class Eviction:
         for error, _ in conflicts.values():
             raise error
         served = parse(membership.site, session.site_file, files=False)
-        if name in served.nodes:
+        if name in served.all_nodes:
             self.record = first_record(served, name)
         elif record := master.step(ReadEviction(name), dry_run=True):
             self.record = record
@@ -240,5 +240,5 @@ def first_record(site: Site, name: str) -> EvictionRecord:
     """Return the record with which the eviction of a node of `site` begins."""
     credentials = site.b2.credentials
     files = credentials.values() if name == site.master.name else [credentials.get(name, credentials.get("*", ""))]
-    manager = "manager" in site.nodes[name].roles or name in site.consul_servers
+    manager = "manager" in site.all_nodes[name].roles or name in site.consul_servers
     return EvictionRecord(manager, sorted(set(filter(None, files))))

@@ -67,7 +67,7 @@ def check(session: Session, kit: dict[str, Any]) -> None:
         session.say(f"cannot ask the master whether this kit is current: {error.message}")
         return
     if not current:
-        missing = [name for name in session.site.nodes if name not in kit["nodes"]]
+        missing = [name for name in session.site.backed_up if name not in kit["nodes"]]
         reason = f"it lacks {', '.join(missing)}" if missing else "its key, phrase, master or nodes have changed"
         raise Refused("stale", f"this kit opens its repositories, but is stale: {reason}", "rpiomega backup kit")
     session.say(f"the kit is complete and current; {session.site.master.name} recorded the check")

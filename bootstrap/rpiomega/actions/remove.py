@@ -6,10 +6,12 @@ The phases are derived from what the cluster still knows of the node, so the sam
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from omega.core.polling import until
 from rpiomega.actions import states
 from rpiomega.actions.managers import connect_manager
 from rpiomega.errors import BadInput, NodeError, Refused
@@ -29,6 +31,8 @@ TWO_MANAGERS = (
     "two managers tolerate no failure: give a third node that role, or keep only one (docs/how-to/nodes.md); with "
     "fewer than three, the next command fails until you confirm that the second Consul server retires"
 )
+MOVE_DATA_HINT = "run `rpiomega volume move VOLUME --to NODE` or remove these services, then run the same command again"
+OFFLINE_TIMEOUT = 180.0  # seconds until Consul reports a deleted instance as failed
 CREDENTIALS = ("token", "policy", "secrets")  # keys in the result of `rpiomega.removal`
 
 
@@ -39,12 +43,14 @@ class RemovalRequest:
     :param force_dead: the node is unreachable and will never return
     :param replace: a new board gets the node's name, so only the old board's credentials are revoked
     :param reset: the node is being reset and may return, so it stays in the site file and keeps its data
+    :param cloud: the node's instance is being deleted, whatever its state; the node may stay in the site file
     """
 
     name: str
     force_dead: bool = False
     replace: bool = False
     reset: bool = False
+    cloud: bool = False
 
 
 @dataclass(frozen=True)
@@ -100,6 +106,10 @@ def check_removal(request: RemovalRequest, facts: RemovalFacts) -> None:
     the node as up; they take up to a minute to notice a power cut), ``quorum``, ``data`` (the node has the only copy
     of a service's data), ``unreachable`` (`force_dead` is required).
     """
+    if request.cloud:
+        if facts.swarm.get("data") and not request.force_dead:
+            raise Refused("data", _describe_data(facts), MOVE_DATA_HINT)
+        return
     entries = facts.swarm.get("entries", [])
     signs_of_life = []
     if any(entry["state"] == "ready" for entry in entries):
@@ -120,8 +130,7 @@ def check_removal(request: RemovalRequest, facts: RemovalFacts) -> None:
         if problem:
             raise Refused("quorum", f"cannot remove the node: {problem}", QUORUM_HINT)
     if facts.responds and facts.swarm.get("data") and not request.reset:
-        hint = "run `rpiomega volume move VOLUME --to NODE` or remove these services, then run the same command again"
-        raise Refused("data", _describe_data(facts), hint)
+        raise Refused("data", _describe_data(facts), MOVE_DATA_HINT)
     if request.replace or facts.responds:
         return
     if signs_of_life:
@@ -149,18 +158,23 @@ class Removal:
     def __init__(self, session: Session, request: RemovalRequest):
         self.session, self.site = session, session.site
         self.request, self.name = request, request.name
+        self._keeps_entry = request.reset or request.name in self.site.cloud_nodes
         self._node: Node | None = None  # set by `preflight` if the node can leave gracefully
 
-    def phases(self) -> list[Phase]:
-        """Return the phases. Their errors are NodeError, and those of `check_removal`."""
+    def phases(self, after_leaving: Sequence[Phase] = ()) -> list[Phase]:
+        """Return the phases. Their errors are NodeError, and those of `check_removal`.
+
+        :param after_leaving: phases to run as soon as the node itself is no longer needed
+        """
         phases = [Phase("Check that the node can be removed", self.preflight, read_only=True)]
-        if not self.request.reset:
+        if not self._keeps_entry:
             phases.append(Phase("Copy the site file to the master", self._copy_site, done=lambda: self.facts.removed))
         if self.site.swarm.enabled:
             phases.append(Phase("Drain the node and leave the swarm", self._leave_swarm, done=self._is_gone))
         phases.append(
             Phase("Leave Consul, and disable backups, the firewall and the minion", self._leave, done=self._is_gone)
         )
+        phases += after_leaving
         if self.site.swarm.enabled:
             phases.append(Phase("Remove its swarm entry", self._remove_entry, done=lambda: not self.facts.in_swarm))
         phases.append(
@@ -191,7 +205,7 @@ class Removal:
     def preflight(self) -> None:
         """Gather the facts, check them, and connect to the node if it responds. Raise as `check_removal` does."""
         request = self.request
-        if not (request.replace or request.reset):
+        if not (request.replace or self._keeps_entry):
             self._check_site_file()
         facts = self.gather()
         if facts.removed:
@@ -236,8 +250,9 @@ class Removal:
         session, name = self.session, self.name
         if name in self.site.nodes:
             return session.node(name)
+        endpoint = self.facts.consul.get("endpoint", "")
         try:
-            address = str(ipaddress.IPv4Address(self.facts.consul["address"]))
+            address = str(ipaddress.IPv4Address(endpoint or self.facts.consul["address"]))
         except ValueError:
             return None
         nodes = {**self.site.nodes, name: SiteNode(name=name, address=address)}
@@ -281,12 +296,18 @@ class Removal:
             self._say(f"kept the swarm entries that the node never published as its own: {', '.join(kept)}")
 
     def _revoke_consul(self) -> None:
+        if self.request.cloud and self.facts.consul["consul"] == "alive" and self._is_gone():
+            until(self._is_offline, OFFLINE_TIMEOUT, "Consul to notice the deletion", sleep=self.session.pool.rest)
         for action in self._master.call("rpiomega.forget", node=self.name, detach=True):
             self._say(str(action))
 
+    def _is_offline(self) -> bool:
+        return self._master.call("rpiomega.removal", node=self.name)["consul"] != "alive"
+
     def _update_firewalls(self) -> None:
-        """Apply the state `firewall` on the remaining nodes. A node that is down does not stop the removal."""
-        runs = states.apply_highstate(self.session, self.site.nodes, mods="firewall")
+        """Update the firewall and the tunnel of the remaining nodes. A node that is down does not stop the removal."""
+        others = [name for name in self.site.nodes if name != self.name]
+        runs = states.apply_highstate(self.session, others, mods=states.ADMISSION)
         for name in states.failed_nodes(runs):
             self._say(f"still admitted by the firewall of {name}: later, run `rpiomega apply {name}`")
 

@@ -15,7 +15,7 @@ from rpiomega.remote.session import Session
 
 def find_volume(session: Session, volume: str) -> str:
     """Return the node that backs up a volume. Raise BadInput unless exactly one node does."""
-    states, errors = read_states(session, session.select())
+    states, errors = read_states(session, session.select_backed_up())
     try:
         return restores.find_volume_node(volume, {name: state.state for name, state in states.items()})
     except ValueError as error:

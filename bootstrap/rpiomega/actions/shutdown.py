@@ -44,7 +44,7 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
             "bring the other nodes back (`rpiomega status`), or add --force; `rpiomega shutdown` powers off all nodes"
         )
         raise Refused("quorum", f"{', '.join(names)}: not switched off: {cause}", hint)
-    targets = names or list(session.site.nodes)
+    targets = names or list(session.site.home_nodes)
     session.say(f"to be powered off: {', '.join(targets)}")
     session.say(*(f"  {line}" for line in describe_impact(facts, targets, everything=names is None)))
     session.warn(*(f"{name}: status unknown: {errors[name].message}" for name in targets if name in errors))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import textwrap
+import time
 import uuid
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -11,7 +12,7 @@ from typing import Annotated, Any
 
 from omega.core import mask
 from omega.core.schema import Keys
-from rpiomega.errors import NodeError, on_interrupt
+from rpiomega.errors import ChecksFailed, NodeError, on_interrupt
 from rpiomega.remote import boundary, report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
@@ -22,6 +23,7 @@ TIMEOUT = 4 * 3600.0  # seconds; a last resort, because each state has its own t
 QUEUE = 10
 # Syncs outdated modules. The highstate begins with this SLS; a run of named states has to include it.
 SYNC_MODULES = "rpiomega.modules"
+ADMISSION = "firewall,wireguard"  # the states that decide which nodes may connect
 # The comment of a state that did not run (salt/state.py, call_chunk).
 REQUISITE_FAILED = "One or more requisite failed"
 MAX_FAILURE_LINES = 12
@@ -174,3 +176,14 @@ def summary(runs: dict[str, StateRun], dry_run: bool = False) -> str:
         counts.append(f"{skipped} skipped")
     total = report.count(sum(run.total for run in results), "state")
     return f"{report.count(len(runs), 'node')}, {total}: {', '.join(counts)}"
+
+
+def print_result(session: Session, runs: dict[str, StateRun], started: float) -> None:
+    """Print the `lines` and the `summary` of a run that began at the monotonic time `started`.
+
+    :raises ChecksFailed: a node has a failure
+    """
+    totals = f"{summary(runs, session.dry_run)} in {time.monotonic() - started:.0f} s"
+    session.say(*lines(runs, session.dry_run), f"{totals}; logs: {session.log_folder}")
+    if failed_nodes(runs):
+        raise ChecksFailed

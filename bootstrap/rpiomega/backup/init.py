@@ -56,7 +56,7 @@ def required_keys(site: Site, oldest: Mapping[str, int]) -> list[KeySpec]:
         KeySpec(
             f"{prefix}-node-{name}", key_path(name), WRITE_CAPABILITIES, generations.prefix(name, oldest.get(name, 1))
         )
-        for name in site.nodes
+        for name in site.backed_up
     ]
     return [
         *node_keys,
@@ -155,7 +155,7 @@ class BackupSetup:
     def _start_repositories(self, stored: BackupSecretsResult) -> None:
         """Start a new generation for all nodes, including removed nodes, whose names may return."""
         self.secrets.replace["recovery"] = ""
-        for name in dict.fromkeys([*self.site.nodes, *stored.generations]):
+        for name in dict.fromkeys([*self.site.backed_up, *stored.generations]):
             newest = newest_generation(self.account, self.site.backup.bucket, name, stored.generations.get(name, 1))
             self.secrets.generations[name] = newest + 1
             if name in self.site.nodes:

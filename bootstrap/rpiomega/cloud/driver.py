@@ -7,12 +7,14 @@ firewall rule of its own, which opens the SSH port and the tunnel's port, and a 
 from __future__ import annotations
 
 import importlib
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
 from omega.core.errors import ClassifiedFailure
 from rpiomega.errors import NodeError
+from rpiomega.remote import report
 from rpiomega.site.remote import Cloud
 
 PROVIDERS = ("aws", "gcp")
@@ -51,6 +53,13 @@ class Instance:
     created: float = 0.0
     expires: float = 0.0
     host_key: str = ""
+
+    def remaining(self) -> str:
+        """Describe the remaining lifetime: ``ends in 7 h``, ``never ends`` or ``overdue``."""
+        seconds = self.expires - time.time()
+        if not self.expires:
+            return "never ends"
+        return f"ends in {report.age(seconds)}" if seconds > 0 else "overdue"
 
 
 @dataclass(frozen=True)

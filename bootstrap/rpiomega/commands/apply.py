@@ -8,8 +8,8 @@ import click
 
 from rpiomega.actions import apply as action
 from rpiomega.actions import states
+from rpiomega.cloud import inventory
 from rpiomega.commands import options
-from rpiomega.errors import ChecksFailed
 from rpiomega.remote.session import Session
 
 
@@ -25,7 +25,8 @@ def apply(session: Session, nodes: tuple[str, ...]) -> None:
     states on all nodes, or on those named. Prints only changes and failures; the nodes' logs have the full result.
     """
     started = time.monotonic()
-    _print_result(session, action.apply(session, session.select(nodes)), started)
+    inventory.refresh(session)
+    states.print_result(session, action.apply(session, session.select(nodes)), started)
 
 
 @click.command()
@@ -40,11 +41,5 @@ def up(session: Session, nodes: tuple[str, ...], reboot: bool) -> None:
     command again to resume after an interruption.
     """
     started = time.monotonic()
-    _print_result(session, action.up(session, session.select(nodes), reboot), started)
-
-
-def _print_result(session: Session, runs: dict[str, states.StateRun], started: float) -> None:
-    summary = f"{states.summary(runs, session.dry_run)} in {time.monotonic() - started:.0f} s"
-    session.say(*states.lines(runs, session.dry_run), f"{summary}; logs: {session.log_folder}")
-    if states.failed_nodes(runs):
-        raise ChecksFailed
+    inventory.refresh(session)
+    states.print_result(session, action.up(session, session.select(nodes), reboot), started)

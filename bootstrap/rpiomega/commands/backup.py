@@ -57,7 +57,7 @@ def drill(session: Session, nodes: tuple[str, ...]) -> None:
 
 
 def _run(session: Session, nodes: tuple[str, ...], job: str) -> None:
-    results, bulk = backups.run(session, session.select(nodes), job)
+    results, bulk = backups.run(session, session.select_backed_up(nodes), job)
     if session.as_json:
         errors = {name: {"message": error.message, "hint": error.hint} for name, error in bulk.errors.items()}
         options.print_json({"results": results, "errors": errors})
@@ -80,7 +80,7 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
 
     Needs neither B2 nor Salt. Exits with 1 if it finds an error; warnings do not change the exit code.
     """
-    names = session.select(nodes)
+    names = session.select_backed_up(nodes)
     facts, findings = backups.status(session, names)
     if session.as_json:
         click.echo(render.status_json(names, facts, findings))
@@ -98,7 +98,7 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
 @options.pass_session
 def list_(session: Session, nodes: tuple[str, ...], volume: str) -> None:
     """List the snapshots of all nodes, or of those named, oldest first."""
-    snapshots, bulk = backups.list_snapshots(session, session.select(nodes), volume)
+    snapshots, bulk = backups.list_snapshots(session, session.select_backed_up(nodes), volume)
     if session.as_json:
         options.print_json(snapshots)
     else:

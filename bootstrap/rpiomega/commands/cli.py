@@ -44,6 +44,7 @@ SECTIONS = {
         "restore": "Restore files, volumes, a node or the cluster from backups.",
     },
     "Manage nodes": {
+        "cloud": "Add AWS and Google Cloud instances as workers, and delete them.",
         "replace": "Replace a dead node with a blank board.",
         "remove": "Remove a node from the cluster.",
         "move-master": "Move the Salt master to another node.",

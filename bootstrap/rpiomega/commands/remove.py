@@ -43,6 +43,8 @@ def remove(
     if compromised:
         evict(session, name, force_dead, admin_key)
         return
+    if name in session.site.cloud_nodes:
+        raise BadInput(f"{name} is a cloud node", f"rpiomega cloud down {name}{session.site_option}")
     if name in session.site.nodes:
         raise entry_in_site_file(session, name)
     removal = Removal(session, RemovalRequest(name, force_dead))

@@ -6,6 +6,7 @@ import click
 
 from rpiomega.actions import shutdown as action
 from rpiomega.commands import options
+from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
 
 
@@ -20,6 +21,9 @@ def shutdown(session: Session, nodes: tuple[str, ...], force: bool) -> None:
     """Power off the cluster or some of its nodes.
 
     Switch the nodes on in any order to bring the cluster back with its services. The command refuses if the remaining
-    nodes would lose a quorum.
+    nodes would lose a quorum. Remote nodes stay on, unless they are named.
     """
-    action.shutdown(session, session.select(nodes) if nodes else None, force)
+    names = session.select(nodes) if nodes else None
+    for name in set(names or ()) & set(session.site.cloud_nodes):
+        raise BadInput(f"{name} is a cloud node, which ends when it is powered off", f"rpiomega cloud down {name}")
+    action.shutdown(session, names, force)

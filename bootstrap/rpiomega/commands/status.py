@@ -6,6 +6,7 @@ import time
 
 import click
 
+from rpiomega.cloud import inventory
 from rpiomega.commands import options
 from rpiomega.errors import ChecksFailed
 from rpiomega.health.finding import Finding
@@ -30,18 +31,19 @@ def status(session: Session, nodes: tuple[str, ...], watch: bool) -> None:
     Changes nothing, and works without a quorum, without Salt and with nodes offline. Exits with 1 if it finds an error;
     warnings do not change the exit code.
     """
-    names = session.select(nodes)
     if watch:
-        session.warn(f"querying {report.count(len(names), 'node')}...")
+        session.warn(f"querying {report.count(len(session.select(nodes)), 'node')}...")
         while True:
-            _show(session, names, watch)
+            _show(session, nodes, watch)
             time.sleep(WATCH_INTERVAL)
-    if any(finding.severity == "error" for finding in _show(session, names, watch)):
+    if any(finding.severity == "error" for finding in _show(session, nodes, watch)):
         raise ChecksFailed
 
 
-def _show(session: Session, names: list[str], watch: bool) -> list[Finding]:
-    cluster = gather(session, names, show_progress=not watch)
+def _show(session: Session, patterns: tuple[str, ...], watch: bool) -> list[Finding]:
+    instances = inventory.refresh(session)
+    cluster = gather(session, session.select(patterns), show_progress=not watch)
+    cluster.inventory = instances
     findings = evaluate(cluster)
     if session.as_json:
         click.echo(render.as_json(cluster, findings))

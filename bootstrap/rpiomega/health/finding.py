@@ -9,6 +9,7 @@ from rich.console import Console
 from rich.text import Text
 
 from rpiomega.remote.report import local, printable
+from rpiomega.site import Site
 
 # Severity -> its style, the most severe first.
 SEVERITIES = {"error": "bold red", "warning": "yellow", "note": "dim"}
@@ -56,3 +57,9 @@ def print_findings(out: Console, findings: Iterable[Finding]) -> None:
 def apply_hint(*nodes: str) -> str:
     """Return the command that applies the states to `nodes`, or to all nodes if none is given."""
     return " ".join(["rpiomega apply", *nodes])
+
+
+def up_hint(site: Site, nodes: list[str]) -> str:
+    """Return the command that sets up new nodes: the boards among `nodes`, or else the cloud nodes."""
+    boards = [name for name in nodes if name not in site.cloud_nodes]
+    return f"rpiomega up {' '.join(boards)}" if boards else f"rpiomega cloud up {' '.join(nodes)}"

@@ -18,6 +18,7 @@ import traceback
 from collections.abc import Iterator
 from typing import Any
 
+from omega.core.errors import Failure
 from rpiomega.node.board import Board
 from rpiomega.node.errors import Cancelled, StepError
 from rpiomega.node.step import Step
@@ -118,7 +119,7 @@ def _run(board: Board, steps: list[Step[Any]], dry_run: bool) -> int:
         try:
             outcome = _one(step, dry_run)
             result = step.result()
-        except StepError as error:
+        except Failure as error:
             emit("failed", step=name, message=error.message, hint=error.hint)
             return 1
         except Cancelled:

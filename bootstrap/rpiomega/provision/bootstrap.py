@@ -24,6 +24,7 @@ from rpiomega.provision import firewall, keys, prepare, salt_builds, static_addr
 from rpiomega.provision.preflight import Preflight, warn_about_pool
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Builders, Cache
+from rpiomega.provision.tunnel import TunnelSetup
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node, Outcomes
 from rpiomega.remote.session import Session
@@ -46,6 +47,7 @@ class Options:
     renew_identity: bool = False
     reboot: bool = False
     standby: bool = False  # install the master, the only node of the run, and do not start it
+    new_instances: bool = False  # blank cloud nodes are expected: `rpiomega cloud up` has authenticated them
 
 
 class Bootstrap:
@@ -65,6 +67,7 @@ class Bootstrap:
         self.preflight = Preflight(
             self.site, self.pool, session.wait, self.options.new_master, self.options.renew_identity
         )
+        self._remote_minions: dict[str, Minion] = {}  # they start once the tunnel is up
         self._other_firewalls = firewall.OtherNodes(session)
 
     def run(self, bulk: Bulk) -> bool:
@@ -78,9 +81,15 @@ class Bootstrap:
         self._other_firewalls.pending = [name for name in self.site.nodes if name not in bulk.rows]
         self.preflight.open({name: row.log for name, row in bulk.rows.items()})
         finished = bulk.run(self._node, self._stop)
-        if finished and not self.session.dry_run and self.fingerprints and not self.master_fingerprint.exception():
+        has_minions = self.fingerprints or self._remote_minions
+        if finished and not self.session.dry_run and has_minions and not self.master_fingerprint.exception():
+            if self.site.home_nodes != self.site.nodes:
+                TunnelSetup(self.session, bulk).run(self._start_remote_minion)
             self._compare_keys(bulk)
         return finished
+
+    def _start_remote_minion(self, name: str, node: Node) -> None:
+        self.fingerprints[name] = node.step(self._remote_minions[name])
 
     def _stop(self) -> None:
         if not self.master_fingerprint.done():
@@ -105,7 +114,9 @@ class Bootstrap:
         membership = self.preflight.memberships.get(row.name)
         if membership and membership.architecture and not membership.swarm:  # a member has its image already
             upload.check_consul_archive(self.session, membership.architecture)
-        is_master = node is self.site.master
+        if node.cloud and not (self.options.new_instances or (membership and membership.node)):
+            raise NodeError("the set-up of this instance was interrupted", f"rpiomega cloud up {node.name}")
+        is_master, static = node is self.site.master, self.site.network.manage and not node.is_remote
         if is_master and membership:
             warn_about_pool(self.session, membership)
         outcomes = self._run_steps(remote, row, self._first_steps(node))
@@ -116,11 +127,11 @@ class Bootstrap:
         reasons = " and ".join(filter(None, [*(outcome.reboot for outcome in outcomes), renewal_reboot]))
         if reasons:
             row.notes.append(f"reboot needed {reasons}")
-        if self.site.network.manage:
+        if static:
             remote = self._address(remote, row, node)
         if reasons and self.options.reboot and not self.session.dry_run:
             row.start("reboot")
-            remote = reboot(remote, node, self.site.network.manage)
+            remote = reboot(remote, node, static)
             row.notes.remove(f"reboot needed {reasons}")
             row.notes.append(f"rebooted {reasons}")
         inventory = outcomes[ReadInventory].result
@@ -133,7 +144,10 @@ class Bootstrap:
             self._run_steps(remote, row, self._salt(remote, row, inventory.salt, is_master=False))
             fingerprint = self._wait_for_master(row)
         minion = Minion(node.name, self.site.master.address, inventory.salt.kind, fingerprint, self.options.new_master)
-        self.fingerprints[row.name] = self._run_steps(remote, row, [minion])[Minion].result
+        if node.is_remote and not self.session.dry_run:
+            self._remote_minions[row.name] = minion
+        else:
+            self.fingerprints[row.name] = self._run_steps(remote, row, [minion])[Minion].result
 
     def _install_master(self, remote: Remote, row: Row, inventory: Inventory) -> str:
         """Install Salt, the formula and the site file, and start the master; return its fingerprint, "" in standby."""
@@ -167,18 +181,19 @@ class Bootstrap:
 
     def _first_steps(self, node: SiteNode) -> list[Step[Any]]:
         site = self.site
-        nodes = {name: other.address for name, other in site.nodes.items()}
+        # The site's mirrors are usually in the LAN, of which a remote node reaches only the cluster's ports.
+        proxy, index = ("", "") if node.is_remote else (site.sources.apt_proxy, site.sources.pip_index)
         inventory = (
             upload.inventory_step(self.session) if node is site.master else ReadInventory(upload.salt_spec(site))
         )
         return [
-            Hostname(node.name, site.cluster, nodes),
-            AdmitNodes(list(nodes.values())),
+            Hostname(node.name, site.cluster, {name: other.address for name, other in site.home_nodes.items()}),
+            AdmitNodes([other.address for other in site.nodes.values()]),
             Cmdline(),
             ReadIdentity(),
             # Both must precede any step that may install a package.
             Clock(),
-            Sources(site.sources.apt_proxy, site.sources.pip_index, upload.ca_bundle(self.session)),
+            Sources(proxy, index, upload.ca_bundle(self.session)),
             *prepare.steps(site),
             inventory,
         ]

@@ -24,6 +24,12 @@ def conflicts(site: Site, name: str, board: Membership) -> Iterator[tuple[str, s
     client, port = (_valid(board.ssh[0]), f"{board.ssh[-1]}/tcp") if board.ssh else ("", "")
     # A blank board may be reached over IPv6 by its mDNS name. Later connections use its IPv4 address.
     temporary = ":" in client and not board.node
+    if site.nodes[name].is_remote:
+        is_open = port == f"{site.users.port}/tcp" or (port in firewall.allow and firewall.allows(client, port))
+        if client and not is_open:
+            cause = f"the firewall would lock this workstation out of {name}: its SSH port is {port}, not users.port"
+            yield cause, f"add `{port}: [0.0.0.0/0]` to firewall.allow"
+        return
     if client and not temporary and client not in nodes and not firewall.allows(client, port):
         cause = f"firewall.allow would lock this workstation out of {name}: it connects from {client} to {port}"
         yield cause, f"add {client} or its network to firewall.allow, under {port}"

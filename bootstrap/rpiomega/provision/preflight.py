@@ -174,7 +174,7 @@ def _unchanged_nodes(site: Site, master: Membership | None) -> set[str]:
     if not master or served.get("cluster") != site.cluster or not isinstance(nodes, dict):
         return set()
     addresses = {name: entry.get("address") for name, entry in nodes.items() if isinstance(entry, dict)}
-    same = {name for name, node in site.nodes.items() if addresses.get(name) == node.address}
+    same = {name for name, node in site.nodes.items() if node.is_remote or addresses.get(name) == node.address}
     return same.intersection(master.accepted) - {site.master.name}
 
 
@@ -204,9 +204,10 @@ def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: 
             hint += " (then it may be compromised: docs/security.md)"
             yield f"{name} is the master of this cluster, but the site file gives that role to {site.master.name}", hint
         return
-    for removed in nodes if isinstance(nodes, dict) else ():
-        if removed not in site.nodes and removed in data.accepted and removed not in leaving:
-            hint = f"run `rpiomega remove {removed}`, or add the node to the site file again"
+    for removed, entry in nodes.items() if isinstance(nodes, dict) else ():
+        if removed not in site.all_nodes and removed in data.accepted and removed not in leaving:
+            command = "cloud down" if isinstance(entry, dict) and entry.get("cloud") else "remove"
+            hint = f"run `rpiomega {command} {removed}`, or add the node to the site file again"
             yield f"{removed} is not in the site file any more, but the master still has its key", hint
 
 

@@ -38,11 +38,15 @@ def fingerprint(path: Path) -> str:
     return next((word for word in words if word.startswith("SHA256:")), "")
 
 
+def stored(remote: Remote) -> Keys:
+    """Return the host keys that are stored for a board."""
+    config = remote.effective()
+    return keys(ssh_config.known_as(config), remote.files(config))
+
+
 def fingerprints(remote: Remote) -> set[str]:
     """Return the fingerprints ("SHA256:...") of the host keys that are stored for a connected board."""
-    config = remote.effective()
-    stored = keys(ssh_config.known_as(config), remote.files(config))
-    digests = [hashlib.sha256(base64.b64decode(key)).digest() for _, key in stored]
+    digests = [hashlib.sha256(base64.b64decode(key)).digest() for _, key in stored(remote)]
     return {"SHA256:" + base64.b64encode(digest).decode().rstrip("=") for digest in digests}
 
 

@@ -113,8 +113,8 @@ class Board(Remote):
         :raises SshError: another machine has its address
         """
         host, address = self.node.host, self.node.address
-        if not host or host == address:
-            return self._first([address], timeout, errors)
+        if not host or host == address or self.node.is_remote:
+            return self._first(self.destinations, timeout, errors)
         if self._same_key(host, address):
             # The node has moved. Its former address may be free or belong to another machine, so errors there mislead.
             return self._first([address], timeout, errors) or self._first([host], timeout, [])

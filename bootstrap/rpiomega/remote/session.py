@@ -7,7 +7,7 @@ import fnmatch
 import getpass
 import socket
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from functools import cached_property
 from pathlib import Path
 
@@ -19,7 +19,7 @@ from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings, SshError
-from rpiomega.site import Site, load
+from rpiomega.site import Site, instances, load
 from rpiomega.site.load import unknown_node
 
 SITE_FILE = Path("pillar/site.sls")
@@ -70,8 +70,8 @@ class Session:
 
     @cached_property
     def site(self) -> Site:
-        """The validated site file. Raises SiteError."""
-        return load(self.site_file)
+        """The validated site file, with the cloud nodes that are known to have an instance. Raises SiteError."""
+        return instances.located(load(self.site_file))
 
     @property
     def site_option(self) -> str:
@@ -103,6 +103,19 @@ class Session:
         if len(names) > 1:
             raise BadInput(f"{pattern} matches several nodes: {', '.join(names)}", "name a single node")
         return names[0]
+
+    def select_backed_up(self, patterns: Collection[str] = ()) -> list[str]:
+        """Return the result of `select` without the cloud nodes. Raise BadInput if only such nodes match."""
+        selected = self.select(patterns)
+        names = [name for name in selected if name in self.site.backed_up]
+        if not names:
+            raise BadInput(f"cloud nodes have no backups: {', '.join(selected)}", "see docs/how-to/cloud.md")
+        return names
+
+    def require_board(self, name: str, hint: str) -> None:
+        """Raise BadInput with `hint` if a node is remote."""
+        if name in self.site.all_nodes and self.site.all_nodes[name].is_remote:
+            raise BadInput(f"{name} is a remote node", hint)
 
     def require_backups(self) -> None:
         """Raise BadInput unless the site has a backup bucket."""

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from omega.core import git
-from rpiomega.site import checks_backup, locks
+from rpiomega.site import checks_backup, checks_remote, locks
 from rpiomega.site.errors import Problem
 from rpiomega.site.schema import Site
 
@@ -31,7 +31,12 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     :param base: directory of the site file; None skips the check that referenced files exist
     """
     yield from _roles(site)
-    yield from _addresses(site)
+    missing = [name for name, node in site.home_nodes.items() if not node.address]
+    yield from (Problem(("nodes", name, "address"), "missing", "missing", "add this required key") for name in missing)
+    has_lan = bool(site.home_nodes) and not missing
+    if has_lan:
+        yield from _addresses(site)
+    yield from checks_remote.problems(site, ranges(site) if has_lan else {})
     if base:
         yield from _files(site, base)
     yield from _archive_names(site)
@@ -58,6 +63,12 @@ def warnings(site: Site) -> list[str]:
 def address_pools(site: Site) -> list[ipaddress.IPv4Network]:
     """Return the ranges from which overlay networks get their subnets. Docker ignores the host bits of a pool."""
     return [ipaddress.IPv4Network(pool, strict=False) for pool in site.swarm.default_addr_pool or [DEFAULT_POOL]]
+
+
+def ranges(site: Site) -> dict[ipaddress.IPv4Network, str]:
+    """Return the address ranges that the nodes at home use, each with its description."""
+    pools = dict.fromkeys(address_pools(site), "the swarm's address pool")
+    return dict.fromkeys(BRIDGE_NETWORKS, "Docker's bridge network") | pools | {_lan(site): "the LAN"}
 
 
 def pool_warnings(site: Site) -> list[str]:
@@ -88,7 +99,7 @@ def _bridge(site: Site) -> Iterator[str]:
 
 
 def _lan(site: Site) -> ipaddress.IPv4Network:
-    first = next(iter(site.nodes.values()))
+    first = next(iter(site.home_nodes.values()))
     return ipaddress.IPv4Network(f"{first.address}/{site.network.prefix}", strict=False)
 
 
@@ -146,10 +157,10 @@ def _roles(site: Site) -> Iterator[Problem]:
 def _addresses(site: Site) -> Iterator[Problem]:
     owners: dict[str, str] = {}  # address -> node
     destinations: dict[str, str] = {}  # current SSH destination -> node
-    first = next(iter(site.nodes.values()))
+    first = next(iter(site.home_nodes.values()))
     network = _lan(site)
     usable = f"use an address from {network[1]} to {network[-2]}"
-    for name, node in site.nodes.items():
+    for name, node in site.home_nodes.items():
         if name == "localhost":
             yield Problem(("nodes", name), "reserved", "localhost is a reserved name", "rename the node")
         key = ("nodes", name, "address")
@@ -183,7 +194,7 @@ def _addresses(site: Site) -> Iterator[Problem]:
 
 def _host_conflicts(site: Site, owners: dict[str, str]) -> Iterator[Problem]:
     """Yield a problem for each node whose `host` is the future address or name of another node."""
-    for name, node in site.nodes.items():
+    for name, node in site.home_nodes.items():
         owner = owners.get(node.host)
         # Routers and mDNS resolve host names under their own domains: pi-2.local, pi-2.lan, pi-2.fritz.box.
         label = node.host.lower().partition(".")[0]

@@ -11,6 +11,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from omega.core import mask
+from omega.core.wireguard import tunnel_address
 from rpiomega.site import checks
 from rpiomega.site.describe import describe
 from rpiomega.site.document import TOP, Document
@@ -30,7 +31,7 @@ _EXPECTED = {
 
 
 def load(path: Path, files: bool = True) -> Site:
-    """Read and validate a site file.
+    """Read and validate a site file. Its cloud nodes have no instances yet: see `rpiomega.site.instances.located`.
 
     :param files: check that the files it refers to exist; False for a site file from a backup
     :raises SiteError: the file is missing, unreadable or invalid
@@ -59,12 +60,22 @@ def parse(text: str, path: Path, files: bool = True) -> Site:
         problems += [_under_top(problem) for problem in checks.problems(site, path.parent if files else None)]
     if problems or site is None:
         raise SiteError(path, [_with_line(problem, document) for problem in problems])
-    return site
+    return _with_tunnel_addresses(site).with_instances({})
+
+
+def _with_tunnel_addresses(site: Site) -> Site:
+    nodes = {
+        name: node.model_copy(update={"address": node.address or tunnel_address(name, site.wireguard.network)})
+        for name, node in site.nodes.items()
+    }
+    return site.model_copy(update={"nodes": nodes})
 
 
 def unknown_node(site: Site, names: Iterable[str]) -> str:
     """Return an error message for the first of `names` that is not in the site, or "" if all are."""
     for name in names:
+        if name in site.cloud_nodes and name not in site.nodes:
+            return f"{name} has no instance: see `rpiomega cloud --help`"
         if name not in site.nodes:
             return f"{name} is not a node of this site: {_suggestion(name, list(site.nodes))}"
     return ""

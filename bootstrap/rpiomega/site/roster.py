@@ -24,7 +24,8 @@ def roster(site: Site, base: Path, ssh_options: dict[str, str]) -> dict[str, dic
     options = [f"{name}={value}" for name, value in ssh_options.items()]
     if users.known_hosts:
         options.append(_quoted("UserKnownHostsFile=", base / Path(users.known_hosts).expanduser()))
-    return {name: {"host": node.address, **login, "ssh_options": list(options)} for name, node in site.nodes.items()}
+    hosts = {name: node.host if node.is_remote else node.address for name, node in site.nodes.items()}
+    return {name: {"host": host, **login, "ssh_options": list(options)} for name, host in hosts.items()}
 
 
 def _quoted(option: str, path: Path) -> str:

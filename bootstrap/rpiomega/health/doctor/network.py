@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 
+from omega.core import wireguard
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.steps.doctor import BoardFacts
@@ -13,7 +14,8 @@ from rpiomega.site import Node, Site, checks
 
 def address(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     """Check that the board has the site file's address, and that the address is static."""
-    name, assigned = node.name, {item["address"]: item for item in facts.addresses}
+    own = [item for item in facts.addresses if (item["device"] == wireguard.INTERFACE) == node.is_remote]
+    name, assigned = node.name, {item["address"]: item for item in own}
     if node.address not in assigned:
         message = f"has {', '.join(assigned) or 'no address'}, but the site file says {node.address}"
         hint = f"rpiomega bootstrap {name}, or correct the address in the site file"

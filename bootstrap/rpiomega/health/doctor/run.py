@@ -38,7 +38,8 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
         row.start("ssh")
         remote = remotes[row.name] = reach.board(session.pool, site, site.nodes[row.name], row.log, any_mark=True)
         remote.connect(session.wait)
-        facts[row.name] = Node(remote, row.event).step(Examine(site.sources.apt_proxy), dry_run=True)
+        proxy = site.sources.apt_proxy if row.name in site.home_nodes else ""
+        facts[row.name] = Node(remote, row.event).step(Examine(proxy), dry_run=True)
 
     unreachable = session.run(names, examine, quiet=True, all_at_once=True).errors
     probes, untested = _probe_ports(session, remotes, facts)

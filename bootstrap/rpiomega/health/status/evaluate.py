@@ -7,13 +7,13 @@ import time
 from collections.abc import Iterator
 
 from rpiomega.health.doctor import backup, storage
-from rpiomega.health.finding import Finding, apply_hint, ordered
-from rpiomega.health.status import services
+from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
+from rpiomega.health.status import remote, services
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
 
 # Checks that are expected to fail on a node that is switched off or rebooting.
-OFFLINE_CHECKS = ("unreachable", "busy", "swarm", "consul", "salt-minion", "salt-master")
+OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master")
 
 
 def evaluate(cluster: ClusterView) -> list[Finding]:
@@ -32,6 +32,9 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
     ]
     for name in cluster.facts:
         findings += _node(cluster, name)
+    about_remote = list(remote.check(cluster))
+    explained = remote.explained(about_remote)
+    findings = [finding for finding in findings if (finding.node, finding.check) not in explained] + about_remote
     findings = [finding for finding in findings if not _caused_by_maintenance(cluster, finding)]
     # An offline node comes first, because it causes most of the other errors.
     return sorted(ordered([*findings, *_maintenance(cluster)]), key=lambda finding: finding.check != "unreachable")
@@ -89,14 +92,9 @@ def _unreachable(cluster: ClusterView) -> Iterator[Finding]:
         if name in cluster.busy:
             yield Finding(name, "busy", "error", error.message, error.hint)
             continue
-        lost = _is_member(cluster, name) and cluster.may_be_lost(name)
+        lost = cluster.is_member(name) and cluster.may_be_lost(name) and name in cluster.site.home_nodes
         replace = f"; if the board is lost: rpiomega replace {name}" if lost else ""
         yield Finding(name, "unreachable", "error", error.message, error.hint + replace)
-
-
-def _is_member(cluster: ClusterView, name: str) -> bool:
-    """Return whether Consul or the swarm lists a node."""
-    return name in cluster.members or any(node.name == name for node in cluster.swarm_nodes)
 
 
 def _not_bootstrapped(cluster: ClusterView) -> Iterator[Finding]:
@@ -108,13 +106,13 @@ def _not_bootstrapped(cluster: ClusterView) -> Iterator[Finding]:
             message = "SSH reaches a blank board, but the cluster is still in contact with a node of this name"
             hint = "check its `host` and `address` in the site file; after a change of card, wait a minute"
             yield Finding(name, "bootstrap", "error", message, hint)
-        elif _is_member(cluster, name):
+        elif cluster.is_member(name):
             message = "the board is blank, but its predecessor is still a member of the cluster"
             yield Finding(name, "bootstrap", "error", message, f"rpiomega replace {name}")
         else:
             new.append(name)
     if new:
-        hint = "rpiomega up" if len(new) == len(cluster.site.nodes) else f"rpiomega up {' '.join(new)}"
+        hint = "rpiomega up" if len(new) == len(cluster.site.nodes) else up_hint(cluster.site, new)
         yield Finding(new[0], "bootstrap", "error", f"not bootstrapped yet: {', '.join(new)}", hint)
 
 

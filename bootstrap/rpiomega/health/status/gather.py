@@ -7,7 +7,9 @@ from rpiomega.health.status import view
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
+from rpiomega.node.steps.tunnel import ProbeTunnel
 from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
 from rpiomega.site.document import same_settings
@@ -18,9 +20,14 @@ def gather(session: Session, names: list[str], show_progress: bool = True) -> vi
     site = session.site
     facts: dict[str, ClusterStatus] = {}
     backups: dict[str, BackupState] = {}
+    tunnel_failures: dict[str, list[str]] = {}
 
     def query(row: Row) -> None:
-        facts[row.name], backup = _query(session, row)
+        node = session.node(row.name, row)
+        facts[row.name], backup = _query(node, row, bool(site.backup.bucket) and row.name in site.backed_up)
+        if site.nodes[row.name].is_remote and not facts[row.name].blank:
+            probe = ProbeTunnel([other.address for other in site.home_nodes.values()])
+            tunnel_failures[row.name] = node.step(probe, dry_run=True)
         if backup:
             backups[row.name] = backup
 
@@ -29,6 +36,7 @@ def gather(session: Session, names: list[str], show_progress: bool = True) -> vi
     if not bulk.run(query, session.pool.cancel):
         raise Stopped
     cluster = view.compose(site, facts, bulk.errors, backups)
+    cluster.tunnel_failures = tunnel_failures
     served = facts.get(site.master.name, ClusterStatus()).site
     cluster.site_file_differs = bool(served) and not same_settings(
         served, session.site_file.read_text(encoding="utf-8")
@@ -36,9 +44,8 @@ def gather(session: Session, names: list[str], show_progress: bool = True) -> vi
     return cluster
 
 
-def _query(session: Session, row: Row) -> tuple[ClusterStatus, BackupState | None]:
-    node = session.node(row.name, row)
-    backup_steps = [ReadBackupState()] if session.site.backup.bucket else []
+def _query(node: Node, row: Row, has_backups: bool) -> tuple[ClusterStatus, BackupState | None]:
+    backup_steps = [ReadBackupState()] if has_backups else []
     try:
         outcomes = node.steps([ReadClusterStatus(), *backup_steps], dry_run=True)
     except SshError as error:

@@ -71,7 +71,7 @@ def rows(cluster: ClusterView) -> list[dict[str, Any]]:
     If the site has backups, each dict also has `backup` and `proven`.
     """
     result = []
-    for name, node in cluster.site.nodes.items():
+    for name, node in cluster.site.all_nodes.items():
         facts = cluster.facts.get(name, ClusterStatus())
         row = {
             "name": name,
@@ -123,6 +123,8 @@ def _job_cell(facts: BackupState, job: str, success_key: str, result_key: str) -
 
 
 def _swarm_cell(cluster: ClusterView, name: str) -> str:
+    if name not in cluster.site.nodes:
+        return "no instance"
     if name in cluster.busy:
         return "busy"
     if name not in cluster.facts:

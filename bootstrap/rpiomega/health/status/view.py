@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import quorum, rfc3339
+from rpiomega.cloud.inventory import Inventory
 from rpiomega.errors import NodeError, is_busy
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Published, SwarmNode
@@ -75,6 +76,8 @@ class ClusterView:
     record: dict[str, Any] = field(default_factory=dict)  # the swarm's record in Consul
     published: dict[str, Published] = field(default_factory=dict)  # node -> its NodeIDs in Consul
     maintenance: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> its record in Consul
+    inventory: Inventory = field(default_factory=Inventory)  # the instances of the cloud nodes
+    tunnel_failures: dict[str, list[str]] = field(default_factory=dict)  # remote node -> addresses that it cannot reach
     site_file_differs: bool = False  # between the master and the workstation
     now: float = field(default_factory=time.time)  # seconds since 1970
 
@@ -91,6 +94,10 @@ class ClusterView:
         if any(name in self.facts for name in names):
             return True
         return bool(unreachable) and not any(self.seen_alive(name) for name in unreachable)
+
+    def is_member(self, name: str) -> bool:
+        """Return whether Consul or the swarm lists a node."""
+        return name in self.members or any(node.name == name for node in self.swarm_nodes)
 
     def seen_alive(self, name: str) -> bool:
         """Return whether Consul or the swarm is in contact with a node, whatever its SSH connection did."""

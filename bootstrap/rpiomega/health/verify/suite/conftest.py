@@ -14,7 +14,7 @@ import re
 import pytest
 import yaml
 
-from rpiomega.health.verify.suite.desired import docker_settings, read_site
+from rpiomega.health.verify.suite.desired import docker_settings, on_node, read_site
 
 NOT_A_STATE = {"board": "rpiomega bootstrap {node}"}
 FAILED = re.compile(
@@ -92,9 +92,15 @@ def node_name(host, config):
 
 
 @pytest.fixture(scope="session")
-def site(pytestconfig):
+def cluster_settings(pytestconfig):
     """The site file merged over the formula's defaults."""
     return read_site(pytestconfig.getoption("--site"))
+
+
+@pytest.fixture(scope="module")
+def site(cluster_settings, name):
+    """The settings that apply to this node."""
+    return on_node(cluster_settings, name)
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,25 @@ def read_site(path):
     formula = yaml.safe_load((HERE / "defaults.yaml").read_text())
     merged = merge(merge(defaults["site"], formula), site_file)
     merged["nodes"] = {name: merge(defaults["node"], entry) for name, entry in site_file["nodes"].items()}
+    if any(map(is_remote, merged["nodes"].values())):
+        from rpiomega.site import instances, load
+
+        members = instances.located(load(pathlib.Path(path), files=False)).nodes
+        merged["nodes"] = {name: {**merged["nodes"][name], "address": node.address} for name, node in members.items()}
     return merged
+
+
+def is_remote(node):
+    """Return whether an entry of the site's `nodes` describes a remote node."""
+    return bool(node["remote"] or node["cloud"])
+
+
+def on_node(site, name):
+    """Return the settings with the overrides for a node."""
+    node = site["nodes"].get(name)
+    if node and is_remote(node):
+        site = merge(site, site["overrides"]["remote"])
+    return merge(site, site["overrides"]["cloud"]) if node and node["cloud"] else site
 
 
 def docker_settings(site, node):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from rpiomega.health.verify.suite.desired import is_remote
 from rpiomega.node import boot_files, kernel_line
 
 MINION = "rpiomega bootstrap {node}, or on the node: sudo systemctl enable --now salt-minion"
@@ -24,6 +25,8 @@ def test_the_hostname_is_correct(host, name):
 def test_every_node_is_in_the_hosts_file(host, name, site):
     lines = [line.partition("#")[0].split() for line in content(host, "/etc/hosts").splitlines()]
     for other, entry in site["nodes"].items():
+        if is_remote(entry) and other != name:
+            continue
         address = "127.0.1.1" if other == name else entry["address"]
         actual = any(line[:1] == [address] and other in line[1:] for line in lines)
         assert actual, f"/etc/hosts does not map {other} to {address}"

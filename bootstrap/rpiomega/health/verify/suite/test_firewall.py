@@ -4,6 +4,9 @@ import json
 
 import pytest
 
+from omega.core import wireguard
+from rpiomega.health.verify.suite.desired import is_remote
+
 
 @pytest.fixture(scope="module")
 def table(host, site):
@@ -26,7 +29,10 @@ def test_the_firewall_admits_exactly_the_nodes_of_the_site(site, table):
     assert admitted <= addresses, f"admitted, but not in the site file: {', '.join(sorted(admitted - addresses))}"
 
 
-def test_the_firewall_restricts_the_configured_ports(site, table):
+def test_the_firewall_restricts_the_configured_ports(site, node, table):
     chains = [item["chain"]["name"] for item in table if "chain" in item]
     restricted = {name.removeprefix("allow_").replace("_", "/") for name in chains if name.startswith("allow_")}
-    assert restricted == set(site["firewall"]["allow"]), f"restricted: {', '.join(sorted(restricted)) or 'no port'}"
+    public = {"default", f"{site['users']['port']}/tcp", f"{wireguard.PORT}/udp"} if is_remote(node) else set()
+    assert restricted == {*site["firewall"]["allow"], *public}, (
+        f"restricted: {', '.join(sorted(restricted)) or 'no port'}"
+    )

@@ -1,0 +1,203 @@
+"""`rpiomega cloud up` and `down`: create the instances of cloud nodes and join them, or remove and delete them."""
+
+from __future__ import annotations
+
+import ipaddress
+import time
+from collections.abc import Sequence
+
+from omega.core.polling import NotYet, until
+from rpiomega.actions import apply, states
+from rpiomega.actions.managers import connect_manager
+from rpiomega.actions.remove import Removal, RemovalRequest
+from rpiomega.cloud import inventory as inventories
+from rpiomega.cloud.driver import Instance
+from rpiomega.errors import BadInput, NodeError, Refused, about_node
+from rpiomega.node.steps.keys import ReadKeys
+from rpiomega.provision import preflight, upload
+from rpiomega.provision.firstboot import instance as firstboot
+from rpiomega.provision.firstboot.settings import public_keys
+from rpiomega.remote import known_hosts
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
+from rpiomega.remote.session import Session
+from rpiomega.site import checks, instances
+
+START_TIMEOUT = 300.0  # seconds until a new instance runs and has a public address
+POLL_INTERVAL = 2.0
+
+
+class CloudUp:
+    """One run of `cloud up`. `instances`: node -> its instance, as far as they exist."""
+
+    def __init__(self, session: Session, names: Sequence[str]):
+        self.session, self.names = session, list(names)
+        self.instances: dict[str, Instance] = {}
+        self._leftovers: list[Instance] = []  # firewall rules of ended instances
+        self._ended: list[str] = []  # nodes that the cluster still knows from an earlier instance
+        self._keys: list[str] = []
+        self._boards = [session.site.master.name, *names]  # the master serves the site file
+
+    def run(self) -> bool:
+        """Run the phases; return False after a dry run. The same call resumes an interrupted run."""
+        try:
+            return run_phases(self.session, self._phases())
+        except BaseException as error:
+            if self.instances:
+                names = " ".join(self.instances)
+                error.add_note(
+                    f"Instances cost money until `rpiomega cloud down {names}`, or until their lifetime ends."
+                )
+            raise
+
+    def _phases(self) -> list[AnyPhase]:
+        session = self.session
+        return [
+            Phase("Check the cluster and the providers", self._preflight, read_only=True),
+            Phase("Clear ended instances", self._clear, done=lambda: not (self._ended or self._leftovers)),
+            NodePhase("Create the instances", self.names, self._create),
+            apply.bootstrap_phase(session, self._boards, reboot=False, new_instances=True),
+            apply.accept_phase(session, self._boards),
+            Phase("Apply the states", self._apply_states),
+            NodePhase("Run a task", self.names, self._run_task),
+        ]
+
+    def _preflight(self) -> None:
+        """Find all that can be known to fail before anything costs money."""
+        session = self.session
+        providers = inventories.providers_in_use(session.site, self.names)
+        inventory = inventories.survey(session, providers)
+        inventory.require(providers)
+        self.instances = {name: inventory.by_node[name] for name in self.names if name in inventory.by_node}
+        self._leftovers = [item for item in inventory.all if item.state == "ended" and item.node in self.names]
+        new = [name for name in self.names if name not in self.instances]
+        for name in self.names:
+            with about_node(name):
+                session.say(f"{name}: {self._check_new(name) if name in new else self._check_existing(name)}")
+        self._keys = public_keys(session.site, session.site_file.parent, None)
+        master = session.master()
+        with about_node(session.site.master.name):
+            membership = preflight.membership(master.remote)
+            for error, _ in preflight.refusals(session.site, {session.site.master.name: membership}).values():
+                raise error
+        apply.require_bootstrapped(session, list(session.site.home_nodes), membership)
+        keys = master.step(ReadKeys(dict.fromkeys(new, "")), dry_run=True)
+        self._ended = [name for name in new if keys[name]]
+
+    def _check_new(self, name: str) -> str:
+        site = self.session.site
+        cloud = site.cloud_nodes[name]
+        offer = inventories.connect(self.session, cloud.provider).preflight(cloud)
+        upload.check_consul_archive(self.session, offer.architecture)
+        in_use = checks.ranges(site) | {ipaddress.IPv4Network(site.wireguard.network, strict=False): "the tunnel"}
+        for subnet in map(ipaddress.IPv4Network, offer.networks):
+            for network, description in in_use.items():
+                if subnet.overlaps(network):
+                    cause = f"the subnet {subnet} in {cloud.location} overlaps {description} {network}"
+                    raise Refused("overlap", cause, "choose another region, or change that range")
+        kind = f"{cloud.type} spot instance" if cloud.spot else cloud.type
+        return f"new {kind} ({offer.architecture}) at {cloud.provider} in {cloud.location}, lifetime {cloud.lifetime}"
+
+    def _check_existing(self, name: str) -> str:
+        instance = self.instances[name]
+        if instance.state == "stopped":
+            raise Refused("stopped", f"the instance {instance.id} is stopped", f"rpiomega cloud down {name}")
+        return f"keeping {instance.id} ({instance.type}) in {instance.location}, {instance.remaining()}"
+
+    def _clear(self) -> None:
+        for name in self._ended:
+            with about_node(name):
+                self.session.say(f"{name}: removing its ended instance from the cluster")
+                removal = Removal(self.session, RemovalRequest(name, force_dead=True, cloud=True))
+                for phase in removal.phases():
+                    if not phase.done():
+                        phase.run()
+        for leftover in self._leftovers:
+            inventories.connect(self.session, leftover.provider).delete(leftover)
+
+    def _create(self, row: Row) -> None:
+        session, name = self.session, row.name
+        cloud, known = session.site.cloud_nodes[name], self.instances.get(name)
+        provider, location = (known.provider, known.location) if known else (cloud.provider, cloud.location)
+        client = inventories.connect(session, provider)
+        if not known:
+            row.start("create")
+            client.create(firstboot.spec(session.site, name, self._keys))
+
+        def started() -> Instance:
+            for instance in client.list(location):
+                if instance.node == name and instance.state != "ended":
+                    self.instances[name] = instance
+                    if instance.state == "running" and instance.address:
+                        return instance
+                    raise NotYet(f"{instance.id} is {instance.state}")
+            raise NotYet("the provider does not list it")
+
+        row.start("starting")
+        late = NodeError(f"the instance has not started within {START_TIMEOUT:.0f} s", "see `rpiomega cloud list`")
+        instance = until(started, START_TIMEOUT, pause=POLL_INTERVAL, failure=late, sleep=session.pool.rest)
+        firstboot.first_contact(session.pool, instance, row, is_new=not known)
+        inventories.remember(session, instance)
+
+    def _apply_states(self) -> None:
+        """Apply the highstate on the new nodes, and on the managers, which admit them."""
+        session, started = self.session, time.monotonic()
+        run = apply.Apply(session, session.select([*self._boards, *(node.name for node in session.site.managers)]))
+        run.check()
+        run.apply()
+        states.print_result(session, run.results, started)
+
+    def _run_task(self, row: Row) -> None:
+        _, manager = connect_manager(self.session)
+        row.start("task")
+        if not manager.call("swarm.probe_node", node=row.name, detach=True)["task"]:
+            row.notes.append("no task was run, because of the node's `availability`")
+
+
+def down(session: Session, name: str, force: bool) -> bool:
+    """Remove a cloud node from the cluster, and delete its instance; return False if nothing was changed on purpose.
+
+    :param force: delete the instance first, even if it has data or the cluster is unreachable
+    :raises BadInput: neither the site file nor a provider knows such a cloud node
+    :raises Refused: ``data``: the node has the only copy of a service's data
+    """
+    session.require_confirmable()
+    in_file = name in session.site.cloud_nodes
+    providers = inventories.providers_in_use(session.site, [name])
+    inventory = inventories.survey(session, providers) if in_file else inventories.survey(session)
+    inventory.require(providers)
+    doomed = [instance for instance in inventory.all if instance.node == name]
+    if not in_file and (name in session.site.nodes or not doomed):
+        hint = f"`rpiomega cloud list` shows the instances; `rpiomega remove {name}` removes other nodes"
+        raise BadInput(f"{name} is not a cloud node", hint)
+    has_ended = all(instance.state == "ended" for instance in doomed)
+    removal = Removal(session, RemovalRequest(name, force_dead=force or has_ended, cloud=True))
+    title = "Delete the instance, its disk and its firewall rule"
+    delete = Phase(title, lambda: _delete(session, doomed), done=lambda: not doomed)
+    try:
+        with about_node(name):
+            phases = [delete, *removal.phases()] if force else removal.phases(after_leaving=[delete])
+            return run_phases(session, phases, confirm=True)
+    except NodeError as error:
+        if doomed and not force:
+            error.add_note(f"To delete the instance regardless: rpiomega cloud down {name} --force")
+        raise
+
+
+def delete_orphans(session: Session, orphans: list[Instance]) -> bool:
+    """Delete instances after a confirmation, without contacting the cluster; return whether they were deleted."""
+    title = "Delete these instances, their disks and their firewall rules"
+    return run_phases(session, [Phase(title, lambda: _delete(session, orphans))], confirm=True)
+
+
+def _delete(session: Session, doomed: list[Instance]) -> None:
+    """Delete instances, and remove each from the list once it is gone."""
+    while doomed:
+        instance, cluster = doomed[0], session.site.cluster
+        inventories.connect(session, instance.provider).delete(instance)
+        if instance.address:  # the provider gives the address to another customer
+            known_hosts.replace(session.pool.remote([instance.address]), [])
+            cached = instances.read(cluster)
+            instances.write(cluster, {name: item for name, item in cached.items() if item.address != instance.address})
+        session.say(f"{instance.node}: deleted {instance.id or 'its firewall rule'} in {instance.location}")
+        doomed.pop(0)
