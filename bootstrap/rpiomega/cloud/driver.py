@@ -111,11 +111,10 @@ def load(provider: str, cluster: str, sleep: Callable[[float], object]) -> Drive
     """Return the driver of a provider.
 
     :param sleep: pauses between two polls; may raise to cancel a wait
-    :raises CloudError: ``no_sdk``; ``no_credentials``
+    :raises CloudError: ``no_sdk``; ``no_credentials``; ``credentials`` if they cannot be read
     """
     try:
-        module = importlib.import_module(f"rpiomega.cloud.{provider}")
+        return importlib.import_module(f"rpiomega.cloud.{provider}").connect(cluster, sleep)
     except ModuleNotFoundError as error:
         cause = f"the provider {provider} needs the package `{error.name}`"
         raise CloudError("no_sdk", cause, f"in the checkout: pip install -e '.[{provider}]'") from None
-    return module.connect(cluster, sleep)
