@@ -13,7 +13,7 @@ from omega.core import execution
 from omega.core import pillar as salt_pillar
 from omega.services import pinning
 from omega.site import nodes as site_nodes
-from omega.swarm import api, minion, recover, tokens
+from omega.swarm import api, minion, probe, recover, tokens
 from omega.swarm import removal as swarm_removal
 from omega.swarm.member import roles
 from omega.swarm.member import run as member_run
@@ -217,6 +217,32 @@ def reconcile_nodes():
             return {"result": False, **done, "changes": changes, "comment": comment}
         comments.append(comment)
     return {"result": True, **done, "changes": changes, "comment": "\n".join(dict.fromkeys(comments))}
+
+
+@execution.errors_of_node
+def probe_node(node, timeout=300):
+    """
+    Verify that a node runs tasks; on a manager. `rpiomega cloud up` ends with this call.
+
+    The node list is reconciled first, which labels and activates a new remote node. Then a one-off job runs
+    `consul version` on the node, from the Consul image that every node has. The job is always removed.
+
+    :param node: the node's name
+    :param timeout: seconds to wait for the task
+    :return: dict: task (its ID; "" if the site file pauses or drains the node), seconds (the duration of the call)
+    :raises CommandExecutionError: the node is not ready and active within 60 s; the task fails or times out; otherwise
+        as `swarm.promote_waiting`
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt -t 360 rpiomega-master swarm.probe_node cloud-1
+    """
+    site = _newest_site()
+    defaults = __salt__["slsutil.renderer"]("salt://rpiomega/site.yaml", default_renderer="yaml")["site"]
+    image = (site.get("consul") or {}).get("image") or defaults["consul"]["image"]
+    return probe.probe_node(_engine(), _store(), site, str(node), image, float(timeout))
 
 
 @execution.errors_of_node

@@ -13,9 +13,9 @@ from omega.services.rebalance import Rebalance
 from omega.services.volume.move import VolumeMove, Workstation
 from omega.services.volume.restart import restart_abandoned
 from omega.site import nodes as site_nodes
+from omega.swarm import confinement, minion, owner
 from omega.swarm import maintenance as swarm_maintenance
-from omega.swarm import minion, owner
-from omega.swarm.nodes.labels import ACTIVE
+from omega.swarm.nodes.labels import ACTIVE, HELD, MAINTENANCE, REMOTE
 from omega.swarm.stack.tasks import restart_stopped
 
 __virtualname__ = "swarm"
@@ -139,7 +139,8 @@ def end_maintenance():
     restarted services are those of an abandoned volume move, those whose missing data has been restored, and those of
     the site's stacks with `restart_policy: on-failure` that a reboot stopped after more than an hour of uptime.
 
-    If an active node has another node's hostname, this also calls `swarm.reconcile_nodes`, which drains that node.
+    This also calls `swarm.reconcile_nodes` if an active node has another node's hostname, if a service must be kept off
+    the remote nodes, or if a new remote node can be activated.
 
     :return: the names of the nodes that are back in service
     :raises CommandExecutionError: the engine or Consul is unreachable
@@ -152,7 +153,7 @@ def end_maintenance():
     """
     engine, store = _engine(), _store()
     try:
-        if _has_stolen_hostname(engine, store):
+        if _needs_reconciling(engine, store):
             __salt__["swarm.reconcile_nodes"]()
         restart_abandoned(engine, store)
         if engine.local().control:
@@ -164,12 +165,20 @@ def end_maintenance():
     return ended
 
 
-def _has_stolen_hostname(engine, store):
-    """Return whether this is a manager, and an active entry has the hostname of a node that does not claim it."""
+def _needs_reconciling(engine, store):
+    """Return whether this is a manager, and the node list or a service must be changed before the next apply."""
     if not engine.local().control:
         return False
-    published, site = store.snapshot().published, site_nodes.nodes(salt_pillar.site(__pillar__))
-    return any(node.availability == ACTIVE and owner.impersonated(published, node, site) for node in engine.nodes())
+    published, site, nodes = store.snapshot().published, salt_pillar.site(__pillar__), engine.nodes()
+    names = site_nodes.nodes(site)
+    if any(node.availability == ACTIVE and owner.impersonated(published, node, names) for node in nodes):
+        return True
+    # The minion's pillar may be older than a remote node, so the node's label counts too.
+    remote = {*site_nodes.remote(site), *(node.hostname for node in nodes if REMOTE in node.labels)}
+    services = confinement.read_plan(engine, nodes, remote)
+    labels = [node.labels for node in nodes if node.hostname in remote and MAINTENANCE not in node.labels]
+    awaits_activation = any(HELD in own or REMOTE not in own for own in labels)
+    return bool(services.confine) or (awaits_activation and not services.blocked)
 
 
 def _stacks():

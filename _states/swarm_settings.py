@@ -19,13 +19,16 @@ def cluster(
     The first manager makes the change and the others find nothing to do. The state does nothing on a worker, and only
     warns while Consul has no leader.
 
+    If the site has remote nodes, the state also re-creates the ingress network with the tunnel's MTU, unless a service
+    uses it. It warns about each overlay network that reaches remote nodes with a larger MTU.
+
     :param name: name of the cluster; informational. Docker always names the swarm `default`
     :param task_history: number of finished tasks to keep per service slot; -1 keeps all
     :param election_tick: seconds without a heartbeat of the Raft leader before an election; at least 2
     :param dispatcher_heartbeat: interval of the nodes' heartbeats, such as "5s"
     :param cert_expiry: lifetime of node certificates, such as "90d"; at least one hour
     :param default_addr_pool: as for `swarm.initialized`; immutable, so a difference is only a warning
-    :return: state return; changes maps each setting to {old, new}
+    :return: state return; changes maps each setting, and `ingress MTU`, to {old, new}
 
     .. code-block:: yaml
 

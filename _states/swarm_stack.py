@@ -1,5 +1,6 @@
 """States for Docker Swarm stacks. They are part of the state module `swarm`: see swarm.py."""
 
+from omega.core import pillar as salt_pillar
 from omega.services import pinning
 from omega.swarm import minion, returns
 from omega.swarm.stack import run as stack_run
@@ -32,6 +33,10 @@ def stack(
     A service with a local volume or a writable bind mount is pinned to the node that has its data. A
     stopped service with `restart_policy: on-failure` is restarted.
 
+    If the site has remote nodes, a service runs there only if it has the label `rpiomega.remote: allow`, or a
+    constraint that selects remote nodes. A service that waits for an unavailable remote node is a warning, not a
+    failure. New overlay networks get the tunnel's MTU.
+
     :param name: the stack's name: lower-case letters, digits, - and _
     :param compose: a compose file, or a list in which later files override earlier ones. Each is a path on the manager,
         a file on the master (`salt://a/b.yml` or `a/b.yml`), or inline content as a mapping. Relative paths start at
@@ -59,9 +64,9 @@ def stack(
     options.update(env=env, wait=wait, timeout=timeout, docker=docker, home=home)
 
     def create_operation():
-        engine, store = _engine(), _store()
-        placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store))
-        return stack_run.StackDeployment(engine, store, name, compose, _fetch, placement, **options)
+        engine, store, site = _engine(), _store(), salt_pillar.site(__pillar__)
+        placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store), site)
+        return stack_run.StackDeployment(engine, store, name, compose, _fetch, placement, site=site, **options)
 
     return returns.run_state(__opts__, name, create_operation)
 
@@ -81,7 +86,8 @@ def stack_absent(name, timeout=300):
         web:
           swarm.stack_absent: []
     """
-    return returns.run_state(__opts__, name, lambda: stack_run.StackRemoval(_engine(), _store(), name, timeout))
+    site = salt_pillar.site(__pillar__)
+    return returns.run_state(__opts__, name, lambda: stack_run.StackRemoval(_engine(), _store(), name, timeout, site))
 
 
 def _fetch(source, path):

@@ -17,9 +17,13 @@ from dockerds import Dockerds, missing
 from swarm_minion import Minion
 from swarm_site import Site, until
 
+from omega.consul import client as consul_client
+from omega.core import overlay_mtu, remote_placement
 from omega.core.service_data import BIND, HERE, MISSING, VOLUME, Data
 from omega.services import view
-from omega.swarm.api import Engine
+from omega.swarm import ingress, probe
+from omega.swarm.api import Engine, SwarmError
+from omega.swarm.record import Store
 from rpiomega.node.steps import services
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
@@ -159,6 +163,92 @@ def test_an_apply_restarts_a_service_that_swarm_considers_complete(swarm):
     assert list(swarm.deploy("d", stack, test=True)["changes"]) == ["task of d_server"]
     assert list(swarm.deploy("d", stack)["changes"]) == ["task of d_server"]
     assert swarm.nodes("d_server") == ["pi2"]
+
+
+@pytest.fixture
+def remote(swarm):
+    """Make pi3 a remote node that has just joined, and yield the manager's Store."""
+    node_id = swarm.engine.find("pi3").id
+    swarm.site.set_node("pi3", remote=True)
+    swarm.engine.update_node(node_id, lambda spec: {**spec, "Availability": "drain"})
+    yield Store(consul_client.connect(swarm.site.consul_url, swarm.site.tokens["pi1"]), "pi1")
+    swarm.site.set_node("pi3", remote=None)
+    swarm.engine.update_node(node_id, lambda spec: {**spec, "Availability": "active", "Labels": {}})
+
+
+def test_the_ingress_network_is_recreated_for_the_tunnel_even_after_an_interruption(swarm, remote, monkeypatch):
+    def current(node="pi1"):
+        return [item for item in swarm.daemons[node].client().api.networks() if item["Ingress"]]
+
+    def interrupted(self, request):
+        raise KeyboardInterrupt
+
+    (before,) = current()
+    change = {"ingress MTU": {"old": 1500, "new": 1380}}
+    assert swarm.minion.state("swarm.cluster", "omega", test=True)["changes"] == change
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(Engine, "create_network", interrupted)
+        swarm.minion.state("swarm.cluster", "omega")
+    assert not current()
+    assert swarm.minion.state("swarm.cluster", "omega")["changes"] == change
+    (after,) = current()
+    assert (overlay_mtu.of_network(after), after["IPAM"]["Config"]) == (1380, before["IPAM"]["Config"])
+    assert swarm.minion.state("swarm.cluster", "omega")["changes"] == {}
+    assert remote.client.get(ingress.REMOVED) is None
+    until(lambda: list(map(overlay_mtu.of_network, current("pi2"))) == [1380], 60, "a worker to use the new network")
+
+
+def test_a_remote_node_runs_only_the_services_that_ask_for_it(swarm, remote):
+    def tasks():
+        return {task["ID"] for task in swarm.engine.listed("tasks") if task["DesiredState"] == "running"}
+
+    services = {"db": {"volumes": ["db:/data"]}, "agent": {"deploy": {"mode": "global"}}}
+    swarm.site.set_node("pi3", remote=None)
+    swarm.deploy("r", compose(["db"], **services))
+    before = tasks()
+    swarm.site.set_node("pi3", remote=True)
+    assert swarm.minion.state("swarm.nodes_managed", "omega", test=True)["result"] is None
+    changes = swarm.minion.state("swarm.nodes_managed", "omega")["changes"]
+    assert sorted(changes["confined to home nodes"]) == ["r_agent", "r_db"]
+    assert changes["pi3"]["availability"] == {"old": "drain", "new": "active"}
+    assert swarm.deploy("r", compose(["db"], **services))["changes"] == {}
+
+    only_remote = {"placement": {"constraints": [f"node.labels.{remote_placement.LABEL} == true"]}}
+    web = {"networks": ["default"], "deploy": {**only_remote, "endpoint_mode": "dnsrr"}}
+    stack = compose(["db"], **services, web=web)
+    assert "warnings" not in swarm.deploy("r", stack)
+    assert (swarm.nodes("r_web"), swarm.nodes("r_agent")) == (["pi3"], ["pi1", "pi2"])
+    assert before < tasks(), "no task was restarted"
+    (container,) = swarm.daemons["pi3"].client().containers.list(filters={"name": "r_web"})
+    mtu = container.exec_run(["/bin/sh", "-c", "read mtu < /sys/class/net/eth0/mtu; exit $((mtu != 1330))"])
+    assert mtu.exit_code == 0, "the engine subtracts VXLAN's 50 bytes"
+
+    swarm.daemons["pi3"].stop(signal.SIGKILL)
+    try:
+        until(lambda: not swarm.engine.find("pi3").ready, 120, "the node to be down")
+        (warning,) = swarm.deploy("r", stack)["warnings"]
+        assert "r_web" in warning and "pi3" in warning
+        assert swarm.minion.state("swarm.stack_absent", "r", timeout=60)["result"]
+    finally:
+        swarm.daemons["pi3"].start()
+        until(lambda: swarm.engine.find("pi3").ready, 120, "the node to be back")
+
+
+def test_the_probe_activates_a_node_runs_a_task_and_removes_it(swarm, remote):
+    def run(image):
+        return probe.probe_node(swarm.engine, remote, swarm.site.pillar["rpiomega"], "pi3", image, 120)
+
+    api = swarm.daemons["pi3"].client(timeout=60).api
+    api.import_image_from_data(tiny_image.root(bin_consul="/bin/true"), stack_site.REPOSITORY, "probe")
+    assert run(f"{stack_site.REPOSITORY}:probe")["task"]
+    with pytest.raises(SwarmError, match="No such image"):
+        run(f"{stack_site.REPOSITORY}:missing")
+    assert swarm.engine.services() == []
+    swarm.site.set_node("pi3", availability="pause")
+    try:
+        assert run("unused")["task"] == ""
+    finally:
+        swarm.site.set_node("pi3", availability=None)
 
 
 def test_a_database_waits_for_its_dead_node_and_for_its_data_on_the_replacement(swarm):

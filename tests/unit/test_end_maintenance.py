@@ -7,8 +7,10 @@ from unittest.mock import MagicMock
 import pytest
 from salt.exceptions import CommandExecutionError
 
+from omega.core.remote_placement import CONFINEMENT
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
+from omega.swarm.nodes.labels import HELD, REMOTE
 from omega.swarm.record import Membership
 
 MODULE = Path(__file__).parents[2] / "_modules" / "swarm_tasks.py"
@@ -29,7 +31,7 @@ def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(module, m
     def restart_abandoned(engine, store):
         raise SwarmError("refused", "service db: its label cannot be read")
 
-    monkeypatch.setattr(module, "_has_stolen_hostname", lambda engine, store: False)
+    monkeypatch.setattr(module, "_needs_reconciling", lambda engine, store: False)
     monkeypatch.setattr(module, "_engine", lambda: None)
     monkeypatch.setattr(module, "_store", lambda: None)
     monkeypatch.setattr(module, "restart_abandoned", restart_abandoned)
@@ -55,3 +57,22 @@ def test_the_schedule_reconciles_the_nodes_if_a_hostname_is_stolen(module, monke
         monkeypatch.setattr(module, name, MagicMock())
     module.end_maintenance()
     assert reconcile.call_count == calls
+
+
+@pytest.mark.parametrize(
+    ("labels", "constraints", "due"),
+    [
+        ({REMOTE: "true"}, [], True),
+        ({REMOTE: "true"}, [CONFINEMENT], False),
+        ({REMOTE: "true", HELD: "drain:active"}, [CONFINEMENT], True),
+        ({}, [], False),
+    ],
+)
+def test_the_schedule_confines_services_and_activates_remote_nodes(module, labels, constraints, due):
+    engine = MagicMock()
+    engine.nodes.return_value = [Node("id", "vps", "worker", "drain", "ready", labels=labels)]
+    spec = {"Name": "web", "Mode": {"Replicated": {}}, "TaskTemplate": {"Placement": {"Constraints": constraints}}}
+    engine.services.return_value = [{"ID": "web", "Spec": spec}]
+    module.__pillar__ = {}  # older than the remote node
+    assert module._needs_reconciling(engine, MagicMock()) == due
+    assert engine.services.called == bool(labels)

@@ -65,6 +65,12 @@ def constraints_of(spec: Mapping[str, Any]) -> list[str]:
     return list((spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or [])
 
 
+def values(spec: Mapping[str, Any], key: str, operator: str) -> set[str]:
+    """Return the values, in lower case, with which a service's constraints compare a key such as node.hostname."""
+    parsed = filter(None, map(_CONSTRAINT.match, constraints_of(spec)))
+    return {match[3].casefold() for match in parsed if match[1].casefold() == key and match[2] == operator}
+
+
 def pinned_by_user(spec: Mapping[str, Any], nodes: Iterable[Mapping[str, Any]]) -> bool:
     """
     Return whether the owner has pinned a service to one node.

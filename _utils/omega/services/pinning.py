@@ -25,7 +25,7 @@ from omega.services import placement
 from omega.services.placement import ServiceGroup, Spec, Survey
 from omega.services.view import SwarmView, read_view
 from omega.site import nodes as site_nodes
-from omega.swarm import maintenance, owner
+from omega.swarm import confinement, maintenance, owner
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.record import PREFIX, Store
 
@@ -40,7 +40,7 @@ class Peers:
     """
     The nodes that a manager can query.
 
-    :param names: the nodes' names; in masterless mode, only the manager itself
+    :param names: the names of the nodes at home; in masterless mode, only the manager itself
     :param call: takes (names, function, items); returns {name: result} of the nodes that responded
     """
 
@@ -71,7 +71,9 @@ class Peers:
             return results
 
         masterless = opts.get("file_client") == "local"
-        return cls([opts["id"]] if masterless else list(site_nodes.nodes(salt_pillar.site(pillar))), call)
+        entries = site_nodes.nodes(salt_pillar.site(pillar))
+        at_home = [name for name, entry in entries.items() if not site_nodes.is_remote(entry)]
+        return cls([opts["id"]] if masterless else at_home, call)
 
 
 class Pinning:
@@ -79,10 +81,11 @@ class Pinning:
     The placement of one stack's services. Implements `omega.swarm.stack.run.Placement`.
 
     :param engine: a manager's engine
+    :param site: the pillar's `rpiomega`
     """
 
-    def __init__(self, engine: Engine, store: Store, peers: Peers) -> None:
-        self.engine, self.store, self.peers = engine, store, peers
+    def __init__(self, engine: Engine, store: Store, peers: Peers, site: dict[str, Any]) -> None:
+        self.engine, self.store, self.peers, self.site = engine, store, peers, site
         self.warnings: list[str] = []
         self._view: SwarmView  # set by `plan`
         self._unplaced: list[ServiceGroup] = []
@@ -95,12 +98,13 @@ class Pinning:
         Determine the constraints for `pinned`, without contacting other nodes.
 
         :param specs: the services' specs, as the Docker CLI sends them
-        :raises SwarmError: "refused" for an invalid data label or constraint
+        :raises SwarmError: "refused" for an invalid label or constraint
         """
-        view, specs = read_view(self.engine), [placement.with_named_volumes(spec) for spec in specs]
+        view, specs = read_view(self.engine), [self._confined(placement.with_named_volumes(spec)) for spec in specs]
         for spec in specs:
             placement.check_label(spec)
             placement.check_constraints(spec, view)
+        remote_warnings = [placement.check_remote(spec, self.site) for spec in specs]
         groups = placement.groups(specs, view)
         long_running = [spec for spec in specs if not any("Job" in mode for mode in spec["Mode"])]
         self.warnings = [
@@ -109,6 +113,7 @@ class Pinning:
             for data in service_data.of_service(spec)
             if not data.source
         ]
+        self.warnings += filter(None, remote_warnings)
         self._pins = {name: data for group in groups for name, data in group.pins.items()}
         self._labels, self._to_create = {}, {}
         self._view, self._unplaced = view, [group for group in groups if not placement.is_placed(group, view)]
@@ -134,9 +139,12 @@ class Pinning:
         return changes
 
     def pinned(self, spec: Spec) -> Spec:
-        """Return the spec to deploy: with named volumes, container labels and the constraints for its data."""
+        """Return the spec to deploy: with named volumes, container labels and the constraints for its nodes."""
         spec = placement.with_container_labels(placement.with_named_volumes(spec))
-        return placement.pinned(spec, self._pins.get(spec["Name"], ()))
+        return placement.pinned(self._confined(spec), self._pins.get(spec["Name"], ()))
+
+    def _confined(self, spec: Spec) -> Spec:
+        return confinement.confined(spec, site_nodes.remote(self.site))
 
     def prepare(self) -> None:
         """Create the planned directories and set the labels. Raise SwarmError if a node does not confirm its part."""

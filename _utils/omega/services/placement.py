@@ -12,12 +12,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import constraints, dockerd, service_data
+from omega.core import constraints, dockerd, remote_placement, service_data
 from omega.core.constraints import constraints_of
 from omega.core.service_data import ANONYMOUS, BIND, DISPOSABLE, HERE, LABEL, MISSING, SHARED, VOLUME, Data
 from omega.docker.local_data import DATA
 from omega.services import scheduler
 from omega.services.view import Service, SwarmView
+from omega.site import nodes as site_nodes
 from omega.swarm import maintenance
 from omega.swarm.api import MANAGER, SwarmError
 
@@ -116,6 +117,34 @@ def check_label(spec: Spec) -> None:
             continue
         hint = f"write `{DISPOSABLE}`, `{SHARED}`, or `{DISPOSABLE}:PATH, {SHARED}:PATH` with container paths"
         raise SwarmError("refused", f"label {LABEL}: {problem}", hint, f"service {spec['Name']}")
+
+
+def check_remote(spec: Spec, site: dict[str, Any]) -> str:
+    """
+    Check a service's request for remote nodes; return a warning about its local data, or "".
+
+    :param site: the pillar's `rpiomega`; nothing is checked if it has no remote node
+    :raises SwarmError: "refused" for an unknown label value, or if Swarm would choose a remote node for local data
+    """
+    remote, label, subject = site_nodes.remote(site), remote_placement.LABEL, f"service {spec['Name']}"
+    if not remote:
+        return ""
+    value = service_data.owner_labels(spec).get(label)
+    if value not in (None, remote_placement.ALLOW):
+        hint = f"write `{remote_placement.ALLOW}`, or remove the label to keep the service at home"
+        raise SwarmError("refused", f"label {label}: unknown value {value!r}", hint, subject)
+    data = ", ".join(map(str, service_data.of_service(spec)))
+    if not data:
+        return ""
+    exempt = f"if the data may be lost, label the service `{LABEL}: {DISPOSABLE}`"
+    if node := remote_placement.pinned_node(spec, remote):
+        if not site["nodes"][node].get("cloud"):
+            return ""
+        return f"{subject}: its {data} on {node} has no backup, and is deleted with the instance; {exempt}"
+    if remote_placement.requires_label(spec):
+        hint = f"choose its node with the constraint `node.hostname == NODE`, or {exempt}"
+        raise SwarmError("refused", f"it may run on any remote node, but has local data: {data}", hint, subject)
+    return f"{subject} stays at home despite `{label}: {value}`, because of its {data}; {exempt}" if value else ""
 
 
 def check_constraints(spec: Spec, view: SwarmView) -> None:

@@ -211,6 +211,14 @@ class Engine:
 
         return self._call(what, send, explain=False)
 
+    def create_service(self, spec: dict[str, Any]) -> None:
+        """Create a service from its decoded spec; managers only."""
+        self._post(f"creating service {spec['Name']}", "/services/create", spec)
+
+    def create_network(self, request: dict[str, Any]) -> None:
+        """Create a network. `request` is the decoded body of POST /networks/create."""
+        self._post(f"creating network {request['Name']}", "/networks/create", request)
+
     def init(self, address: str, availability: str = "", address_pool: Sequence[str] = ()) -> None:
         """
         Initialise a new swarm with this node as its first manager.

@@ -6,6 +6,9 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
+from omega.core.errors import line
+from omega.site import nodes as site_nodes
+from omega.swarm import ingress
 from omega.swarm.api import Engine, LocalNode, SwarmError, describe
 from omega.swarm.manager import ManagerRun
 from omega.swarm.record import Store
@@ -96,6 +99,8 @@ class SettingsRun(ManagerRun):
         else:
             before, after = self.engine.update_swarm(lambda spec: merged(spec, self.desired))
         self.changes = differences(before, after)
+        if remote := site_nodes.remote(self.site):
+            self._fit_networks(remote, test)
         pool = swarm.get("DefaultAddrPool") or []
         if self.address_pool and set(self.address_pool) != set(pool):
             self.warnings.append(
@@ -107,3 +112,11 @@ class SettingsRun(ManagerRun):
         if test:
             return None, f"{self.store.node} would change: {', '.join(self.changes)}"
         return True, f"{self.store.node} changed: {', '.join(self.changes)}"
+
+    def _fit_networks(self, remote: Collection[str], test: bool) -> None:
+        """Fit an unused ingress network to the tunnel, and warn about the networks that the owner must re-create."""
+        mtu = site_nodes.tunnel_mtu(self.site)
+        if change := ingress.fit(self.engine, self.store, mtu, test):
+            self.changes["ingress MTU"] = change
+        oversized = ingress.oversized_networks(self.engine, remote, mtu)
+        self.warnings += [line(network.message, network.hint) for network in oversized if network.services]

@@ -12,7 +12,7 @@ from omega.site import nodes as site_nodes
 from omega.swarm import check
 from omega.swarm.api import MANAGER, WORKER, Engine, SwarmError
 from omega.swarm.member.facts import MemberFacts, MemberSpec
-from omega.swarm.nodes.labels import KEEP
+from omega.swarm.nodes.labels import DRAIN, KEEP
 from omega.swarm.waits import StepFailed
 
 if TYPE_CHECKING:
@@ -92,6 +92,8 @@ def member_spec(
         raise SwarmError("refused", f"no address for {node}: rpiomega:nodes:{node}:address of the site's pillar")
     # Sent with the join, so that a drained or paused node gets no task before a manager sets its availability.
     availability = entry.get("availability") or KEEP
+    if site_nodes.is_remote(entry):
+        availability = DRAIN  # until a manager has labelled it: see omega.swarm.nodes.labels.admit_remote
     return MemberSpec(node, role, str(address), managers, "" if availability == KEEP else availability, **options)
 
 

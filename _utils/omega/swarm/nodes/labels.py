@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any
 
+from omega.core import remote_placement
 from omega.core.service_data import MISSING, is_node_label
 from omega.site import nodes as site_nodes
 
@@ -18,7 +19,8 @@ if TYPE_CHECKING:
 GIVEN = "rpiomega.given"  # names of the labels that came from the site file, separated by spaces
 HELD = "rpiomega.held"  # "<current availability>:<previous availability>" of a node that rpiomega paused or drained
 MAINTENANCE = "rpiomega.maintenance"  # the NodeID of a node in maintenance: see omega.swarm.maintenance
-OWN = (GIVEN, HELD, MAINTENANCE)
+REMOTE = remote_placement.LABEL
+OWN = (GIVEN, HELD, MAINTENANCE, REMOTE)
 ACTIVE, PAUSE, DRAIN, KEEP = "active", "pause", "drain", "keep"
 
 Spec = dict[str, Any]  # a decoded node spec
@@ -94,6 +96,28 @@ def from_site(site: dict[str, Any], name: str, former: Sequence[Node] = ()) -> C
         return {**spec, "Availability": availability, "Labels": _with_given_label({**kept, **desired}, desired)}
 
     return change
+
+
+def admit_remote(change: Change, services_confined: bool) -> Change:
+    """
+    Adapt `change` to a remote node, which also gets the label REMOTE.
+
+    A remote node joins drained. That drain counts as a hold, which `change` releases once `services_confined` is true.
+    The drain of a node that already has the label is the owner's, and is kept.
+    """
+
+    def changed(spec: Spec) -> Spec:
+        own = spec.get("Labels") or {}
+        is_new = REMOTE not in own
+        if is_new and spec["Availability"] == DRAIN:
+            spec = {**spec, "Labels": {HELD: f"{DRAIN}:{ACTIVE}", **own}}
+        after = change(spec)
+        after = {**after, "Labels": {**after["Labels"], REMOTE: remote_placement.TRUE}}
+        if (is_new or HELD in own) and not services_confined:
+            return hold(DRAIN)(after)
+        return after
+
+    return changed
 
 
 def in_maintenance(change: Change) -> Change:

@@ -45,6 +45,7 @@ class NodeListFacts:
     rotation: Rotation = field(default_factory=Rotation)  # the membership at the last token rotation
     maintenance: dict[str, Maintenance] = field(default_factory=dict)  # by name
     tried: frozenset[str] = frozenset()  # nodes whose maintenance this run has already tried to end
+    services_confined: bool = True  # no service would start on a new remote node without asking for it
 
 
 @dataclass(frozen=True)
@@ -210,6 +211,8 @@ def _seen_in_consul(facts: NodeListFacts, node: Node) -> bool:
 def _plan_known(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
     former = _former_entries(facts, node, name)
     change = spec.from_site(facts.site, name, former)
+    if name in site_nodes.remote(facts.site):
+        change = spec.admit_remote(change, facts.services_confined)
     if node.hostname and not owner.same_host(name, node.hostname):
         result.warn(
             f"{name} has the hostname {node.hostname}: it is recognised by its NodeID, but constraints on "

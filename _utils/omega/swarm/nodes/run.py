@@ -13,7 +13,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from omega.swarm import maintenance, tokens
+from omega.site import nodes as site_nodes
+from omega.swarm import confinement, maintenance, tokens
 from omega.swarm import removal as swarm_removal
 from omega.swarm.api import Engine, LocalNode, SwarmError
 from omega.swarm.manager import TIMEOUT, ManagerRun, Skipped
@@ -84,10 +85,14 @@ class Reconciler(ManagerRun):
 
     def _attempt(self, test: bool) -> tuple[bool | None, str] | None:
         facts = self.gather_facts()
+        services = self._confine_services(facts, test)
+        facts = replace(facts, services_confined=not services.blocked)
         planned = plan.plan(facts)
+        for line in services.warnings:
+            planned.warn(line)
         if test:
             self._execute(facts, planned, test=True)
-            if planned.has_changes:
+            if planned.has_changes or services.confine:
                 return None, self._comment(facts, planned, "would reconcile")
             return True, self._comment(facts, planned)
         elapsed = time.monotonic() - self._started
@@ -109,6 +114,18 @@ class Reconciler(ManagerRun):
             planned.warn(line)
         self.warnings = planned.warnings
         return True, self._comment(facts, planned, "reconciled" if self._reconciled else "")
+
+    def _confine_services(self, facts: plan.NodeListFacts, test: bool) -> confinement.ConfinementPlan:
+        """Keep the services that do not ask for remote nodes at home; with `test` only record the changes."""
+        remote = site_nodes.remote(self.site)
+        services = confinement.read_plan(self.engine, facts.nodes, remote)
+        for name in services.confine:
+            with maintenance.unless_removed():
+                if not test:
+                    self.engine.update_service(name, lambda spec: confinement.confined(spec, remote))
+                self._reconciled = True
+                self._note("confined to home nodes", name)
+        return services
 
     def _comment(self, facts: plan.NodeListFacts, planned: plan.NodeListPlan, summary: str = "") -> str:
         head = f"{self.store.node}: swarm {facts.cluster_id}, {len(facts.nodes)} nodes"

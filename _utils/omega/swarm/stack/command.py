@@ -10,10 +10,10 @@ from typing import Any
 
 from omega.core import plain_yaml, process
 from omega.core.mask import HIDDEN
-from omega.swarm.api import Change, Engine, SwarmError
+from omega.swarm.api import Engine, SwarmError
 from omega.swarm.stack import check, hints
 from omega.swarm.stack.files import Compose, Files
-from omega.swarm.stack.proxy import Mutation, recording, rewriting
+from omega.swarm.stack.proxy import Mutation, Rewrite, recording, rewriting
 
 TIMEOUT = 300  # seconds; resolving digests at a registry can be slow
 RESOLVE = ("always", "changed", "never")
@@ -79,12 +79,12 @@ class Command:
             raise self._refused(self.redact("; ".join(problems)))
         return mutations, self._warnings(mutations, output)
 
-    def deploy(self, address: str, rewrite: Change) -> None:
+    def deploy(self, address: str, rewrite: Rewrite) -> None:
         """
         Deploy the stack.
 
         :param address: the engine's socket
-        :param rewrite: transforms each service spec before the engine receives it
+        :param rewrite: transforms each service and network before the engine receives it
         :raises SwarmError: "refused" if the CLI fails, possibly after partial changes; "timeout"
         """
         with rewriting(address, rewrite, TIMEOUT) as proxy:

@@ -4,8 +4,8 @@ A proxy between the Docker CLI and the engine, for dry runs and for adding place
 Only `docker stack deploy` can turn compose files into service specs; there is no API for it. In a dry run the proxy
 forwards reads and records mutations, which shows exactly what the installed CLI would change.
 
-In a real deployment the proxy adds the constraints for the services' data to their specs. An override file cannot do
-that, because CLI releases merge compose files differently.
+In a real deployment the proxy adds the constraints for the services' data to their specs, and the tunnel's MTU to
+networks. An override file cannot do that, because CLI releases merge compose files differently.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ import socketserver
 import tempfile
 import threading
 import urllib.parse
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.core import local_api
-from omega.swarm.api import Change, SwarmError
+from omega.swarm.api import SwarmError
 
 if TYPE_CHECKING:
     import socket
@@ -35,6 +35,8 @@ _UPDATE = re.compile(r"^/(services|secrets|configs)/([^/]+)/update$")
 _REMOVE = re.compile(r"^/(services)/([^/]+)$")
 _HOP_BY_HOP_HEADERS = ("host", "connection", "content-length", "transfer-encoding")
 _KEPT_HEADERS = ("Api-Version", "Content-Type", "Docker-Experimental", "Ostype", "Server", "Builder-Version", "Swarm")
+
+Rewrite = Callable[[str, dict[str, Any]], dict[str, Any]]  # takes "services" or "networks", and a request's body
 
 
 @dataclass
@@ -99,8 +101,9 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         except ValueError:
             body = {}
         if self.server.rewrite:
-            is_service = body and path.startswith("/services/")
-            self._forward(json.dumps(self.server.rewrite(body)).encode() if is_service else raw)
+            kind = path.split("/")[1]
+            is_rewritten = body and kind in ("services", "networks")
+            self._forward(json.dumps(self.server.rewrite(kind, body)).encode() if is_rewritten else raw)
             return
         response = self.server.record(method, path, body)
         if response is None:
@@ -133,7 +136,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 class _Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
     daemon_threads = True
 
-    def __init__(self, path: str, engine_path: str, timeout: float, rewrite: Change | None) -> None:
+    def __init__(self, path: str, engine_path: str, timeout: float, rewrite: Rewrite | None) -> None:
         super().__init__(path, _Handler)
         self.engine_path, self.upstream_timeout, self.rewrite = engine_path, timeout, rewrite
         self.mutations: list[Mutation] = []
@@ -189,14 +192,14 @@ def recording(base_url: str, timeout: float = 60) -> Iterator[tuple[str, list[Mu
 
 
 @contextlib.contextmanager
-def rewriting(base_url: str, rewrite: Change, timeout: float) -> Iterator[str]:
-    """Context manager that yields a DOCKER_HOST which forwards all requests, with service specs rewritten."""
+def rewriting(base_url: str, rewrite: Rewrite, timeout: float) -> Iterator[str]:
+    """Context manager that yields a DOCKER_HOST which forwards all requests, with services and networks rewritten."""
     with _serving(base_url, timeout, rewrite) as server:
         yield f"unix://{server.server_address!s}"
 
 
 @contextlib.contextmanager
-def _serving(base_url: str, timeout: float, rewrite: Change | None = None) -> Iterator[_Server]:
+def _serving(base_url: str, timeout: float, rewrite: Rewrite | None = None) -> Iterator[_Server]:
     if not base_url.startswith("unix://"):
         raise SwarmError(
             "refused", f"{base_url}: stacks are deployed through a UNIX socket, unix:///var/run/docker.sock"

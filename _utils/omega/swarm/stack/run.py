@@ -12,11 +12,13 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from omega.consul import lock as consul_lock
-from omega.core import dockerd
+from omega.core import dockerd, overlay_mtu
 from omega.core.constraints import constraints_of
 from omega.core.dockerd import STACK_NAME
+from omega.core.errors import line
 from omega.core.polling import InProgress, NotYet, TimedOut, until
-from omega.swarm import maintenance
+from omega.site import nodes as site_nodes
+from omega.swarm import ingress, maintenance
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.record import PREFIX, Store
 from omega.swarm.stack import check, diff, files
@@ -60,11 +62,15 @@ class StackOperation:
 
     :param store: provides the stack's lock in Consul
     :param name: the stack's name
+    :param site: the pillar's `rpiomega`, for its remote nodes
     """
 
-    def __init__(self, engine: Engine, store: Store, name: str, timeout: float = 300) -> None:
+    def __init__(
+        self, engine: Engine, store: Store, name: str, timeout: float = 300, site: dict[str, Any] | None = None
+    ) -> None:
         files.check_name(name)
         self.engine, self.store, self.name, self.timeout = engine, store, name, timeout
+        self.remote, self.tunnel_mtu = site_nodes.remote(site or {}), site_nodes.tunnel_mtu(site or {})
         self.changes: dict[str, dict[str, Any]] = {}
         self.warnings: list[str] = []
 
@@ -119,7 +125,7 @@ class StackDeployment(StackOperation):
         placement: Placement,
         **options: Any,
     ) -> None:
-        super().__init__(engine, store, name, options.pop("timeout", 300))
+        super().__init__(engine, store, name, options.pop("timeout", 300), options.pop("site", None))
         self.compose, self.fetch, self.wait = compose, fetch, options.pop("wait", True)
         self._command, self._placement = Command(name, **options), placement
         self._mutations: list[Mutation] = []
@@ -153,6 +159,7 @@ class StackDeployment(StackOperation):
                     lock.check()
                     self._deploy(planned)
                     self._verify_idempotent()
+                    self._check_networks()
         self.changes.update(self._restart_stopped(test))
         if self.wait:
             self._wait(bool(self.changes))
@@ -200,12 +207,24 @@ class StackDeployment(StackOperation):
             for identity, ports in check.moved_ports(self._mutations, self.engine.services()).items():
                 self.engine.update_service(identity, without_ports(ports))
             self._placement.prepare()
-            self._command.deploy(self.engine.base_url, self._placement.pinned)
+            self._command.deploy(self.engine.base_url, self._rewrite)
         except SwarmError as error:
             self.changes = self._partial_changes(planned)
             partial = f" (already applied and kept: {', '.join(sorted(self.changes))})" if self.changes else ""
             raise SwarmError(error.kind, f"{error}{partial}") from None
         self.changes = planned
+
+    def _rewrite(self, kind: str, body: dict[str, Any]) -> dict[str, Any]:
+        if kind == "services":
+            return self._placement.pinned(body)
+        return overlay_mtu.with_default(body, self.tunnel_mtu) if self.remote else body
+
+    def _check_networks(self) -> None:
+        """Warn about oversized networks of this stack's services; `swarm.cluster` has checked only the old services."""
+        if self.remote:
+            deployed = {item.body.get("Name") for item in self._mutations if item.kind == "services"}
+            oversized = ingress.oversized_networks(self.engine, self.remote, self.tunnel_mtu)
+            self._warn(line(item.message, item.hint) for item in oversized if deployed.intersection(item.services))
 
     def _partial_changes(self, planned: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
         """Return the changes that a failed deployment applied: those that were planned and are no longer pending."""
@@ -217,7 +236,7 @@ class StackDeployment(StackOperation):
         return {name: change for name, change in planned.items() if remaining.get(name) != change}
 
     def _wait(self, deployed: bool) -> None:
-        convergence = Convergence(self.engine, self.name, deployed)
+        convergence = Convergence(self.engine, self.name, deployed, self.remote)
         self._wait_until_clear(convergence.unfinished, "not all services run", lambda: convergence.pulling)
         self.warnings += convergence.warnings
         self._idle = convergence.idle
@@ -229,7 +248,7 @@ class StackDeployment(StackOperation):
     def _unchanged_comment(self, test: bool) -> str:
         if not test:
             return f"stack {self.name} is up to date{self._running_note()}"
-        convergence = Convergence(self.engine, self.name, False)
+        convergence = Convergence(self.engine, self.name, False, self.remote)
         remaining = convergence.unfinished()
         self.warnings += convergence.warnings
         return f"stack {self.name} is up to date" + (f", but: {'; '.join(remaining)}" if remaining else "")
@@ -316,4 +335,7 @@ class StackRemoval(StackOperation):
         tasks = self.engine.listed("tasks", {"label": f"{STACK_NAME}={self.name}"})
         # The engine lets a job's task run to completion (measured on 20.10).
         running = [task for task in tasks if task["Status"]["State"] in RUNNING and task["DesiredState"] != "complete"]
+        if running and self.remote:  # an instance that has ended never reports that its tasks have stopped
+            ended = {node.id for node in self.engine.nodes() if node.hostname in self.remote and not node.ready}
+            running = [task for task in running if task.get("NodeID") not in ended]
         return remaining + ([f"{len(running)} of its tasks are still running"] if running else [])

@@ -10,10 +10,10 @@ from __future__ import annotations
 import functools
 import math
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
-from omega.core import dockerd, rfc3339, service_data
+from omega.core import dockerd, remote_placement, rfc3339, service_data
 from omega.core.dockerd import STACK_NAME
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node, SwarmError
@@ -25,6 +25,7 @@ CRASH_LOOP_WINDOW = 60  # seconds; a task that ran longer before it failed does 
 UPDATING = ("updating", "rollback_started")
 STOPPED = ("paused", "rollback_paused")
 LIVE = ("new", "pending", "assigned", "accepted", "preparing", "ready", "starting", "running")
+STARTING = maintenance.STARTING_STATES
 FAILED = ("failed", "rejected")
 
 
@@ -36,13 +37,14 @@ class Convergence:
     :param stack: the stack's name
     :param deployed: whether this run has deployed the stack. If so, a rollback is a failure, and a task counts only
         after MIN_UPTIME seconds
+    :param remote: the names of the site's remote nodes. A task that waits for one of them is only a warning
     :ivar warnings: non-fatal findings of the last check
     :ivar idle: the services that were not running for a valid reason in the last check
     :ivar pulling: whether a node was pulling an image in the last check
     """
 
-    def __init__(self, engine: Engine, stack: str, deployed: bool) -> None:
-        self._engine, self._stack, self._deployed = engine, stack, deployed
+    def __init__(self, engine: Engine, stack: str, deployed: bool, remote: Collection[str] = ()) -> None:
+        self._engine, self._stack, self._deployed, self._remote = engine, stack, deployed, remote
         self._first_seen: dict[str, float] = {}  # {task ID: when it was first seen running}
         self.warnings: list[str] = []
         self.idle: list[str] = []
@@ -82,7 +84,15 @@ class Convergence:
             "globaljob": self._global_job,
         }[service.mode]
         running, desired, starting = count(service)
-        if running < desired or state in UPDATING or starting:
+        unfinished = running < desired or state in UPDATING or starting
+        if unfinished and (nodes := ", ".join(service.awaited_remote_nodes(self._remote, desired - running))):
+            update = ", and its update cannot finish" if state in UPDATING else ""
+            self.warnings.append(
+                f"service {service.name} runs {running} of {desired} tasks{update} while these remote nodes are "
+                f"unavailable: {nodes}; see `rpiomega status` and `docker service ps --no-trunc {service.name}`"
+            )
+            self.idle.append(f"{service.name} (waits for {nodes})")
+        elif unfinished:
             yield f"{service.name}: {running} of {desired} tasks run{service.data_problem() or service.error_suffix()}"
         elif service.ended():
             self.idle.append(f"{service.name} (ended with exit code 0)")
@@ -232,6 +242,32 @@ class Service:
         in_maintenance = maintenance.node_ids(self._nodes.values())
         node_id = maintenance.awaited_node(self.constraints, in_maintenance)
         return self._nodes[node_id].hostname or node_id if node_id else ""
+
+    def awaited_remote_nodes(self, remote: Collection[str], missing: int) -> list[str]:
+        """
+        Return the unavailable remote nodes that could run this service, if it cannot converge without them.
+
+        :param remote: the names of the site's remote nodes
+        :param missing: the number of desired tasks that are not running
+        """
+        if not remote or not remote_placement.may_run_remotely(self.spec, remote):
+            return []
+        tasks = [task for task in self.tasks if self.current(task)]
+        # The scheduler explains in `Err` why no node is suitable.
+        stuck = [
+            task
+            for task in tasks
+            if _is_live(task) and task["Status"]["State"] == "pending" and task["Status"].get("Err")
+        ]
+        if self.update in UPDATING:
+            # The update waits for each new task to run, even if its node has died (swarmkit, updater.go: updateTask).
+            starting = [task for task in tasks if task.get("NodeID") and task["Status"]["State"] in STARTING]
+            stuck += [task for task in starting if not self.node_ready(task["NodeID"])]
+        elif not self.is_job and len(stuck) < missing:
+            return []  # other tasks are still starting
+        pinned = remote_placement.pinned_node(self.spec, remote)
+        available = {node.hostname for node in self._nodes.values() if node.ready and node.availability == "active"}
+        return sorted(({pinned} if pinned else set(remote)) - available) if stuck else []
 
     def node_ready(self, node_id: str) -> bool:
         """Whether a node is in the swarm and ready."""

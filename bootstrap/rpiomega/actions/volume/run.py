@@ -44,6 +44,9 @@ def move(session: Session, request: MoveRequest) -> dict[str, Any]:
     """Find the volumes on the nodes and move them. Return and raise as `move_volumes` does."""
     session.require_confirmable()
     session.require_swarm()
+    if session.site.nodes[request.target].is_remote:
+        hint = "choose a node at home with --to"
+        raise BadInput(f"{request.target} is a remote node, and rpiomega does not place data there", hint)
     facts: dict[str, dict[str, VolumeState]] = {}
 
     def inspect(row: Row) -> None:

@@ -34,6 +34,7 @@ def _node(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     if site.swarm.enabled:
         yield from network.swarm_pool(node, site)
         yield from network.kernel(name, facts)
+        yield from network.overlay_mtu(node, facts)
 
 
 def _clones(name: str, facts: dict[str, BoardFacts]) -> Iterator[Finding]:

@@ -73,3 +73,10 @@ def kernel(node: str, facts: BoardFacts) -> Iterator[Finding]:
         message = "IPVS is not available; virtual IPs and the ingress mesh need it"
         hint = "use a kernel with CONFIG_IP_VS, or `endpoint_mode: dnsrr` and host-mode ports"
         yield Finding(node, "ipvs", "note" if facts.container else "warning", message, hint)
+
+
+def overlay_mtu(node: Node, facts: BoardFacts) -> Iterator[Finding]:
+    """Check that the overlay networks fit the tunnel. A worker's report is ignored, because hints contain commands."""
+    if "manager" in node.roles:
+        for network in facts.oversized_networks:
+            yield Finding(node.name, "overlay-mtu", "warning", network.message, network.hint)

@@ -33,13 +33,16 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
     site = session.site
     remotes: dict[str, Remote] = {}
     facts: dict[str, BoardFacts] = {}
+    remote_nodes = [name for name, node in site.nodes.items() if node.is_remote]
 
     def examine(row: Row) -> None:
         row.start("ssh")
         remote = remotes[row.name] = reach.board(session.pool, site, site.nodes[row.name], row.log, any_mark=True)
         remote.connect(session.wait)
         proxy = site.sources.apt_proxy if row.name in site.home_nodes else ""
-        facts[row.name] = Node(remote, row.event).step(Examine(proxy), dry_run=True)
+        is_manager = "manager" in site.nodes[row.name].roles
+        step = Examine(proxy, remote_nodes if is_manager else [], site.wireguard.mtu)
+        facts[row.name] = Node(remote, row.event).step(step, dry_run=True)
 
     unreachable = session.run(names, examine, quiet=True, all_at_once=True).errors
     probes, untested = _probe_ports(session, remotes, facts)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Any
 
+from omega.core import overlay_mtu
+from omega.core.overlay_mtu import OversizedNetwork
 from omega.core.schema import Ipv4Address, Keys
-from rpiomega.node import salt_config
+from rpiomega.node import api, salt_config
 from rpiomega.node.doctor import firewall, identity, ports, storage, system
 from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.doctor.ports import Endpoint
@@ -44,6 +46,7 @@ class BoardFacts:
     stopped_units: dict[str, str]
     conflicting_software: list[str]
     unsafe_master_settings: list[str]
+    oversized_networks: list[OversizedNetwork] = field(default_factory=list)
 
 
 @dataclass
@@ -51,11 +54,15 @@ class Examine(Step[BoardFacts]):
     """Returns the facts that `rpiomega doctor` evaluates.
 
     :param apt_proxy: the site's apt proxy, or ""
+    :param remote_nodes: the names of the site's remote nodes if this node is a manager
+    :param tunnel_mtu: the MTU of the tunnel to them, in bytes
     """
 
     step_name = "examine"
 
     apt_proxy: str = ""
+    remote_nodes: list[str] = field(default_factory=list)
+    tunnel_mtu: int = 0
 
     def result(self) -> BoardFacts:
         board = self.board
@@ -77,7 +84,15 @@ class Examine(Step[BoardFacts]):
             stopped_units=system.stopped_units(board),
             conflicting_software=system.conflicting_software(board),
             unsafe_master_settings=salt_config.unsafe_master_settings(board),
+            oversized_networks=self._oversized_networks(),
         )
+
+    def _oversized_networks(self) -> list[OversizedNetwork]:
+        services = api.docker(self.board, "/services")[0] if self.remote_nodes else None
+        if services is None:  # `rpiomega status` reports a manager that does not answer
+            return []
+        networks = api.docker(self.board, "/networks")[0] or []
+        return overlay_mtu.oversized(networks, services, self.remote_nodes, self.tunnel_mtu)
 
 
 @dataclass

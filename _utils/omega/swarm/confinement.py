@@ -1,0 +1,101 @@
+"""
+Keep the services that do not ask for remote nodes at home (see omega.core.remote_placement).
+
+Adding the constraint restarts no task at home: when only the constraints change, the engine replaces just the tasks
+whose node violates them (swarmkit orchestrator/task.go, IsTaskDirty; measured on 20.10).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from omega.core import dockerd, remote_placement, service_data
+from omega.core.constraints import constraints_of
+from omega.core.remote_placement import ALLOW, CONFINEMENT, LABEL
+from omega.swarm import maintenance
+from omega.swarm.api import Engine, Node
+from omega.swarm.stack import diff
+from omega.swarm.stack.tasks import STOPPED, UPDATING, Service
+
+
+@dataclass
+class ConfinementPlan:
+    """
+    The services that lack the constraint.
+
+    :param confine: the names of the services that get it now
+    :param blocked: whether a service cannot get it now, so that new remote nodes must stay drained
+    :param warnings: one for each service that is left unchanged and may start on a remote node
+    """
+
+    confine: list[str] = field(default_factory=list)
+    blocked: bool = False
+    warnings: list[str] = field(default_factory=list)
+
+
+def confined(spec: dict[str, Any], remote: Collection[str]) -> dict[str, Any]:
+    """
+    Return a service's spec with the constraint if the service needs it.
+
+    The constraint comes first because all others are appended, so the result does not depend on who adds it.
+
+    :param remote: the names of the site's remote nodes
+    """
+    if not remote_placement.needs_confinement(spec, remote):
+        return spec
+    return maintenance.with_constraints(spec, [CONFINEMENT, *constraints_of(spec)])
+
+
+def read_plan(engine: Engine, nodes: Sequence[Node], remote: Collection[str]) -> ConfinementPlan:
+    """Return the plan for the services of a manager's engine. No request is sent if `remote` is empty."""
+    services = engine.services() if remote else []
+    services = [item for item in services if remote_placement.needs_confinement(item["Spec"], remote)]
+    tasks, by_id = engine.listed("tasks") if services else [], {node.id: node for node in nodes}
+    return plan(
+        [Service(item, [task for task in tasks if task["ServiceID"] == item["ID"]], by_id) for item in services],
+        {node.id for node in nodes if node.hostname in remote},
+    )
+
+
+def plan(services: Sequence[Service], remote_ids: Collection[str]) -> ConfinementPlan:
+    """Return the plan for services that need the constraint. `remote_ids` are the NodeIDs of the remote nodes."""
+    result = ConfinementPlan()
+    for service in services:
+        active = [task for task in service.tasks if not dockerd.task_is_over(task)]
+        # A global service or job still starts a task on each new node.
+        if (service.is_job or service.one_shot) and not active and not service_data.is_global(service.spec):
+            continue
+        placed = {task.get("NodeID") for task in active if task["DesiredState"] != "shutdown"}
+        if service_data.of_service(service.spec) and placed.intersection(remote_ids):
+            result.warnings.append(
+                f"service {service.name} has local data on a remote node, so it is not moved home; move the data with "
+                "`rpiomega volume move`, or pin the service with the constraint `node.hostname == NODE`"
+            )
+        elif obstacle := _obstacle(service):
+            result.blocked = True
+            result.warnings.append(
+                f"new remote nodes stay drained, because service {service.name} lacks the constraint `{CONFINEMENT}` "
+                f"and {obstacle}"
+            )
+        else:
+            result.confine.append(service.name)
+    return result
+
+
+def _obstacle(service: Service) -> str:
+    """Return why a service must not be updated now, with a hint; "" if it can be updated."""
+    recreate = f"remove it, or deploy it again with that constraint or the label `{LABEL}={ALLOW}`"
+    if service.is_job:
+        return f"is a job, which an update would run again; {recreate}"
+    if "Placement" not in service.spec["TaskTemplate"]:  # see omega.swarm.maintenance.add_constraint
+        return f"has no `Placement`, so a rollback of the update would crash the managers; {recreate}"
+    if reason := diff.hold_reason(service.spec):
+        return f"{reason}; the managers add the constraint afterwards"
+    if service.update in (*UPDATING, *STOPPED):
+        # Another update would resume a paused update, and replace the spec to which a failed update rolls back.
+        return (
+            f"its update is in state {service.update}; let it finish, or run `docker service rollback {service.name}`"
+        )
+    return ""
