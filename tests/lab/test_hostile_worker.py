@@ -75,6 +75,7 @@ EXEMPT = {
     "firstboot": "contacts no node",
     "check": "contacts no node",
     "roster": "contacts no node",
+    "cloud": "runs the phases of `up` and `remove`; test_cloud_nodes.py has a hostile remote node",
     "lab": "manages containers, not nodes",
 }
 

@@ -22,7 +22,8 @@ from lab_cluster import BUCKET, NEWER, OLDER, Cluster, failed, run
 
 from rpiomega import site as sites
 from rpiomega.provision import salt_builds
-from rpiomega_lab import demo, engine, household, pi, remote, state
+from rpiomega_lab import demo, engine, everywhere, household, pi, remote, state
+from rpiomega_lab.cloud import internet
 
 pytestmark = pytest.mark.cluster
 POWER_CUT = 60  # seconds
@@ -33,9 +34,9 @@ PROBE_PATH = "/var/cache/salt/minion/extmods/modules/probe_memory.py"
 
 @pytest.fixture(scope="module")
 def cluster(make_lab):
-    """Three blank boards and a stand-in for B2, or the lab that RPIOMEGA_LAB names."""
+    """Three blank boards, and stand-ins for B2 and the cloud providers, or the lab that RPIOMEGA_LAB names."""
     name = os.environ.get("RPIOMEGA_LAB")
-    return Cluster(state.existing(name) if name else make_lab("journey", 3, b2=True))
+    return Cluster(state.existing(name) if name else make_lab("journey", 3, b2=True, cloud=True))
 
 
 @pytest.fixture(scope="module")
@@ -103,6 +104,23 @@ def test_back_up(cluster):
     assert status["findings"] == []
     assert {service["name"]: service["running"] for service in status["services"]}["household_db"] == 1
     assert (status["swarm"]["voters"], status["swarm"]["up"], status["swarm"]["quorum"]) == (3, 3, True)
+    household.check(cluster.lab)
+
+
+def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster, docker):
+    """test_cloud_nodes.py has the second provider, a VPS, and the faults."""
+    name, entry = next(iter(demo.cloud_nodes().items()))
+    cluster.edit_site(nodes={name: entry})
+    everywhere.add(cluster.lab)
+    cluster.must("cloud", "up")
+    everywhere.check(cluster.lab, name, [*cluster.names, name])
+    assert cluster.on(name, f"docker ps -aq --filter name={household.STACK}") == ""
+    assert internet.inbound_attempts(docker, cluster.lab) == 0
+    cluster.must("status")
+
+    cluster.must("cloud", "down", name, "--yes")
+    assert commands.parsed(cluster.rpiomega("cloud", "list", "--json")) == []
+    assert [row.split()[0] for row in cluster.swarm_nodes()] == sorted(cluster.names)
     household.check(cluster.lab)
 
 

@@ -167,7 +167,7 @@ def test_a_dry_run_predicts_the_edited_site_and_names_what_it_omits(cluster, cap
 def test_up_includes_the_master(cluster, monkeypatch):
     boards = []
     for phase in ("bootstrap_phase", "accept_phase"):
-        monkeypatch.setattr(apply, phase, lambda session, names, *_: Phase("", lambda: boards.append(names)))
+        monkeypatch.setattr(apply, phase, lambda session, names, **_: Phase("", lambda: boards.append(names)))
     with cluster.session() as session:
         assert list(apply.up(session, ["pi3"], reboot=False)) == ["pi1", "pi3"]
     assert boards == [["pi1", "pi3"]] * 2

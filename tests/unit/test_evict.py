@@ -75,7 +75,7 @@ def cluster(tmp_path, monkeypatch):
         ReadEviction: lambda *_: fake.record,
         WriteEviction: lambda _, step: setattr(fake, "record", step.from_json(step.to_json()).record),
         "state.apply": lambda node, call: (
-            fake.changes.append(f"{call['mods'].split(',')[-1]} on {node.remote.name}") or APPLIED
+            fake.changes.append(f"{call['mods'].split(',')[1]} on {node.remote.name}") or APPLIED
         ),
     }
 

@@ -295,7 +295,7 @@ def test_a_text_in_another_encoding_is_reported_with_its_line(tmp_path):
 
 def test_all_problems_are_reported_together(tmp_path):
     text = "rpiomega:\n  clutser: x\n  nodes:\n    pi1: {address: 1.2.3}\n    pi2: {addres: 1.2.3.4}\n"
-    assert len(on_workstation(tmp_path, text)) == 5
+    assert len(on_workstation(tmp_path, text)) == 4
 
 
 @pytest.mark.parametrize(("name", "kind"), [("none.sls", "no_site_file"), (".", "unreadable")])

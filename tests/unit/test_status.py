@@ -10,6 +10,8 @@ from click.testing import CliRunner
 from rich.console import Console
 
 from omega.core import schema
+from rpiomega.cloud.driver import CloudError, Instance
+from rpiomega.cloud.inventory import Inventory
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError, Refused
 from rpiomega.health.status import evaluate, gather, render, view
@@ -18,7 +20,7 @@ from rpiomega.node.steps import services
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.remote.ssh import SshError
 from rpiomega.site.backup import Backup
-from rpiomega.site.schema import Site
+from rpiomega.site.schema import Node, Site
 
 NAMES = ("m", "a", "b", "w")
 ADDRESS = {name: f"192.168.1.{at}" for at, name in enumerate(NAMES, 10)}
@@ -453,7 +455,8 @@ def test_a_master_with_another_site_file_is_a_warning(site, facts, tmp_path, mon
 
     def findings(served):
         answers = {**decoded, "m": dataclasses.replace(decoded["m"], site=served)}
-        monkeypatch.setattr(gather, "_query", lambda _session, row: (answers[row.name], None))
+        monkeypatch.setattr(gather, "_query", lambda _node, row, _backups: (answers[row.name], None))
+        monkeypatch.setattr(gather.Session, "node", lambda *_: None)
         done = CliRunner().invoke(cli.main, ["status", "--site", str(file), "--json", "--log-dir", str(tmp_path)])
         return [finding["check"] for finding in json.loads(done.output)["findings"]]
 
@@ -683,3 +686,33 @@ def test_a_worker_that_runs_a_salt_master_is_not_offered_the_role(site, facts):
     facts["m"].update(site="rpiomega: {}", services={"salt-minion": True})
     facts["w"]["services"]["salt-master"] = True
     assert "systemctl start salt-master" in evaluate_facts(site, facts)[1]["m", "salt-master"].hint
+
+
+CLOUD = {"provider": "aws", "region": "eu-central-1", "type": "t4g.small", "lifetime": "8h"}
+INSTANCE = Instance("aws", "eu-central-1", "w", "running", "i-1", address="203.0.113.1")
+SILENT = SshError("unreachable", "203.0.113.1 does not answer", "")
+
+
+@pytest.mark.parametrize(
+    ("ssh_error", "inventory", "expected"),
+    [
+        (None, Inventory(by_node={"w": INSTANCE}), {"link": "error", "lifetime": "note"}),
+        (SILENT, Inventory(by_node={"w": INSTANCE}), {"node": "error", "lifetime": "note"}),
+        (SILENT, Inventory(errors={"aws": CloudError("unreachable", "no connection")}), {"link": "error"}),
+        (None, Inventory(), {"instance": "warning"}),
+    ],
+    ids=["tunnel", "node", "internet", "ended"],
+)
+def test_b16_a_dead_link_is_told_from_a_dead_node(site, facts, ssh_error, inventory, expected):
+    worker = Node.model_validate({"name": "w", "address": ADDRESS["w"], "cloud": CLOUD})
+    site = site.model_copy(update={"nodes": site.nodes | {"w": worker}})
+    site = site.with_instances({"w": INSTANCE.address} if inventory != Inventory() else {})
+    for name in "mab":
+        facts[name]["nodes"][-1]["state"] = "down"
+        facts[name]["consul"]["members"]["w"]["state"] = "failed"
+    if ssh_error or "w" not in site.nodes:
+        del facts["w"]
+    cluster, _ = evaluate_facts(site, facts, {"w": ssh_error} if ssh_error else {})
+    cluster.inventory = inventory
+    cluster.tunnel_failures = {"w": [ADDRESS[name] for name in "mab"]} if "w" in facts else {}
+    assert {finding.check: finding.severity for finding in evaluate.evaluate(cluster)} == expected

@@ -67,7 +67,7 @@ def list_(session: Session) -> None:
     _require_complete(session, inventory)
     if orphans:
         cause = f"not in the site file: {', '.join(item.id or item.node for item in orphans)}"
-        raise Refused("orphans", cause, f"rpiomega cloud down --orphans{session.site_option}")
+        raise Refused("orphans", cause, "rpiomega cloud down --orphans" + session.site_option)
 
 
 @cloud.command()
