@@ -194,7 +194,11 @@ def _delete(session: Session, doomed: list[Instance]) -> None:
     """Delete instances, and remove each from the list once it is gone."""
     while doomed:
         instance, cluster = doomed[0], session.site.cluster
-        inventories.connect(session, instance.provider).delete(instance)
+        client = inventories.connect(session, instance.provider)
+        client.delete(instance)
+        if instance.state == "ended":  # or so new that the provider did not list it yet
+            listed = client.list(instance.location)
+            doomed += [late for late in listed if late.node == instance.node and late.state != "ended"]
         if instance.address:  # the provider gives the address to another customer
             known_hosts.replace(session.pool.remote([instance.address]), [])
             cached = instances.read(cluster)
