@@ -27,6 +27,7 @@ nav:
       - how-to/backup.md
       - how-to/restore.md
       - how-to/nodes.md
+      - how-to/cloud.md
       - how-to/stolen-board.md
       - how-to/maintenance.md
       - how-to/upgrade.md

@@ -38,6 +38,14 @@ COMMANDS = {
 }
 JOBS = {"One SSH job": "ssh job", "One Salt call (`test.ping`)": "salt call", "Idle cluster": "idle"}
 SLOW = {"`rpiomega apply`": "apply", "`salt '*' state.apply`": "salt apply", **COMMANDS}
+TUNNEL = {
+    "Download through the bare tunnel, MiB/s": "bare",
+    "Download over an overlay network, MiB/s": "overlay",
+    "After an outage of a minute: the node is ready, s": "ready",
+    "After an outage of a minute: its task answers, s": "recovery",
+    "Memory of wireguard-go on a node at home, idle, MiB": "idle memory",
+    "Memory of wireguard-go after the downloads, MiB": "busy memory",
+}
 COLUMNS = {
     "seconds": "Wall time, s",
     "master": "Master, CPU s",
@@ -65,6 +73,8 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
     apply = ratio(("ansible", "apply"), ("cluster", "apply"))
     setup = ratio(("cluster", "setup"), ("ansible", "setup"))
     status = ratio(("cluster", "status"), ("cluster", "node ls"))
+    tunnel = results.get("cloud", {}).get("tunnel", {})
+    throughput = tunnel.get("overlay", MISSING) / tunnel.get("bare", MISSING)
     memory = sum(_master_memory(results).values()) or MISSING
     return [
         ("Blank nodes to a swarm, against Ansible", setup, "times as long", "at most", 1),
@@ -75,6 +85,8 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         ("CPU time of the master's setup, 12 nodes against 3", growth("master"), "times", "at most", 1.2),
         ("CPU time of each other node's setup, 12 nodes against 3", growth("others"), "times", "at most", 1.2),
         ("Memory of Salt, Consul and Docker on the master", memory, "MiB", "at most", 450),
+        ("Throughput of an overlay network, against the bare tunnel", throughput, "times", "at least", 0.7),
+        ("A remote task answers after its link has returned", tunnel.get("recovery", MISSING), "s", "at most", 30),
     ]
 
 
@@ -138,6 +150,8 @@ def markdown(results: dict) -> str:
     memory = results.get("cluster", {}).get("memory", {})
     memory = {node: sizes | {"Total": sum(sizes.values())} for node, sizes in memory.items()}
     large = {"`salt '*' state.apply`, 12 nodes": ("scale", "salt apply")}
+    measured = results.get("cloud", {}).get("tunnel", {})
+    tunnel = {"Result": {label: measured[key] for label, key in TUNNEL.items() if key in measured}}
     runs = [
         [f"`{name}`", data["date"], data["commit"], data["host"], data.get("version", ""), ", ".join(data["failed"])]
         for name, data in results.items()
@@ -151,6 +165,7 @@ def markdown(results: dict) -> str:
         "Commands and jobs": [times(of("cluster", COMMANDS | JOBS))],
         "Commands at 0.2 CPU": [times(of("slow", SLOW))],
         "Memory": [images.get("memory"), _columns("MiB", memory)],
+        "A cloud node": [times({"`rpiomega cloud up` to a task": ("cloud", "cloud up")}), _columns("", tunnel)],
         "Runs": [_table(["Section", "Date", "Commit", "Host", "ansible-core", "Failed"], runs)],
     }
     blocks = [[f"## {heading}", *filter(None, content)] for heading, content in parts.items() if any(content)]

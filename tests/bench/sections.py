@@ -23,6 +23,7 @@ from rpiomega.provision import salt_builds
 from rpiomega.remote.session import Session
 from rpiomega_lab import lifecycle, sitefile
 from rpiomega_lab.engine import LabError
+from tests.bench.cloud import cloud
 from tests.bench.meter import Meter
 
 ANSIBLE = Path(__file__).with_name("ansible")
@@ -131,6 +132,7 @@ SECTIONS = {
     "cluster": (cluster, 3),
     "scale": (scale, 12),
     "slow": (slow, 3),
+    "cloud": (cloud, 3),
 }
 
 

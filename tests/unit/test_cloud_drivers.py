@@ -361,7 +361,6 @@ def test_an_ec2_instance_that_is_terminated_at_launch_is_an_error(account, monke
         ("gcp", {"location": "europe-west99-a"}, "location"),
         ("gcp", {"type": "e2-nosuch"}, "type"),
         ("gcp", {"type": "f1-micro"}, "type"),
-        ("gcp", {"lifetime": "121d"}, "api"),
     ],
     indirect=["account"],
 )

@@ -37,7 +37,7 @@ from rpiomega.site.remote import Cloud
 ENDPOINT_VARIABLE = "CLOUDSDK_API_ENDPOINT_OVERRIDES_COMPUTE"  # as for gcloud: https://HOST/compute/v1/
 DEFAULT_CREDENTIALS = "application_default_credentials.json"
 CALL_OPTIONS = {"timeout": 15, "retry": None}  # the SDK's default is to retry for 10 minutes
-MIN_RUN_SECONDS, MAX_RUN_SECONDS = 30, 120 * 86400  # the range of maxRunDuration
+MIN_RUN_SECONDS = 30  # the smallest maxRunDuration
 STATES: dict[str, Literal["starting", "running"]] = {  # every other status counts as stopped
     "PENDING": "starting",
     "PROVISIONING": "starting",
@@ -104,10 +104,6 @@ class GceDriver:
         self._global_operations = compute_v1.GlobalOperationsClient(**options)
 
     def preflight(self, cloud: Cloud) -> Offer:
-        if cloud.lifetime_seconds > MAX_RUN_SECONDS:
-            raise CloudError(
-                "api", "Google Cloud limits a lifetime to 120 days", "shorten `lifetime`, or use `forever`"
-            )
         with _translate_errors():
             architecture, _ = self._image(cloud)
             subnetwork = self._call(self._subnetworks.get, region=_region(cloud), subnetwork="default")
