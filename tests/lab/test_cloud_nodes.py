@@ -52,7 +52,7 @@ def listed(cluster):
 
 
 def findings(cluster):
-    """Return (node, check) of the errors and warnings of `status` about remote nodes and quorums."""
+    """Return (node, check) of all errors that `status` finds, and of its warnings about cloud nodes."""
     found = commands.parsed(cluster.rpiomega("status", "--json"))["findings"]
     return {(item["node"], item["check"]) for item in found if item["severity"] != "note" and item["check"] != "backup"}
 

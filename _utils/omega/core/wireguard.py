@@ -56,6 +56,14 @@ def record_path(secrets: str, name: str) -> str:
     return os.path.join(secrets, RECORDS, f"{name}.json")
 
 
+def write_peer(secrets: str, name: str, peer: Peer) -> None:
+    """Record a node's Peer in the master's secrets."""
+    folder = os.path.join(secrets, RECORDS)
+    os.makedirs(folder, 0o700, exist_ok=True)
+    files.inherit_owner(folder, secrets)
+    files.write(record_path(secrets, name), json.dumps(dataclasses.asdict(peer)) + "\n", 0o600, secrets)
+
+
 def read_peers(secrets: str) -> dict[str, Peer]:
     """Return node -> Peer for all records in the master's secrets."""
     paths = sorted(glob.glob(record_path(glob.escape(secrets), "*")))

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
-import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Annotated
 
 from omega.core import layout, wireguard
@@ -16,7 +15,6 @@ from omega.core.wireguard import Peer
 from rpiomega.node import apt
 from rpiomega.node.doctor import identity
 from rpiomega.node.errors import StepError
-from rpiomega.node.files import File, apply_all
 from rpiomega.node.network import links
 from rpiomega.node.step import Diff, Step
 
@@ -82,19 +80,15 @@ class RecordPeers(Step[dict[str, Peer]]):
     peers: dict[str, Peer] = field(default_factory=dict)
 
     def check(self) -> Diff:
-        return Diff([line for file in self._files() for line in file.diff(self.board).lines])
+        recorded = self.result()
+        return Diff([f"record the key of {name}" for name, peer in self.peers.items() if recorded.get(name) != peer])
 
     def apply(self) -> None:
-        apply_all(self.board, self._files())
+        for name, peer in self.peers.items():
+            wireguard.write_peer(self.board.path(layout.SECRETS), name, peer)
 
     def result(self) -> dict[str, Peer]:
         return wireguard.read_peers(self.board.path(layout.SECRETS))
-
-    def _files(self) -> list[File]:
-        return [
-            File(wireguard.record_path(layout.SECRETS, name), json.dumps(asdict(peer)) + "\n", 0o644)
-            for name, peer in self.peers.items()
-        ]
 
 
 @dataclass
