@@ -54,7 +54,8 @@ def listed(cluster):
 def findings(cluster):
     """Return (node, check) of all errors that `status` finds, and of its warnings about cloud nodes."""
     found = commands.parsed(cluster.rpiomega("status", "--json"))["findings"]
-    return {(item["node"], item["check"]) for item in found if item["severity"] != "note" and item["check"] != "backup"}
+    relevant = [item for item in found if item["severity"] == "error" or item["node"] in CLOUD]
+    return {(item["node"], item["check"]) for item in relevant if item["severity"] != "note"}
 
 
 def identities(cluster):

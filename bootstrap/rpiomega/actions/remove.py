@@ -209,7 +209,7 @@ class Removal:
             self._check_site_file()
         facts = self.gather()
         if facts.removed:
-            self._say("unknown to the swarm, Consul and the master: nothing to do")
+            self._say("unknown to the swarm, Consul and the master" + ("" if request.cloud else ": nothing to do"))
             return
         check_removal(request, facts)
         if facts.swarm.get("data") and not (request.replace and self.site.backup.bucket):
