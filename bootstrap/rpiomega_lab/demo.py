@@ -74,8 +74,8 @@ def run_cloud(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     click.echo(f"\nThe task on each node got responses from: {', '.join(names)}\n")
     _rpiomega(lab, "cloud list", 120)
     click.echo("\nAWS and Google Cloud are stand-ins on this machine: no real account was used.")
-    click.echo(f"Use them:       . {os.path.relpath(lab.cloud_env)}")
-    click.echo(f"Delete a node:  .venv/bin/rpiomega cloud down cloud-1 --site {os.path.relpath(lab.site_file)}")
+    command = f".venv/bin/rpiomega cloud down cloud-1 --site {os.path.relpath(lab.site_file)}"
+    click.echo(f"Delete a node:  . {os.path.relpath(lab.cloud_env)} && {command}")
     return lab
 
 

@@ -188,7 +188,13 @@ def _processes(init_pid: int) -> str:
 def remove(client: docker.DockerClient, container: Container) -> None:
     """Remove a node with its disks."""
     with engine.translate_errors(f"cannot remove {container.name}"):
-        container.remove(force=True, v=True)
+        try:
+            container.remove(force=True, v=True)
+        except docker.errors.APIError as error:
+            if error.status_code not in (404, 409):  # a provider's stand-in may be removing its instance
+                raise
+            with contextlib.suppress(docker.errors.NotFound):
+                container.wait(condition="removed", timeout=OFF_TIMEOUT)
         _remove_volumes(client, container.name)
 
 

@@ -206,7 +206,9 @@ def test_b10_an_unknown_instance_fails_the_list_until_it_is_deleted(world):
 
 def test_a_provider_that_cannot_be_queried_never_passes_for_an_empty_list(world):
     world.error = CloudError("no_credentials", "no credentials")
-    assert world.run("list").exit_code == 1
+    done = world.run("list")
+    assert (done.exit_code, done.stdout) == (1, "")
+    assert "aws" in done.stderr
 
 
 def test_an_instance_counts_as_ended_only_if_the_provider_says_so(world):
@@ -217,3 +219,15 @@ def test_an_instance_counts_as_ended_only_if_the_provider_says_so(world):
     assert "c1" in world.nodes(refresh=True)
     world.error = None
     assert "c1" not in world.nodes(refresh=True)
+
+
+@pytest.mark.parametrize("instances", [[RUNNING], []])
+def test_a_node_whose_entry_was_deleted_needs_cloud_down_and_not_remove(world, instances):
+    served = world.site_file.read_text()
+    world.site_file.write_text(yaml.safe_dump({"rpiomega": {"cluster": "home", "nodes": {"m": NODES["m"]}}}))
+    world.node.answers[ReadMembership] = Membership(["m"], site=served, accepted=["m", "c1"])
+    world.instances, world.is_member = list(instances), True
+    done = CliRunner().invoke(cli.main, ["remove", "c1", "--yes", "--force-dead", "--site", str(world.site_file)])
+    assert (done.exit_code, world.events) == (2, [])
+    world.must("down", "c1", "--yes")
+    assert (world.instances, world.events[-1]) == ([], "delete key")

@@ -716,3 +716,10 @@ def test_b16_a_dead_link_is_told_from_a_dead_node(site, facts, ssh_error, invent
     cluster.inventory = inventory
     cluster.tunnel_failures = {"w": [ADDRESS[name] for name in "mab"]} if "w" in facts else {}
     assert {finding.check: finding.severity for finding in evaluate.evaluate(cluster)} == expected
+
+
+def test_a_service_that_waits_for_a_remote_node_is_not_blamed_on_the_leader(site, facts):
+    absent = Node.model_validate({"name": "c1", "cloud": CLOUD})
+    site = site.model_copy(update={"nodes": site.nodes | {"c1": absent}}).with_instances({})
+    facts["a"]["deployed"] = {"app_worker": {"running": 0, "desired": 2, "needs_remote": True}}
+    assert list(evaluate_facts(site, facts)[1]) == [("c1", "service")]

@@ -158,7 +158,7 @@ def down(session: Session, name: str, force: bool) -> bool:
     """Remove a cloud node from the cluster, and delete its instance; return False if nothing was changed on purpose.
 
     :param force: delete the instance first, even if it has data or the cluster is unreachable
-    :raises BadInput: neither the site file nor a provider knows such a cloud node
+    :raises BadInput: the site file, the providers and the cluster know no such cloud node
     :raises Refused: ``data``: the node has the only copy of a service's data
     """
     session.require_confirmable()
@@ -167,20 +167,21 @@ def down(session: Session, name: str, force: bool) -> bool:
     inventory = inventories.survey(session, providers) if in_file else inventories.survey(session)
     inventory.require(providers)
     doomed = [instance for instance in inventory.all if instance.node == name]
-    if not in_file and (name in session.site.nodes or not doomed):
-        hint = f"`rpiomega cloud list` shows the instances; `rpiomega remove {name}` removes other nodes"
-        raise BadInput(f"{name} is not a cloud node", hint)
     has_ended = all(instance.state == "ended" for instance in doomed)
     removal = Removal(session, RemovalRequest(name, force_dead=force or has_ended, cloud=True))
+    if not in_file and (name in session.site.nodes or (not doomed and removal.gather().removed)):
+        hint = f"`rpiomega cloud list` shows the instances; `rpiomega remove {name}` removes other nodes"
+        raise BadInput(f"{name} is not a cloud node", hint)
     title = "Delete the instance, its disk and its firewall rule"
     delete = Phase(title, lambda: _delete(session, doomed), done=lambda: not doomed)
     try:
         with about_node(name):
             phases = [delete, *removal.phases()] if force else removal.phases(after_leaving=[delete])
             return run_phases(session, phases, confirm=True)
-    except NodeError as error:
-        if doomed and not force:
-            error.add_note(f"To delete the instance regardless: rpiomega cloud down {name} --force")
+    except BaseException as error:
+        if any(instance.state != "ended" for instance in doomed):
+            remedy = "" if force else f" To delete it regardless: rpiomega cloud down {name} --force"
+            error.add_note(f"The instance may still cost money.{remedy}")
         raise
 
 

@@ -24,7 +24,7 @@ from rpiomega.remote.phases import Phase
 from rpiomega.remote.session import Session
 from rpiomega.site import Node as SiteNode
 from rpiomega.site import Site
-from rpiomega.site.document import TOP, Document
+from rpiomega.site.document import TOP, Document, settings
 
 QUORUM_HINT = "`rpiomega status` shows both quorums"
 TWO_MANAGERS = (
@@ -240,10 +240,18 @@ class Removal:
         return self._node is None
 
     def _check_site_file(self) -> None:
-        """Raise NodeError if the site file has other changes that must not reach the master."""
-        memberships = {self.site.master.name: preflight.membership(self.session.master().remote)}
-        for error, _ in preflight.refusals(self.site, memberships, leaving=[self.name]).values():
+        """Raise NodeError if the site file has other changes that must not reach the master.
+
+        Raise BadInput if the master's file shows that the user has confused `remove` and `cloud down`.
+        """
+        name, master = self.name, preflight.membership(self.session.master().remote)
+        for error, _ in preflight.refusals(self.site, {self.site.master.name: master}, leaving=[name]).values():
             raise error
+        entry = (settings(master.site).get("nodes") or {}).get(name)
+        if isinstance(entry, dict) and bool(entry.get("cloud")) != self.request.cloud:
+            if self.request.cloud:
+                raise BadInput(f"{name} is not a cloud node", f"rpiomega remove {name}")
+            raise BadInput(f"{name} is a cloud node, whose instance would keep running", f"rpiomega cloud down {name}")
 
     def _connect(self) -> Node | None:
         """Connect to the node. Return None if its address is unknown: then it has never joined Consul or the swarm."""

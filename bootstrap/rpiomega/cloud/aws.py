@@ -268,7 +268,9 @@ class Ec2Driver:
                 if common.clock_is_wrong(error.response["ResponseMetadata"].get("HTTPHeaders", {}).get("date")):
                     raise _error("clock", "this computer's clock is more than 5 minutes off") from None
                 if region and region not in self._enabled_regions():
-                    raise _error("location", f"the region {region} is not enabled") from None
+                    raise _error(
+                        "location", f"the region {region} is unknown, or not enabled for this account"
+                    ) from None
             message = error.response["Error"].get("Message") or ""
             message = message.partition("Encoded authorization failure message")[0]
             raise _error(kind, f"{error.operation_name} failed ({_code(error)}): {message}", region) from None

@@ -13,7 +13,7 @@ from rpiomega.actions import cloud as action
 from rpiomega.cloud import inventory as inventories
 from rpiomega.cloud.driver import PROVIDERS, Instance
 from rpiomega.commands import options
-from rpiomega.errors import BadInput, Refused
+from rpiomega.errors import BadInput, ChecksFailed, Refused
 from rpiomega.remote import report
 from rpiomega.remote.session import Session
 
@@ -62,7 +62,7 @@ def list_(session: Session) -> None:
     orphans = inventory.orphans(session.site)
     if session.as_json:
         options.print_json([{**dataclasses.asdict(item), "orphan": item in orphans} for item in inventory.all])
-    else:
+    elif inventory.all or not inventory.errors:
         _print_instances(session, inventory.all, orphans)
     _require_complete(session, inventory)
     if orphans:
@@ -92,7 +92,8 @@ def down(session: Session, name: str, orphans: bool, force: bool) -> None:
         return
     inventory = _survey(session)
     unknown = inventory.orphans(session.site)
-    _print_instances(session, unknown, unknown)
+    if unknown or not inventory.errors:
+        _print_instances(session, unknown, unknown)
     if unknown and action.delete_orphans(session, unknown):
         session.say(f"next: rpiomega status{session.site_option}   # shows whether the cluster still lists them")
     _require_complete(session, inventory)
@@ -109,13 +110,16 @@ def _survey(session: Session) -> inventories.Inventory:
 
 
 def _require_complete(session: Session, inventory: inventories.Inventory) -> None:
-    inventory.require(inventories.providers_in_use(session.site))
-    inventory.require(PROVIDERS)
+    """Print the error of each provider that could not be queried, and raise ChecksFailed if there is any."""
+    for provider, error in sorted(inventory.errors.items()):
+        session.warn(f"{provider} may have instances that are not listed: {error.message}", f"  next: {error.hint}")
+    if inventory.errors:
+        raise ChecksFailed
 
 
 def _print_instances(session: Session, instances: list[Instance], orphans: list[Instance]) -> None:
     if not instances:
-        session.say("no instances found")
+        session.say(f"none found with the tag of the cluster {session.site.cluster}")
         return
     columns = ("NODE", "PROVIDER", "LOCATION", "ID", "TYPE", "STATE", "ADDRESS", "AGE", "LIFETIME")
     table = Table(*columns, box=None, pad_edge=False, header_style="bold")

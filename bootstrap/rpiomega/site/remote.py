@@ -7,7 +7,7 @@ from typing import Literal
 from pydantic import Field
 
 from omega.core import wireguard
-from rpiomega.site.values import InstanceType, Lifetime, Location, Section, Subnet
+from rpiomega.site.values import InstanceType, Lifetime, Region, Section, Subnet, Zone
 
 SECONDS = {"m": 60, "h": 3600, "d": 86400}
 
@@ -16,8 +16,8 @@ class Cloud(Section):
     """The instance that `rpiomega cloud up` creates for a node. Changes apply to the next instance."""
 
     provider: Literal["aws", "gcp"] = Field(description="Amazon EC2 or Google Compute Engine.")
-    region: Location = Field("", description="Required for `aws`, such as `eu-central-1`.")
-    zone: Location = Field("", description="Required for `gcp`, such as `europe-west3-a`.")
+    region: Region = Field("", description="Required for `aws`, such as `eu-central-1`.")
+    zone: Zone = Field("", description="Required for `gcp`, such as `europe-west3-a`.")
     type: InstanceType = Field(description="Instance type or machine type, with at least 1 GB of memory.")
     lifetime: Lifetime = Field(description="Time after which the instance deletes itself, with its disk.")
     spot: bool = Field(False, description="Use spare capacity, which the provider may reclaim at any time.")

@@ -184,7 +184,8 @@ LabelName = _string(
 )
 Role = Literal["master", "manager", "worker"]
 Duration = _string(r"(?=.)(\d+d)?(\d+h)?(\d+m)?(\d+s)?", "a duration", 'examples: "90d", "1h30m", "5s"')
-Location = _string(r"|[a-z]+(-[a-z0-9]+){2,3}", "a region or zone", "examples: eu-central-1, europe-west3-a")
+Region = _string(r"|[a-z]+(-[a-z]+)+-\d+", "an AWS region", "example: eu-central-1")
+Zone = _string(r"|[a-z]+-[a-z]+\d+-[a-z0-9]+", "a Google Cloud zone", "add a letter to the region: europe-west3-a")
 InstanceType = _string(r"[a-z][a-z0-9.-]{1,62}", "an instance type", "examples: t4g.small, c4a-standard-1")
 Lifetime = _string(r"forever|[1-9]\d{0,4}[mhd]", "a lifetime", "examples: 90m, 8h, 7d, forever")
 SaltFile = _string(

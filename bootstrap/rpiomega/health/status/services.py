@@ -59,6 +59,13 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
         if holder.data[data.label] == MISSING:
             hint = _other_copy_hint(cluster, data, node) or service_data.missing_hint(data, node)
             return node, f"its {data} is missing on {node}", hint
+    remote = [other for other, entry in cluster.site.all_nodes.items() if entry.is_remote]
+    if (
+        service.needs_remote
+        and remote
+        and not any(n.name in remote and n.state == "ready" for n in cluster.swarm_nodes)
+    ):
+        return remote[0], "it runs only on remote nodes, and none is ready", "see docs/how-to/cloud.md"
     if service.error == ENDED:
         cause = f"{service.error}, and its restart_policy does not restart it"
         return manager, cause, f"on {manager}: sudo docker service update --detach --force {name}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import constraints, dockerd, service_data
+from omega.core import constraints, dockerd, remote_placement, service_data
 from omega.core.constraints import constraints_of
 from omega.core.service_data import Data
 from rpiomega.node import api
@@ -35,6 +35,7 @@ class Service:
     :param movable: whether Swarm may schedule it on more than one node
     :param is_global: whether it is a global service
     :param stack: the name of its stack
+    :param needs_remote: whether a constraint on the label of remote nodes keeps it off the nodes at home
     """
 
     running: int
@@ -47,6 +48,7 @@ class Service:
     movable: bool = False
     is_global: bool = False
     stack: str = ""
+    needs_remote: bool = False
 
 
 @dataclass(frozen=True)
@@ -137,6 +139,7 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         movable=not (pins or is_global or constraints.pinned_by_user(spec, nodes)),
         is_global=is_global,
         stack=(spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""),
+        needs_remote=remote_placement.requires_label(spec),
     )
 
 
