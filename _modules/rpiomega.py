@@ -20,7 +20,7 @@ def removal(node):
 
     :param node: the node's name
     :return: dict: address (from the site file or Consul, or ""), consul (alive, leaving, left, failed, absent), refused
-        (why Consul needs it, or ""), token, policy, secrets (bool each)
+        (why Consul needs it, or ""), token, policy, secrets (bool each), endpoint (the public address of a remote node)
     :raises CommandExecutionError: ``node`` is not a valid name, this is not the master, or Consul is unreachable
 
     CLI Example:

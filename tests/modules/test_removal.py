@@ -50,6 +50,7 @@ def test_f30_a_dead_server_is_removed_unless_the_quorum_needs_it(cluster, tmp_pa
         "token": True,
         "policy": True,
         "secrets": True,
+        "endpoint": "",
     }
     assert node.forget(client, dead.name, tmp_path)
     assert sorted(server.name for server in servers.read(client)) == sorted([living.name, other.name])
