@@ -15,7 +15,7 @@ import commands
 import port_scan
 import pytest
 import yaml
-from lab_cluster import Cluster, reboot
+from lab_cluster import Cluster, failed, reboot
 
 from omega.core import wireguard
 from omega.core.polling import until
@@ -222,7 +222,7 @@ def test_b12_a_reclaimed_instance_fails_no_apply(cluster, docker):
     cluster.must("cloud", "down", GCP, "--yes")
     assert_gone(cluster, GCP)
     assert list(listed(cluster)) == [AWS]
-    cluster.assert_converged()
+    assert failed(cluster.apply()) == {}
 
 
 def test_b9_an_interrupted_down_is_resumed(cluster, docker):

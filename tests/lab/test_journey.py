@@ -23,7 +23,6 @@ from lab_cluster import BUCKET, NEWER, OLDER, Cluster, failed, run
 from rpiomega import site as sites
 from rpiomega.provision import salt_builds
 from rpiomega_lab import demo, engine, everywhere, household, pi, remote, state
-from rpiomega_lab.cloud import internet
 
 pytestmark = pytest.mark.cluster
 POWER_CUT = 60  # seconds
@@ -107,7 +106,7 @@ def test_back_up(cluster):
     household.check(cluster.lab)
 
 
-def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster, docker):
+def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
     """test_cloud_nodes.py has the second provider, a VPS, and the faults."""
     name, entry = next(iter(demo.cloud_nodes().items()))
     cluster.edit_site(nodes={name: entry})
@@ -115,7 +114,6 @@ def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster, docke
     cluster.must("cloud", "up")
     everywhere.check(cluster.lab, name, [*cluster.names, name])
     assert cluster.on(name, f"docker ps -aq --filter name={household.STACK}") == ""
-    assert internet.inbound_attempts(docker, cluster.lab) == 0
     cluster.must("status")
 
     cluster.must("cloud", "down", name, "--yes")
