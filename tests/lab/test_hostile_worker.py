@@ -36,6 +36,8 @@ EACH_KIND = TEXT + TYPES + ROLES
 COMMANDS = {
     "status": ALL,
     "status --json": TEXT,
+    "ps": TEXT + ROLES,
+    "logs household_web --tail 20": TEXT,
     "doctor": ALL,
     f"verify {HOSTILE}": TEXT,
     "scan --network {subnet} --timeout 0.5": TEXT,
@@ -75,6 +77,8 @@ EXEMPT = {
     "firstboot": "contacts no node",
     "check": "contacts no node",
     "roster": "contacts no node",
+    "exec": "passes the node's output on unchanged, as docs/security.md says",
+    "ssh": "passes the node's output on unchanged, as docs/security.md says",
     "cloud": "runs the phases of `up` and `remove`; test_cloud_nodes.py has a hostile remote node",
     "lab": "manages containers, not nodes",
 }

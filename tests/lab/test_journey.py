@@ -106,6 +106,32 @@ def test_back_up(cluster):
     household.check(cluster.lab)
 
 
+def test_ps_logs_exec_and_ssh(cluster):
+    node = cluster.node_of("db")
+    (db,) = commands.parsed(cluster.rpiomega("ps", "db", "--json"))
+    assert (db["name"], db["running"], db["nodes"]) == ("household_db", 1, [node])
+    assert [(data["source"], data["nodes"]) for data in db["data"]] == [("household_db", [node])]
+    assert f":{household.PORT}" in cluster.must("ps", household.STACK)
+
+    # Each web replica has logged the requests of `household.check`.
+    lines = cluster.must("logs", "web").splitlines()
+    assert {line.partition("@")[2].split()[0] for line in lines if "GET /" in line} >= set(cluster.running("web"))
+
+    def attach(*arguments, stdin=""):
+        command = [sys.executable, "-m", "rpiomega", *arguments]
+        environment = cluster.environment | {"RPIOMEGA_SITE": str(cluster.lab.site_file)}
+        timeout = cluster.lab.timeout(120)
+        done = subprocess.run(
+            command, input=stdin, stdout=subprocess.PIPE, text=True, env=environment, timeout=timeout, check=False
+        )
+        return done.returncode, done.stdout
+
+    assert attach("exec", "db", "--", "psql", "-U", "postgres", "-At", stdin="SELECT 6 * 7") == (0, "42\n")
+    other = cluster.running("web")[-1]
+    assert attach("exec", "web", "--node", other, stdin="exit 7") == (7, "")
+    assert attach("ssh", other, "--", "hostname; exit 3") == (3, f"{other}\n")
+
+
 def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
     """test_cloud_nodes.py has the second provider, a VPS, and the faults."""
     name, entry = next(iter(demo.cloud_nodes().items()))

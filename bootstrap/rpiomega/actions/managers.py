@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from rpiomega.errors import NodeError, Refused
+from rpiomega.node.step import Step
 from rpiomega.node.steps.services import IsManager
-from rpiomega.remote.node import Event, Node
+from rpiomega.remote.node import Event, Node, Result
 from rpiomega.remote.session import Session
 
 
@@ -15,6 +16,15 @@ def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
 
     :param avoid: a node to use only if no other manager is available, such as the node that is being drained
     :raises Refused: ``no_manager``
+    """
+    name, manager, _ = query_manager(session, IsManager(), avoid)
+    return name, manager
+
+
+def query_manager(session: Session, step: Step[Result], avoid: str = "") -> tuple[str, Node, Result]:
+    """Return the result of `connect_manager`, and that of a read-only step, which needs no further SSH job.
+
+    :param step: fails or returns False on a node that is not a usable manager
     """
     site = session.site
     names = sorted((node.name for node in site.managers), key=lambda name: (name == avoid, name != site.master.name))
@@ -31,8 +41,8 @@ def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
             # Do not wait for a node that is off while there are other candidates.
             remote = session.node(name, wait=session.wait if name == names[-1] else 0).remote
             manager = Node(remote, print_progress, session.wait)
-            if manager.step(IsManager(), dry_run=True):
-                return name, manager
+            if result := manager.step(step, dry_run=True):
+                return name, manager, result
             problems.append(f"{name}: not a manager at present")
         except NodeError as error:
             problems.append(f"{name}: {error.message}")

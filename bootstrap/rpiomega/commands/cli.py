@@ -29,6 +29,12 @@ SECTIONS = {
         "accept": "Verify the minions' keys and accept them on the master.",
         "roster": "Print a roster for salt-ssh.",
     },
+    "Run your apps": {
+        "ps": "List the services with their nodes, URLs and data.",
+        "logs": "Print the logs of all replicas of a service.",
+        "exec": "Run a command in a container of a service.",
+        "ssh": "Log in to a node, or run a command on it.",
+    },
     "Inspect": {
         "status": "Show nodes, quorums, services and problems.",
         "doctor": "Diagnose hardware, network and software problems.",
@@ -57,6 +63,10 @@ SECTIONS = {
 }
 LOCATIONS = {
     "up": "rpiomega.commands.apply:up",
+    "ps": "rpiomega.commands.services:ps",
+    "logs": "rpiomega.commands.services:logs",
+    "exec": "rpiomega.commands.services:execute",
+    "ssh": "rpiomega.commands.services:ssh",
     "lab": "rpiomega_lab.command:lab",
 }
 

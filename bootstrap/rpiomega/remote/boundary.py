@@ -87,9 +87,13 @@ class Output:
 
     def __init__(self, process: subprocess.Popen[bytes], source: str, timeout: float, max_bytes: int):
         self.stderr = b""
-        self._process, self._max_bytes = process, max_bytes
-        self._deadline = time.monotonic() + timeout
+        self._process, self._timeout, self._max_bytes = process, timeout, max_bytes
+        self.reset_timeout()
         self._timed_out = SshError("timeout", f"{source} did not answer within {timeout:.0f} s", "try ssh manually")
+
+    def reset_timeout(self) -> None:
+        """Start the timeout again, for output that may take any time as long as it makes progress."""
+        self._deadline = time.monotonic() + self._timeout
 
     def chunks(self) -> Iterator[bytes]:
         """Yield standard output as it arrives, and collect the end of standard error in `stderr`."""

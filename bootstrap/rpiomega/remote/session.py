@@ -125,7 +125,7 @@ class Session:
     def require_swarm(self) -> None:
         """Raise BadInput unless the site runs a swarm."""
         if not self.site.swarm.enabled:
-            raise BadInput(f"{self.site_file} has `swarm: {{enabled: false}}`: there are no services to move")
+            raise BadInput(f"{self.site_file} has `swarm: {{enabled: false}}`: there are no services")
 
     # -- nodes ---------------------------------------------------------------------------------------------
 

@@ -373,6 +373,24 @@ class Remote:
         """
         return self._start(self.argv(shell("sh", "-c", script)), stdin=subprocess.PIPE, read_only=read_only)
 
+    def attach(self, command: str, *, terminal: bool) -> int:
+        """Run a remote shell command with this program's standard streams.
+
+        The output is neither limited nor escaped (docs/security.md).
+
+        :param terminal: allocate a pseudo-terminal
+        :return: the command's exit code; 255 if the connection failed
+        """
+        line = self.argv(command)
+        if terminal:
+            line[line.index("-T")] = "-t"
+        with subprocess.Popen(line, env=self.pool.environment()) as process:
+            try:
+                code = process.wait()
+            finally:
+                process.terminate()  # unlike SIGKILL, this lets ssh restore the terminal's settings
+        return code if code >= 0 else 128 - code
+
     def ended(self, process: subprocess.Popen[bytes]) -> None:
         """Forget a process the caller has waited for."""
         for known in (self._running, self._read_only):

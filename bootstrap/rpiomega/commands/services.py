@@ -1,0 +1,123 @@
+"""`rpiomega ps`, `logs`, `exec` and `ssh`."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import sys
+from typing import Any
+
+import click
+
+from rpiomega.actions import services
+from rpiomega.commands import options
+from rpiomega.remote.session import Session
+
+WAIT = 5  # seconds to wait for SSH
+MAX_ERROR = 120  # characters in the table
+
+
+@click.command()
+@click.argument("name", required=False, metavar="[STACK|SERVICE]")
+@options.connection(wait=WAIT)
+@options.as_json
+@options.pass_session
+def ps(session: Session, name: str | None) -> None:
+    """List the services with their nodes, URLs and data.
+
+    Queries one manager, and exits with 0 even if a service is down; `rpiomega status` checks the cluster.
+    """
+    rows = services.rows(services.read_swarm(session), name)
+    if session.as_json:
+        options.print_json(rows)
+        return
+    session.say(*_table(rows))
+
+
+def _table(rows: list[dict[str, Any]]) -> list[str]:
+    """Return the lines of the table. Unlike rich, it never breaks a name or URL to fit a narrow terminal."""
+    lines = [("SERVICE", "REPLICAS", "NODES", "URL", "DATA", "LAST ERROR")]
+    for row in rows:
+        lines += itertools.zip_longest(
+            [row["name"]],
+            [f"{row['running']}/{row['desired']}"],
+            row["nodes"],
+            row["urls"] or row["ports"],
+            [_data_cell(data, row["nodes"]) for data in row["data"]],
+            [row["error"][:MAX_ERROR]],
+            fillvalue="",
+        )
+    widths = [max(map(len, column)) for column in zip(*lines)]
+    return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths)).rstrip() for line in lines]
+
+
+def _data_cell(data: dict[str, Any], task_nodes: list[str]) -> str:
+    """Return a mount's name, with its nodes unless they are those of the service's tasks."""
+    text = data["source"] or f"{data['target']} (anonymous)"
+    if data["nodes"] and data["nodes"] != task_nodes:
+        text += f" on {', '.join(data['nodes'])}"
+    return f"{text} (missing)" if data["missing"] else text
+
+
+@click.command()
+@click.argument("service")
+@click.option("--follow", "-f", is_flag=True, help="Print new lines until Ctrl-C.")
+@click.option("--tail", "-n", type=click.IntRange(0), metavar="N", help="Only the last N lines of each task.")
+@click.option("--since", metavar="TIME", help="Only lines since a time (2026-11-28T14:30:00Z) or a duration (10m).")
+@click.option("--timestamps", "-t", is_flag=True, help="Print the time of each line.")
+@options.connection(wait=WAIT)
+@options.pass_session
+def logs(session: Session, service: str, follow: bool, tail: int | None, since: str | None, timestamps: bool) -> None:
+    """Print the logs of all replicas of a service.
+
+    Both output streams of the containers go to standard output. Control characters other than colours are escaped.
+    """
+    given = {"tail": tail, "since": since, "timestamps": "true" if timestamps else None}
+    arguments = [f"--{option}={value}" for option, value in given.items() if value is not None]
+    colours = sys.stdout.isatty()
+    with contextlib.closing(services.logs(session, service, arguments, follow)) as lines:
+        try:
+            for line in lines:
+                sys.stdout.write(services.log_text(line, colours) + "\n")
+                sys.stdout.flush()
+        except BrokenPipeError:  # as after `| head`; Python would flush again at exit
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+@click.command("exec")
+@click.argument("service")
+@click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
+@click.option("--node", metavar="NODE", help="Use the task on this node; default: preferably one at home.")
+@click.option("--user", "-u", metavar="USER[:GROUP]", help="The user in the container.")
+@options.connection(wait=WAIT)
+@options.pass_session
+def execute(session: Session, service: str, command: tuple[str, ...], node: str | None, user: str | None) -> None:
+    """Run a command in a container of a service.
+
+    The default command is `sh`. It gets a terminal if standard input and output are terminals. Exits with the command's
+    exit code.
+    """
+    node = session.select_one(node) if node else None
+    sys.exit(services.execute(session, service, command or ["sh"], node, user, _has_terminal()))
+
+
+@click.command()
+@click.argument("node")
+@click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
+@options.connection(wait=WAIT)
+@options.pass_session
+def ssh(session: Session, node: str, command: tuple[str, ...]) -> None:
+    """Log in to a node, or run a command on it.
+
+    As with ssh, the node's shell interprets the command. It gets a terminal if standard input and output are terminals.
+    Exits with the command's exit code.
+    """
+    remote = session.node(session.select_one(node)).remote
+    script = " ".join(command) or 'exec "$SHELL" -l'
+    # Our connections set LC_ALL=C (`ssh_config.ISOLATION`); the user expects the node's locale.
+    sys.exit(remote.attach(f"unset LC_ALL; {script}", terminal=_has_terminal()))
+
+
+def _has_terminal() -> bool:
+    return sys.stdin.isatty() and sys.stdout.isatty()

@@ -1,0 +1,113 @@
+"""Reads from a manager what `rpiomega ps`, `logs` and `exec` need to know about the swarm's services."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from omega.core import routes, service_data
+from omega.core.schema import Name
+from rpiomega.node import api
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Step
+from rpiomega.node.steps import services
+from rpiomega.node.steps.services import Service
+
+
+@dataclass(frozen=True)
+class Task:
+    """A task that was assigned to a node. `container`: the name of its container on that node."""
+
+    node_id: Name
+    container: Name
+    running: bool
+
+
+@dataclass(frozen=True)
+class Port:
+    """A published port. `on_all_nodes`: through the routing mesh, and not only on the nodes that run a task."""
+
+    number: int
+    protocol: Name
+    on_all_nodes: bool
+
+
+@dataclass(frozen=True)
+class ServiceDetails:
+    """A service with its current and former tasks. `hosts`: its names in Traefik; `tty`: whether it has a terminal."""
+
+    state: Service
+    tasks: list[Task]
+    hosts: list[Name]
+    ports: list[Port]
+    tty: bool
+
+
+@dataclass(frozen=True)
+class NodeDetails:
+    """An entry of the node list. `address`: as the managers see it; `data`: its labels of services' data."""
+
+    address: str
+    down: bool
+    data: dict[str, str]
+
+
+@dataclass(frozen=True)
+class ServiceList:
+    """The swarm's services by name, and its nodes by NodeID."""
+
+    services: dict[Name, ServiceDetails]
+    nodes: dict[Name, NodeDetails]
+
+
+@dataclass
+class ListServices(Step[ServiceList]):
+    """Returns the services and nodes of the swarm. Fails unless the node is a manager with a leader."""
+
+    step_name = "list_services"
+
+    def result(self) -> ServiceList:
+        nodes, entries, tasks = self._get("/nodes"), self._get("/services?status=true"), self._get("/tasks")
+        return ServiceList(
+            {entry["Spec"]["Name"]: _service(entry, tasks, nodes) for entry in entries},
+            {node["ID"]: _node(node) for node in nodes},
+        )
+
+    def _get(self, path: str) -> list[dict[str, Any]]:
+        response, problem = api.docker(self.board, path, api.ELECTION_TIMEOUT)
+        if problem:
+            raise StepError(problem, "rpiomega status")
+        return response
+
+
+def _service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> ServiceDetails:
+    spec = entry["Spec"]
+    return ServiceDetails(
+        state=services.service(entry, tasks, nodes),
+        tasks=[_task(spec["Name"], task) for task in tasks if task["ServiceID"] == entry["ID"] and task.get("NodeID")],
+        hosts=routes.hosts(spec),
+        ports=[
+            Port(port["PublishedPort"], port["Protocol"], port.get("PublishMode") != "host")
+            for port in (entry.get("Endpoint") or {}).get("Ports") or []
+            if port.get("PublishedPort")
+        ],
+        tty=bool((spec["TaskTemplate"].get("ContainerSpec") or {}).get("TTY")),
+    )
+
+
+def _task(service: str, task: dict[str, Any]) -> Task:
+    # The worker reports the container's ID, but the managers assign all parts of its name (moby,
+    # daemon/cluster/executor/container/container.go: name).
+    container = f"{service}.{task.get('Slot') or task['NodeID']}.{task['ID']}"
+    return Task(task["NodeID"], container, task["Status"]["State"] == task["DesiredState"] == "running")
+
+
+def _node(node: dict[str, Any]) -> NodeDetails:
+    # Status.Addr is the source address of the node's connection; that of a manager can be 0.0.0.0 (moby#35437).
+    advertised = (node.get("ManagerStatus") or {}).get("Addr", "").rpartition(":")[0]
+    labels = node["Spec"].get("Labels") or {}
+    return NodeDetails(
+        address=advertised or node["Status"].get("Addr", ""),
+        down=node["Status"]["State"] == "down",
+        data={key: value for key, value in labels.items() if service_data.is_node_label(key)},
+    )
