@@ -16,6 +16,7 @@ from omega.site import nodes as site_nodes
 from omega.swarm import confinement, minion, owner
 from omega.swarm import maintenance as swarm_maintenance
 from omega.swarm.nodes.labels import ACTIVE, HELD, MAINTENANCE, REMOTE
+from omega.swarm.stack import deployed
 from omega.swarm.stack.tasks import restart_stopped
 
 __virtualname__ = "swarm"
@@ -137,7 +138,7 @@ def end_maintenance():
 
     A maintenance is due when it has expired, or when a node that was not ready at `swarm.undrain` is ready. The
     restarted services are those of an abandoned volume move, those whose missing data has been restored, and those of
-    the site's stacks with `restart_policy: on-failure` that a reboot stopped after more than an hour of uptime.
+    stacks with `restart_policy: on-failure` that a reboot stopped after more than an hour of uptime.
 
     This also calls `swarm.reconcile_nodes` if an active node has another node's hostname, if a service must be kept off
     the remote nodes, or if a new remote node can be activated.
@@ -158,7 +159,7 @@ def end_maintenance():
         restart_abandoned(engine, store)
         if engine.local().control:
             pinning.confirm(engine, store, pinning.Peers.of_minion(globals(), store))
-            for stack in _stacks():
+            for stack in sorted({*salt_pillar.stack_names(__pillar__), *deployed.names(store)}):
                 restart_stopped(engine, stack, SERVER_LIFETIME)
     finally:  # a service that cannot be restarted must not keep a node in maintenance
         ended = swarm_maintenance.end_due(engine, store)
@@ -181,13 +182,9 @@ def _needs_reconciling(engine, store):
     return bool(services.confine) or (awaits_activation and not services.blocked)
 
 
-def _stacks():
-    return (salt_pillar.site(__pillar__).get("swarm") or {}).get("stacks") or {}
-
-
 def _volume_move(volumes, source, target):
     names = [str(name) for name in (volumes if isinstance(volumes, list) else [volumes])]
-    return VolumeMove(_engine(), _store(), names, source, target, _stacks())
+    return VolumeMove(_engine(), _store(), names, source, target, salt_pillar.stack_names(__pillar__))
 
 
 @execution.errors_of_node

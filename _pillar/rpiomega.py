@@ -26,7 +26,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 from salt.exceptions import SaltRenderError
 
-from omega.core import layout, modules, wireguard
+from omega.core import layout, modules, stack_record, wireguard
 from omega.secrets import store as secrets_store
 from omega.site import check, file
 from omega.site import nodes as site_nodes
@@ -75,6 +75,9 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     backup = store.backup_for(site, minion_id)
     if backup:
         node_secrets["backup"] = backup
+    # The master has the files anyway, and needs the names for a restore.
+    if {"master", "manager"} & set(site_nodes.roles(site, minion_id)) and (records := stack_record.read_all(secrets)):
+        node_secrets["stacks"] = records
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
     roots = (__opts__.get("file_roots") or {}).get("base") or []

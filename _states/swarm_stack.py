@@ -3,6 +3,8 @@
 from omega.core import pillar as salt_pillar
 from omega.services import pinning
 from omega.swarm import minion, returns
+from omega.swarm.api import SwarmError
+from omega.swarm.stack import deployed
 from omega.swarm.stack import run as stack_run
 
 _engine, _store = minion.of_module(globals())
@@ -14,7 +16,7 @@ def __virtual__():
 
 def stack(
     name,
-    compose,
+    compose=None,
     env=None,
     prune=False,
     resolve_image="changed",
@@ -41,7 +43,8 @@ def stack(
     :param compose: a compose file, or a list in which later files override earlier ones. Each is a path on the manager,
         a file on the master (`salt://a/b.yml` or `a/b.yml`), or inline content as a mapping. Relative paths start at
         the first file's directory (for inline content, at the file server's root), and referenced files are fetched.
-        Relative bind mounts (`./html:/x`) are rejected
+        Relative bind mounts (`./html:/x`) are rejected. Default: the record that `rpiomega deploy` has saved on the
+        master, which also replaces the other arguments
     :param env: values for `${NAME}` in the files; redacted in the result
     :param prune: remove services that are no longer in the files
     :param resolve_image: when to resolve an image's digest at the registry: `always`, `changed` or `never`
@@ -66,6 +69,10 @@ def stack(
     def create_operation():
         engine, store, site = _engine(), _store(), salt_pillar.site(__pillar__)
         placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store), site)
+        record = salt_pillar.stack_records(__pillar__).get(name)
+        if compose is None and record:
+            return deployed.RecordDeployment(engine, store, name, deployed.parse(name, record), placement, site)
+        _refuse_deployed(name)
         return stack_run.StackDeployment(engine, store, name, compose, _fetch, placement, site=site, **options)
 
     return returns.run_state(__opts__, name, create_operation)
@@ -86,8 +93,19 @@ def stack_absent(name, timeout=300):
         web:
           swarm.stack_absent: []
     """
-    site = salt_pillar.site(__pillar__)
-    return returns.run_state(__opts__, name, lambda: stack_run.StackRemoval(_engine(), _store(), name, timeout, site))
+
+    def create_operation():
+        _refuse_deployed(name)
+        return stack_run.StackRemoval(_engine(), _store(), name, timeout, salt_pillar.site(__pillar__))
+
+    return returns.run_state(__opts__, name, create_operation)
+
+
+def _refuse_deployed(name):
+    """Raise SwarmError if `rpiomega deploy` owns a stack."""
+    if name in salt_pillar.stack_records(__pillar__):
+        hint = f"remove it from `swarm.stacks` and apply; to hand it to the site file, then run `rpiomega rm {name}`"
+        raise SwarmError("refused", f"stack {name} belongs to `rpiomega deploy`", hint)
 
 
 def _fetch(source, path):

@@ -36,18 +36,28 @@ def add(lab: Lab, manager: str | None = None) -> None:
 
     :param manager: the node that creates the secret, if the master is not a manager
     """
+    compose, *overrides = [f"{STACK}/{path.name}" for path in prepare(lab, manager)]
+    stack: dict[str, Any] = {"compose": compose}
+    if overrides:
+        stack["overrides"] = overrides
+    sitefile.update(lab, {"swarm": {"stacks": {STACK: stack}}})
+
+
+def prepare(lab: Lab, manager: str | None = None) -> list[Path]:
+    """Copy the stack's files beside the site file, and create its secret; return the files for `rpiomega deploy`.
+
+    :param manager: as for `add`
+    """
     master, folder = lab.node_names()[0], lab.site_file.parent / "files" / STACK
     files = {name: (EXAMPLE / name).read_text() for name in ("compose.yml", "app.py")}
-    stack: dict[str, Any] = {"compose": f"{STACK}/compose.yml"}
     if "ipvs" in lab.limits:
         files["without-ipvs.yml"] = yaml.safe_dump(_without_ipvs(lab))
-        stack["overrides"] = [f"{STACK}/without-ipvs.yml"]
     folder.mkdir(parents=True, exist_ok=True)
     for name, text in files.items():
         (folder / name).write_text(text)
     create = f"head -c 18 /dev/urandom | base64 | sudo docker secret create {_SECRET} -"
     remote.run(lab, manager or master, f"sudo docker secret inspect {_SECRET} || {create}")
-    sitefile.update(lab, {"swarm": {"stacks": {STACK: stack}}})
+    return [folder / name for name in files if name.endswith(".yml")]
 
 
 def check(lab: Lab, timeout: float = 120) -> str:

@@ -1,10 +1,8 @@
 # What a household runs, written as people write it: nothing here says on which node a service runs.
 # The lab deploys this stack, and its tests check that no acknowledged write is lost (docs/reference/lab.md).
 #
-#   on the workstation: cp -r examples/household pillar/files/    (after mkdir -p pillar/files)
 #   on a manager:       openssl rand -hex 16 | sudo docker secret create household_db_password -
-#   in the site file:   swarm: {stacks: {household: {compose: household/compose.yml}}}
-#   then:               rpiomega apply; open http://NODE:8080/
+#   on the workstation: rpiomega deploy examples/household/compose.yml
 version: "3.8"
 
 x-app: &app

@@ -104,3 +104,11 @@ swarm.stack.{{ name }}:
     - require:
       - swarm: swarm.cluster
 {% endfor %}
+{#- The stacks of `rpiomega deploy`. Their records contain secrets, so the state reads them from the pillar itself. #}
+{% for name in pillar.get('rpiomega_secrets', {}).get('stacks', {}) if 'manager' in roles and name not in swarm.stacks %}
+swarm.stack.{{ name }}:
+  swarm.stack:
+    - name: {{ name | json }}
+    - require:
+      - swarm: swarm.cluster
+{% endfor %}

@@ -80,6 +80,8 @@ EXEMPT = {
     "exec": "passes the node's output on unchanged, as docs/security.md says",
     "ssh": "passes the node's output on unchanged, as docs/security.md says",
     "cloud": "runs the phases of `up` and `remove`; test_cloud_nodes.py has a hostile remote node",
+    "deploy": "contacts only the master and a manager",
+    "rm": "contacts only the master and a manager",
     "lab": "manages containers, not nodes",
 }
 

@@ -65,10 +65,12 @@ def test_set_up(cluster):
 
 
 def test_deploy(cluster):
-    """This is the second apply: it changes nothing but the stack."""
-    output = cluster.deploy()
-    changed = {line.split()[1] for line in output.splitlines() if line.startswith("changed ")}
-    assert changed == {f"swarm.stack.{household.STACK}"}, output
+    """The second apply changes nothing, not even the stack that has been deployed since the first."""
+    output = cluster.must("deploy", *map(str, household.prepare(cluster.lab)))
+    assert f":{household.PORT}" in output, output
+    household.check(cluster.lab)
+    output = cluster.must("apply")
+    assert [line for line in output.splitlines() if line.startswith("changed ")] == [], output
 
     # Managers ask for a stack's data at the same moment; a master whose workers wait for each other answers none.
     timeout = f"timeout={cluster.lab.timeout(30):.0f}"

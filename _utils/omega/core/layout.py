@@ -15,6 +15,7 @@ UPGRADE_JOURNAL = "/var/lib/rpiomega/upgrade/journal.json"
 # On every node.
 AGENT_CACHE = "/run/rpiomega-agent"  # one folder for each version of `rpiomega.node`
 SALT_VENV = "/opt/rpiomega/salt"  # if Salt was installed with pip
+STACK_DATA = "/srv/rpiomega-data"  # STACK/PATH is the relative bind mount ./PATH of a deployed stack
 FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall
 
 BACKUP_CONFIG = "/etc/rpiomega/backup"

@@ -16,7 +16,7 @@ from omega.backup.errors import RestoreError
 from omega.backup.restic import Repository
 from omega.backup.restore import RestoreOptions, disk_errors, progress_callback, run_lock
 from omega.backup.settings import BackupDirs
-from omega.core import files
+from omega.core import files, stack_record
 from omega.core.dockerd import autolocked
 from omega.core.polling import NotYet, until
 from omega.docker.service import Service
@@ -181,7 +181,7 @@ def discard(
 
     :param store: must use the management token
     :param managers: {name: address} of the site's other managers, none of which may be running
-    :param stacks: names of the stacks in the site file, which the states deploy again
+    :param stacks: names of the stacks that the states deploy again
     :return: a report, see `source.new_report`; ``left`` lists the services, secrets and configs that are lost
     :raises RestoreError: in_use: a manager is still running
     :raises ResticError, ConsulError: the repository or Consul cannot be read
@@ -223,10 +223,11 @@ def _lost_objects(
         lost += [
             _lost_entry(f"docker {kind} {name}", "existed only in the lost swarm", hint.format(name))
             for name in names[f"{kind}s"]
+            if not any(stack_record.is_versioned(name, stack) for stack in stacks)
         ]
     for name, image in names["services"].items():
         if not any(name.startswith(f"{stack}_") for stack in stacks):
-            lost.append(_lost_entry(f"service {name}", f"not in a stack of the site file ({image})", "deploy it again"))
+            lost.append(_lost_entry(f"service {name}", f"not in a stack of rpiomega ({image})", "deploy it again"))
     return lost
 
 

@@ -8,6 +8,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       consul/nodes/<name>/token  cert.pem  key.pem
       b2/<file>                  written by the owner
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
+      stacks/<name>.json         written by `rpiomega deploy`; see omega.core.stack_record
 
 Whoever has this directory controls the cluster. Back it up together with the site file.
 """

@@ -30,6 +30,8 @@ SECTIONS = {
         "roster": "Print a roster for salt-ssh.",
     },
     "Run your apps": {
+        "deploy": "Deploy a Compose file as a stack.",
+        "rm": "Remove a stack, and keep its data.",
         "ps": "List the services with their nodes, URLs and data.",
         "logs": "Print the logs of all replicas of a service.",
         "exec": "Run a command in a container of a service.",
@@ -67,6 +69,7 @@ LOCATIONS = {
     "logs": "rpiomega.commands.services:logs",
     "exec": "rpiomega.commands.services:execute",
     "ssh": "rpiomega.commands.services:ssh",
+    "rm": "rpiomega.commands.deploy:rm",
     "lab": "rpiomega_lab.command:lab",
 }
 

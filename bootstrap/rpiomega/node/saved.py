@@ -19,6 +19,7 @@ SECRETS = (
     f"{layout.SECRETS}/consul/nodes/*/token",
     f"{layout.SECRETS}/b2/*",
     f"{layout.SECRETS}/backup/nodes/*/key",
+    f"{layout.SECRETS}/stacks/*",
     "/etc/salt/pki/master/master.pub",
     "/etc/salt/pki/master/minions/*",
 )

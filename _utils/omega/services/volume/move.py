@@ -86,7 +86,7 @@ class VolumeMove:
     :param engine: a manager's engine
     :param source: name of the node that has the volumes
     :param target: name of the node that receives them
-    :param stacks: the names of the stacks in the site file
+    :param stacks: the names of the stacks that the states deploy
     :raises SwarmError: "not_found" if the swarm has no such node
     """
 

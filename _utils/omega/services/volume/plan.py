@@ -60,7 +60,7 @@ def plan_move(
     """
     Return the plan for moving volumes from `source` to `target`.
 
-    :param stacks: the names of the stacks in the site file
+    :param stacks: the names of the stacks that the states deploy
     """
     plan, loads = MovePlan(labels={name: {} for name in volumes}), view.loads()
     raw_source, raw_target = view.raw_nodes[source.id], view.raw_nodes[target.id]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from omega.core import plain_yaml, process
@@ -32,6 +32,8 @@ class Command:
     :param with_registry_auth: send the registry credentials of `home` to the nodes
     :param docker: name or path of the Docker CLI
     :param home: the directory that contains .docker/config.json
+    :param private_values: texts to redact, like the values of `env`
+    :param contents: {name: content} of the files that inline compose content refers to
     :raises SwarmError: "refused" for an unknown `resolve_image`
     """
 
@@ -44,12 +46,16 @@ class Command:
         with_registry_auth: bool = False,
         docker: str = "docker",
         home: str = "/root",
+        *,
+        private_values: Iterable[str] = (),
+        contents: Mapping[str, bytes] | None = None,
     ) -> None:
         if resolve_image not in RESOLVE:
             raise SwarmError("refused", f"resolve_image {resolve_image!r}: must be one of {', '.join(RESOLVE)}")
         self.name, self.binary, self.home = name, docker, home
         self.files: Files  # set by `prepare_files`
         self.env = {str(key): _env_value(value) for key, value in (env or {}).items()}
+        self._private_values, self._contents = [*self.env.values(), *private_values], contents or {}
         self._options = ["--resolve-image", resolve_image]
         self._options += ["--prune"] if prune else []
         self._options += ["--with-registry-auth"] if with_registry_auth else []
@@ -57,6 +63,8 @@ class Command:
     def prepare_files(self, compose: Compose, folder: str, fetch: Callable[[str, str], str]) -> None:
         """Create private copies of the compose files. The arguments are those of `omega.swarm.stack.files.Files`."""
         self.files = Files(compose, folder, fetch, self.home)
+        for name, content in self._contents.items():
+            self.files.add(name, content)
 
     def dry_run(self, engine: Engine) -> tuple[list[Mutation], Iterator[str]]:
         """
@@ -145,7 +153,7 @@ class Command:
             return [self.redact(item) for item in value]
         if not isinstance(value, str):
             return value
-        for secret in sorted(self.env.values(), key=len, reverse=True):
+        for secret in sorted(self._private_values, key=len, reverse=True):
             if not _PLAIN.fullmatch(secret):
                 value = value.replace(secret, HIDDEN)
         return value

@@ -15,6 +15,7 @@ import shutil
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Union
 
+from omega.core import stack_record
 from omega.swarm.api import SwarmError
 
 if TYPE_CHECKING:
@@ -23,15 +24,13 @@ if TYPE_CHECKING:
 Compose = Union[str, dict[str, Any], list[Union[str, dict[str, Any]]]]  # see `Files`
 
 SALT = "salt://"
-# A stack's name prefixes its service names, which are DNS names.
-_NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
 # The error of Go's os package for a missing file; the same in every CLI release.
 _MISSING = re.compile(r"(?:open|stat|lstat) (/.+?): no such file or directory")
 
 
 def check_name(name: str) -> None:
     """Raise SwarmError ("refused") if `name` is not a valid stack name."""
-    if not _NAME.fullmatch(str(name)):
+    if not stack_record.NAME.fullmatch(str(name)):
         raise SwarmError("refused", f"stack {name!r}: a name may have up to 63 lower-case letters, digits, - and _")
 
 
@@ -94,6 +93,11 @@ class Files:
         if os.path.realpath(fetched) != path:  # masterless Salt before 3007 returns the source path
             shutil.copyfile(fetched, path)
         return path
+
+    def add(self, name: str, content: bytes) -> None:
+        """Create a file that inline content refers to by its name."""
+        with open(os.path.join(self.root, name), "wb") as file:
+            file.write(content)
 
     def fetch_missing(self, output: str) -> bool:
         """

@@ -144,6 +144,8 @@ class StackDeployment(StackOperation):
         refusal = self._preflight(test)
         if refusal:
             return refusal
+        if reason := self._skip_reason():
+            return self._skipped(reason)
         self._command.prepare_files(self.compose, folder, self.fetch)
         if test:
             self.changes = self._planned() or self._restart_stopped(test)
@@ -153,6 +155,8 @@ class StackDeployment(StackOperation):
         # Locating data surveys all nodes, which is slow. If the specs change, do it only once, under the lock.
         if self._spec_changes() or self._data_changes():
             with self._lock() as lock:
+                if reason := self._skip_reason():
+                    return self._skipped(reason)
                 self._wait_until_clear(self._blocked_services, "services cannot be deployed")
                 planned = self._planned()  # another manager may have been faster
                 if planned:
@@ -167,6 +171,18 @@ class StackDeployment(StackOperation):
             True,
             f"stack {self.name} was deployed{self._running_note()}" if self.changes else self._unchanged_comment(test),
         )
+
+    def _skip_reason(self) -> str:
+        """Return why this version must not be deployed any more, or "". See omega.swarm.stack.deployed."""
+        return ""
+
+    def _skipped(self, reason: str) -> tuple[bool, str]:
+        self.warnings.append(reason)
+        return True, f"stack {self.name} was skipped"
+
+    def redact(self, text: str) -> str:
+        """Return a text without the values of the stack's variables."""
+        return self._command.redact(text)
 
     def _restart_stopped(self, test: bool) -> dict[str, dict[str, Any]]:
         """Restart stopped services that Swarm considers complete, and return the changes."""
@@ -301,17 +317,21 @@ class StackRemoval(StackOperation):
         refusal = self._preflight(test)
         if refusal:
             return refusal
-        resources = self._resources()
+        resources = self.resources()
         if not resources:
             return True, f"stack {self.name} is absent"
         if test:
             self.changes = dict.fromkeys(resources, _REMOVED)
             return None, f"stack {self.name} would be removed"
         with self._lock():
-            self._wait_until_clear(self._remove, "not removed")
+            self.remove()
         return True, f"stack {self.name} was removed"
 
-    def _resources(self) -> dict[str, tuple[str, str]]:
+    def remove(self) -> None:
+        """Remove the stack, and wait for its tasks to stop. The caller holds the stack's lock."""
+        self._wait_until_clear(self._remove, "not removed")
+
+    def resources(self) -> dict[str, tuple[str, str]]:
         """Return {"service web_app": (kind, ID)} for everything that has the stack's label."""
         resources = {}
         for kind in ("services", "secrets", "configs", "networks"):
@@ -325,7 +345,7 @@ class StackRemoval(StackOperation):
         Remove the remaining resources, and return a message for each that is left. A network needs its tasks gone.
         """
         remaining = []
-        for name, (kind, identity) in self._resources().items():
+        for name, (kind, identity) in self.resources().items():
             try:
                 self.engine.remove(kind, identity)
                 self.changes[name] = _REMOVED

@@ -15,6 +15,7 @@ from typing import Any
 
 from omega.core import dockerd, remote_placement, rfc3339, service_data
 from omega.core.dockerd import STACK_NAME
+from omega.core.timer import Timer
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node, SwarmError
 from omega.swarm.stack import hints
@@ -22,6 +23,8 @@ from omega.swarm.stack import hints
 SCHEDULING_GRACE = 10  # seconds in which a global service without tasks may still get some
 MIN_UPTIME = 5  # seconds that a newly deployed task must run; `docker service create` waits as long
 CRASH_LOOP_WINDOW = 60  # seconds; a task that ran longer before it failed does not indicate a crash loop
+CRASH_LOOP_GRACE = 30  # seconds in which a service may fail while a dependency that is running initialises
+CRASH_LOOP_FAILURES = 3
 UPDATING = ("updating", "rollback_started")
 STOPPED = ("paused", "rollback_paused")
 LIVE = ("new", "pending", "assigned", "accepted", "preparing", "ready", "starting", "running")
@@ -40,6 +43,7 @@ class Convergence:
     :param remote: the names of the site's remote nodes. A task that waits for one of them is only a warning
     :ivar warnings: non-fatal findings of the last check
     :ivar idle: the services that were not running for a valid reason in the last check
+    :ivar pending: the services that had not converged in the last check
     :ivar pulling: whether a node was pulling an image in the last check
     """
 
@@ -48,6 +52,7 @@ class Convergence:
         self._first_seen: dict[str, float] = {}  # {task ID: when it was first seen running}
         self.warnings: list[str] = []
         self.idle: list[str] = []
+        self.pending: list[Service] = []
         self.pulling = False
 
     def unfinished(self) -> list[str]:
@@ -56,7 +61,7 @@ class Convergence:
 
         :raises SwarmError: "refused" if the engine stopped an update or rolled it back
         """
-        self.warnings, self.idle = [], []
+        self.warnings, self.idle, self.pending = [], [], []
         services = _services(self._engine, self._stack)
         self.pulling = any(service.pulling for service in services)
         return [message for service in services for message in self._check(service)]
@@ -72,6 +77,7 @@ class Convergence:
             self.idle.append(f"{service.name} (ended with exit code 0)")
             return
         if state in STOPPED or (self._deployed and state == "rollback_completed"):
+            self.pending.append(service)
             raise SwarmError(
                 "refused",
                 f"service {service.name}: the engine reports its update as {state}: {service.update_message or '?'}"
@@ -93,6 +99,7 @@ class Convergence:
             )
             self.idle.append(f"{service.name} (waits for {nodes})")
         elif unfinished:
+            self.pending.append(service)
             yield f"{service.name}: {running} of {desired} tasks run{service.data_problem() or service.error_suffix()}"
         elif service.ended():
             self.idle.append(f"{service.name} (ended with exit code 0)")
@@ -146,6 +153,39 @@ class Convergence:
         longest = max([lifetime for lifetime in lifetimes if lifetime < CRASH_LOOP_WINDOW], default=None)
         required = 0 if longest is None else min(CRASH_LOOP_WINDOW, 2 * longest + MIN_UPTIME)
         return max(watched, _seconds_since(task["CreatedAt"])) >= required
+
+
+class CrashLoop:
+    """
+    Detects that further waiting is useless.
+
+    Swarm starts all services at once, so a service may fail until its database is up. Failures therefore count only
+    while no other service is still starting.
+    """
+
+    def __init__(self) -> None:
+        self._timer: Timer | None = None
+        self._seen: set[str] = set()  # task IDs; the engine keeps only the last few tasks
+        self._failures = 0
+
+    def detect(self, pending: list[Service]) -> bool:
+        """Return whether the services that have not converged keep failing. Call this after each check."""
+        failed = [
+            {task["ID"] for task in service.tasks if service.current(task) and service.failed(task)}
+            for service in pending
+        ]
+        new = set().union(*failed) - self._seen
+        self._seen |= new
+        if not failed or not all(failed):
+            self._timer = None
+            return False
+        if self._timer is None:
+            self._timer, self._failures = Timer(), 0
+            return False
+        self._failures += len(new)
+        abandoned = any(not any(map(_is_live, service.tasks)) for service in pending)  # by its restart policy
+        failing = abandoned or (bool(new) and self._failures >= CRASH_LOOP_FAILURES)
+        return failing and self._timer.remaining(CRASH_LOOP_GRACE) <= 0
 
 
 def restart_stopped(

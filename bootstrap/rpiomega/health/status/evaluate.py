@@ -186,7 +186,7 @@ def _master_archive(cluster: ClusterView, name: str) -> Iterator[Finding]:
     saved = cluster.facts[name].saved
     if name == cluster.site.master.name and saved.get("stale"):
         day = time.strftime("%Y-%m-%d", time.localtime(saved["at"]))
-        message = f"the master archive of {day} is out of date: secrets or keys have changed"
+        message = f"the master archive of {day} is out of date: secrets, keys or stacks have changed"
         yield Finding(name, "saved-master", "warning", message, "rpiomega backup master FILE")
 
 

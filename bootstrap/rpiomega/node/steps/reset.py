@@ -29,6 +29,7 @@ DOCKER_HINT = "repair Docker (`journalctl -u docker`) or uninstall it"
 DATA = {
     layout.STACK_FILES: "compose files of the stacks",
     f"{layout.SECRETS}/backup": "keys and passwords of the backups",
+    f"{layout.SECRETS}/stacks": "the stacks of `rpiomega deploy`",
     f"{layout.SECRETS}/b2": "B2 application keys",
     layout.CONSUL_SNAPSHOTS: "Consul snapshots",
     "/root/rpiomega-master-until-*": "secrets of a former master",

@@ -1,0 +1,86 @@
+"""
+Deploy and remove the stacks of `rpiomega deploy`. Run these functions on a swarm manager.
+
+Part of the module `swarm`; see swarm.py for the conventions, and omega.swarm.stack.deployed for the protocol.
+"""
+
+import salt.pillar
+from salt.exceptions import SaltException
+
+from omega.core import execution
+from omega.core import pillar as salt_pillar
+from omega.services import pinning
+from omega.swarm import minion
+from omega.swarm.api import SwarmError
+from omega.swarm.stack import deployed
+
+__virtualname__ = "swarm"
+_engine, _store = minion.of_module(globals())
+
+
+def __virtual__():
+    return __virtualname__
+
+
+@execution.errors
+def deploy_stack(name, record, test=False):
+    """
+    Deploy a new version of a stack, and roll back unless it becomes healthy.
+
+    Only `rpiomega deploy` calls this: it keeps the record out of the job cache, and saves it on the master when asked.
+
+    :param name: the stack's name
+    :param record: `omega.core.stack_record.StackRecord` as text
+    :param test: only return the changes
+    :return: dict: changes (as for the state `swarm.stack`), warnings, and unless `test` services ({service: {nodes,
+        hosts, ports}}). After a failure: error, logs ({service: lines}), and outcome (of the rollback)
+    :raises CommandExecutionError: the site file has this stack; the engine or Consul is unreachable
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        rpiomega deploy compose.yaml
+    """
+    engine, store, site = _engine(), _store(), salt_pillar.site(__pillar__)
+
+    def placement():
+        return pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store), site)
+
+    transaction = deployed.Transaction(engine, store, name, deployed.parse(name, record).timeout, site, _read_records)
+    return transaction.deploy(record, salt_pillar.stack_records(__pillar__).get(name), placement, test)
+
+
+@execution.errors
+def remove_stack(name, timeout=300, test=False):
+    """
+    Remove a stack's record, services, secrets, configs and networks. Its volumes and bind mounts are kept.
+
+    Only `rpiomega rm` calls this: it deletes the record on the master when asked.
+
+    :param name: the stack's name
+    :param timeout: seconds to wait for a deployment in progress, and for the tasks to stop
+    :param test: only return what would be removed
+    :return: dict: removed (such as "service shop_web"), kept ({volume or bind mount: the nodes that have it})
+    :raises CommandExecutionError: there is no such stack, or the site file has it; the engine or Consul is unreachable
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        rpiomega rm shop
+    """
+    transaction = deployed.Transaction(_engine(), _store(), name, timeout, salt_pillar.site(__pillar__), _read_records)
+    return transaction.remove(name in salt_pillar.stack_records(__pillar__), test)
+
+
+def _read_records():
+    """Return the master's current records. `pillar.items` would mask them on Salt 3008."""
+    hint = "check the master with `rpiomega doctor`"
+    try:
+        pillar = salt.pillar.get_pillar(__opts__, dict(__grains__), __opts__["id"]).compile_pillar()
+    except SaltException as error:
+        raise SwarmError("refused", f"the master does not send the pillar ({error})", hint) from None
+    if not salt_pillar.secrets(pillar):  # a pillar error must not pass for a deleted record
+        raise SwarmError("refused", "the master cannot render the pillar", hint)
+    return salt_pillar.stack_records(pillar)

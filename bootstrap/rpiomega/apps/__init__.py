@@ -1,0 +1,1 @@
+"""The owner's apps: Compose projects, and their conversion to Swarm stacks."""

@@ -1,0 +1,124 @@
+"""`rpiomega deploy` and `rm`: what goes to which node, what the user sees, and the master's record."""
+
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+from fake_node import FakeNode
+
+from omega.core import stack_record
+from omega.swarm.stack import tasks
+from rpiomega.commands import cli
+from rpiomega.node.steps.deployed_stack import SaveStack
+from rpiomega.node.steps.services import IsManager
+from rpiomega.remote import reach
+
+SITE = """\
+rpiomega:
+  cluster: omega
+  nodes:
+    m: {address: 192.168.1.10, roles: [master, worker]}
+    a: {address: 192.168.1.11, roles: [manager]}
+  swarm: {stacks: {blog: {compose: blog.yml}}}
+"""
+PORT = {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"}
+DEPLOYED = {
+    "changes": {"service shop_web": {"old": None, "new": "nginx"}},
+    "warnings": [],
+    "services": {"shop_web": {"nodes": ["m"], "hosts": ["shop.local"], "ports": [PORT]}},
+}
+FAILED = {"error": "tasks keep failing", "logs": {"shop_web": ["no such table"]}, "outcome": "rolled back"}
+REMOVED = {"removed": ["service shop_web"], "kept": {"volume shop_db": ["a"]}}
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    """run(*arguments, answer, commit) returns the result, with `calls` and `saved` as lists of (node, request)."""
+    (tmp_path / "files").mkdir()
+    for name in ("compose.yaml", "files/blog.yml"):
+        (tmp_path / name).write_text("name: shop\nservices: {web: {image: nginx, environment: [KEY=hunter2]}}")
+    (tmp_path / "site.sls").write_text(SITE)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(reach, "connected", lambda pool, site, name, *_: SimpleNamespace(name=name))
+
+    def invoke(*arguments, answer=None, commit=False):
+        calls, saved = [], []
+
+        def call(node, request):
+            calls.append((node.remote.name, request))
+            if commit:
+                node.on_event({"event": "progress", "what": "", "commit": True})
+            return answer
+
+        answers = {IsManager: True, SaveStack: lambda node, step: saved.append((node.remote.name, step))}
+        FakeNode({**answers, "swarm.deploy_stack": call, "swarm.remove_stack": call}).install(monkeypatch)
+        result = CliRunner().invoke(cli.main, [*arguments, "--site", "site.sls"])
+        result.calls, result.saved = calls, saved
+        return result
+
+    return invoke
+
+
+def test_a_deployment_is_one_call_and_saves_the_record_on_the_master(run):
+    result = run("deploy", answer=DEPLOYED, commit=True)
+    assert result.exit_code == 0, result.output
+    ((manager, request),) = result.calls
+    assert (manager, result.saved) == ("a", [("m", SaveStack("shop", request["record"]))])
+    assert {"http://192.168.1.11:8080", "https://shop.local"} <= set(result.output.split())
+    assert "hunter2" not in result.output
+
+
+def test_a_failed_deployment_prints_the_log_and_saves_nothing(run):
+    result = run("deploy", answer=FAILED)
+    assert (result.exit_code, result.saved) == (1, [])
+    assert all(text in result.output for text in ("no such table", FAILED["error"], FAILED["outcome"]))
+
+
+@pytest.mark.parametrize(("command", "answer"), [(["deploy"], DEPLOYED), (["rm", "shop"], REMOVED)])
+def test_a_dry_run_only_tests(run, command, answer):
+    result = run(*command, "--dry-run", answer=answer)
+    assert (result.exit_code, [request["test"] for _, request in result.calls]) == (0, [True])
+    assert "shop_web" in result.output
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code"),
+    [
+        ("deploy --name blog", 1),
+        ("rm blog --yes", 1),
+        ("rm shop", 2),
+        ("rm ../consul --yes", 2),
+        ("deploy --name A", 2),
+    ],
+)
+def test_a_refusal_calls_nothing(run, arguments, code):
+    result = run(*arguments.split())
+    assert (result.exit_code, result.calls) == (code, [])
+
+
+def test_rm_deletes_the_record_and_names_the_kept_data(run):
+    result = run("rm", "shop", "--yes", answer=REMOVED, commit=True)
+    assert result.saved == [("m", SaveStack("shop", None))]
+    assert "volume shop_db on a" in result.output
+
+
+def test_a_record_is_private_and_can_be_deleted(tmp_path):
+    stack_record.write(str(tmp_path), "shop", "{}")
+    assert [path.stat().st_mode & 0o777 for path in sorted(tmp_path.rglob("*"))] == [0o700, 0o600]
+    assert stack_record.read_all(str(tmp_path)) == {"shop": "{}"}
+    stack_record.write(str(tmp_path), "shop", None)
+    assert stack_record.read_all(str(tmp_path)) == {}
+
+
+@pytest.mark.parametrize("database_is_starting", [False, True])
+def test_failures_are_a_crash_loop_only_after_the_other_services_have_started(monkeypatch, database_is_starting):
+    def service(task_id, failed):
+        own = [{"ID": task_id, "DesiredState": "running"}]
+        return SimpleNamespace(tasks=own, current=lambda task: True, failed=lambda task: failed)
+
+    monkeypatch.setattr(tasks, "CRASH_LOOP_GRACE", 0)
+    others = [service("db", False)] if database_is_starting else []
+    crash_loop = tasks.CrashLoop()
+    verdicts = [crash_loop.detect([service(number, True), *others]) for number in range(4)]
+    assert verdicts == [False, False, False, not database_is_starting]
