@@ -10,7 +10,7 @@ from lab_cluster import Cluster
 from rpiomega_lab import household, state
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
-PASSWORD = "c0rrect$h0rse"
+PASSWORD = "b4ttery$st4ple"
 RECORD = "/etc/rpiomega/secrets/stacks/shop.json"
 COMPOSE = """\
 name: shop
@@ -153,7 +153,8 @@ def test_an_apply_reverts_a_manual_change_without_showing_a_secret(shop):
     assert "changed swarm.stack.shop" in shop.must("apply")
     assert shop.answer()["passwords"] == [PASSWORD] * 3
     assert apply_stack(shop)["changes"] == {}
-    search = f"grep -rlF '{PASSWORD[:7]}' /var/cache/salt/master/jobs /var/log /run/rpiomega || true"
+    pattern = f"[{PASSWORD[0]}]{PASSWORD[1:7]}"  # does not match itself in sudo's log
+    search = f"grep -rl '{pattern}' /var/cache/salt/master/jobs /var/log /run/rpiomega || true"
     assert shop.on(shop.master, search) == ""
 
 

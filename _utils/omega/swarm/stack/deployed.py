@@ -28,6 +28,7 @@ from omega.swarm.api import Engine, SwarmError
 from omega.swarm.record import PREFIX, Store
 from omega.swarm.stack.run import Placement, StackDeployment, StackOperation, StackRemoval
 from omega.swarm.stack.tasks import Convergence, CrashLoop, Service
+from omega.swarm.waits import RETRY_TIMEOUT
 
 if TYPE_CHECKING:
     from omega.consul.lock import Lock
@@ -53,7 +54,8 @@ def parse(name: str, text: str) -> StackRecord:
 
 
 def _is_outdated(store: Store, name: str, record: StackRecord) -> bool:
-    entry = store.client.get(COMMITS + name)
+    # Consul may be electing a leader during an apply. In a tuple, because `until` takes None for "not yet".
+    (entry,) = until(lambda: (store.client.get(COMMITS + name),), RETRY_TIMEOUT, failure=lambda late: late.error)
     return entry is not None and entry.document().get("time", 0) > record.created
 
 
