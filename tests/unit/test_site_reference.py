@@ -150,4 +150,6 @@ def test_master_and_workstation_agree(key, value):
     except ValidationError as error:
         refused = error
     violations = [problem for problem in on_master(site) if problem.kind not in ("swarm_role", "duplicate")]
+    # Only a node at home needs an address, so on the workstation that is a rule that spans keys.
+    violations = [problem for problem in violations if problem[:2] != ("rpiomega.nodes.pi3.address", "missing")]
     assert bool(violations) == bool(refused), (site, refused)
