@@ -37,7 +37,7 @@ def ps(session: Session, name: str | None) -> None:
 
 def _table(rows: list[dict[str, Any]]) -> list[str]:
     """Return the lines of the table. Unlike rich, it never breaks a name or URL to fit a narrow terminal."""
-    lines = [("SERVICE", "REPLICAS", "NODES", "URL", "DATA", "LAST ERROR")]
+    lines: list[tuple[str, ...]] = [("SERVICE", "REPLICAS", "NODES", "URL", "DATA", "LAST ERROR")]
     for row in rows:
         lines += itertools.zip_longest(
             [row["name"]],
