@@ -5,7 +5,7 @@ Every node at home dials every remote node, so no port is opened at home. A node
 tunnel too, so nothing that Salt, Consul or the swarm advertises changes. A remote minion needs the tunnel to reach its
 master, so the bootstrap sets it up; the state `wireguard` maintains it. Both use this module.
 
-Sources: wg(8), wg-quick(8).
+wg-quick uses the kernel's module, or else wireguard-go. Sources: wg(8), wg-quick(8).
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ import ipaddress
 import json
 import os
 import re
-import shutil
 from collections.abc import Mapping
 from typing import Any
 
@@ -165,12 +164,7 @@ def _files(config: str) -> dict[str, str]:
     key = _private_key()
     if not key:
         raise Failure(f"{CONFIG} has no private key", "run `rpiomega bootstrap` for this node")
-    # wg-quick falls back to this program if the kernel has no module. Debian 12 and Ubuntu install it as `wireguard`.
-    userspace = "wireguard" if shutil.which("wireguard") else "wireguard-go"
-    drop_in = (
-        "# Written by rpiomega.\n[Unit]\nBefore=docker.service salt-minion.service\n\n"
-        f"[Service]\nEnvironment=WG_QUICK_USERSPACE_IMPLEMENTATION={userspace}\n"
-    )
+    drop_in = "# Written by rpiomega.\n[Unit]\nBefore=docker.service salt-minion.service\n"
     return {CONFIG: _with_key(config, key), DROP_IN: drop_in}
 
 
