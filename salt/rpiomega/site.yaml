@@ -101,6 +101,15 @@ site:
       cert_expiry: null
     stacks: {}
     labels: merge
+  ingress:
+    address: ''
+    domain: ''
+    acme:
+      email: ''
+      server: https://acme-v02.api.letsencrypt.org/directory
+      provider: ''
+      credentials: ''
+    image: traefik:v3.7.1
   sources:
     apt_proxy: ''
     pip_index: ''

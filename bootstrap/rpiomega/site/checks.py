@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from omega.core import git
-from rpiomega.site import checks_backup, checks_remote, locks
+from rpiomega.site import checks_backup, checks_ingress, checks_remote, locks
 from rpiomega.site.errors import Problem
 from rpiomega.site.schema import Site
 
@@ -37,6 +37,7 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     if has_lan:
         yield from _addresses(site)
     yield from checks_remote.problems(site, ranges(site) if has_lan else {})
+    yield from checks_ingress.problems(site, _lan(site) if has_lan else None)
     if base:
         yield from _files(site, base)
     yield from _archive_names(site)

@@ -13,6 +13,7 @@ from omega.core import quorum
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
 from rpiomega.site.firewall import Firewall
+from rpiomega.site.ingress import Ingress
 from rpiomega.site.maintenance import Cache, Journal, Time, Upgrades
 from rpiomega.site.remote import Cloud, Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
@@ -39,6 +40,7 @@ class Site(Section):
     packages: Packages = Packages()
     formula: Formula = Formula()
     swarm: Swarm = Swarm()
+    ingress: Ingress = Ingress()
     sources: Sources = Sources()
     cache: Cache = Cache()
     upgrades: Upgrades = Upgrades()

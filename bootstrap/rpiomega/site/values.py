@@ -177,6 +177,25 @@ AccountFile = _string(
     "name a file in the master's /etc/rpiomega/secrets/b2; never put the key itself here (docs/reference/states.md)",
     sensitive=True,
 )
+AcmeFile = _string(
+    r"|[A-Za-z0-9_][A-Za-z0-9._-]*",
+    "a file name",
+    "name a file in the master's /etc/rpiomega/secrets/acme; never put the token itself here (docs/how-to/ingress.md)",
+    sensitive=True,
+)
+AcmeServer = _string(
+    rf"https://{_AUTHORITY}(/[A-Za-z0-9._~/-]*)?",
+    "an HTTPS URL without credentials",
+    "example: https://acme-staging-v02.api.letsencrypt.org/directory",
+    sensitive=True,
+)
+DnsProvider = _string(r"[a-z0-9-]*", "a DNS provider's code", "examples: cloudflare, duckdns, rfc2136")
+Domain = _string(
+    r"|([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+(?!local$)[a-z]([a-z0-9-]{0,61}[a-z0-9])",
+    "a public domain name",
+    "use lowercase letters and no wildcard, such as home.example.org",
+)
+Email = _string(r"|[A-Za-z0-9][A-Za-z0-9._+-]*@[A-Za-z0-9.-]+", "an email address", "example: me@example.org")
 LabelName = _string(
     r"(?!rpiomega\.)[A-Za-z0-9]([A-Za-z0-9._/-]{0,126}[A-Za-z0-9])?",
     "a label name",

@@ -1,0 +1,31 @@
+"""The section `ingress` of the site file."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from rpiomega.site.values import AcmeFile, AcmeServer, Address, DnsProvider, Domain, Email, Image, Section
+
+
+class Acme(Section):
+    """A wildcard certificate for `ingress.domain` from an ACME server, with the DNS challenge."""
+
+    email: Email = Field("", description="Contact of the ACME account. Setting it accepts the server's terms.")
+    server: AcmeServer = Field(
+        "https://acme-v02.api.letsencrypt.org/directory", description="Directory URL of the ACME server."
+    )
+    provider: DnsProvider = Field("", description="DNS provider of the domain, by its code in `lego dnshelp`.")
+    credentials: AcmeFile = Field(
+        "",
+        description="File in the master's /etc/rpiomega/secrets/acme: mode 0600, with the provider's variables as "
+        "lines `NAME=VALUE`.",
+    )
+
+
+class Ingress(Section):
+    """Traefik on every manager, which routes HTTPS requests to services by name."""
+
+    address: Address = Field("", description="Unused address in the nodes' network for the apps; unset: no ingress.")
+    domain: Domain = Field("", description="Your own domain: services are also NAME.DOMAIN. Requires `acme`.")
+    acme: Acme = Acme()
+    image: Image = Field("traefik:v3.7.1", description="Traefik's image; Docker 29 requires 3.6.1 or newer.")
