@@ -78,6 +78,9 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     # The master has the files anyway, and needs the names for a restore.
     if {"master", "manager"} & set(site_nodes.roles(site, minion_id)) and (records := stack_record.read_all(secrets)):
         node_secrets["stacks"] = records
+    local_ca = store.local_ca_for(site, minion_id)
+    if local_ca:
+        node_secrets["local_ca"] = local_ca
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
     roots = (__opts__.get("file_roots") or {}).get("base") or []

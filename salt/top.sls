@@ -29,6 +29,8 @@ base:
     {% endif %}
     {% if omega.swarm.enabled %}
     - swarm
+    - keepalived
+    - names
     {% endif %}
     - backup
     {% if 'master' in roles and not opts.get('rpiomega_masterless') %}

@@ -3,6 +3,8 @@
     See docs/how-to/reset.md. -#}
 include:
   - swarm.clean
+  - names.clean
+  - keepalived.clean
   - backup.clean
   - repo.clean
   - consul.clean

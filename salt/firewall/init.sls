@@ -44,6 +44,7 @@ firewall.ruleset:
         remote: {{ remote | json }}
         addresses: {{ omega.get('nodes', {}).values() | map(attribute='address') | list | json }}
         cache_ports: {{ cache_ports | json }}
+        ingress_address: {{ omega.ingress.address | json }}
         other_bridges: {{ other_bridges | json }}
     - makedirs: True
 

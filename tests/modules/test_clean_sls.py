@@ -15,6 +15,7 @@ SITE = {
     "cluster": "omega",
     "nodes": {"pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]}},
     "backup": {"bucket": "bucket"},
+    "ingress": {"address": "10.0.0.20"},
     "cache": {"packages": True, "images": True},
     "journal": {"max_use": "50M"},
     "system": {"swap": "zram"},
@@ -81,7 +82,9 @@ def test_a_node_without_an_agent_needs_no_custom_state(functions):
 
 def test_clean_reverts_the_files_and_services_of_the_other_states(functions, clean):
     states = compiled(functions, ",".join(name for name in NAMES if name != "repo"))
-    assert names(states, "file.managed", "file.serialize", "dropin.in_force") <= names(clean, "file.absent")
+    managed = names(states, "file.managed", "file.serialize", "dropin.in_force")
+    removed = tuple(f"{path}/" for path in names(clean, "file.absent"))
+    assert [path for path in managed if not f"{path}/".startswith(removed)] == []
     started = {name.removesuffix(".service") for name in names(states, "service.running", "service.enabled")}
     stopped = {name.removesuffix(".service") for name in names(clean, "service.dead", "service.disabled")}
     assert started - stopped <= SYSTEM_SERVICES

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rpiomega.node.network import arp
+from omega.core import arp
 
 OWN, OTHER = bytes.fromhex("0242c0a80001"), bytes.fromhex("0242c0a80002")
 ADDRESS = "192.168.1.10"

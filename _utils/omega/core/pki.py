@@ -1,9 +1,10 @@
-"""X.509 for the cluster: one certificate authority, and one certificate per node. No file is read or written."""
+"""X.509 for the cluster: Consul's CA and node certificates, and the CA for .local names. Reads and writes no file."""
 
 from __future__ import annotations
 
 import datetime
 import ipaddress
+from collections.abc import Sequence
 from typing import cast
 
 from cryptography import x509
@@ -18,6 +19,20 @@ NODE_DAYS = 1825
 RENEW_DAYS = 365
 # Boards without a real-time clock may be a little behind the master that signs.
 BACKDATE = datetime.timedelta(days=1)
+
+# Never renewed: every device of the owner would have to import the new certificate.
+LOCAL_CA_DAYS = 7300
+# RFC 5280, 4.2.1.10: "local" matches all names below it, and a type of name that is not listed is unrestricted.
+LOCAL_CA_LIMITS: list[tuple[x509.ExtensionType, bool]] = [  # (extension, critical)
+    (
+        x509.NameConstraints(
+            permitted_subtrees=[x509.DNSName("local")],
+            excluded_subtrees=[x509.IPAddress(ipaddress.ip_network(network)) for network in ("0.0.0.0/0", "::/0")],
+        ),
+        True,
+    ),
+    (x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), False),
+]
 
 
 def _utcnow() -> datetime.datetime:
@@ -39,6 +54,31 @@ def new_ca(cluster: str) -> tuple[bytes, bytes]:
     """Create a certificate authority for the named cluster. Return ``(certificate, key)`` as PEM bytes."""
     key = ec.generate_private_key(ec.SECP256R1())
     return _authority(_name(f"rpiomega CA {cluster}"), key), _pem_key(key)
+
+
+def new_local_ca(cluster: str) -> tuple[bytes, bytes]:
+    """Create a CA that is valid only for TLS servers with .local names. Return ``(certificate, key)`` as PEM bytes."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = _name(f"rpiomega .local CA {cluster}"[:64])  # the limit of a common name
+    return _authority(subject, key, LOCAL_CA_DAYS, LOCAL_CA_LIMITS), _pem_key(key)
+
+
+def validate_local_ca(pem: bytes) -> tuple[bytes, str]:
+    """
+    Check that an untrusted certificate has the limits of `new_local_ca`.
+
+    :return: the certificate as PEM, without any other content of `pem`, and its SHA-256 fingerprint
+    :raises ValueError: the certificate is malformed or lacks a limit
+    """
+    try:
+        certificate = x509.load_pem_x509_certificate(pem)
+        extensions = [(extension.value, extension.critical) for extension in certificate.extensions]
+    except (x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, TypeError) as error:
+        raise ValueError(str(error)) from error
+    if not all(limit in extensions for limit in LOCAL_CA_LIMITS):
+        raise ValueError("the certificate is not limited to .local names")
+    fingerprint = certificate.fingerprint(hashes.SHA256()).hex(":").upper()
+    return certificate.public_bytes(serialization.Encoding.PEM), fingerprint
 
 
 def renewed_ca(ca_pem: bytes, ca_key_pem: bytes) -> bytes:
@@ -63,7 +103,12 @@ def same_authority(one: str, other: str) -> bool:
     return encoded[0] == encoded[1]
 
 
-def _authority(subject: x509.Name, key: ec.EllipticCurvePrivateKey) -> bytes:
+def _authority(
+    subject: x509.Name,
+    key: ec.EllipticCurvePrivateKey,
+    days: int = CA_DAYS,
+    limits: Sequence[tuple[x509.ExtensionType, bool]] = (),
+) -> bytes:
     now = _utcnow()
     usage = x509.KeyUsage(
         digital_signature=True,
@@ -76,20 +121,21 @@ def _authority(subject: x509.Name, key: ec.EllipticCurvePrivateKey) -> bytes:
         encipher_only=False,
         decipher_only=False,
     )
-    certificate = (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - BACKDATE)
-        .not_valid_after(now + datetime.timedelta(days=CA_DAYS))
+        .not_valid_after(now + datetime.timedelta(days=days))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .sign(key, hashes.SHA256())
     )
-    return certificate.public_bytes(serialization.Encoding.PEM)
+    for extension, critical in limits:
+        builder = builder.add_extension(extension, critical)
+    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
 def new_certificate(

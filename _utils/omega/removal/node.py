@@ -153,11 +153,12 @@ def revoke(client: Client, name: str, secrets: str = layout.SECRETS) -> dict[str
 
 
 def rotate_secrets(client: Client, rebuild: bool, secrets: str = layout.SECRETS) -> None:
-    """Revoke Consul's gossip key or, with `rebuild`, all its secrets; see `rpiomega.rotate_consul`."""
+    """Revoke Consul's gossip key or, with `rebuild`, all secrets that a manager has; see `rpiomega.rotate_consul`."""
     from omega.secrets.store import Store  # needs cryptography, which only the master must have
 
     if rebuild:
         transfer.export_keys(client, os.path.join(secrets, "consul"))
+        Store(secrets).delete_local_ca()
     Store(secrets).revoke_consul_secrets(rebuild)
 
 

@@ -6,6 +6,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       consul/gossip.key  ca.pem  ca-key.pem  management.token
       consul/revoked.json        digests of former gossip keys
       consul/nodes/<name>/token  cert.pem  key.pem
+      local-ca/cert.pem  key.pem the CA for .local names
       b2/<file>                  written by the owner
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
       stacks/<name>.json         written by `rpiomega deploy`; see omega.core.stack_record
@@ -28,7 +29,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.b2 import files
 from omega.core import files as core_files
-from omega.core import pki
+from omega.core import layout, pki
 from omega.core.errors import Failure
 from omega.secrets import backup as backup_secrets
 from omega.site import nodes as site_nodes
@@ -124,6 +125,23 @@ class Store:
             path = self.root / f"consul/nodes/{name}/token"
             _write(path, _uuid())
             return path.read_bytes().decode()
+
+    def local_ca_for(self, site: dict[str, Any], name: str) -> dict[str, str] | None:
+        """Return ``{cert, key}`` (PEM) of the CA for .local names; None unless node ``name`` runs the ingress."""
+        if not (site.get("ingress") or {}).get("address") or "manager" not in site_nodes.roles(site, name):
+            return None
+        with self.locked():
+            cert, key = self._pair(
+                f"{layout.LOCAL_CA}/cert.pem",
+                f"{layout.LOCAL_CA}/key.pem",
+                lambda: pki.new_local_ca(site.get("cluster", "omega")),
+            )
+        return {"cert": cert.decode(), "key": key.decode()}
+
+    def delete_local_ca(self) -> None:
+        """Delete the CA for .local names, so that a new CA is generated."""
+        with self.locked():
+            core_files.remove_tree(str(self.root / layout.LOCAL_CA))
 
     def b2_for(self, site: dict[str, Any], name: str) -> dict[str, str] | None:
         """

@@ -206,7 +206,14 @@ class Eviction:
         self.record.rotating = True
         self._save()
         self.session.master().call("rpiomega.rotate_consul", rebuild=self.record.manager, detach=True)
-        if self._apply("consul"):
+        applied = self._apply("consul")
+        if self.record.manager and self.session.site.ingress.address:
+            applied = self._apply("names") and applied
+            self.session.warn(
+                "The CA for .local names was exposed, and has been replaced: delete it from all your devices, "
+                f"then run `rpiomega ca{self.session.site_option}`"
+            )
+        if applied:
             self.record.rotating = False
             self._save()
 

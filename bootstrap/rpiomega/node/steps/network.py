@@ -13,12 +13,13 @@ import time
 from dataclasses import dataclass, field, replace
 from typing import Any, Optional
 
+from omega.core import arp
 from omega.core.polling import until_clear
 from rpiomega.node import service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
-from rpiomega.node.network import arp, links, rollback
+from rpiomega.node.network import links, rollback
 from rpiomega.node.network.dhcpcd import Dhcpcd
 from rpiomega.node.network.netplan import Netplan
 from rpiomega.node.network.networkd import Networkd

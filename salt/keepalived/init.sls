@@ -1,0 +1,67 @@
+{#- Holds ingress.address on one of the managers whose ingress responds. A unit and a configuration file of our own
+    leave the package's keepalived.service to the owner. -#}
+{% from 'rpiomega/map.jinja' import omega, node, roles with context %}
+{% set address = omega.ingress.address %}
+{% set config = '/etc/rpiomega/keepalived.conf' %}
+
+{% if address and 'manager' in roles %}
+{#- The tunnel has the node's address, too. Grains would be outdated if the minion started before the network. #}
+{% set interfaces = [] %}
+{% for name, interface in salt['network.interfaces']() | dictsort if name != 'wg-rpiomega' %}
+{% if node.address in interface.get('inet', []) | map(attribute='address') %}{% do interfaces.append(name) %}{% endif %}
+{% endfor %}
+{% set peers = [] %}
+{% for entry in omega.nodes.values() if 'manager' in entry.get('roles', []) and entry.address != node.address %}
+{% do peers.append(entry.address) %}
+{% endfor %}
+{% set interface = interfaces | first | default('') %}
+
+include:
+  - packages.dpkg
+
+keepalived.address:
+  ingress_address.available:
+    - name: {{ address }}
+    - interface: {{ interface | json }}
+    - unless: grep -qsF ' {{ address }}/32 dev {{ interface }} ' {{ config }}
+
+keepalived.packages:
+  pkg.installed:
+    - pkgs: [keepalived, curl]
+    - install_recommends: False
+    - cache_valid_time: 900
+
+keepalived.config:
+  file.managed:
+    - name: {{ config }}
+    - source: salt://keepalived/files/keepalived.conf
+    - template: jinja
+    - context: {{ {'address': address, 'interface': interface, 'source_address': node.address, 'peers': peers} | json }}
+    - makedirs: True
+    - mode: '0644'
+    - require:
+      - ingress_address: keepalived.address
+
+keepalived.unit:
+  file.managed:
+    - name: /etc/systemd/system/rpiomega-keepalived.service
+    - source: salt://keepalived/files/keepalived.service
+    - mode: '0644'
+    - require:
+      - file: keepalived.config
+
+{#- A reload keeps the address on this node. #}
+keepalived.service:
+  service.running:
+    - name: rpiomega-keepalived
+    - enable: True
+    - reload: True
+    - require:
+      - pkg: keepalived.packages
+      - file: keepalived.unit
+    - watch:
+      - file: keepalived.config
+{% elif salt['file.file_exists'](config) %}
+include:
+  - keepalived.clean
+{% endif %}

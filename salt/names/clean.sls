@@ -1,0 +1,26 @@
+{#- Withdraws the names, and deletes this node's certificates and its copy of the CA. Avahi is kept: most images have it.
+-#}
+names.clean.service:
+  service.dead:
+    - name: rpiomega-names
+    - enable: False
+
+names.clean.certificates:
+  cmd.run:
+    - name: rm /var/lib/rpiomega/ingress/dynamic/*.local.yml
+    - onlyif: ls /var/lib/rpiomega/ingress/dynamic/*.local.yml
+    - require:
+      - service: names.clean.service
+
+names.clean.files:
+  file.absent:
+    - names:
+      - /etc/systemd/system/rpiomega-names.service
+      - /usr/local/lib/rpiomega/names
+      - /etc/rpiomega/local-ca
+    - require:
+      - service: names.clean.service
+  module.run:
+    - service.systemctl_reload: []
+    - onchanges:
+      - file: names.clean.files

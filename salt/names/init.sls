@@ -1,0 +1,71 @@
+{#- Publishes each routed NAME.local by mDNS, and issues its certificate. See files/names.py. -#}
+{% from 'rpiomega/map.jinja' import omega, roles with context %}
+{% set program = '/usr/local/lib/rpiomega/names' %}
+{% set authority = '/etc/rpiomega/local-ca' %}
+{% set unit = '/etc/systemd/system/rpiomega-names.service' %}
+
+{% if omega.ingress.address and 'manager' in roles %}
+include:
+  - packages.dpkg
+  - keepalived
+
+names.packages:
+  pkg.installed:
+    - pkgs: [avahi-daemon, avahi-utils, openssl]
+    - install_recommends: False
+    - cache_valid_time: 900
+
+names.avahi:
+  service.running:
+    - name: avahi-daemon
+    - enable: True
+    - require:
+      - pkg: names.packages
+
+{% for part in ['cert', 'key'] %}
+names.ca.{{ part }}:
+  file.managed:
+    - name: {{ authority }}/{{ part }}.pem
+    - contents_pillar: rpiomega_secrets:local_ca:{{ part }}
+    - show_changes: False
+    - makedirs: True
+    - dir_mode: '0700'
+    - mode: '0600'
+{% endfor %}
+
+names.program:
+  file.managed:
+    - names:
+      - {{ program }}/names:
+        - source: salt://names/files/names.py
+      - {{ program }}/omega/core/routes.py:
+        - source: salt://_utils/omega/core/routes.py
+    - makedirs: True
+    - dir_mode: '0755'
+    - mode: '0644'
+
+names.unit:
+  file.managed:
+    - name: {{ unit }}
+    - source: salt://names/files/names.service
+    - template: jinja
+    - context: {{ {'program': program ~ '/names', 'address': omega.ingress.address, 'authority': authority} | json }}
+    - mode: '0644'
+    - require:
+      - ingress_address: keepalived.address
+
+names.service:
+  service.running:
+    - name: rpiomega-names
+    - enable: True
+    - require:
+      - service: names.avahi
+    - watch:
+      - file: names.ca.cert
+      - file: names.ca.key
+      - file: names.program
+      - file: names.unit
+{% elif salt['file.file_exists'](authority ~ '/key.pem') %}
+include:
+  - names.clean
+{% endif %}

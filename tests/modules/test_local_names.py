@@ -1,0 +1,131 @@
+"""The CA for .local names and the program of the state `names`, checked with the real openssl."""
+
+import json
+import runpy
+import subprocess
+import time
+import types
+
+import formula_minion
+import pytest
+
+from omega.core import arp, pki
+from omega.secrets.store import Store
+from rpiomega.actions.ca import fetch_certificate
+from rpiomega.errors import Refused
+
+names = types.SimpleNamespace(**runpy.run_path(str(formula_minion.ROOT / "salt/names/files/names.py")))
+SITE = {
+    "ingress": {"address": "10.0.0.20"},
+    "nodes": {
+        "manager": {"address": "10.0.0.1", "roles": ["master", "manager"]},
+        "worker": {"address": "10.0.0.2"},
+    },
+}
+
+
+@pytest.fixture
+def store(tmp_path):
+    return Store(tmp_path / "secrets")
+
+
+@pytest.fixture
+def authority(store):
+    store.local_ca_for(SITE, "manager")
+    return store.root / "local-ca"
+
+
+def verify(authority, certificate, *options):
+    command = ["openssl", "verify", "-x509_strict", "-purpose", "sslserver", "-trusted", authority / "cert.pem"]
+    return subprocess.run([*command, *options], input=certificate, capture_output=True, text=True, check=False)
+
+
+def certificate_in(path):
+    return json.loads(path.read_text())["tls"]["certificates"][0]["certFile"]
+
+
+def test_only_managers_of_a_site_with_ingress_get_the_ca(store):
+    assert store.local_ca_for({**SITE, "ingress": {}}, "manager") is None
+    assert store.local_ca_for(SITE, "worker") is None
+    assert store.local_ca_for(SITE, "manager") == store.local_ca_for(SITE, "manager")
+    assert not pki.same_authority(store.local_ca_for(SITE, "manager")["cert"], store.consul_for(SITE, "manager")["ca"])
+
+
+def test_a_certificate_is_valid_for_its_name_and_within_apples_limit(authority):
+    now = int(time.time())
+    certificate, _ = names.issue("shop.local", authority, now)
+    assert verify(authority, certificate, "-verify_hostname", "shop.local", "-attime", str(now - 600)).returncode == 0
+    assert verify(authority, certificate, "-verify_hostname", "blog.local").returncode != 0
+    assert verify(authority, certificate, "-attime", str(now + 824 * names.DAY)).returncode != 0
+
+
+@pytest.mark.parametrize("name", ["example.org", "shop.local.example.org", "a.local,IP:10.0.0.1", "a.local,IP:fd00::1"])
+def test_the_ca_cannot_vouch_for_other_names_or_addresses(authority, name):
+    certificate, _ = names.issue(name, authority, time.time())
+    assert "subtree violation" in verify(authority, certificate).stderr
+
+
+def test_certificates_follow_the_names_and_leave_other_files(authority, tmp_path):
+    directory = tmp_path / "dynamic"
+    names.update_certificates({"shop.local", "blog.local"}, authority, directory, time.time())
+    (directory / "other.yml").touch()
+    before = (directory / "shop.local.yml").read_text()
+    names.update_certificates({"shop.local"}, authority, directory, time.time())
+    assert sorted(path.name for path in directory.iterdir()) == ["other.yml", "shop.local.yml"]
+    assert (directory / "shop.local.yml").read_text() == before
+    assert (directory / "shop.local.yml").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("issued_in_days", [-300, 30], ids=["expires soon", "clock was ahead"])
+def test_a_certificate_is_renewed(authority, tmp_path, issued_in_days):
+    path, now = tmp_path / "shop.local.yml", time.time()
+    names.update_certificates({"shop.local"}, authority, tmp_path, now + issued_in_days * names.DAY)
+    before = certificate_in(path)
+    names.update_certificates({"shop.local"}, authority, tmp_path, now)
+    assert certificate_in(path) != before
+    assert verify(authority, certificate_in(path)).returncode == 0
+
+
+def test_a_new_ca_replaces_the_certificates(store, authority, tmp_path):
+    names.update_certificates({"shop.local"}, authority, tmp_path, time.time())
+    store.delete_local_ca()
+    store.local_ca_for(SITE, "manager")
+    assert verify(authority, certificate_in(tmp_path / "shop.local.yml")).returncode != 0
+    names.update_certificates({"shop.local"}, authority, tmp_path, time.time())
+    assert verify(authority, certificate_in(tmp_path / "shop.local.yml")).returncode == 0
+
+
+def test_only_local_names_are_published():
+    labels = {"traefik.http.routers.shop.rule": "Host(`shop.local`) || Host(`shop.example.org`)"}
+    assert names.local_names([{"Spec": {"Labels": labels}}, {"Spec": {}}]) == {"shop.local"}
+
+
+def session_with(answer):
+    namespace = types.SimpleNamespace
+    site = namespace(master=namespace(name="manager"), ingress=namespace(address="10.0.0.20"))
+    return namespace(site=site, site_option="", master=lambda: namespace(step=lambda *_, **__: answer.decode()))
+
+
+def test_the_export_drops_a_second_certificate():
+    limited, unlimited = pki.new_local_ca("omega")[0], pki.new_ca("omega")[0]
+    assert fetch_certificate(session_with(limited + unlimited))[0] == limited
+
+
+@pytest.mark.parametrize(
+    ("answer", "kind"),
+    [(b"", "no_ca"), (b"text", "invalid_ca"), (pki.new_ca("omega")[0], "invalid_ca")],
+    ids=["missing", "malformed", "unconstrained"],
+)
+def test_the_export_refuses_anything_but_a_constrained_ca(answer, kind):
+    with pytest.raises(Refused) as caught:
+        fetch_certificate(session_with(answer))
+    assert caught.value.kind == kind
+
+
+@pytest.mark.parametrize(("holder", "available"), [(None, True), ("node", True), ("printer", False)])
+def test_the_ingress_address_is_refused_if_a_foreign_device_has_it(monkeypatch, holder, available):
+    replies = {"10.0.0.2": "node", "10.0.0.20": holder}
+    monkeypatch.setattr(arp, "probe", lambda _, __, addresses: {a: replies[a] for a in addresses if replies.get(a)})
+    dunders = {"__opts__": {"id": "manager"}, "__pillar__": {"rpiomega": SITE}}
+    state = runpy.run_path(str(formula_minion.ROOT / "_states/ingress_address.py"), dunders)
+    assert state["available"]("10.0.0.20", "lo")["result"] is available
