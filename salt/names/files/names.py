@@ -116,7 +116,7 @@ def is_current(path, authority, now):
 
 def update_certificates(names, authority, directory, now):
     """Keep one file NAME.local.yml with a current certificate for each name in `directory`, and no others."""
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     for path in directory.glob("*.local.yml"):
         if path.stem not in names:
             path.unlink()
