@@ -31,7 +31,7 @@ PROBES = {
     "cmd.retcode": 0,
 }
 SALTS_OWN = {"cmd", "file", "module", "pkg", "schedule", "service"}
-SYSTEM_SERVICES = {"apt-daily.timer", "apt-daily-upgrade.timer", "chrony", "systemd-timesyncd"}
+SYSTEM_SERVICES = {"apt-daily.timer", "apt-daily-upgrade.timer", "avahi-daemon", "chrony", "systemd-timesyncd"}
 
 
 @pytest.fixture(scope="module")
