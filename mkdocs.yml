@@ -24,6 +24,8 @@ nav:
       - how-to/network.md
       - how-to/firewall.md
       - how-to/stacks.md
+      - how-to/build.md
+      - how-to/ci.md
       - how-to/backup.md
       - how-to/restore.md
       - how-to/nodes.md

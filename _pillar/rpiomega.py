@@ -81,6 +81,9 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     local_ca = store.local_ca_for(site, minion_id)
     if local_ca:
         node_secrets["local_ca"] = local_ca
+    images = store.images_for(site, minion_id)
+    if images:
+        node_secrets["images"] = images
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
     roots = (__opts__.get("file_roots") or {}).get("base") or []

@@ -28,6 +28,7 @@ base:
     - consul
     {% endif %}
     {% if omega.swarm.enabled %}
+    - images
     - swarm
     - keepalived
     - names

@@ -9,6 +9,7 @@ include:
   - repo.clean
   - consul.clean
   - b2.clean
+  - images.clean
   - registry.clean
   - packages.clean
   - wireguard.clean

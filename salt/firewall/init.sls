@@ -8,6 +8,12 @@
     open to all, because the address at home changes. 51900 is omega.core.wireguard.PORT. #}
 {% set remote = true if node.get('remote') or node.get('cloud') else false %}
 {% set firewall = dict(omega.firewall) %}
+{#- Remote nodes pull built images through the tunnel, but cannot reach the port for pushes. #}
+{% if 'master' in roles and 'images' in pillar.get('rpiomega_secrets', {}) %}
+{% set tcp = firewall.cluster_ports.tcp + [omega.images.ports.pull] %}
+{% do firewall.update({'cluster_ports': dict(firewall.cluster_ports, tcp=tcp)}) %}
+{% do cache_ports.append(omega.images.ports.push) %}
+{% endif %}
 {% if remote %}
 {% set anywhere = ['0.0.0.0/0', '::/0'] %}
 {% set public = {omega.users.port ~ '/tcp': anywhere, '51900/udp': anywhere, 'default': []} %}

@@ -75,6 +75,15 @@ cache:
     folder: /var/lib/docker-registry
     container: rpiomega-registry
 
+# The registry for built images. omega.core.built_images has the same values.
+images:
+  ports: {pull: 5490, push: 5491}
+  config: /etc/docker/registry/rpiomega
+  storage: /var/lib/rpiomega-registry
+  push_config: /etc/rpiomega/images
+  unit: /etc/systemd/system/rpiomega-registry@.service
+  buildx: {vendor: docker-buildx-plugin, distribution: docker-buildx}
+
 firewall:
   # Ports that accept only the site's nodes. They are closed whatever a node's roles are, so a new role opens nothing.
   cluster_ports:

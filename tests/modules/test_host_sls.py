@@ -459,3 +459,7 @@ def test_the_firewall_closes_the_cache_ports_only_where_a_cache_runs(render):
 def test_the_firewall_does_not_take_the_owners_bridge_for_dockers(render):
     interfaces = {"ip4_interfaces": {"eth0": [], "br-lan": [], "br-0123456789ab": []}}
     assert render("firewall", grains=interfaces)["firewall.ruleset"]["context"]["other_bridges"] == ["br-lan"]
+
+
+def test_the_registry_for_built_images_is_absent_before_the_first_build(render):
+    assert render("images") == {}

@@ -2,7 +2,8 @@
 Remove images that have been unused for days. Each update of a service leaves its old image on the SD card.
 
 The engine does not record when an image was last used, so RECORD does. Only images that are still in their registry are
-removed: an image that was built or loaded on the node has no other copy.
+removed: an image that was built or loaded on the node has no other copy. The images of `rpiomega deploy` are an
+exception, because the cluster's registry deletes old versions.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from omega.core import clock, files
+from omega.core import built_images, clock, files
 from omega.docker import engine
 
 if TYPE_CHECKING:
@@ -83,6 +84,8 @@ def _names(image: dict[str, Any]) -> list[str]:
 
 def _not_pullable(client: DockerClient, image: dict[str, Any]) -> str:
     """Return why an image could not be pulled again, "" if it could."""
+    if built_images.LABEL in (image.get("Labels") or {}):
+        return ""
     digests = [name for name in image["RepoDigests"] or [] if "<none>" not in name]
     if not digests:
         return "built or loaded on this node"

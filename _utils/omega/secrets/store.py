@@ -7,6 +7,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       consul/revoked.json        digests of former gossip keys
       consul/nodes/<name>/token  cert.pem  key.pem
       local-ca/cert.pem  key.pem the CA for .local names
+      images/                    the CA, certificate and passwords of the registry for built images
       b2/<file>                  written by the owner
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
       stacks/<name>.json         written by `rpiomega deploy`; see omega.core.stack_record
@@ -28,8 +29,8 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from omega.b2 import files
+from omega.core import built_images, layout, pki
 from omega.core import files as core_files
-from omega.core import layout, pki
 from omega.core.errors import Failure
 from omega.secrets import backup as backup_secrets
 from omega.site import nodes as site_nodes
@@ -180,6 +181,38 @@ class Store:
             except Failure as error:
                 return {"problem": str(error)}
 
+    def images_for(self, site: dict[str, Any], name: str) -> dict[str, Any] | None:
+        """
+        Return the secrets of node ``name`` for the registry of built images; None before the cluster's first build.
+
+        :return: dict: ca (PEM). For a manager also logins ({"pull" or "push": content of Docker's config.json}). For
+            the master also cert, key (PEM) and passwords ({"pull" or "push": password})
+        """
+        master = site_nodes.master(site)
+        if not master or not (self.root / built_images.ENABLED).exists():
+            return None
+        address = site_nodes.address(site, master)
+        with self.locked():
+            authority = f"{site.get('cluster', 'omega')} registry"
+            ca, ca_key = self._pair("images/ca.pem", "images/ca-key.pem", lambda: pki.new_ca(authority))
+            renewed = pki.renewed_ca(ca, ca_key)
+            if renewed != ca:
+                _write(self.root / "images/ca.pem", renewed)
+            passwords = {
+                access: self._read_or_create(f"images/{access}.password", _uuid).decode()
+                for access in built_images.PORTS
+            }
+            secrets: dict[str, Any] = {"ca": renewed.decode()}
+            if name == master:
+                cert, key = self._certificate("images/server", renewed, ca_key, master, [], [address])
+                secrets.update(cert=cert.decode(), key=key.decode(), passwords=passwords)
+        if "manager" in site_nodes.roles(site, name):
+            secrets["logins"] = {
+                access: _docker_login(f"{address}:{port}", access, passwords[access])
+                for access, port in built_images.PORTS.items()
+            }
+        return secrets
+
     def _authority(self, cluster: str) -> tuple[bytes, bytes]:
         """Return the CA's (certificate, key). The key is never replaced: nodes with different CAs cannot connect."""
         names = ("consul/ca.pem", "consul/ca-key.pem")
@@ -228,6 +261,11 @@ class Store:
         if not path.exists():
             _write(path, generate())
         return path.read_bytes().strip()
+
+
+def _docker_login(registry: str, user: str, password: str) -> dict[str, Any]:
+    """Return what `docker login` writes to config.json."""
+    return {"auths": {registry: {"auth": base64.b64encode(f"{user}:{password}".encode()).decode()}}}
 
 
 def _gossip_key() -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from omega.core import built_images
 from omega.core.mask import HIDDEN
 
 # Docker 26 and later print these lines in every deployment.
@@ -53,6 +54,10 @@ _DEPLOY = (
 # The same for errors of tasks: engine 20.10; those of the scheduler are in swarmkit, manager/scheduler/filter.go.
 _LOGS = "see `docker service logs {service}`"
 _TASK = (
+    (
+        rf"No such image: [\d.]+:{built_images.PORTS['pull']}/",
+        "the master's registry is unreachable or has lost this image: run `rpiomega apply`, then `rpiomega deploy`",
+    ),
     (
         "No such image|manifest unknown|pull access denied|repository does not exist",
         "check that `docker pull` works on {node}; a private registry needs `with_registry_auth`",

@@ -45,6 +45,21 @@ def without_ports(ports: list[dict[str, Any]]) -> Change:
     return change
 
 
+def with_platforms(spec: dict[str, Any], deployed: dict[str, Any]) -> dict[str, Any]:
+    """
+    Return a service spec with the platforms of the deployed spec, if both have the same image.
+
+    The CLI sends an image's platforms only when it queries the registry. Any later deployment would erase them, and
+    Swarm could then choose a node whose architecture the image lacks.
+    """
+    task, old_task = spec.get("TaskTemplate") or {}, deployed.get("TaskTemplate") or {}
+    placement, platforms = task.get("Placement") or {}, (old_task.get("Placement") or {}).get("Platforms")
+    image, old_image = ((item.get("ContainerSpec") or {}).get("Image") for item in (task, old_task))
+    if not platforms or placement.get("Platforms") or image != old_image:
+        return spec
+    return {**spec, "TaskTemplate": {**task, "Placement": {**placement, "Platforms": platforms}}}
+
+
 class Placement(Protocol):
     """Keeps a stack's services with their data: omega.services.pinning.Pinning, which documents these methods."""
 
@@ -129,6 +144,7 @@ class StackDeployment(StackOperation):
         self.compose, self.fetch, self.wait = compose, fetch, options.pop("wait", True)
         self._command, self._placement = Command(name, **options), placement
         self._mutations: list[Mutation] = []
+        self._deployed_specs: dict[str | None, dict[str, Any]] = {}
         self._idle: list[str] = []
         self._started = time.time()
 
@@ -220,7 +236,9 @@ class StackDeployment(StackOperation):
 
     def _deploy(self, planned: dict[str, dict[str, Any]]) -> None:
         try:
-            for identity, ports in check.moved_ports(self._mutations, self.engine.services()).items():
+            services = self.engine.services()
+            self._deployed_specs = {service["Spec"]["Name"]: service["Spec"] for service in services}
+            for identity, ports in check.moved_ports(self._mutations, services).items():
                 self.engine.update_service(identity, without_ports(ports))
             self._placement.prepare()
             self._command.deploy(self.engine.base_url, self._rewrite)
@@ -232,7 +250,7 @@ class StackDeployment(StackOperation):
 
     def _rewrite(self, kind: str, body: dict[str, Any]) -> dict[str, Any]:
         if kind == "services":
-            return self._placement.pinned(body)
+            return self._placement.pinned(with_platforms(body, self._deployed_specs.get(body.get("Name"), {})))
         return overlay_mtu.with_default(body, self.tunnel_mtu) if self.remote else body
 
     def _check_networks(self) -> None:

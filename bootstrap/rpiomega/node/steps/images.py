@@ -1,0 +1,121 @@
+"""The registry for built images, on the master."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+from omega.core import built_images, layout
+from rpiomega.node import files
+from rpiomega.node.step import Diff, Step
+
+# The storage layout is documented in registry/storage/paths.go of github.com/distribution/distribution.
+REPOSITORIES = f"{built_images.STORAGE}/docker/registry/v2/repositories"
+READY = f"{built_images.STORAGE}/ready"  # the state `images` has been applied on the nodes
+HISTORY = f"{built_images.STORAGE}/deployed/{{}}.json"  # of a stack: {service: [current tag, previous tag]}
+PUSH_UNIT = "rpiomega-registry@push"
+COLLECT_TIMEOUT = 1800  # seconds
+
+
+@dataclass
+class EnableRegistry(Step[bool]):
+    """Makes the pillar include the registry's secrets. Returns whether the nodes have been set up.
+
+    :param ready: record that the nodes have been set up
+    """
+
+    step_name = "registry"
+
+    ready: bool = False
+
+    def check(self) -> Diff:
+        return Diff([f"create {path}" for path in self._missing()])
+
+    def apply(self) -> None:
+        for path in self._missing():
+            files.write(self.board.path(path), "")
+
+    def result(self) -> bool:
+        return self.board.exists(READY)
+
+    def _missing(self) -> list[str]:
+        markers = [f"{layout.SECRETS}/{built_images.ENABLED}"]
+        if self.ready:
+            markers.append(READY)
+        return [path for path in markers if not self.board.exists(path)]
+
+
+@dataclass
+class CollectImages(Step[None]):
+    """Deletes a stack's images, except for the deployed and the previously deployed version of each service.
+
+    :param deployed: service -> the tag that is now running; empty for a stack that was removed
+    """
+
+    step_name = "images"
+
+    stack: str
+    deployed: dict[str, str]
+
+    def check(self) -> Diff:
+        diff = Diff([f"delete image {self.stack}/{tag.parents[2].name}:{tag.name}" for tag in self._expired()])
+        if self._history() != self._recorded():
+            diff.add(f"record the deployed images of {self.stack}")
+        return diff
+
+    def apply(self) -> None:
+        files.write(self.board.path(HISTORY.format(self.stack)), json.dumps(self._history()))
+        expired = self._expired()
+        if not expired:
+            return
+        hint = f"on the master: sudo journalctl -u {PUSH_UNIT}"
+        # The garbage collector would delete the layers of a push in progress. Pulls continue.
+        self.board.shell.must(["systemctl", "stop", PUSH_UNIT], hint, finish=True)
+        try:
+            for tag in expired:
+                _delete(tag)
+            collect = ["docker-registry", "garbage-collect", f"{built_images.CONFIG}/push.yml"]
+            self.board.shell.must(collect, "the next deployment tries again", timeout=COLLECT_TIMEOUT)
+        finally:
+            self.board.shell.must(["systemctl", "start", PUSH_UNIT], hint, finish=True)
+
+    def _recorded(self) -> dict[str, list[str]]:
+        return dict(json.loads(self.board.read(HISTORY.format(self.stack)) or "{}"))
+
+    def _history(self) -> dict[str, list[str]]:
+        recorded = self._recorded()
+        return {
+            service: list(dict.fromkeys([tag, *recorded.get(service, [])]))[:2]
+            for service, tag in self.deployed.items()
+        }
+
+    def _expired(self) -> list[Path]:
+        """Return the directories of the tags to delete."""
+        history, expired = self._history(), []
+        for tag in sorted(Path(self.board.path(REPOSITORIES), self.stack).glob("*/_manifests/tags/*")):
+            kept = history.get(tag.parents[2].name, [])
+            # A tag that was pushed after the deployed one belongs to a deployment that is still running.
+            is_newer = bool(kept) and _pushed(tag) > _pushed(tag.with_name(kept[0]))
+            if tag.name not in kept and not is_newer:
+                expired.append(tag)
+        return expired
+
+
+def _pushed(tag: Path) -> int:
+    """Return the time of a tag's last push, in nanoseconds since 1970; 0 if the push was not completed."""
+    link = tag / "current/link"
+    return link.stat().st_mtime_ns if link.exists() else 0
+
+
+def _delete(tag: Path) -> None:
+    """Delete a tag, and its manifests unless another tag has them.
+
+    `garbage-collect --delete-untagged` is not used: before release 3 it breaks image indexes (distribution#3178).
+    """
+    digests = [path.name for path in tag.glob("index/sha256/*")]
+    shutil.rmtree(tag)
+    for digest in digests:
+        if not any(tag.parent.glob(f"*/index/sha256/{digest}")):
+            shutil.rmtree(tag.parents[1] / "revisions/sha256" / digest, ignore_errors=True)

@@ -1,0 +1,70 @@
+{#- The registry for the images that `rpiomega deploy` builds. The pillar has its secrets only after the first build. -#}
+{% from 'rpiomega/map.jinja' import omega, master, roles, docker with context %}
+{% set images = omega.images %}
+{% set enabled = 'images' in pillar.get('rpiomega_secrets', {}) %}
+
+{% if enabled %}
+include:
+  - packages.dpkg
+  {% if 'master' in roles %}
+  - images.server
+  {% endif %}
+
+{% if 'master' not in roles and salt['file.file_exists'](images.unit) %}
+{#- This node is a former master. Its images are kept until `rpiomega reset`. #}
+images.server.stopped:
+  service.dead:
+    - names: [rpiomega-registry@pull, rpiomega-registry@push]
+    - enable: False
+
+images.server.removed:
+  file.absent:
+    - names: [{{ images.unit }}, {{ images.config }}]
+    - require:
+      - service: images.server.stopped
+{% endif %}
+
+{#- Docker reads these files for each request, and trusts the CA only for this address and port. #}
+{% for access, port in images.ports.items() %}
+images.ca.{{ access }}:
+  file.managed:
+    - name: /etc/docker/certs.d/{{ master.address }}:{{ port }}/rpiomega.crt
+    - contents_pillar: rpiomega_secrets:images:ca
+    - makedirs: True
+{% endfor %}
+
+{% if 'manager' in roles %}
+{#- `docker stack deploy --with-registry-auth` passes this login to the nodes that run a service. #}
+images.login.pull:
+  file.serialize:
+    - name: /root/.docker/config.json
+    - serializer: json
+    - dataset_pillar: rpiomega_secrets:images:logins:pull
+    - merge_if_exists: True
+    - show_changes: False
+    - mode: '0600'
+    - makedirs: True
+
+images.login.push:
+  file.serialize:
+    - name: {{ images.push_config }}/config.json
+    - serializer: json
+    - dataset_pillar: rpiomega_secrets:images:logins:push
+    - show_changes: False
+    - mode: '0600'
+    - makedirs: True
+
+{#- Without the plugin, as on Debian 12, `docker build` uses the legacy builder. #}
+{% set buildx = images.buildx[docker.source] %}
+images.buildx:
+  pkg.installed:
+    - name: {{ buildx }}
+    - install_recommends: False
+    - unless: docker buildx version
+    - onlyif: apt-cache madison {{ buildx }} | grep -q .
+{% else %}
+images.login.push:
+  file.absent:
+    - name: {{ images.push_config }}
+{% endif %}
+{% endif %}

@@ -1,0 +1,119 @@
+"""Builds: the context, the registry's secrets, placement by architecture, and the collection of old images."""
+
+import io
+import os
+import tarfile
+from pathlib import Path
+from unittest import mock
+
+import pytest
+import yaml
+
+from omega.core import built_images
+from omega.secrets.store import Store
+from omega.swarm.stack.run import with_platforms
+from rpiomega.actions.build import use_image
+from rpiomega.apps import context
+from rpiomega.errors import BadInput
+from rpiomega.node.board import Board
+from rpiomega.node.steps.images import REPOSITORIES, CollectImages
+
+VARIABLES = {"SET": "yes"}
+SITE = {
+    "nodes": {
+        "master": {"address": "10.0.0.1", "roles": ["master", "worker"]},
+        "manager": {"address": "10.0.0.2", "roles": ["manager"]},
+        "worker": {"address": "10.0.0.3"},
+    }
+}
+
+
+def archived(section, folder):
+    stream = io.BytesIO()
+    context.write_archive(context.parse(section, folder, "web", VARIABLES), stream)
+    stream.seek(0)
+    with tarfile.open(fileobj=stream) as archive:
+        return set(archive.getnames())
+
+
+def test_the_context_honours_dockerignore_but_keeps_the_dockerfile(tmp_path):
+    for name in ("Dockerfile", "app.py", ".env", "a.log", "keep.log"):
+        (tmp_path / name).touch()
+    (tmp_path / ".dockerignore").write_text("# comment\n.*\n*.log\n!keep.log\nDockerfile\n")
+    assert archived({}, tmp_path) == {".dockerignore", "Dockerfile", "app.py", "keep.log"}
+
+
+def test_a_dockerfile_outside_the_context_is_added(tmp_path):
+    (tmp_path / "app").mkdir()
+    (tmp_path / "Dockerfile").touch()
+    assert archived({"context": "app", "dockerfile": "../Dockerfile"}, tmp_path) == {context.EXTERNAL_DOCKERFILE}
+
+
+def test_an_argument_without_a_value_comes_from_the_variables(tmp_path):
+    section = {"dockerfile_inline": "FROM scratch", "args": ["A=b=c", "EMPTY=", "SET", "UNSET"]}
+    assert context.parse(section, tmp_path, "web", VARIABLES).args == {"A": "b=c", "EMPTY": "", "SET": "yes"}
+
+
+@pytest.mark.parametrize("section", [{}, {"context": "https://example.org/app.git"}, {"dockerfile_inline": "", "ssh": ["default"]}])
+def test_an_unusable_build_section_is_refused(tmp_path, section):
+    with pytest.raises(BadInput):
+        context.parse(section, tmp_path, "web", VARIABLES)
+
+
+def test_a_built_service_is_constrained_to_the_architecture_of_its_image():
+    service = {"build": ".", "deploy": {"placement": {"constraints": ["node.role == worker"]}}}
+    use_image(service, "image", "aarch64")
+    assert service["deploy"]["placement"]["constraints"] == ["node.role == worker", "node.platform.arch == aarch64"]
+
+
+def test_a_redeployment_keeps_the_platforms_of_an_unchanged_image():
+    def spec(image, **placement):
+        return {"TaskTemplate": {"ContainerSpec": {"Image": image}, "Placement": placement}}
+
+    deployed = spec("a", Platforms=[{"Architecture": "arm64"}])
+    assert with_platforms(spec("a"), deployed) == deployed
+    assert with_platforms(spec("b"), deployed) == spec("b")
+
+
+def test_only_managers_get_logins_and_only_after_the_first_build(tmp_path):
+    store = Store(tmp_path)
+    assert store.images_for(SITE, "master") is None
+    (tmp_path / built_images.ENABLED).touch()
+    assert {name: set(store.images_for(SITE, name)) for name in SITE["nodes"]} == {
+        "master": {"ca", "cert", "key", "passwords"},
+        "manager": {"ca", "logins"},
+        "worker": {"ca"},
+    }
+
+
+def test_the_states_use_the_same_constants():
+    images = yaml.safe_load((Path(__file__).parents[2] / "salt/rpiomega/defaults.yaml").read_text())["images"]
+    for key in ("ports", "config", "storage", "push_config"):
+        assert images[key] == getattr(built_images, key.upper())
+
+
+def test_collection_keeps_the_running_the_previous_and_newer_images(tmp_path):
+    board = Board(str(tmp_path))
+    board.shell = mock.Mock()
+    manifests = Path(board.path(REPOSITORIES), "shop/web/_manifests")
+
+    def push(tag, time):
+        for folder in (f"tags/{tag}/current", f"tags/{tag}/index/sha256/{tag}", f"revisions/sha256/{tag}"):
+            (manifests / folder).mkdir(parents=True)
+            (manifests / folder / "link").touch()
+            os.utime(manifests / folder / "link", (time, time))
+
+    def collect(**deployed):
+        step = CollectImages("shop", deployed).on(board)
+        step.apply()
+        step.verify()
+        assert set(os.listdir(manifests / "tags")) == set(os.listdir(manifests / "revisions/sha256"))
+        return set(os.listdir(manifests / "tags"))
+
+    for time, tag in enumerate(("one", "two"), 1):
+        push(tag, time)
+        collect(web=tag)
+    for time, tag in enumerate(("failed", "three", "concurrent"), 3):
+        push(tag, time)
+    assert collect(web="three") == collect(web="three") == {"two", "three", "concurrent"}
+    assert collect() == set()
