@@ -54,7 +54,9 @@ def test_an_argument_without_a_value_comes_from_the_variables(tmp_path):
     assert context.parse(section, tmp_path, "web", VARIABLES).args == {"A": "b=c", "EMPTY": "", "SET": "yes"}
 
 
-@pytest.mark.parametrize("section", [{}, {"context": "https://example.org/app.git"}, {"dockerfile_inline": "", "ssh": ["default"]}])
+@pytest.mark.parametrize(
+    "section", [{}, {"context": "https://example.org/app.git"}, {"dockerfile_inline": "", "ssh": ["default"]}]
+)
 def test_an_unusable_build_section_is_refused(tmp_path, section):
     with pytest.raises(BadInput):
         context.parse(section, tmp_path, "web", VARIABLES)

@@ -50,7 +50,9 @@ class Builds:
                 with checking(subject):
                     context.check_name(self.stack, subject)
                     context.check_name(name, subject)
-                    self.specs[name] = context.parse(service["build"], project.folder, subject, project.variables.values)
+                    self.specs[name] = context.parse(
+                        service["build"], project.folder, subject, project.variables.values
+                    )
 
     def run(self) -> Project:
         """Build and push the images, and return the project with an image in place of each `build`.
@@ -59,8 +61,6 @@ class Builds:
 
         :raises Refused: ``build_failed``, ``push_failed``, or as `choose_builder`
         """
-        if not self.specs:
-            return self.project
         if not self.session.dry_run:
             self._prepare_registry()
         builder, node, architecture = choose_builder(self.session)

@@ -9,6 +9,7 @@ from typing import Any
 
 from omega.core import stack_record
 from omega.core.stack_record import StackRecord
+from rpiomega.actions.build import Builds, collect_images
 from rpiomega.actions.managers import connect_manager
 from rpiomega.apps import convert
 from rpiomega.apps.compose import Project
@@ -30,12 +31,16 @@ def deploy(session: Session, project: Project, timeout: int, with_registry_auth:
     :param timeout: seconds to wait for the services
     :param with_registry_auth: send the manager's registry credentials to the nodes
     :raises BadInput: Swarm cannot run the project
-    :raises Refused: ``site_stack``; ``not_deployed``: the manager refused the stack, or has rolled it back
+    :raises Refused: ``site_stack``; ``not_deployed``: the manager refused the stack, or has rolled it back; or as
+        `Builds.run`
     """
     name, started = project.name, time.monotonic()
     _require_own_stack(session, name)
-    # Images for services with `build` must be built here, before the conversion, which needs each service's `image`.
-    stack = convert.convert(project)
+    stack = convert.convert(project)  # reports errors before the builds, which may take long
+    builds = Builds(session, project)
+    if builds.specs:
+        stack = convert.convert(builds.run())
+        with_registry_auth = True
     session.say(*(f"note: {note}" for note in stack.notes))
     record = StackRecord(time.time(), timeout, with_registry_auth, stack.compose, stack.files, stack.private_values)
     text = record.to_text()
@@ -62,6 +67,7 @@ def deploy(session: Session, project: Project, timeout: int, with_registry_auth:
         return
     outcome = f"was deployed in {time.monotonic() - started:.0f} s" if result["changes"] else "is up to date"
     session.say(f"stack {name} {outcome}", *_service_lines(session.site, manager_name, result["services"]))
+    builds.collect()
 
 
 def remove(session: Session, name: str, timeout: int) -> None:
@@ -85,6 +91,7 @@ def remove(session: Session, name: str, timeout: int) -> None:
     with on_interrupt("Run the same command again to finish the removal."):
         result = manager.call("swarm.remove_stack", arguments)
     session.say(f"stack {name} was removed", *_kept_lines("kept", result["kept"]))
+    collect_images(session, name, {})
 
 
 def _require_own_stack(session: Session, name: str) -> None:

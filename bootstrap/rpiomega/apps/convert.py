@@ -110,9 +110,8 @@ class _Converter:
         return sorted(value for value in used if any(value in text for text in texts))
 
     def _service(self, name: str, service: dict[str, Any]) -> dict[str, Any]:
-        if "image" not in service and "extends" not in service:
-            hint = "build and push the image (`docker buildx build --push`), and name it with `image:`"
-            raise BadInput("it has no image, and `deploy` does not build images", hint)
+        if not service.keys() & {"image", "build", "extends"}:
+            raise BadInput("it has no image", "add `image` or `build`")
         if any(":" in link for link in service.get("links", [])):
             raise BadInput("Swarm does not support aliases in `links`", "use `aliases` under the service's `networks`")
         self._translate_deploy(name, service)
