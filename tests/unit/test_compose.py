@@ -97,7 +97,7 @@ def test_translation(project, service, key, expected):
         ("extends: {service: base}", "extends"),
         ("network_mode: 'service:vpn'", "service:vpn"),
         ("networks: {default: {ipv4_address: 10.0.0.2}}", "ipv4_address"),
-        ("image: null, build: .", "image:"),
+        ("image: null", "build"),
         ("restart: sometimes", "sometimes"),
         ("secrets: [undefined]", "undefined"),
         ("volumes: ['./full:/d']", "./full"),
