@@ -26,6 +26,7 @@ nav:
       - how-to/stacks.md
       - how-to/build.md
       - how-to/ci.md
+      - how-to/ingress.md
       - how-to/backup.md
       - how-to/restore.md
       - how-to/nodes.md

@@ -39,6 +39,9 @@ def stack(
     constraint that selects remote nodes. A service that waits for an unavailable remote node is a warning, not a
     failure. New overlay networks get the tunnel's MTU.
 
+    If the site has an ingress, a service with `x-ingress` or Traefik's labels joins its network; see
+    docs/how-to/ingress.md.
+
     :param name: the stack's name: lower-case letters, digits, - and _
     :param compose: a compose file, or a list in which later files override earlier ones. Each is a path on the manager,
         a file on the master (`salt://a/b.yml` or `a/b.yml`), or inline content as a mapping. Relative paths start at

@@ -27,12 +27,15 @@ base:
     - b2
     - consul
     {% endif %}
+    {#- Before swarm, because stacks join the network of the ingress. #}
+    - ingress
     {% if omega.swarm.enabled %}
     - images
     - swarm
     - keepalived
     - names
     {% endif %}
+    - acme
     - backup
     {% if 'master' in roles and not opts.get('rpiomega_masterless') %}
     - repo

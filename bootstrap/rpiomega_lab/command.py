@@ -83,6 +83,7 @@ def lab() -> None:
 @click.option("--arch", type=click.Choice(machine.ARCHITECTURES), help="Architecture for --vm. Default: this host's.")
 @click.option("--cloud", is_flag=True, help="Add an Internet behind NAT, and stand-ins for AWS and Google Cloud.")
 @click.option("--vps", is_flag=True, help="Add a plain machine on that Internet; implies --cloud.")
+@click.option("--ingress", is_flag=True, help="Enable the ingress in the site file.")
 def up(name: str, **options: Any) -> None:
     """Create a lab, or start an existing lab.
 

@@ -88,11 +88,12 @@ def bring_up(
     arch: str | None = None,
     cloud: bool = False,
     vps: bool = False,
+    ingress: bool = False,
 ) -> Lab:
     """Start the lab `name`, and return it; an option that is None keeps its previous value.
 
     With `vm`, the nodes that the lab does not have yet are virtual machines of `arch`, by default this host's.
-    `cloud` and `vps` stay switched on.
+    `cloud`, `vps` and `ingress` stay switched on.
     """
     if arch and not vm:
         raise LabError("containers have this machine's architecture", "add --vm")
@@ -121,6 +122,7 @@ def bring_up(
     lab.vendor = " ".join(sorted(served))
     lab.b2 = lab.b2 if b2 is None else b2
     lab.cloud, lab.vps = lab.cloud or cloud, lab.vps or vps
+    lab.ingress = lab.ingress or ingress
     lab.cpus = lab.cpus if cpus is None else cpus
     client = engine.connect()
     engine.check_routable(client)
@@ -150,6 +152,8 @@ def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str
     if registry_image:
         report(f"no image registry is reachable: stand-in for Docker Hub at {registry.url(lab)}")
         registry.ensure(client, lab, registry_image.result())
+        if lab.ingress:
+            registry.add_traefik(client, lab)
     if b2_image:
         report(f"stand-in for B2 at {b2_container.endpoint(lab)}")
         b2_container.ensure(client, lab, b2_image.result())

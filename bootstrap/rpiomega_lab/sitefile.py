@@ -12,6 +12,7 @@ from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
 MANAGERS = 3
+INGRESS_HOST = 9
 _ABSENT = object()
 
 
@@ -59,6 +60,8 @@ def write(
             content["nodes"][name]["docker"] = {"source": "distribution"}  # the stand-in has only native packages
     if lab.b2:
         content["b2"] = {"endpoint": b2_container.endpoint(lab)}
+    if lab.ingress:
+        content["ingress"] = {"address": lab.address(INGRESS_HOST)}
     if consul:
         content["consul"] = consul
     if lab.registry:

@@ -30,6 +30,7 @@ class Lab:
     `machines`: node -> Debian architecture, for the nodes that are virtual machines.
     `cloud`: whether the lab has an Internet, whose subnet is `internet`, and stand-ins for the cloud providers.
     `vps`: whether a plain machine runs on that Internet; implies `cloud`.
+    `ingress`: whether the site file has `ingress.address`.
     """
 
     name: str
@@ -42,6 +43,7 @@ class Lab:
     registry: bool = False
     cloud: bool = False
     vps: bool = False
+    ingress: bool = False
     internet: str = ""
     cpus: float = 0
     machines: dict[str, str] = field(default_factory=dict)

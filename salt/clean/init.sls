@@ -5,6 +5,8 @@ include:
   - swarm.clean
   - names.clean
   - keepalived.clean
+  - ingress.clean
+  - acme.clean
   - backup.clean
   - repo.clean
   - consul.clean

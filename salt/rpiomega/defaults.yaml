@@ -63,6 +63,14 @@ consul:
   snapshot_dir: /var/lib/rpiomega/consul-snapshots
   management_token: /etc/rpiomega/secrets/consul/management.token
 
+ingress:
+  stack: rpiomega-ingress
+  proxy_config: /etc/rpiomega/docker-proxy.cfg
+  api_dir: /var/lib/rpiomega/ingress/api
+  dynamic_dir: /var/lib/rpiomega/ingress/dynamic
+  acme_script: /usr/local/lib/rpiomega/acme.sh
+  secrets: /etc/rpiomega/secrets
+
 formula:
   path: /srv/rpiomega/formula
   local_remote: /srv/rpiomega/formula.git

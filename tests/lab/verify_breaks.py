@@ -185,6 +185,15 @@ BREAKS = {
         f"mv {KEPT}/updates {UPDATES}",
         without=True,
     ),
+    "an ingress that was not applied": Break(
+        [
+            "traefik_responds_and_redirects_to_https",
+            "traefik_can_only_read_the_docker_api",
+            "the_certificate_of_the_domain_is_valid_for_two_more_weeks",
+        ],
+        seen=FIRST,
+        site={"ingress": {"address": "192.0.2.20", "domain": "example.org"}},
+    ),
     "no time for reboots": Break(
         ["reboots_happen_only_in_the_nodes_time_slot"], site={"upgrades": {"security": True, "reboot": True}}
     ),

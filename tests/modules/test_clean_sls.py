@@ -17,6 +17,11 @@ SITE = {
     "backup": {"bucket": "bucket"},
     "ingress": {"address": "10.0.0.20"},
     "cache": {"packages": True, "images": True},
+    "ingress": {
+        "address": "10.0.0.20",
+        "domain": "example.org",
+        "acme": {"email": "me@example.org", "provider": "duckdns", "credentials": "duckdns"},
+    },
     "journal": {"max_use": "50M"},
     "system": {"swap": "zram"},
     "time": {"servers": ["10.0.0.9"]},

@@ -9,6 +9,8 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       local-ca/cert.pem  key.pem the CA for .local names
       images/                    the CA, certificate and passwords of the registry for built images
       b2/<file>                  written by the owner
+      acme/<file>                the DNS provider's credentials, written by the owner
+      lego/  certificates/       the ACME account and certificate; see salt/acme/init.sls
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
       stacks/<name>.json         written by `rpiomega deploy`; see omega.core.stack_record
 
@@ -212,6 +214,13 @@ class Store:
                 for access, port in built_images.PORTS.items()
             }
         return secrets
+
+    def acme_for(self, site: dict[str, Any], name: str) -> str | None:
+        """Return the certificate chain and key (PEM) for ``ingress.domain``; None for a worker, or before issuance."""
+        domain = (site.get("ingress") or {}).get("domain")
+        if not domain or "manager" not in site_nodes.roles(site, name):
+            return None
+        return core_files.read(str(self.root / "certificates" / f"{domain}.pem"))
 
     def _authority(self, cluster: str) -> tuple[bytes, bytes]:
         """Return the CA's (certificate, key). The key is never replaced: nodes with different CAs cannot connect."""

@@ -16,7 +16,7 @@ def problems(site: Site, lan: ipaddress.IPv4Network | None) -> Iterator[Problem]
     """
     ingress = site.ingress
     if ingress.domain or ingress.acme.model_fields_set:
-        required = {("address",): ingress.address, ("domain",): ingress.domain}
+        required: dict[tuple[str, ...], str] = {("address",): ingress.address, ("domain",): ingress.domain}
         required |= {("acme", key): getattr(ingress.acme, key) for key in ("email", "provider", "credentials")}
         for key, value in required.items():
             if not value:

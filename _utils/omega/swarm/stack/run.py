@@ -21,7 +21,7 @@ from omega.site import nodes as site_nodes
 from omega.swarm import ingress, maintenance
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.record import PREFIX, Store
-from omega.swarm.stack import check, diff, files
+from omega.swarm.stack import check, diff, files, routing
 from omega.swarm.stack.command import Command
 from omega.swarm.stack.tasks import Convergence, restart_stopped
 from omega.swarm.waits import reconnecting, retried
@@ -140,7 +140,9 @@ class StackDeployment(StackOperation):
         placement: Placement,
         **options: Any,
     ) -> None:
-        super().__init__(engine, store, name, options.pop("timeout", 300), options.pop("site", None))
+        self._site = options.pop("site", None) or {}
+        super().__init__(engine, store, name, options.pop("timeout", 300), self._site)
+        self._routing: routing.Routing  # set by `_spec_changes`
         self.compose, self.fetch, self.wait = compose, fetch, options.pop("wait", True)
         self._command, self._placement = Command(name, **options), placement
         self._mutations: list[Mutation] = []
@@ -235,6 +237,9 @@ class StackDeployment(StackOperation):
         return blocked
 
     def _deploy(self, planned: dict[str, dict[str, Any]]) -> None:
+        is_routed = any(self._routing.is_routed(item.body) for item in self._mutations if item.kind == "services")
+        if is_routed and not self.engine.network_id(routing.NETWORK):
+            raise SwarmError("refused", f"stack {self.name}: the ingress is not deployed", "run `rpiomega apply`")
         try:
             services = self.engine.services()
             self._deployed_specs = {service["Spec"]["Name"]: service["Spec"] for service in services}
@@ -250,7 +255,8 @@ class StackDeployment(StackOperation):
 
     def _rewrite(self, kind: str, body: dict[str, Any]) -> dict[str, Any]:
         if kind == "services":
-            return self._placement.pinned(with_platforms(body, self._deployed_specs.get(body.get("Name"), {})))
+            body = with_platforms(body, self._deployed_specs.get(body.get("Name"), {}))
+            return self._placement.pinned(self._routing.routed(body))
         return overlay_mtu.with_default(body, self.tunnel_mtu) if self.remote else body
 
     def _check_networks(self) -> None:
@@ -296,6 +302,13 @@ class StackDeployment(StackOperation):
         """Do a dry run, and return the changes to services, networks, configs and secrets."""
         self._mutations, warnings = self._command.dry_run(self.engine)
         services = [item for item in self._mutations if item.kind == "services" and item.verb != "remove"]
+        # After the dry run, in which the Docker CLI has validated the files' structure.
+        self._routing = routing.Routing(self.name, self._command.files.paths, self._site)
+        for item in services:
+            item.body = self._routing.routed(item.body)
+        if any(self._routing.is_routed(item.body) for item in services):
+            self._routing.check([item.body for item in services], self.engine.services())
+        self._warn(self._routing.warnings)
         self._placement.plan([item.body for item in services])
         for item in services:
             item.body = self._placement.pinned(item.body)

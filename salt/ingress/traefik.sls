@@ -1,0 +1,14 @@
+{#- Traefik's stack. Apply `ingress`, which also includes the states that this one requires. -#}
+{% from 'rpiomega/map.jinja' import omega with context %}
+{% import_yaml 'ingress/files/compose.jinja' as compose with context %}
+
+ingress.stack:
+  swarm.stack:
+    - name: {{ omega.ingress.stack }}
+    - compose: {{ compose | json }}
+    - prune: True
+    - resolve_image: never
+    - require:
+      - swarm: swarm.cluster
+      - service: ingress.proxy
+      - file: ingress.middlewares
