@@ -15,7 +15,6 @@ SITE = {
     "cluster": "omega",
     "nodes": {"pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]}},
     "backup": {"bucket": "bucket"},
-    "ingress": {"address": "10.0.0.20"},
     "cache": {"packages": True, "images": True},
     "ingress": {
         "address": "10.0.0.20",

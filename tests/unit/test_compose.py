@@ -34,6 +34,11 @@ def web(project):
     return convert.convert(project).compose["services"]["web"]
 
 
+def test_the_ingress_extension_reaches_the_manager(project):
+    service = web(project("x-ingress: {name: 'shop$N', port: 80}"))
+    assert service["x-ingress"] == {"name": "shop2", "port": 80}
+
+
 @pytest.mark.parametrize(
     ("text", "expected"),
     [

@@ -91,6 +91,8 @@ class _Converter:
         for name, service in model["services"].items():
             with checking(f"{source}: service {name}"):
                 self.compose["services"][name] = self._service(name, _without_extensions(service))
+            if "x-ingress" in service:  # expanded by omega.swarm.stack.routing
+                self.compose["services"][name]["x-ingress"] = copy.deepcopy(service["x-ingress"])
         if sum(map(len, self.files.values())) > MAX_TOTAL_SIZE:
             cause = f"the configs and secrets exceed {MAX_TOTAL_SIZE >> 20} MiB"
             raise BadInput(cause, "put large files into the image", subject=source)

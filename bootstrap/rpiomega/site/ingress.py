@@ -14,7 +14,7 @@ class Acme(Section):
     server: AcmeServer = Field(
         "https://acme-v02.api.letsencrypt.org/directory", description="Directory URL of the ACME server."
     )
-    provider: DnsProvider = Field("", description="DNS provider of the domain, by its code in `lego dnshelp`.")
+    provider: DnsProvider = Field("", description="DNS provider of the domain, by its code in lego.")
     credentials: AcmeFile = Field(
         "",
         description="File in the master's /etc/rpiomega/secrets/acme: mode 0600, with the provider's variables as "

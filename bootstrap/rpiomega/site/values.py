@@ -189,7 +189,7 @@ AcmeServer = _string(
     "example: https://acme-staging-v02.api.letsencrypt.org/directory",
     sensitive=True,
 )
-DnsProvider = _string(r"[a-z0-9-]*", "a DNS provider's code", "examples: cloudflare, duckdns, rfc2136")
+DnsProvider = _string(r"[a-z0-9-]*", "a DNS provider's code", "examples: desec, duckdns, rfc2136")
 Domain = _string(
     r"|([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+(?!local$)[a-z]([a-z0-9-]{0,61}[a-z0-9])",
     "a public domain name",
