@@ -104,9 +104,11 @@ class _Converter:
         return Stack(_escaped(self.compose), files, self._private_values(), list(dict.fromkeys(self.notes)))
 
     def _private_values(self) -> list[str]:
-        """Return the values of variables that a diff could show. It never shows `environment`, and needs `image`."""
+        """
+        Return the values of variables that a diff could show. It hides `environment`; images and names are public.
+        """
         services = self.compose["services"].values()
-        shown = [{**service, "environment": None, "image": None} for service in services]
+        shown = [{**service, "environment": None, "image": None, "x-ingress": None} for service in services]
         texts = list(mask.texts_in([shown, self.compose["volumes"], self.compose["networks"]]))
         used = self.project.variables.used - {self.project.name}
         return sorted(value for value in used if any(value in text for text in texts))
