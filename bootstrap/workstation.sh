@@ -51,6 +51,8 @@ missing_packages() {
         [ -x /usr/lib/systemd/systemd ] || [ -x /lib/systemd/systemd ] || echo systemd
         have rsync || echo rsync
         have bwrap || echo bubblewrap
+        have chromium || have chromium-browser || echo chromium
+        have certutil || echo libnss3-tools
         have sqlite3 || echo sqlite3
         have gcc || echo gcc libc6-dev
         python3 -c 'import sysconfig, os, sys; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' ||

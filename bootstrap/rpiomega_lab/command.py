@@ -9,8 +9,9 @@ from typing import Any
 
 import click
 
-from rpiomega_lab import engine, image, lifecycle, machine, network, pi, state
+from rpiomega_lab import engine, image, ingress, lifecycle, machine, network, pi, registry, state
 from rpiomega_lab.cloud import instances, internet
+from rpiomega_lab.demo import print_app_urls
 from rpiomega_lab.demo import run as run_demo
 from rpiomega_lab.demo import run_cloud as run_cloud_demo
 from rpiomega_lab.engine import LabError
@@ -115,11 +116,14 @@ def demo(name: str, **options: Any) -> None:
     phases = Phases(Lab(state.check_name(name)).results / "demo.log")
     click.echo(f"Full log: {phases.log}\n")
     run = run_cloud_demo if options["cloud"] else run_demo
+    options["ingress"] = not options["cloud"] and (ingress.has_traefik() or registry.hub_reachable())
     cluster = run(lambda: lifecycle.bring_up(phases.write, name, **options), phases)
     option = "" if name == "demo" else f" --name {name}"
     click.echo(f"Log in:         .venv/bin/rpiomega lab ssh{option} {cluster.node_names()[0]}")
     click.echo(f"Apply an edit:  .venv/bin/rpiomega apply --site {os.path.relpath(cluster.site_file)}")
     click.echo(f"Remove the lab: {'make demo-down' if name == 'demo' else f'.venv/bin/rpiomega lab down{option}'}")
+    if not options["cloud"]:
+        print_app_urls(cluster)
 
 
 @lab.command()

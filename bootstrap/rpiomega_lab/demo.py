@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable
@@ -12,7 +13,7 @@ from typing import Any
 
 import click
 
-from rpiomega_lab import everywhere, household, remote, sitefile, smoke
+from rpiomega_lab import everywhere, household, ingress, remote, sitefile, smoke
 from rpiomega_lab.cloud import apis
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
@@ -42,16 +43,29 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     with phases.phase("Test published ports and the overlay network"), smoke.service(lab):
         smoke.answers(lab)
         smoke.overlay_traffic(lab)
-    with phases.phase("rpiomega apply (deploys examples/household)"):
-        household.add(lab)
-        _rpiomega(lab, "apply", APPLY_TIMEOUT, log)
+    with phases.phase("rpiomega deploy examples/household/compose.yml"):
+        _rpiomega(lab, shlex.join(["deploy", *map(str, household.prepare(lab))]), APPLY_TIMEOUT, log)
     with phases.phase("Test the household stack"):
-        url = household.check(lab)
+        household.check(lab)
+        if lab.ingress:
+            _rpiomega(lab, shlex.join(["ca", "--out", str(lab.ca_file)]), 120, log)
+            household.check_by_name(lab)
     phases.print_total()
+    for command in ("status", "ps"):
+        click.echo()
+        _rpiomega(lab, command, 120)
     click.echo()
-    _rpiomega(lab, "status", 120)
-    click.echo(f"\nHousehold app:  {url}")
     return lab
+
+
+def print_app_urls(lab: Lab) -> None:
+    """Print where the household app answers. The last URL needs neither mDNS nor the CA."""
+    click.echo()
+    if lab.ingress:
+        click.echo(f"With mDNS, and {os.path.relpath(lab.ca_file)} trusted: https://{household.HOST_NAME}")
+    else:
+        click.echo(f"This lab has no ingress: {ingress.NO_TRAEFIK}.")
+    click.echo(f"Open the household app: {household.check(lab)}")
 
 
 def run_cloud(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
@@ -111,7 +125,7 @@ def _on_master(lab: Lab, command: str, timeout: float, log: Path) -> None:
 
 
 def _rpiomega(lab: Lab, command: str, timeout: float, log: Path | None = None) -> None:
-    argv = [sys.executable, "-m", "rpiomega", *command.split(), "--site", str(lab.site_file)]
+    argv = [sys.executable, "-m", "rpiomega", *shlex.split(command), "--site", str(lab.site_file)]
     _run(lab, argv, f"`rpiomega {command}`", timeout, log)
 
 

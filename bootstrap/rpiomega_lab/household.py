@@ -12,13 +12,14 @@ from typing import Any
 import yaml
 
 from omega.core.polling import PAUSE, NotYet, until
-from rpiomega_lab import remote, sitefile
+from rpiomega_lab import ingress, remote, sitefile
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
 STACK = "household"
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / STACK
 PORT = 8080
+HOST_NAME = "household.local"
 REQUEST_TIMEOUT = 10  # seconds
 # The services that store entries: in PostgreSQL, and in SQLite on a volume, in a bind mount, on an anonymous volume.
 STORES = ("orders", "notes", "sensors", "inbox")
@@ -115,6 +116,22 @@ def check(lab: Lab, timeout: float = 120) -> str:
         ledger[store][key] = value
         path.write_text(json.dumps(ledger, indent=1))
     return f"{url}/"
+
+
+def check_by_name(lab: Lab, timeout: float = 60) -> str:
+    """Wait until the app's name resolves and answers with a certificate of `lab.ca_file`; return the address.
+
+    :param timeout: seconds, scaled by `Lab.timeout`
+    :raises LabError: with the last failure
+    """
+
+    def responds() -> str:
+        address = ingress.resolve(lab, HOST_NAME)
+        ingress.get(address, HOST_NAME, lab.ca_file, timeout=lab.timeout(REQUEST_TIMEOUT))
+        return address
+
+    description = f"https://{HOST_NAME}"
+    return until(responds, lab.timeout(timeout), description, LabError, failure=lambda error: LabError(error.message))
 
 
 def _replicas(lab: Lab) -> int:

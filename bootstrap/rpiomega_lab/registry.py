@@ -6,16 +6,12 @@ images as a real board does.
 
 from __future__ import annotations
 
-import os
-import shutil
-from pathlib import Path
-
 import docker
 import docker.errors
 import requests.exceptions
 
 from rpiomega.site.ingress import Ingress
-from rpiomega_lab import engine, image, network
+from rpiomega_lab import engine, image, ingress, network
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
@@ -64,7 +60,7 @@ def add_platform(client: docker.DockerClient, lab: Lab, card: str, arch: str) ->
 
 
 def add_traefik(client: docker.DockerClient, lab: Lab) -> None:
-    """Add a stand-in for Traefik's image, from the binary that RPIOMEGA_TRAEFIK names or that is in PATH.
+    """Add a stand-in for Traefik's image, made from `ingress.traefik_binary`.
 
     :raises LabError: if there is no such binary, or the registry rejects the image
     """
@@ -74,15 +70,12 @@ def add_traefik(client: docker.DockerClient, lab: Lab) -> None:
         tag = f"/srv/registry/docker/registry/v2/repositories/library/{name.replace(':', '/_manifests/tags/')}"
         if not container.exec_run(["test", "-e", tag]).exit_code:
             return
-        program = shutil.which(os.environ.get("RPIOMEGA_TRAEFIK") or "traefik")
-        if not program:
-            hint = "set RPIOMEGA_TRAEFIK to a Traefik binary, such as that of conda-forge's package traefik"
-            raise LabError(f"no image registry is reachable, so the lab must build {name}", hint)
+        program = ingress.traefik_binary()
         files = {
             script: (image.FILES / script).read_bytes() for script in ("registry_images.py", "registry_traefik.py")
         }
         container.exec_run(["mkdir", "-p", "/lab"])
-        container.put_archive("/lab", image.archive({**files, "traefik": Path(program).read_bytes()}))
+        container.put_archive("/lab", image.archive({**files, "traefik": program.read_bytes()}))
         code, output = container.exec_run(["python3", "/lab/registry_traefik.py", name])
     if code:
         raise LabError(f"cannot add {name} to the registry: {output.decode(errors='replace').strip()}")

@@ -7,12 +7,11 @@ from typing import Any
 
 import yaml
 
-from rpiomega_lab import b2_container, cache, machine, registry
+from rpiomega_lab import b2_container, cache, ingress, machine, registry
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
 MANAGERS = 3
-INGRESS_HOST = 9
 _ABSENT = object()
 
 
@@ -61,7 +60,7 @@ def write(
     if lab.b2:
         content["b2"] = {"endpoint": b2_container.endpoint(lab)}
     if lab.ingress:
-        content["ingress"] = {"address": lab.address(INGRESS_HOST)}
+        content["ingress"] = {"address": lab.address(ingress.HOST)}
     if consul:
         content["consul"] = consul
     if lab.registry:

@@ -75,6 +75,11 @@ class Lab:
         return self.folder / "known_hosts"
 
     @property
+    def ca_file(self) -> Path:
+        """Where the demo and the tests export the CA for .local names."""
+        return self.folder / "rpiomega-ca.crt"
+
+    @property
     def site_file(self) -> Path:
         """The lab's own site file."""
         return self.folder / "site.sls"

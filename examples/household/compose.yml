@@ -14,6 +14,7 @@ services:
     <<: *app
     command: python /app.py web orders notes sensors inbox
     ports: ["8080:8000"]
+    x-ingress: {name: household, port: 8000}
     deploy:
       replicas: 2
 

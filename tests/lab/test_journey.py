@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 
+import browser
 import commands
 import port_scan
 import pytest
@@ -22,7 +23,7 @@ from lab_cluster import BUCKET, NEWER, OLDER, Cluster, failed, run
 
 from rpiomega import site as sites
 from rpiomega.provision import salt_builds
-from rpiomega_lab import demo, engine, everywhere, household, pi, remote, state
+from rpiomega_lab import demo, engine, everywhere, household, ingress, pi, remote, state
 
 pytestmark = pytest.mark.cluster
 POWER_CUT = 60  # seconds
@@ -35,7 +36,7 @@ PROBE_PATH = "/var/cache/salt/minion/extmods/modules/probe_memory.py"
 def cluster(make_lab):
     """Three blank boards, and stand-ins for B2 and the cloud providers, or the lab that RPIOMEGA_LAB names."""
     name = os.environ.get("RPIOMEGA_LAB")
-    return Cluster(state.existing(name) if name else make_lab("journey", 3, b2=True, cloud=True))
+    return Cluster(state.existing(name) if name else make_lab("journey", 3, b2=True, cloud=True, ingress=True))
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +68,7 @@ def test_set_up(cluster):
 def test_deploy(cluster):
     """The second apply changes nothing, not even the stack that has been deployed since the first."""
     output = cluster.must("deploy", *map(str, household.prepare(cluster.lab)))
-    assert f":{household.PORT}" in output, output
+    assert f":{household.PORT}" in output and f"https://{household.HOST_NAME}" in output, output
     household.check(cluster.lab)
     output = cluster.must("apply")
     assert [line for line in output.splitlines() if line.startswith("changed ")] == [], output
@@ -84,15 +85,31 @@ def test_deploy(cluster):
     assert seen == dict.fromkeys(cluster.names, [])
 
 
-def test_a_port_scan_finds_only_ssh_and_the_published_port(cluster):
+def test_a_browser_that_trusts_the_ca_loads_the_app_by_name(cluster, tmp_path):
+    """This machine's resolver may lack mDNS, so the browser gets the address that the nodes have answered."""
+    cluster.must("ca", "--out", str(cluster.lab.ca_file))
+    address = household.check_by_name(cluster.lab)
+    page = (
+        f"http://{household.HOST_NAME}/notes",
+        tmp_path,
+        f"--host-resolver-rules=MAP {household.HOST_NAME} {address}",
+    )
+    assert "ERR_CERT_AUTHORITY_INVALID" in browser.load(*page)
+
+    browser.trust(tmp_path, cluster.lab.ca_file)
+    entries = json.loads(ingress.get(address, household.HOST_NAME, cluster.lab.ca_file, "/notes"))["entries"]
+    assert entries and json.dumps(entries) in browser.load(*page)
+
+
+def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
     """The scan also sends a VXLAN packet to each UDP port, 4789 included."""
-    web = f"{household.PORT}/tcp"
+    web, always = f"{household.PORT}/tcp", {"22/tcp", "80/tcp", "443/tcp"}
     with_web = cluster.running("web") if "ipvs" in cluster.lab.limits else cluster.names
     for node in cluster.names:
         ipv4, *ipv6 = port_scan.addresses(cluster, node)
-        assert port_scan.open_ports(cluster, node, ipv4) == ({"22/tcp", web} if node in with_web else {"22/tcp"})
+        assert port_scan.open_ports(cluster, node, ipv4) == (always | {web} if node in with_web else always)
         for address in ipv6:
-            assert port_scan.open_ports(cluster, node, address) - {web} == {"22/tcp"}
+            assert {"22/tcp"} <= port_scan.open_ports(cluster, node, address) <= always | {web}
 
 
 def test_back_up(cluster):
@@ -163,6 +180,10 @@ def test_power_cut_of_the_databases_node(cluster, docker):
     try:
         cluster.wait(f"the swarm to report {node} as down", outage_is_detected, 2 * POWER_CUT)
         status = cluster.rpiomega("status", "--json")
+        assert (
+            sum(bool(cluster.on(other, f"ip address show to {cluster.lab.address(ingress.HOST)}")) for other in others)
+            == 1
+        )
     finally:
         board.start()
         pi.wait_booted(cluster.lab, node, board)
@@ -182,6 +203,7 @@ def test_maintenance(cluster):
     cluster.wait("web to run on the other nodes", lambda: cluster.running("web") == cluster.others(node))
     cluster.must("maintenance", node, "--end")
     household.check(cluster.lab)
+    household.check_by_name(cluster.lab)
 
 
 def backup_credentials(cluster, node):
@@ -234,6 +256,7 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     assert "next: rpiomega backup init" in done.stderr, done.stdout + done.stderr
 
     household.check(cluster.lab)
+    household.check_by_name(cluster.lab)  # the devices still trust the CA
     cluster.must("backup", "init", *cluster.admin_key)
     assert sites.load(checkout / "pillar/site.sls").swarm == sites.load(cluster.lab.site_file).swarm
     assert cluster.swarm_id() == swarm

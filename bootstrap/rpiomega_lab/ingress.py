@@ -1,0 +1,90 @@
+"""A lab's ingress: the Traefik binary for machines without an image registry, and a client for .local names."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import tempfile
+from pathlib import Path
+
+from omega.core import process
+from rpiomega.provision.scan import mdns
+from rpiomega.site.ingress import Ingress
+from rpiomega_lab.engine import LabError
+from rpiomega_lab.folders import atomic_file, cache_folder
+from rpiomega_lab.state import Lab
+
+HOST = 9  # of ingress.address, in the lab's network
+NO_TRAEFIK = "no image registry is reachable, and neither traefik nor micromamba is in PATH"
+INSTALL_TIMEOUT = 600  # seconds
+MDNS_TIMEOUT = 1.5  # seconds
+
+
+def has_traefik() -> bool:
+    """Return whether `traefik_binary` has a source."""
+    return bool(shutil.which("traefik") or shutil.which("micromamba"))
+
+
+def traefik_binary() -> Path:
+    """Return the traefik in PATH, or else conda-forge's, which micromamba downloads on first use.
+
+    :raises LabError: if neither program is in PATH, or the download fails
+    """
+    if not has_traefik():
+        raise LabError(NO_TRAEFIK, "install one of them")
+    if program := shutil.which("traefik"):
+        return Path(program)
+    version = Ingress().image.partition(":v")[2]
+    path = cache_folder() / f"traefik-{version}" / "traefik"
+    if not path.exists():
+        with tempfile.TemporaryDirectory() as work, atomic_file(path) as temporary:
+            command = ["micromamba", "create", "--yes", "--quiet", "--no-deps", "--prefix", f"{work}/env"]
+            command += ["--override-channels", "--channel", "conda-forge", f"traefik={version}"]
+            environment = os.environ | {"MAMBA_ROOT_PREFIX": work}
+            done = subprocess.run(
+                command, capture_output=True, text=True, env=environment, timeout=INSTALL_TIMEOUT, check=False
+            )
+            if done.returncode:
+                cause = f"micromamba cannot install Traefik {version}: {process.last_line(done.stderr)}"
+                raise LabError(cause, "put a traefik binary into PATH")
+            shutil.copy(f"{work}/env/bin/traefik", temporary)
+    return path
+
+
+def resolve(lab: Lab, name: str) -> str:
+    """Return the address of a .local name, by mDNS on the lab's network. Raise LabError if no node answers."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        probe.connect((lab.address(HOST), 443))  # sends nothing, but selects this machine's address
+        own_address = probe.getsockname()[0]
+    answers = mdns.lookup([own_address], lab.timeout(MDNS_TIMEOUT), [(name, mdns.A)])
+    for address, names in answers.names.items():
+        if name.removesuffix(".local") in names:
+            return address
+    raise LabError(f"{name} does not resolve by mDNS")
+
+
+def get(address: str, name: str, ca_file: Path, path: str = "/", timeout: float = 10) -> bytes:
+    """Return the body of https://NAME/PATH from the server at `address`, whose certificate must be of that CA.
+
+    :param timeout: seconds for each step of the request
+    :raises LabError: if the request fails, or its status is not 200
+    """
+    context = ssl.create_default_context(cafile=ca_file)
+    connection = http.client.HTTPConnection(name)
+    try:
+        with socket.create_connection((address, 443), timeout) as plain:
+            connection.sock = context.wrap_socket(plain, server_hostname=name)
+        connection.request("GET", path)
+        response = connection.getresponse()
+        body = response.read()
+    except (OSError, http.client.HTTPException) as error:
+        raise LabError(f"https://{name}{path}: {error}") from None
+    finally:
+        connection.close()
+    if response.status != http.client.OK:
+        raise LabError(f"https://{name}{path}: status {response.status}")
+    return body

@@ -1,0 +1,33 @@
+"""Headless Chromium with a profile of its own."""
+
+import os
+import shutil
+import subprocess
+
+OFFLINE = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic"]
+
+
+def trust(home, ca_file):
+    """Import a CA into the NSS database in which Chromium looks for the user's certificates."""
+    database = home / ".pki/nssdb"
+    database.mkdir(parents=True, exist_ok=True)
+    for arguments in (["-N", "--empty-password"], ["-A", "-n", "lab", "-t", "C,,", "-i", ca_file]):
+        subprocess.run(["certutil", "-d", f"sql:{database}", *arguments], check=True, timeout=60)
+
+
+def load(url, home, *options):
+    """Return the DOM of a page, or of Chromium's error page, as HTML.
+
+    :param home: the browser's home directory
+    :param options: more options for Chromium
+    """
+    command = [shutil.which("chromium") or "chromium-browser", "--headless", "--disable-gpu", "--no-first-run"]
+    command += [*OFFLINE, "--no-proxy-server", f"--user-data-dir={home / 'profile'}", *options]
+    if os.geteuid() == 0:
+        command.append("--no-sandbox")  # Chromium's sandbox does not start as root
+    environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
+    done = subprocess.run(
+        [*command, "--dump-dom", url], capture_output=True, text=True, env=environment, timeout=180, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
