@@ -1,11 +1,13 @@
 """Reading a Compose project, and its conversion to a stack."""
 
 import base64
+from pathlib import Path
 
 import pytest
 import yaml
 
-from omega.core import stack_record
+from omega.core import routes, stack_record
+from omega.swarm.stack.routing import Routing
 from rpiomega.apps import compose, convert
 from rpiomega.apps.variables import Variables
 from rpiomega.errors import BadInput
@@ -190,3 +192,15 @@ def test_a_bridge_network_becomes_an_overlay_network(project):
 def test_variables_that_a_diff_could_show_are_private(project):
     loaded = project("image: 'a:$TAG', command: [$PASSWORD]", environment={"TAG": "1.27.3", "PASSWORD": "hunter2"})
     assert convert.convert(loaded).private_values == ["hunter2"]
+
+
+@pytest.mark.parametrize("app", ["uptime-kuma", "vaultwarden", "miniflux"])
+def test_an_example_app_converts_and_has_the_name_that_its_comment_promises(app, tmp_path, monkeypatch):
+    folder = Path(__file__).parents[2] / "examples" / app
+    monkeypatch.chdir(folder)
+    stack = convert.convert(compose.load(environment={"DB_PASSWORD": "one", "ADMIN_PASSWORD": "two"}))
+    converted = tmp_path / "compose.yml"
+    converted.write_text(yaml.safe_dump(stack.compose))
+    routing = Routing(app, [str(converted)], {"ingress": {"address": "192.168.1.20"}})
+    (host,) = routes.hosts(routing.routed({"Name": f"{app}_app", "TaskTemplate": {}}))
+    assert f"https://{host}" in (folder / "compose.yaml").read_text()

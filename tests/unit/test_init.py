@@ -64,10 +64,10 @@ def test_a_scan_takes_the_boards_with_ssh_and_does_not_make_their_leases_static(
 
 def test_questions_offer_the_scanned_boards_and_repeat_after_an_invalid_address(site_file, monkeypatch):
     monkeypatch.setattr(init, "_has_terminal", lambda: True)
-    result = run("init", answers="007\nomega\n\ny\n10.0.0\n10.0.0.10\n")
+    result = run("init", answers="007\nomega\n\ny\n10.0.0\n10.0.0.10\ny\n10.0.0.20\n")
     assert result.exit_code == 0, result.output
     site = load(site_file)
-    assert (site.cluster, site.users.admin) == ("007", "omega")
+    assert (site.cluster, site.users.admin, site.ingress.address) == ("007", "omega", "10.0.0.20")
     assert addresses(site) == [("10.0.1.57", "10.0.0.10"), ("10.0.1.60", "10.0.0.11")]
 
 

@@ -36,6 +36,7 @@ DEFAULT_PREFIX = 24
 )
 @click.option("--network", type=IPv4Network, metavar="CIDR", help="The boards' network; default: this machine's.")
 @click.option("--gateway", type=IPv4Address, metavar="ADDRESS", help="Router and name server; default: unchanged.")
+@click.option("--ingress", type=IPv4Address, metavar="ADDRESS", help="Unused address for https://NAME.local.")
 @click.option("--force", is_flag=True, help="Overwrite an existing site file.")
 @options.pass_session
 def init(
@@ -47,6 +48,7 @@ def init(
     first_address: IPv4Address | None,
     network: IPv4Network | None,
     gateway: IPv4Address | None,
+    ingress: IPv4Address | None,
     force: bool,
 ) -> None:
     """Create the site file.
@@ -68,12 +70,14 @@ def init(
         user = click.prompt("SSH user on the boards", default=user)
         boards = _ask_boards(_discover(network, user))
         first_address = first_address or _ask_first_address()
+        ingress = ingress or _ask_ingress()
     else:
         raise click.UsageError("Cannot ask questions without a terminal: add --host ADDRESS for each board, or --scan")
     if not boards:
         raise click.ClickException("no board with SSH found: switch the boards on, or add --host ADDRESS for each")
     prefix = network.prefixlen if network else _local_prefix(first_address or boards[0])
-    site = _write(site_file, template.render(template.NewSite(cluster, boards, user, prefix, first_address, gateway)))
+    settings = template.NewSite(cluster, boards, user, prefix, first_address, gateway, ingress)
+    site = _write(site_file, template.render(settings))
     _print_summary(session, site)
 
 
@@ -104,6 +108,12 @@ def _ask_first_address() -> IPv4Address | None:
     if not click.confirm("Assign static addresses? Otherwise, reserve the current ones in your router", default=True):
         return None
     return click.prompt("First of the consecutive free addresses, outside the router's DHCP range", type=IPv4Address)
+
+
+def _ask_ingress() -> IPv4Address | None:
+    if not click.confirm("Serve your apps as https://NAME.local?", default=True):
+        return None
+    return click.prompt("One more free address for them, outside the router's DHCP range", type=IPv4Address)
 
 
 def _local_prefix(address: IPv4Address | str) -> int:

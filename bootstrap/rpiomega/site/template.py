@@ -27,6 +27,9 @@ rpiomega:
 
   # SSH login: by key, with passwordless sudo.
   users: {users}
+
+  # An unused address, outside your router's DHCP range, at which your apps are https://NAME.local.
+  {ingress}
 """
 _STATIC = "The bootstrap configures static addresses. They must be outside your router's DHCP range."
 _DHCP = "The boards keep their DHCP addresses. Reserve them in your router, so that they never change."
@@ -39,6 +42,7 @@ class NewSite:
     :param hosts: the boards' current addresses; the first board becomes the master. Host names need `first_address`
     :param first_address: start of the consecutive static addresses; None keeps the current addresses
     :param gateway: router and name server; None keeps the boards' current gateway
+    :param ingress: the address of the apps; None for no ingress
     """
 
     cluster: str
@@ -47,6 +51,7 @@ class NewSite:
     prefix: int
     first_address: IPv4Address | None = None
     gateway: IPv4Address | None = None
+    ingress: IPv4Address | None = None
 
 
 def render(site: NewSite) -> str:
@@ -60,6 +65,7 @@ def render(site: NewSite) -> str:
         network_comment=_STATIC if site.first_address else _DHCP,
         network=_inline(network),
         users=_inline({"admin": site.user}),
+        ingress=f"ingress: {{address: {site.ingress}}}" if site.ingress else "# ingress: {address: 192.168.1.20}",
     )
 
 

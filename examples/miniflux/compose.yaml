@@ -1,0 +1,35 @@
+# Miniflux, a feed reader with PostgreSQL: https://miniflux.app/docs/docker.html
+#
+#   cp examples/miniflux/.env.example examples/miniflux/.env    # and set both passwords
+#   rpiomega deploy examples/miniflux/compose.yaml              # then log in as admin at https://miniflux.local
+services:
+  app:
+    image: miniflux/miniflux:latest
+    environment:
+      BASE_URL: https://miniflux.local
+      DATABASE_URL: postgres://miniflux:${DB_PASSWORD:?set it in .env}@db/miniflux?sslmode=disable
+      RUN_MIGRATIONS: "1"
+      CREATE_ADMIN: "1"
+      ADMIN_USERNAME: admin
+      ADMIN_PASSWORD: ${ADMIN_PASSWORD:?set it in .env}
+    healthcheck:
+      test: [CMD, /usr/bin/miniflux, -healthcheck, auto]
+    depends_on:
+      db: {condition: service_healthy}
+    restart: unless-stopped
+    x-ingress: {name: miniflux, port: 8080}
+
+  db:
+    image: postgres:17
+    environment:
+      POSTGRES_USER: miniflux
+      POSTGRES_PASSWORD: ${DB_PASSWORD:?set it in .env}
+    volumes: ["db:/var/lib/postgresql/data"]
+    healthcheck:
+      test: [CMD, pg_isready, -U, miniflux]
+      interval: 10s
+      start_period: 2m
+    restart: unless-stopped
+
+volumes:
+  db:
