@@ -44,5 +44,5 @@ def addresses(board: Board) -> list[dict[str, Any]]:
         }
         for link in links
         for entry in link.get("addr_info", [])
-        if link.get("ifname")
+        if link.get("ifname") and entry  # `ip` prints {} for an address of another scope, such as ingress.address
     ]
