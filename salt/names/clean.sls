@@ -1,5 +1,7 @@
 {#- Withdraws the names, and deletes this node's certificates and its copy of the CA. Avahi is kept: most images have it.
 -#}
+{% from 'rpiomega/map.jinja' import omega with context %}
+
 names.clean.service:
   service.dead:
     - name: rpiomega-names
@@ -7,8 +9,8 @@ names.clean.service:
 
 names.clean.certificates:
   cmd.run:
-    - name: rm /var/lib/rpiomega/ingress/dynamic/*.local.yml
-    - onlyif: ls /var/lib/rpiomega/ingress/dynamic/*.local.yml
+    - name: rm {{ omega.ingress.dynamic_dir }}/*.local.yml
+    - onlyif: ls {{ omega.ingress.dynamic_dir }}/*.local.yml
     - require:
       - service: names.clean.service
 

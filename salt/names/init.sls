@@ -49,7 +49,11 @@ names.unit:
     - name: {{ unit }}
     - source: salt://names/files/names.service
     - template: jinja
-    - context: {{ {'program': program ~ '/names', 'address': omega.ingress.address, 'authority': authority} | json }}
+    - context:
+        program: {{ program }}/names
+        address: {{ omega.ingress.address }}
+        authority: {{ authority }}
+        dynamic_dir: {{ omega.ingress.dynamic_dir }}
     - mode: '0644'
     - require:
       - ingress_address: keepalived.address

@@ -12,6 +12,7 @@ import http.client
 import json
 import os
 import pathlib
+import select
 import socket
 import subprocess
 import sys
@@ -26,6 +27,7 @@ DOCKER_PID_FILE = "/var/run/docker.pid"
 POLL_INTERVAL = 3
 CHECK_INTERVAL = 3600
 TIMEOUT = 60
+PROBE_TIMEOUT = 5  # Avahi probes a name for about a second
 DAY = 86400
 VALIDITY = 365 * DAY  # Apple's systems refuse more than 825 days: support.apple.com/103769
 RENEW_BEFORE = 120 * DAY
@@ -136,14 +138,34 @@ def update_certificates(names, authority, directory, now):
 
 
 def update_publishers(names, address, publishers):
-    """Keep one avahi-publish running for each name. `publishers` maps names to processes, and is updated."""
+    """Keep one avahi-publish running for each name. `publishers` maps names to processes, and is updated.
+
+    Raise OSError if Avahi has not finished probing a name; the next call publishes that name again.
+    """
     for name in publishers.keys() - names:
-        process = publishers.pop(name)
-        process.terminate()
-        process.wait()
-    for name in names - publishers.keys():
+        stop(publishers.pop(name))
+    new_names = sorted(names - publishers.keys())
+    for name in new_names:
         # Several names share the address, so their reverse records would collide. --no-fail survives Avahi's restarts.
-        publishers[name] = subprocess.Popen(["avahi-publish", "--address", "--no-reverse", "--no-fail", name, address])
+        command = ["avahi-publish", "--address", "--no-reverse", "--no-fail", name, address]
+        publishers[name] = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+    # Avahi 0.8 never finishes a probe during which an interface disappears (avahi#39), as a container's often does.
+    deadline, stuck = time.monotonic() + PROBE_TIMEOUT, []
+    for name in new_names:
+        messages = publishers[name].stderr
+        if select.select([messages], [], [], max(0, deadline - time.monotonic()))[0]:
+            print(f"{name}: {messages.readline().strip()}", flush=True)
+        else:
+            stop(publishers.pop(name))
+            stuck.append(name)
+    if stuck:
+        raise OSError(f"Avahi has not finished probing {', '.join(stuck)}")
+
+
+def stop(process):
+    """Terminate a process and wait for it."""
+    process.terminate()
+    process.communicate()
 
 
 def main(address, authority, directory):
