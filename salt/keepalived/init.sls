@@ -14,6 +14,7 @@
 {% for entry in omega.nodes.values() if 'manager' in entry.get('roles', []) and entry.address != node.address %}
 {% do peers.append(entry.address) %}
 {% endfor %}
+{% set priority = 140 - 120 * (peers | select('lt', node.address) | list | length) // (peers | length + 1) %}
 {% set interface = interfaces | first | default('') %}
 
 include:
@@ -36,7 +37,12 @@ keepalived.config:
     - name: {{ config }}
     - source: salt://keepalived/files/keepalived.conf
     - template: jinja
-    - context: {{ {'address': address, 'interface': interface, 'source_address': node.address, 'peers': peers} | json }}
+    - context:
+        address: {{ address }}
+        interface: {{ interface | json }}
+        source_address: {{ node.address }}
+        peers: {{ peers | json }}
+        priority: {{ priority }}
     - makedirs: True
     - mode: '0644'
     - require:
