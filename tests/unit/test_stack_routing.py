@@ -1,12 +1,15 @@
 """The labels and networks with which a stack's services are deployed while the site has an ingress."""
 
+from types import SimpleNamespace
+
 import pytest
 import yaml
 
 from omega.core import routes
 from omega.core.dockerd import STACK_NAME
 from omega.swarm.api import SwarmError
-from omega.swarm.stack.routing import NETWORK, Routing
+from omega.swarm.stack import check
+from omega.swarm.stack.routing import NETWORK, SERVICE, Routing
 
 SITE = {"nodes": {"pi1": {}}, "ingress": {"address": "192.168.1.20"}}
 SHOP = {"name": "shop", "port": 8000}
@@ -118,3 +121,23 @@ def test_a_route_that_cannot_work_is_refused(routing, labels, network):
     shop = routing()
     with pytest.raises(SwarmError, match="shop_web"):
         shop.check([shop.routed(spec({f"{ROUTER}.rule": "Host(`a.local`)", **labels}, network=network))], [])
+
+
+@pytest.mark.parametrize(
+    ("mode", "constraint", "is_refused"),
+    [
+        ("host", "node.role == manager", True),
+        ("ingress", "node.role == worker", True),
+        ("host", "node.role == worker", False),
+        ("host", "node.role!=manager", False),
+    ],
+)
+def test_a_port_of_the_ingress_is_available_only_on_workers(mode, constraint, is_refused):
+    def publishing(name, mode):
+        task = {"ContainerSpec": {"Image": "proxy"}, "Placement": {"Constraints": [constraint]}}
+        ports = [{"PublishedPort": 443, "TargetPort": 443, "PublishMode": mode}]
+        return {"Name": name, "TaskTemplate": task, "EndpointSpec": {"Ports": ports}}
+
+    creation = SimpleNamespace(kind="services", verb="create", body=publishing("shop_web", mode))
+    traefik = {"ID": "1", "Spec": publishing(SERVICE, "host")}
+    assert bool(check.problems([creation], [traefik], SimpleNamespace(folder="/stack"))) == is_refused

@@ -19,7 +19,7 @@ from omega.site import nodes as site_nodes
 from omega.swarm.api import SwarmError
 
 EXTENSION = "x-ingress"
-NETWORK = "traefik-public"  # created by salt/ingress/files/compose.jinja
+SERVICE, NETWORK = "rpiomega-ingress_traefik", "traefik-public"  # created by salt/ingress/traefik.sls
 HTTP, HTTPS = "web", "websecure"  # the entry points
 _ENTRY_POINTS = {"http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
 # Traefik ignores the case of a label's key.
