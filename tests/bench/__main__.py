@@ -30,6 +30,8 @@ def main(only: str, nodes: int | None, output: Path | None) -> None:
         raise click.UsageError(f"unknown section {', '.join(unknown)}: choose from {', '.join(SECTIONS)}")
     if nodes and not output:
         raise click.UsageError("--nodes needs --output, so that a trial does not replace the published results")
+    if os.environ.get("RPIOMEGA_LAB") and names != ["apps"]:
+        raise click.UsageError("RPIOMEGA_LAB needs --only apps: the other sections start with blank nodes")
     results_file, page = report.RESULTS, report.PAGE
     if output:
         output.mkdir(parents=True, exist_ok=True)
@@ -48,9 +50,13 @@ def main(only: str, nodes: int | None, output: Path | None) -> None:
 
 
 def run_section(name: str, nodes: int | None) -> dict:
-    """Run a section on a new lab, remove the lab, and return the section's data."""
+    """Run a section and return its data. The lab is the one that RPIOMEGA_LAB names, or a temporary one."""
     function, default_nodes = SECTIONS[name]
-    lab = state.Lab(f"bench{name}", nodes=nodes or default_nodes)
+    existing = os.environ.get("RPIOMEGA_LAB")
+    if existing:
+        lab = state.existing(existing)
+    else:
+        lab = state.Lab(f"bench{name}", nodes=nodes or default_nodes, ingress=name == "apps")
     section = Section(
         date=time.strftime("%Y-%m-%d"),
         commit=subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], text=True).strip(),
@@ -58,6 +64,10 @@ def run_section(name: str, nodes: int | None) -> dict:
         nodes=lab.nodes,
     )
     click.echo(f"{time.strftime('%H:%M:%S')} {name}: {function.__doc__} Logs: {lab.results}")
+    if existing:
+        with section.attempt("setup"):
+            function(Meter(lab), section)
+        return section.data
     client = engine.connect()
     shutil.rmtree(lab.results, ignore_errors=True)
     try:

@@ -46,6 +46,13 @@ TUNNEL = {
     "Memory of wireguard-go on a node at home, idle, MiB": "idle memory",
     "Memory of wireguard-go after the downloads, MiB": "busy memory",
 }
+APPS = {
+    "`ssh MANAGER docker stack deploy --detach=false`": "stack deploy",
+    "`rpiomega deploy`": "deploy",
+    "`ssh MANAGER docker service ls`": "service ls",
+    "`rpiomega ps`": "ps",
+}
+REQUESTS = {"sent": "Sent", "failed": "Failed", "slowest": "Slowest, s"}
 COLUMNS = {
     "seconds": "Wall time, s",
     "master": "Master, CPU s",
@@ -87,6 +94,22 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         ("Memory of Salt, Consul and Docker on the master", memory, "MiB", "at most", 450),
         ("Throughput of an overlay network, against the bare tunnel", throughput, "times", "at least", 0.7),
         ("A remote task answers after its link has returned", tunnel.get("recovery", MISSING), "s", "at most", 30),
+        *_app_goals(results),
+    ]
+
+
+def _app_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
+    apps = results.get("apps", {})
+    seconds = {name: value(results, "apps", name) for name in APPS.values()}
+    deploy = seconds["deploy"] / seconds["stack deploy"]
+    ps = (seconds["ps"] - 0.5) / seconds["service ls"]
+    failed = {name: counts["failed"] for name, counts in apps.get("requests", {}).items()}
+    return [
+        ("`rpiomega deploy`, against `docker stack deploy --detach=false`", deploy, "times as long", "at most", 1.5),
+        ("`rpiomega ps` less 0.5 s, against `ssh MANAGER docker service ls`", ps, "times as long", "at most", 1.5),
+        ("Requests through the ingress during a redeploy", failed.get("redeploy", MISSING), "failed", "at most", 0),
+        ("Requests during the maintenance of its node", failed.get("maintenance", MISSING), "failed", "at most", 0),
+        ("The ingress address moves after a power cut", apps.get("failover", MISSING), "s", "at most", 5),
     ]
 
 
@@ -152,6 +175,12 @@ def markdown(results: dict) -> str:
     large = {"`salt '*' state.apply`, 12 nodes": ("scale", "salt apply")}
     measured = results.get("cloud", {}).get("tunnel", {})
     tunnel = {"Result": {label: measured[key] for label, key in TUNNEL.items() if key in measured}}
+    apps = results.get("apps", {})
+    requests = {
+        name.capitalize(): {label: counts[key] for key, label in REQUESTS.items()}
+        for name, counts in apps.get("requests", {}).items()
+    }
+    ingress = {"MiB": apps["memory"] | {"Total": sum(apps["memory"].values())}} if "memory" in apps else {}
     runs = [
         [f"`{name}`", data["date"], data["commit"], data["host"], data.get("version", ""), ", ".join(data["failed"])]
         for name, data in results.items()
@@ -166,6 +195,7 @@ def markdown(results: dict) -> str:
         "Commands at 0.2 CPU": [times(of("slow", SLOW))],
         "Memory": [images.get("memory"), _columns("MiB", memory)],
         "A cloud node": [times({"`rpiomega cloud up` to a task": ("cloud", "cloud up")}), _columns("", tunnel)],
+        "Apps": [times(of("apps", APPS)), _columns("Requests", requests), _columns("Memory of the ingress", ingress)],
         "Runs": [_table(["Section", "Date", "Commit", "Host", "ansible-core", "Failed"], runs)],
     }
     blocks = [[f"## {heading}", *filter(None, content)] for heading, content in parts.items() if any(content)]

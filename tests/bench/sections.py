@@ -23,6 +23,7 @@ from rpiomega.provision import salt_builds
 from rpiomega.remote.session import Session
 from rpiomega_lab import lifecycle, sitefile
 from rpiomega_lab.engine import LabError
+from tests.bench.apps import apps
 from tests.bench.cloud import cloud
 from tests.bench.meter import Meter
 
@@ -133,6 +134,7 @@ SECTIONS = {
     "scale": (scale, 12),
     "slow": (slow, 3),
     "cloud": (cloud, 3),
+    "apps": (apps, 3),
 }
 
 

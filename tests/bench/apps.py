@@ -1,0 +1,162 @@
+"""The section `apps` of `make bench`: `deploy`, `ps`, and the ingress during a redeploy, a drain and a power cut."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import re
+import shlex
+import socket
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+import click
+
+from omega.core.polling import until
+from rpiomega_lab import engine, ingress, pi
+from rpiomega_lab.engine import LabError
+from tests.bench.meter import PROCESSES, Meter
+
+if TYPE_CHECKING:
+    from tests.bench.sections import Section
+
+RUNS = 3
+RATE = 50  # requests per second
+SETTLE = 3  # seconds of requests after a command has returned
+NAME = "bench.local"
+COMPOSE = """\
+version: "3.8"
+services:
+  web:
+    image: python:3-slim
+    command: python -m http.server -d /tmp 8000
+    init: true
+    environment: {VERSION: "${VERSION}"}
+    x-ingress: {name: bench, port: 8000}
+    healthcheck:
+      test: [CMD, python, -Sc, "import socket; socket.create_connection(('127.0.0.1', 8000))"]
+      interval: 2s
+      start_period: 30s
+    deploy:
+      replicas: 3
+      endpoint_mode: dnsrr
+      update_config: {order: start-first, parallelism: 3}
+"""
+# Component -> pattern for a line of PROCESSES.
+COMPONENTS = {
+    "Traefik": r" traefik --",
+    "HAProxy": r"/rpiomega-docker-proxy\.service",
+    "keepalived": r"/rpiomega-keepalived\.service",
+    "Names, with one name": r"/rpiomega-names\.service",
+}
+
+
+def apps(meter: Meter, section: Section) -> None:
+    """Measure `deploy` and `ps`, and send requests through the ingress during a redeploy, a drain and a power cut."""
+    if not meter.on(meter.master, "command -v keepalived || true"):
+        meter.rpiomega("up")
+    meter.rpiomega("ca", "--out", str(meter.lab.ca_file))
+    compose = meter.lab.folder / "bench.yml"
+    compose.write_text(COMPOSE)
+    versions = map(str, itertools.count())
+
+    def deploy() -> None:
+        meter.rpiomega("deploy", str(compose), "--name", "bench", VERSION=next(versions))
+
+    def bare_deploy() -> None:
+        command = f"VERSION={next(versions)} docker stack deploy --detach=false --compose-file - bare"
+        meter.ssh(f"echo {shlex.quote(COMPOSE)} | {command}")
+
+    for node in meter.lab.node_names():
+        meter.on(node, "docker pull --quiet python:3-slim")
+    section.time(meter, "stack deploy", bare_deploy, RUNS)
+    meter.ssh("docker stack rm bare")
+    section.time(meter, "deploy", deploy, RUNS)
+    section.time(meter, "service ls", lambda: meter.ssh("docker service ls"), RUNS + 2)
+    section.time(meter, "ps", lambda: meter.rpiomega("ps"), RUNS + 2)
+
+    section.data["requests"] = requests = {}
+    with section.attempt("redeploy"):
+        requests["redeploy"] = _count_requests(meter, deploy)
+    holder = _holder(meter)
+    section.data["memory"] = _memory(meter, holder)
+    with section.attempt("maintenance"):
+        if not meter.on(holder, "docker ps --quiet --filter name=bench_web"):
+            raise LabError(f"{holder} has the ingress address, but no replica")
+        try:
+            requests["maintenance"] = _count_requests(meter, lambda: meter.rpiomega("maintenance", holder))
+        finally:
+            meter.rpiomega("maintenance", holder, "--end")
+    meter.rpiomega("rm", "bench", "--yes")
+    with section.attempt("power cut"):
+        section.data["failover"] = _failover(meter)
+
+
+def _count_requests(meter: Meter, action: Callable[[], object]) -> dict[str, float]:
+    """Send RATE requests per second during an action, each on a new connection and without a retry.
+
+    :return: `sent`, `failed`, and `slowest` in seconds
+    """
+    address = meter.lab.address(ingress.HOST)
+
+    def request() -> tuple[float, str]:
+        started, problem = time.monotonic(), ""
+        try:
+            ingress.get(address, NAME, meter.lab.ca_file)
+        except LabError as error:
+            problem = f"{time.strftime('%H:%M:%S')} {error}"
+        return time.monotonic() - started, problem
+
+    def act() -> None:
+        action()
+        time.sleep(SETTLE)
+
+    until(lambda: ingress.get(address, NAME, meter.lab.ca_file), 60, NAME, LabError)
+    with ThreadPoolExecutor(10 * RATE) as pool:
+        running, started, sent = pool.submit(act), time.monotonic(), []
+        while not running.done():
+            sent.append(pool.submit(request))
+            time.sleep(max(0, started + len(sent) / RATE - time.monotonic()))
+    running.result()
+    durations, problems = zip(*(future.result() for future in sent))
+    failures = collections.Counter(filter(None, problems))
+    for problem, count in failures.items():
+        click.echo(f"  {count} times: {problem}")
+    return {"sent": len(sent), "failed": failures.total(), "slowest": round(max(durations), 2)}
+
+
+def _failover(meter: Meter) -> float:
+    """Cut the power of the address's node; return the seconds until the address accepts a connection again."""
+    lab, holder = meter.lab, _holder(meter)
+    board = pi.find(engine.connect(), lab, holder)
+
+    def connects() -> bool:
+        with socket.create_connection((lab.address(ingress.HOST), 443), timeout=0.1):
+            return True
+
+    started = time.monotonic()
+    pi.kill(board)
+    try:
+        until(connects, 60, "the ingress address", OSError, pause=0.02)
+        return round(time.monotonic() - started, 2)
+    finally:
+        board.start()
+        pi.wait_booted(lab, holder, board)
+
+
+def _holder(meter: Meter) -> str:
+    """Return the node that has the ingress address."""
+    command = f"ip address show to {meter.lab.address(ingress.HOST)}"
+    (holder,) = (node for node in meter.lab.node_names() if meter.on(node, command))
+    return holder
+
+
+def _memory(meter: Meter, node: str) -> dict[str, int]:
+    """Return the proportional set size in MiB of each of COMPONENTS on a node."""
+    processes = meter.on(node, PROCESSES)
+    return {
+        name: round(sum(map(int, re.findall(rf"^(\d+) kB .*{pattern}", processes, re.MULTILINE))) / 1024)
+        for name, pattern in COMPONENTS.items()
+    }
