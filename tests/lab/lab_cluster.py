@@ -71,10 +71,10 @@ class Cluster:
         return self.salt_all(node, function, *arguments)[node]
 
     def wait(self, description, probe, timeout=120):
-        """Poll until `probe()` is true. A command that fails on a node counts as false."""
+        """Poll until `probe()` is true, and return its value. A command that fails on a node counts as false."""
         # On a slow node, frequent probes would take the CPU from the work that they wait for.
         pause = self.lab.timeout(polling.PAUSE)
-        polling.until(probe, self.lab.timeout(timeout), description, engine.LabError, pause)
+        return polling.until(probe, self.lab.timeout(timeout), description, engine.LabError, pause)
 
     def apply(self, states=""):
         """Apply states, by default all, on all nodes at once; return node -> state id -> result."""
