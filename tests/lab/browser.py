@@ -16,7 +16,7 @@ def trust(home, ca_file):
 
 
 def load(url, home, *options):
-    """Return the DOM of a page, or of Chromium's error page, as HTML.
+    """Return the DOM of a page as HTML; if the page does not load, Chromium's log, which has the cause.
 
     :param home: the browser's home directory
     :param options: more options for Chromium
@@ -30,4 +30,4 @@ def load(url, home, *options):
         [*command, "--dump-dom", url], capture_output=True, text=True, env=environment, timeout=180, check=False
     )
     assert done.returncode == 0, done.stderr
-    return done.stdout
+    return done.stdout or done.stderr
