@@ -77,7 +77,8 @@ def rotate_consul(rebuild=False):
     The key reaches the nodes in their pillars. ``consul keyring`` would send it to every agent that has the old key.
 
     :param rebuild: also generate a new CA and new tokens. The agents then discard their data and form a new cluster,
-        which gets a copy of the key/value store. Tokens and policies that you created yourself are lost
+        which gets a copy of the key/value store. Tokens and policies that you created yourself are lost. The CA for
+        .local names, and the CA and push password of the registry for built images, are replaced too
     :return: True
     :raises CommandExecutionError: this is not the master; with ``rebuild``, Consul is unavailable
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from omega.backup.history import EARLIER
 from omega.backup.settings import BackupSettings
-from omega.core import files
+from omega.core import built_images, files
 from omega.core.errors import Failure
 from omega.site import nodes as site_nodes
 
@@ -37,7 +37,7 @@ def render(name: str, site: dict[str, Any], secrets: Mapping[str, Any], settings
     master = "maintenance" in credentials
     node_settings = {
         **settings,
-        "paths": backup_paths(name, site, settings),
+        "paths": backup_paths(name, site, settings, has_registry=master and "images" in secrets),
         "node": name,
         "cluster": site.get("cluster", ""),
         "roles": site_nodes.roles(site, name),
@@ -61,11 +61,15 @@ def render(name: str, site: dict[str, Any], secrets: Mapping[str, Any], settings
     return rendered
 
 
-def backup_paths(name: str, site: dict[str, Any], settings: Mapping[str, Any]) -> list[str]:
-    """Return the paths that a node backs up: /home and /etc unless excluded, plus the site's and the node's paths."""
+def backup_paths(name: str, site: dict[str, Any], settings: Mapping[str, Any], has_registry: bool = False) -> list[str]:
+    """Return the paths that a node backs up: /home and /etc unless excluded, plus the site's and the node's paths.
+
+    :param has_registry: the node has the built images, which are also backed up unless excluded
+    """
     excluded = {pattern.rstrip("/") for pattern in settings.get("exclude") or ()}
     node_backup = (site_nodes.nodes(site).get(name) or {}).get("backup") or {}
-    defaults = [path for path in BackupSettings.paths if path not in excluded]
+    defaults = [*BackupSettings.paths, built_images.STORAGE] if has_registry else list(BackupSettings.paths)
+    defaults = [path for path in defaults if path not in excluded]
     return list(dict.fromkeys([*defaults, *(settings.get("paths") or ()), *(node_backup.get("paths") or ())]))
 
 

@@ -6,3 +6,4 @@ STORAGE = "/var/lib/rpiomega-registry"
 PUSH_CONFIG = "/etc/rpiomega/images"  # on managers: the Docker CLI's configuration directory with the push login
 ENABLED = "images.enabled"  # in layout.SECRETS: exists since the cluster's first build
 LABEL = "rpiomega.built"  # on every built image
+MISSING = "the master's registry lacks its built images"  # in the warning of a stack's state

@@ -215,6 +215,16 @@ class Store:
             }
         return secrets
 
+    def revoke_image_secrets(self) -> None:
+        """
+        Delete the registry's push password, CA and certificate, so that they are generated again.
+
+        The pull password is kept: Swarm has stored it in the services, which could no longer start on other nodes.
+        """
+        with self.locked():
+            for name in ("push.password", "server", "ca.pem", "ca-key.pem"):
+                core_files.remove_tree(str(self.root / "images" / name))
+
     def acme_for(self, site: dict[str, Any], name: str) -> str | None:
         """Return the certificate chain and key (PEM) for ``ingress.domain``; None for a worker, or before issuance."""
         domain = (site.get("ingress") or {}).get("domain")

@@ -87,7 +87,7 @@ class Builds:
             return
         session.say("setting up the registry for built images on the master")
         with about_node(session.site.master.name):
-            states.apply_states(master, STATES)
+            states.apply_states(master, [*STATES, "backup"])  # the backups now include the images
 
         def apply(row: Row) -> None:
             states.apply_states(session.node(row.name, row, wait=0), STATES)

@@ -19,6 +19,7 @@ from rpiomega.remote.node import Event, Node
 from rpiomega.remote.session import Session
 from rpiomega.site import Site
 
+INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
 HTTPS_PORTS = (443, 8443, 9443)
 # The container ports of common services that do not speak HTTP: SSH, SMTP, DNS, MQTT, MySQL, PostgreSQL, Redis,
 # MongoDB.
@@ -96,6 +97,9 @@ def remove(session: Session, name: str, timeout: int) -> None:
 
 def _require_own_stack(session: Session, name: str) -> None:
     session.require_swarm()
+    if name == INGRESS_STACK:
+        hint = f"use another name; the section `ingress` of {session.site_file} controls this stack"
+        raise Refused("site_stack", f"the stack name {name} is reserved for the ingress", hint)
     if name in session.site.swarm.stacks:
         hint = "change it there and run `rpiomega apply`; or remove its entry and apply, which leaves it running"
         raise Refused("site_stack", f"stack {name} belongs to `swarm.stacks` in {session.site_file}", hint)

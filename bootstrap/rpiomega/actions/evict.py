@@ -207,6 +207,8 @@ class Eviction:
         self._save()
         self.session.master().call("rpiomega.rotate_consul", rebuild=self.record.manager, detach=True)
         applied = self._apply("consul")
+        if self.record.manager and self.session.site.swarm.enabled:
+            applied = self._apply("images") and applied
         if self.record.manager and self.session.site.ingress.address:
             applied = self._apply("names") and applied
             self.session.warn(

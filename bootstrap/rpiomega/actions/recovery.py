@@ -10,10 +10,10 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import consul_agent
+from omega.core import built_images, consul_agent
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.backup_access import lend_access
-from rpiomega.actions.states import apply_states
+from rpiomega.actions.states import StateRun, apply_states
 from rpiomega.backup import restore
 from rpiomega.errors import CallError, NodeError
 from rpiomega.node.steps.services import Services
@@ -43,6 +43,7 @@ class Recovery:
     skip_failed: bool = False
     lost: list[str] = field(default_factory=list)  # one line for each item that was not restored
     down: list[str] = field(default_factory=list)  # one line for each service that is not running
+    unbuilt: set[str] = field(default_factory=set)  # the stacks whose built images were not restored
     _restored: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     def install(self, names: Sequence[str], with_consul: Collection[str] = ()) -> NodePhase:
@@ -64,7 +65,17 @@ class Recovery:
 
     def apply(self, row: Row, states: Sequence[str] = ()) -> None:
         """Apply states on a row's node; by default the highstate."""
-        apply_states(self.session.node(row.name, row), states)
+        self.record_unbuilt(apply_states(self.session.node(row.name, row), states))
+
+    def record_unbuilt(self, run: StateRun) -> None:
+        """Add the stacks that a state run has skipped for lack of their built images to `unbuilt`."""
+        skipped = [entry.state for entry in run.warnings if built_images.MISSING in entry.message]
+        self.unbuilt.update(state.removeprefix("swarm.stack.") for state in skipped)
+
+    def unbuilt_lines(self) -> list[str]:
+        """Return a line with the next step for each stack of `unbuilt`."""
+        cause = "its built images were not restored; next: run `rpiomega deploy` again"
+        return [f"stack {name}: {cause}" for name in sorted(self.unbuilt)]
 
     def read_restored(self, row: Row) -> dict[str, Any]:
         """Return the node's record of an earlier restore on this card; empty if there was none."""

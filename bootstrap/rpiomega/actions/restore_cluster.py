@@ -84,7 +84,7 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     )
     if completed and session.site.backup.bucket:
         session.say(f"note: {OLD_MASTER_NOTE}")
-    return recovery.lost + recovery.down, keys
+    return recovery.lost + recovery.unbuilt_lines() + recovery.down, keys
 
 
 def require_former_manager(site: Site, saved_site: Site) -> None:

@@ -85,14 +85,15 @@ def _call(node: Node, **arguments: Any) -> StateRun:
     return parse(returned)
 
 
-def apply_states(node: Node, names: Sequence[str] = ()) -> None:
+def apply_states(node: Node, names: Sequence[str] = ()) -> StateRun:
     """Apply the named states on one node, by default the highstate. Raise NodeError if a state fails."""
-    failures = _call(node, mods=",".join([SYNC_MODULES, *names]) if names else None).failures
-    if failures:
+    run = _call(node, mods=",".join([SYNC_MODULES, *names]) if names else None)
+    if failures := run.failures:
         first = failures[0]
         more = f" (and {len(failures) - 1} more)" if len(failures) > 1 else ""
         hint = f"on the node: sudo salt-call state.apply {','.join(names)}".strip()
         raise NodeError(f"{first.state}: {' '.join(first.message.split())}{more}", hint)
+    return run
 
 
 def apply_highstate(

@@ -19,13 +19,14 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from omega.core import job, process, routes, service_data, stack_record
+from omega.core import built_images, job, process, routes, service_data, stack_record
 from omega.core.dockerd import STACK_NAME
 from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.core.stack_record import StackRecord
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.record import PREFIX, Store
+from omega.swarm.stack import built
 from omega.swarm.stack.run import Placement, StackDeployment, StackOperation, StackRemoval
 from omega.swarm.stack.tasks import Convergence, CrashLoop, Service
 from omega.swarm.waits import RETRY_TIMEOUT
@@ -74,7 +75,7 @@ class RecordDeployment(StackDeployment):
             engine,
             store,
             name,
-            record.compose,
+            built.with_current_registry(record.compose, site),
             lambda source, path: "",  # the record has all files
             placement,
             site=site,
@@ -88,12 +89,15 @@ class RecordDeployment(StackDeployment):
         self.failing: list[Service] = []
 
     def _skip_reason(self) -> str:
-        if not _is_outdated(self.store, self.name, self.record):
-            return ""
-        return (
-            f"stack {self.name} was skipped: it was deployed or removed after this record was saved; if the master was "
-            f"restored, run `rpiomega deploy` or `rpiomega rm {self.name}` again"
-        )
+        if _is_outdated(self.store, self.name, self.record):
+            return (
+                f"stack {self.name} was skipped: it was deployed or removed after this record was saved; if the master "
+                f"was restored, run `rpiomega deploy` or `rpiomega rm {self.name}` again"
+            )
+        # Not a failure, which would stop a recovery before its remaining phases.
+        if built.is_image_missing(self.compose):
+            return f"stack {self.name} was skipped: {built_images.MISSING}; run `rpiomega deploy` again"
+        return ""
 
     def deploy(self, lock: Lock | None) -> None:
         """Deploy the record if something would change, and set `changes`. Without the stack's lock, only predict."""

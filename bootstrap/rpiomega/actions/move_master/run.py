@@ -11,11 +11,11 @@ import json
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core import layout
+from omega.core import built_images, layout
 from omega.core.errors import Failure
 from omega.core.process import last_line
 from omega.core.service_data import within
-from rpiomega.actions import states
+from rpiomega.actions import build, states
 from rpiomega.actions.move_master.plan import MovePlan, check_site_change, plan_move
 from rpiomega.actions.run_lock import run_lock
 from rpiomega.backup.archive import content, live
@@ -54,11 +54,15 @@ DISABLE = (
 # The master runs, and starts at boot.
 ENABLE = f"rm -f {HELD} {SUCCESSOR} && systemctl daemon-reload && systemctl start salt-master"
 NO_UPGRADE_RUNNING = f"[ ! -e {layout.UPGRADE_LOCK} ] || flock --nonblock --shared {layout.UPGRADE_LOCK} true"
+HAS_REGISTRY = f"test -e {layout.SECRETS}/{built_images.ENABLED}"
 
 # The files of the archive that are not copied: the node has its own, and the bootstrap writes the new site file.
 NOT_COPIED = ("/etc/salt/pki/minion", "/etc/salt/minion.d", SITE_FILE)
 # Copied in addition to the archive, without a size limit. Relative to /.
-DATA_PATHS = [path.lstrip("/") for path in (layout.STACK_FILES, layout.CONSUL_SNAPSHOTS, layout.UPGRADE_JOURNAL)]
+DATA_PATHS = [
+    path.lstrip("/")
+    for path in (layout.STACK_FILES, layout.CONSUL_SNAPSHOTS, layout.UPGRADE_JOURNAL, built_images.STORAGE)
+]
 # Arguments: address, ports. Prints a line for each port that accepts a connection.
 PROBE_PORTS = """
 import socket, sys
@@ -210,11 +214,17 @@ class MasterMove:
         for name in targets:
             if name != self.new:  # a former master still has the schedule of the state `repo`
                 Node(self._remote(name)).call("schedule.delete", name="rpiomega-formula")
+        if not self._remote(self.new).run(Remote.as_root(HAS_REGISTRY)).returncode:
+            # The highstate gives the built images the new master's address, so all nodes must be able to pull first.
+            self.session.run(targets, self._set_up_registry).check()
         runs = states.apply_highstate(self.session, targets)
         self.session.say(*states.lines(runs), states.summary(runs))
         failed = states.failed_nodes(runs)
         if failed or unresponsive:
             raise NodeError(f"the states were not applied on {', '.join([*failed, *unresponsive])}")
+
+    def _set_up_registry(self, row: Row) -> None:
+        states.apply_states(self.session.node(row.name, row), build.STATES)
 
     def _clean_up(self) -> None:
         """Delete the files that `MasterRetire` set aside. The new master has them, and has proved to work."""

@@ -69,7 +69,7 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
     :raises BadInput: the request does not fit the node
     :raises Refused: ``alive``, ``not_blank`` (see `board.require_blank`); ``locked``: another run replaces the node;
         ``key_not_revoked``: the node is replaced, but the old board's B2 key is still valid
-    :raises Failure: a phase failed, or services are down afterwards
+    :raises Failure: a phase failed, or services are down or built images are missing afterwards
     """
     site_missing = not session.site_file.exists()
     if not site_missing:
@@ -92,6 +92,10 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
         session.say(*eviction.report())
     if files and session.site.backup.bucket and not request.compromised:
         session.say(f"note: {OLD_MASTER_NOTE}")
+    if recovery.unbuilt:
+        session.warn(*recovery.unbuilt_lines())
+        cause = f"{request.name} is replaced, but the images of {', '.join(sorted(recovery.unbuilt))} are missing"
+        raise NodeError(cause, "run `rpiomega deploy` again for each of these stacks, then `rpiomega status`")
     if recovery.down:
         cause = f"{request.name} is replaced, but {report.count(len(recovery.down), 'service')} did not start"
         raise NodeError(cause, "rpiomega status")
@@ -297,6 +301,8 @@ class Replacement:
         self._restore_labels()
         runs = states.apply_highstate(session, [name for name in targets if name not in unresponsive])
         session.say(*states.lines(runs), states.summary(runs))
+        for run in runs.values():
+            self.recovery.record_unbuilt(run)
         if failures := runs[self.name].failures:
             raise NodeError(f"{report.count(len(failures), 'state')} failed", subject=self.name)
 
