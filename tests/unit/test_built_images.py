@@ -9,8 +9,11 @@ from unittest import mock
 import pytest
 import yaml
 
+from omega.backup.config_files import backup_paths
 from omega.core import built_images
+from omega.removal import node as removal_node
 from omega.secrets.store import Store
+from omega.swarm.stack import built
 from omega.swarm.stack.run import with_platforms
 from rpiomega.actions.build import use_image
 from rpiomega.apps import context
@@ -86,6 +89,43 @@ def test_only_managers_get_logins_and_only_after_the_first_build(tmp_path):
         "manager": {"ca", "logins"},
         "worker": {"ca"},
     }
+
+
+@pytest.mark.parametrize("manager", [False, True])
+def test_the_eviction_of_a_manager_replaces_all_secrets_but_the_pull_password(tmp_path, monkeypatch, manager):
+    def secrets():
+        master = store.images_for(SITE, "master")
+        return {**master.pop("passwords"), **master}
+
+    monkeypatch.setattr(removal_node.transfer, "export_keys", mock.Mock())
+    store = Store(tmp_path)
+    store.consul_for(SITE, "master")
+    (tmp_path / built_images.ENABLED).touch()
+    before = secrets()
+    removal_node.rotate_secrets(mock.Mock(), manager, str(tmp_path))
+    changed = {name for name, value in secrets().items() if value != before[name]}
+    assert changed == ({"push", "ca", "cert", "key"} if manager else set())
+
+
+def test_the_registry_is_backed_up_unless_it_is_excluded():
+    assert built_images.STORAGE in backup_paths("master", SITE, {}, has_registry=True)
+    assert built_images.STORAGE not in backup_paths("master", SITE, {})
+    assert built_images.STORAGE not in backup_paths("master", SITE, {"exclude": [built_images.STORAGE]}, True)
+
+
+def compose_at(address):
+    images = {"web": f"{address}:5490/shop/web:0123456789ab@sha256:ff", "db": "10.0.0.9:5000/db:1@sha256:ff"}
+    return {"services": {name: {"image": image} for name, image in images.items()}}
+
+
+def test_built_images_follow_the_master_to_its_new_address():
+    assert built.with_current_registry(compose_at("10.0.0.9"), SITE) == compose_at("10.0.0.1")
+
+
+@pytest.mark.parametrize(("tags", "missing"), [(["0123456789ab"], False), (["other"], True), ([], True), (None, False)])
+def test_an_image_is_missing_only_if_the_registry_says_so(monkeypatch, tags, missing):
+    monkeypatch.setattr(built, "_tags", lambda *request: {("10.0.0.1:5490", "shop/web"): tags}[request])
+    assert built.is_image_missing(compose_at("10.0.0.1")) == missing
 
 
 def test_the_states_use_the_same_constants():

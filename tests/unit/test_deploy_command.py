@@ -87,6 +87,8 @@ def test_a_dry_run_only_tests(run, command, answer):
     [
         ("deploy --name blog", 1),
         ("rm blog --yes", 1),
+        ("deploy --name rpiomega-ingress", 1),
+        ("rm rpiomega-ingress --yes", 1),
         ("rm shop", 2),
         ("rm ../consul --yes", 2),
         ("deploy --name A", 2),

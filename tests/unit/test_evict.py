@@ -118,6 +118,7 @@ def test_a_manager_or_consul_server_gets_both_authorities_replaced(cluster, site
     assert evict(site_file, "--yes").exit_code == 0
     assert ("rpiomega.rotate_consul", {"rebuild": True}) in cluster.sent
     assert cluster.changes[-1] == "swarm.rotate_ca"
+    assert {"images on m", "images on w"} <= set(cluster.changes[cluster.changes.index("rpiomega.rotate_consul") :])
 
 
 @pytest.mark.parametrize("function", ["rpiomega.revoke", "swarm.evict", "rpiomega.rotate_consul"])

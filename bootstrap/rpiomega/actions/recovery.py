@@ -10,12 +10,13 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import built_images, consul_agent
+from omega.core import built_images, consul_agent, layout
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.backup_access import lend_access
 from rpiomega.actions.states import StateRun, apply_states
 from rpiomega.backup import restore
 from rpiomega.errors import CallError, NodeError
+from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.services import Services
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import NodePhase, Phase
@@ -58,6 +59,17 @@ class Recovery:
     def restore_data(self, names: Sequence[str]) -> NodePhase:
         """Return the phase that restores the nodes' folders and volumes."""
         return NodePhase("Restore folders and volumes", names, self._restore_data, done=self._has_data)
+
+    def start_registry(self, files: Sequence[MasterFile]) -> list[NodePhase]:
+        """Return the phase that starts the registry for built images, if the lost master's `files` show that it had
+        one.
+
+        It precedes the highstate, in which each manager asks the registry whether a stack's images exist.
+        """
+        if not any(item.path == f"{layout.SECRETS}/{built_images.ENABLED}" for item in files):
+            return []
+        master, states = self.session.site.master.name, ["docker", "firewall", "images"]
+        return [NodePhase("Start the registry for built images", [master], lambda row: self.apply(row, states))]
 
     def wait_for_services(self, manager: Callable[[], str]) -> Phase:
         """Return the phase that waits for the services and lists them. `manager()` returns the node to query."""

@@ -150,6 +150,7 @@ def phases(
             result.append(restore_state("Discard the old swarm", salt_master, "new_swarm"))
         elif site.swarm.enabled:
             result.append(restore_state("Restore the swarm", manager, "swarm"))
+    result += recovery.start_registry(files)
     result.append(NodePhase("Apply the states", nodes, recovery.apply))
     if site.swarm.enabled:
         result.append(recovery.wait_for_services(lambda: manager))

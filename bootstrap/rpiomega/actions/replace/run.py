@@ -175,6 +175,7 @@ class Replacement:
                 recovery.install(nodes, with_consul=nodes),
                 NodePhase("Restore Consul and the swarm", nodes, self._restore_cluster_state),
             ]
+        phases += recovery.start_registry(self.files)
         phases.append(Phase("Apply the states on the node and on the managers", self._apply))
         if site.swarm.enabled:
             phases += [
