@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from fake_node import FakeNode
 
+from omega.core import built_images, layout
 from rpiomega.actions import apply, recovery, restore_cluster
 from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.replace import board, run
@@ -33,6 +34,7 @@ class Cluster:
 
     def __init__(self):
         self.events, self.restored, self.failed, self.not_saved, self.marker = [], {}, [], "", ""
+        self.warnings = []
 
     def of(self, name):
         return [operation for node, operation in self.events if node in (name, "*")]
@@ -42,7 +44,7 @@ class Cluster:
 
     def apply(self, node, arguments):
         self.events.append((node.remote.name, arguments["mods"] or "highstate"))
-        return {"state": {"result": True}}
+        return {"swarm.stack.shop": {"result": True, "warnings": self.warnings}}
 
     def restore(self, _session, row, request):
         self.events.append((row.name, request.scope))
@@ -107,10 +109,10 @@ def replace(session, name, **options):
     run_phases(session, run.Replacement(session, run.ReplaceRequest(name, **options), []).phases(), confirm=True)
 
 
-def restore_all(session, new_swarm=False, skip_failed=False):
+def restore_all(session, new_swarm=False, skip_failed=False, files=()):
     shared = recovery.Recovery(session, "", skip_failed=skip_failed)
     run_phases(
-        session, restore_cluster.phases(shared, KeyRevocation(session, session.select()), [], new_swarm, force=False)
+        session, restore_cluster.phases(shared, KeyRevocation(session, session.select()), files, new_swarm, force=False)
     )
     return shared
 
@@ -197,6 +199,15 @@ def test_a_cluster_without_backups_gets_its_secrets_before_the_highstate(cluster
     session.site = site(bucket="")
     restore_all(session)
     assert cluster.of("m") == ["secrets", "bootstrap", "highstate", "services"]
+
+
+@pytest.mark.parametrize(("warning", "unbuilt"), [(built_images.MISSING, {"shop"}), ("another warning", set())])
+def test_the_registry_starts_on_its_restored_folder_and_missing_images_are_reported(cluster, session, warning, unbuilt):
+    cluster.warnings = [warning]
+    shared = restore_all(session, files=[MasterFile(f"{layout.SECRETS}/{built_images.ENABLED}", "file")])
+    registry = "rpiomega.modules,docker,firewall,images"
+    assert cluster.of("m")[-6:] == ["node", "consul", "swarm", registry, "highstate", "services"]
+    assert shared.unbuilt == unbuilt
 
 
 def test_a_node_whose_volume_is_not_restored_joins_only_with_skip_failed(cluster, session):
