@@ -178,7 +178,7 @@ class Bulk:
         self._lock = threading.Lock()
         self._output_closed: Future[None] = Future()
 
-    def run(self, work: Callable[[Row], None], on_interrupt: Callable[[], None]) -> bool:
+    def run(self, work: Callable[[Row], object], on_interrupt: Callable[[], None]) -> bool:
         """Call `work(row)` for every node, `jobs` at a time, in the order given; return False if interrupted.
 
         An error ends only its node. Ctrl-C, or a closed output (``| head``), calls `on_interrupt` and waits until all
@@ -243,7 +243,7 @@ class Bulk:
             if row.state == "running":
                 self._print(f"{row.name}: {row.activity} (running for {row.seconds:.0f} s)")
 
-    def _run_node(self, work: Callable[[Row], None], row: Row) -> None:
+    def _run_node(self, work: Callable[[Row], object], row: Row) -> None:
         row.began, row.state = time.monotonic(), "running"
         row.log(f"=== run of {time.strftime('%Y-%m-%d %H:%M:%S %z')}")
         try:

@@ -164,7 +164,7 @@ class Session:
         return self.node(self.site.master.name)
 
     def run(
-        self, names: Iterable[str], work: Callable[[Row], None], *, quiet: bool = False, all_at_once: bool = False
+        self, names: Iterable[str], work: Callable[[Row], object], *, quiet: bool = False, all_at_once: bool = False
     ) -> Bulk:
         """Call `work(row)` for each node in parallel, and show the progress. The options are those of `bulk`.
 

@@ -71,11 +71,12 @@ class RecordDeployment(StackDeployment):
     def __init__(
         self, engine: Engine, store: Store, name: str, record: StackRecord, placement: Placement, site: dict[str, Any]
     ) -> None:
+        self._content = built.with_current_registry(record.compose, site)
         super().__init__(
             engine,
             store,
             name,
-            built.with_current_registry(record.compose, site),
+            self._content,
             lambda source, path: "",  # the record has all files
             placement,
             site=site,
@@ -95,7 +96,7 @@ class RecordDeployment(StackDeployment):
                 f"was restored, run `rpiomega deploy` or `rpiomega rm {self.name}` again"
             )
         # Not a failure, which would stop a recovery before its remaining phases.
-        if built.is_image_missing(self.compose):
+        if built.is_image_missing(self._content):
             return f"stack {self.name} was skipped: {built_images.MISSING}; run `rpiomega deploy` again"
         return ""
 
