@@ -130,7 +130,7 @@ def test_ps_logs_exec_and_ssh(cluster):
     (db,) = commands.parsed(cluster.rpiomega("ps", "db", "--json"))
     assert (db["name"], db["running"], db["nodes"]) == ("household_db", 1, [node])
     assert [(data["source"], data["nodes"]) for data in db["data"]] == [("household_db", [node])]
-    assert f":{household.PORT}" in cluster.must("ps", household.STACK)
+    assert f"https://{household.HOST_NAME}" in cluster.must("ps", household.STACK)
 
     # Each web replica has logged the requests of `household.check`.
     lines = cluster.must("logs", "web").splitlines()
