@@ -21,11 +21,11 @@ acme.package:
     - cache_valid_time: 900
 
 acme.credentials:
-  cmd.run:
-    - name: |
-        echo "ingress.acme.credentials: {{ credentials }} on {{ grains['id'] }} is missing, or accessible to other" \
-            "users; create it with mode 0600 (docs/how-to/ingress.md)" >&2
-        exit 1
+  test.fail_without_changes:
+    - name: ingress.acme.credentials
+    - comment: >-
+        {{ credentials }} on {{ grains['id'] }} is missing, or accessible to other users;
+        create it with mode 0600 (docs/how-to/ingress.md)
     - unless: find -L {{ credentials }} -type f ! -perm /077 | grep -q .
 
 acme.script:
@@ -61,15 +61,15 @@ acme.timer:
 {#- lego's output stays in the journal: some providers' errors quote a URL with the token. #}
 acme.certificate:
   cmd.run:
-    - name: |
-        systemctl start rpiomega-acme.service 2>/dev/null && exit
-        echo "ingress.acme: no certificate for *.{{ ingress.domain }}; on {{ grains['id'] }}, see" \
-            "'sudo journalctl -u rpiomega-acme', check {{ credentials }}, then apply again" >&2
-        exit 1
+    - name: systemctl start rpiomega-acme.service 2>/dev/null || { echo "$HINT" >&2; exit 1; }
+    - env:
+        HINT: >-
+          ingress.acme: no certificate for *.{{ ingress.domain }}; on {{ grains['id'] }}, see
+          'sudo journalctl -u rpiomega-acme', check {{ credentials }}, then apply again
     - unless: test {{ certificate }} -nt {{ ingress.acme_script }}
     - require:
       - pkg: acme.package
-      - cmd: acme.credentials
+      - test: acme.credentials
       - file: acme.script
       - cmd: acme.units
 {% elif salt['file.file_exists'](ingress.acme_script) %}
