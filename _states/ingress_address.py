@@ -2,12 +2,12 @@
 
 import pathlib
 
-from omega.core import arp
+from omega.core import arp, files
 from omega.core import pillar as salt_pillar
 from omega.site import nodes as site_nodes
 
 
-def available(name, interface):
+def available(name, interface, config):
     """
     Ensure that no device outside the cluster uses an address. Changes nothing, and takes up to 5 seconds.
 
@@ -16,6 +16,7 @@ def available(name, interface):
 
     :param name: the IPv4 address
     :param interface: the interface that has the node's address; "" if there is none
+    :param config: keepalived's configuration file; an address that it already has is not probed again
     :return: a state result
 
     .. code-block:: yaml
@@ -24,11 +25,14 @@ def available(name, interface):
           ingress_address.available:
             - name: 192.168.1.20
             - interface: eth0
+            - config: /etc/rpiomega/keepalived.conf
     """
     node = __opts__["id"]
     failed = {"name": name, "result": False, "changes": {}}
     if not interface:
         return {**failed, "comment": f"{node}: no interface has the node's address; run `rpiomega doctor {node}`"}
+    if f" {name}/32 dev {interface} " in (files.read(config) or ""):
+        return {"name": name, "result": True, "changes": {}, "comment": f"{name} is already configured"}
     entries = site_nodes.nodes(salt_pillar.site(__pillar__)).values()
     node_addresses = [entry["address"] for entry in entries if not site_nodes.is_remote(entry)]
     try:

@@ -20,13 +20,17 @@ acme.package:
     - install_recommends: False
     - cache_valid_time: 900
 
+{% set is_private = salt['file.file_exists'](credentials) and salt['file.get_mode'](credentials).endswith('00') %}
 acme.credentials:
-  test.fail_without_changes:
+  test.configurable_test_state:
     - name: ingress.acme.credentials
+    - changes: False
+    - result: {{ is_private }}
+    {%- if not is_private %}
     - comment: >-
         {{ credentials }} on {{ grains['id'] }} is missing, or accessible to other users;
         create it with mode 0600 (docs/how-to/ingress.md)
-    - unless: find -L {{ credentials }} -type f ! -perm /077 | grep -q .
+    {%- endif %}
 
 acme.script:
   file.managed:
@@ -66,7 +70,10 @@ acme.certificate:
         HINT: >-
           ingress.acme: no certificate for *.{{ ingress.domain }}; on {{ grains['id'] }}, see
           'sudo journalctl -u rpiomega-acme', check {{ credentials }}, then apply again
-    - unless: test {{ certificate }} -nt {{ ingress.acme_script }}
+    {%- if salt['cmd.retcode'](['test', certificate, '-nt', ingress.acme_script], ignore_retcode=True) == 0 %}
+    - onchanges:
+      - file: acme.script
+    {%- endif %}
     - require:
       - pkg: acme.package
       - test: acme.credentials

@@ -56,12 +56,13 @@ images.login.push:
 
 {#- Without the plugin, as on Debian 12, `docker build` uses the legacy builder. #}
 {% set buildx = images.buildx[docker.source] %}
+{% set plugin = '/usr/libexec/docker/cli-plugins/docker-buildx' %}
+{% if not salt['file.file_exists'](plugin) and salt['cmd.run_stdout'](['apt-cache', 'madison', buildx]) %}
 images.buildx:
   pkg.installed:
     - name: {{ buildx }}
     - install_recommends: False
-    - unless: docker buildx version
-    - onlyif: apt-cache madison {{ buildx }} | grep -q .
+{% endif %}
 {% else %}
 images.login.push:
   file.absent:

@@ -62,7 +62,9 @@ images.{{ access }}.config:
     - mode: '0644'
     - dataset:
         version: '0.1'
-        log: {level: warn, accesslog: {disabled: true}}
+        log:
+          level: warn
+          accesslog: {disabled: true}
         storage:
           filesystem: {rootdirectory: {{ images.storage }}}
           maintenance:

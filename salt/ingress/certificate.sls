@@ -8,7 +8,7 @@
 ingress.certificate:
   file.managed:
     - name: {{ path }}
-    - contents: {{ {'tls': {'certificates': [{'certFile': pem, 'keyFile': pem}]}} | json | json }}
+    - contents: {{ dict(tls={'certificates': [{'certFile': pem, 'keyFile': pem}]}) | json | json }}
     - mode: '0600'
     - dir_mode: '0700'
     - makedirs: True

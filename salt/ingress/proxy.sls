@@ -19,7 +19,11 @@ ingress.middlewares:
   file.serialize:
     - name: {{ ingress.dynamic_dir }}/middlewares.yml
     - serializer: yaml
-    - dataset: {http: {middlewares: {rpiomega-retry: {retry: {attempts: 4, initialInterval: 100ms}}}}}
+    - dataset:
+        http:
+          middlewares:
+            rpiomega-retry:
+              retry: {attempts: 4, initialInterval: 100ms}
     - require:
       - file: ingress.directories
 

@@ -24,7 +24,7 @@ keepalived.address:
   ingress_address.available:
     - name: {{ address }}
     - interface: {{ interface | json }}
-    - unless: grep -qsF ' {{ address }}/32 dev {{ interface }} ' {{ config }}
+    - config: {{ config }}
 
 keepalived.packages:
   pkg.installed:
