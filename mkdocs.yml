@@ -27,6 +27,7 @@ nav:
       - how-to/build.md
       - how-to/ci.md
       - how-to/ingress.md
+      - how-to/names.md
       - how-to/backup.md
       - how-to/restore.md
       - how-to/nodes.md

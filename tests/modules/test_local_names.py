@@ -123,9 +123,9 @@ def test_the_export_refuses_anything_but_a_constrained_ca(answer, kind):
 
 
 @pytest.mark.parametrize(("holder", "available"), [(None, True), ("node", True), ("printer", False)])
-def test_the_ingress_address_is_refused_if_a_foreign_device_has_it(monkeypatch, holder, available):
+def test_the_ingress_address_is_refused_if_a_foreign_device_has_it(monkeypatch, tmp_path, holder, available):
     replies = {"10.0.0.2": "node", "10.0.0.20": holder}
     monkeypatch.setattr(arp, "probe", lambda _, __, addresses: {a: replies[a] for a in addresses if replies.get(a)})
     dunders = {"__opts__": {"id": "manager"}, "__pillar__": {"rpiomega": SITE}}
     state = runpy.run_path(str(formula_minion.ROOT / "_states/ingress_address.py"), dunders)
-    assert state["available"]("10.0.0.20", "lo")["result"] is available
+    assert state["available"]("10.0.0.20", "lo", str(tmp_path / "absent.conf"))["result"] is available
