@@ -32,7 +32,7 @@ def test_g05_a_global_service_that_fails_on_every_node(fault, cluster):
     failed = deploy(fault, cluster, manager, {"crash": service})
     assert failed["result"] is False, failed
     assert "0 of 4 tasks run" in failed["comment"] and "non-zero exit (3)" in failed["comment"], failed["comment"]
-    assert f"`docker service logs {STACK}_crash`" in failed["comment"], failed["comment"]
+    assert f"`rpiomega logs {STACK}_crash`" in failed["comment"], failed["comment"]
     good = deploy(fault, cluster, manager, {"crash": {**service, "command": ["sleep", "1000000"]}}, timeout=60)
     assert good["result"] is True, good
     fault.recovers("its tasks on all nodes", lambda: len(cluster.tasks(f"{STACK}_crash")) == len(cluster.names))

@@ -57,7 +57,7 @@ def compose(**services):
 BAD = {  # name: (service, what its clause is)
     "crash": (
         shell("exit 3"),
-        r"0 of 1 tasks run, last error on pi\d: .*exit \(3\) \(see `docker service logs web_crash",
+        r"0 of 1 tasks run, last error on pi\d: .*exit \(3\) \(see `rpiomega logs web_crash",
     ),
     "gcrash": (
         shell("exit 3", "global"),
@@ -222,7 +222,7 @@ def test_a_paused_update_reports_its_cause(minion, engine, gone):
     failed = deploy(minion, "web", compose=compose(app=shell("exit 7", "global", deploy=pausing)))
     assert failed["result"] is False
     assert "service web_app: the engine reports its update as paused" in failed["comment"]
-    assert "docker service logs web_app" in failed["comment"]
+    assert "rpiomega logs web_app" in failed["comment"]
     assert failed["changes"], "what was sent is listed"
     with pytest.raises(SwarmError, match="paused"):
         Convergence(engine, "web", False).unfinished()

@@ -36,6 +36,11 @@ def web(project):
     return convert.convert(project).compose["services"]["web"]
 
 
+def test_a_misspelled_ingress_extension_is_reported(project):
+    (note,) = convert.convert(project("x-ingres: {name: shop, port: 80}, x-other: 1")).notes
+    assert "x-ingres " in note
+
+
 def test_the_ingress_extension_reaches_the_manager(project):
     service = web(project("x-ingress: {name: 'shop$N', port: 80}"))
     assert service["x-ingress"] == {"name": "shop2", "port": 80}

@@ -46,10 +46,8 @@ def deploy(session: Session, project: Project, timeout: int, with_registry_auth:
     record = StackRecord(time.time(), timeout, with_registry_auth, stack.compose, stack.files, stack.private_values)
     text = record.to_text()
 
-    hint = (
-        "Nothing was changed." if session.dry_run else "Unless the deployment was complete, the manager rolls it back."
-    )
-    with on_interrupt(hint):
+    hint = "Unless the deployment was complete, the manager rolls it back: `rpiomega ps` shows the result."
+    with on_interrupt("Nothing was changed." if session.dry_run else hint):
         manager_name, manager = _connect(session, SaveStack(name, text))
         if not session.dry_run:
             session.say(f"deploying {name} on {manager_name}")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import copy
+import difflib
 import hashlib
 import os
 import posixpath
@@ -93,6 +94,8 @@ class _Converter:
                 self.compose["services"][name] = self._service(name, _without_extensions(service))
             if "x-ingress" in service:  # expanded by omega.swarm.stack.routing
                 self.compose["services"][name]["x-ingress"] = copy.deepcopy(service["x-ingress"])
+            elif typos := difflib.get_close_matches("x-ingress", service, n=1, cutoff=0.8):
+                self.notes.append(f"service {name}: {typos[0]} is ignored; did you mean x-ingress?")
         if sum(map(len, self.files.values())) > MAX_TOTAL_SIZE:
             cause = f"the configs and secrets exceed {MAX_TOTAL_SIZE >> 20} MiB"
             raise BadInput(cause, "put large files into the image", subject=source)

@@ -218,7 +218,7 @@ class Transaction(StackOperation):
         removal = StackRemoval(self.engine, self.store, self.name, self.timeout, self._site)
         resources = sorted(removal.resources())
         if not resources and not recorded:
-            raise SwarmError("not_found", f"there is no stack {self.name}", "see `rpiomega status`")
+            raise SwarmError("not_found", f"there is no stack {self.name}", "see `rpiomega ps`")
         kept = self._data_nodes(specs)
         if not test:
             with self._lock() as lock:

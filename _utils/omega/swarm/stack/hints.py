@@ -52,7 +52,7 @@ _DEPLOY = (
 )
 
 # The same for errors of tasks: engine 20.10; those of the scheduler are in swarmkit, manager/scheduler/filter.go.
-_LOGS = "see `docker service logs {service}`"
+_LOGS = "see `rpiomega logs {service}`"
 _TASK = (
     (
         rf"No such image: [\d.]+:{built_images.PORTS['pull']}/",

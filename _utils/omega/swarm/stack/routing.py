@@ -50,9 +50,9 @@ class Routing:
         self._extensions = {f"{stack}_{name}": value for name, value in self._read(paths).items()}
         owners = {name: f"node {name}" for name in site.get("nodes") or {}}
         for service, extension in self._extensions.items():
-            if not _is_valid(extension):
-                hint = f"write `{EXTENSION}: {{name: shop, port: 8000}}`, with lowercase letters, digits and - as name"
-                raise self._refused(f"service {service}: invalid {EXTENSION}", hint)
+            if problem := _problem(extension):
+                hint = f"write `{EXTENSION}: {{name: shop, port: 8000}}`"
+                raise self._refused(f"service {service}: {EXTENSION} {problem}", hint)
             if owner := owners.get(extension["name"]):
                 raise self._refused(f"service {service}: {extension['name']} is the name of {owner}", "choose another")
             owners[extension["name"]] = f"service {service}"
@@ -138,12 +138,16 @@ class Routing:
         return SwarmError("refused", f"stack {self.stack}: {cause}", hint)
 
 
-def _is_valid(extension: Any) -> bool:
+def _problem(extension: Any) -> str:
+    """Return what is wrong with the value of an `x-ingress`, or ""."""
     if not isinstance(extension, dict) or set(extension) != {"name", "port"}:
-        return False
+        return "needs exactly the keys name and port"
     name, port = extension["name"], str(extension["port"])
-    is_name = isinstance(name, str) and re.fullmatch(site_nodes.NAME_PATTERN, name)
-    return bool(is_name and re.fullmatch("[1-9][0-9]*", port)) and int(port) <= 65535
+    if not (isinstance(name, str) and re.fullmatch(site_nodes.NAME_PATTERN, name)):
+        return "needs a name of lowercase letters, digits and -, without .local"
+    if not (re.fullmatch("[1-9][0-9]*", port) and int(port) <= 65535):
+        return "needs a port from 1 to 65535"
+    return ""
 
 
 def _has_route(labels: dict[str, str]) -> bool:
