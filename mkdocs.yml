@@ -28,6 +28,7 @@ nav:
       - how-to/ci.md
       - how-to/ingress.md
       - how-to/names.md
+      - how-to/monitoring.md
       - how-to/backup.md
       - how-to/restore.md
       - how-to/nodes.md
@@ -43,6 +44,7 @@ nav:
       - reference/site.md
       - reference/states.md
       - reference/salt-functions.md
+      - reference/metrics.md
       - reference/verify.md
       - reference/lab.md
   - Explanation:

@@ -71,6 +71,18 @@ ingress:
   acme_script: /usr/local/lib/rpiomega/acme.sh
   secrets: /etc/rpiomega/secrets
 
+monitoring:
+  # Not node_exporter's usual 9100, which the owner's own exporter may use.
+  exporter_port: 19100
+  prometheus: 127.0.0.1:9090
+  alertmanager: 127.0.0.1:9093
+  config_dir: /etc/rpiomega/monitoring
+  rules_dir: /etc/rpiomega/monitoring/rules
+  collector_dir: /usr/local/lib/rpiomega/metrics    # salt/consul/files/consul_health.py has the same path
+  text_dir: /run/rpiomega-metrics                   # RuntimeDirectory of salt/consul/files/health.service
+  storage: /var/lib/rpiomega-prometheus
+  retention: {time: 30d, size: 500MB}
+
 formula:
   path: /srv/rpiomega/formula
   local_remote: /srv/rpiomega/formula.git

@@ -110,6 +110,14 @@ site:
       provider: ''
       credentials: ''
     image: traefik:v3.7.1
+  monitoring:
+    node: ''
+    alerts:
+      ntfy: ''
+      webhook: ''
+      email: null
+      telegram: null
+    heartbeat: ''
   sources:
     apt_proxy: ''
     pip_index: ''

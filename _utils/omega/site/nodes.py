@@ -57,6 +57,13 @@ def master(site: dict[str, Any]) -> str | None:
     return next(iter(with_role(site, "master")), None)
 
 
+def monitoring_node(site: dict[str, Any]) -> str:
+    """Return the name of the node that runs Prometheus, or "" if the site file has no section `monitoring`."""
+    if "monitoring" not in site:
+        return ""
+    return site["monitoring"].get("node") or master(site) or ""
+
+
 def consul_servers(site: dict[str, Any]) -> list[str]:
     """Return the names of the Consul servers."""
     return quorum.consul_servers(master(site), with_role(site, "manager"))

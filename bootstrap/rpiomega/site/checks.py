@@ -44,6 +44,7 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     yield from _upgrades(site)
     yield from checks_backup.problems(site)
     yield from _b2(site)
+    yield from _monitoring(site)
     yield from _downloads(site)
     if any("master" in node.roles for node in site.nodes.values()):
         yield from _cache(site)
@@ -253,6 +254,13 @@ def _b2(site: Site) -> Iterator[Problem]:
         if name != "*" and name not in site.nodes:
             hint = 'use a node\'s name, or "*" for all other nodes'
             yield Problem(("b2", "credentials", name), "unknown_node", f"unknown node {name}", hint)
+
+
+def _monitoring(site: Site) -> Iterator[Problem]:
+    name = site.monitoring.node
+    if name and name not in site.home_nodes:
+        hint = f"use one of {', '.join(site.home_nodes)}, or remove this key to use the master"
+        yield Problem(("monitoring", "node"), "unknown_node", f"{name} is not a node at home", hint)
 
 
 def _downloads(site: Site) -> Iterator[Problem]:

@@ -15,6 +15,7 @@ from rpiomega.site.board import Network, Node, System, Users
 from rpiomega.site.firewall import Firewall
 from rpiomega.site.ingress import Ingress
 from rpiomega.site.maintenance import Cache, Journal, Time, Upgrades
+from rpiomega.site.monitoring import Monitoring
 from rpiomega.site.remote import Cloud, Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
 from rpiomega.site.values import Name, Section
@@ -41,6 +42,7 @@ class Site(Section):
     formula: Formula = Formula()
     swarm: Swarm = Swarm()
     ingress: Ingress = Ingress()
+    monitoring: Monitoring = Monitoring()
     sources: Sources = Sources()
     cache: Cache = Cache()
     upgrades: Upgrades = Upgrades()
@@ -92,6 +94,13 @@ class Site(Section):
     def managers(self) -> list[Node]:
         """Return the swarm managers in file order."""
         return [node for node in self.nodes.values() if "manager" in node.roles]
+
+    @property
+    def monitoring_node(self) -> str:
+        """Return the name of the node that runs Prometheus, or "" if the site file has no section `monitoring`."""
+        if "monitoring" not in self.model_fields_set:
+            return ""
+        return self.monitoring.node or self.master.name
 
     @property
     def consul_servers(self) -> list[str]:

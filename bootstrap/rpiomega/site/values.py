@@ -183,6 +183,13 @@ AcmeFile = _string(
     "name a file in the master's /etc/rpiomega/secrets/acme; never put the token itself here (docs/how-to/ingress.md)",
     sensitive=True,
 )
+MonitoringFile = _string(
+    r"|[A-Za-z0-9_][A-Za-z0-9._-]*",
+    "a file name",
+    "name a file in the master's /etc/rpiomega/secrets/monitoring; never put the URL, password or token itself here "
+    "(docs/how-to/monitoring.md)",
+    sensitive=True,
+)
 AcmeServer = _string(
     rf"https://{_AUTHORITY}(/[A-Za-z0-9._~/-]*)?",
     "an HTTPS URL without credentials",
