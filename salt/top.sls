@@ -37,6 +37,7 @@ base:
     {% endif %}
     - acme
     - backup
+    - monitoring
     {% if 'master' in roles and not opts.get('rpiomega_masterless') %}
     - repo
     {% endif %}

@@ -51,6 +51,8 @@ firewall.ruleset:
         addresses: {{ omega.get('nodes', {}).values() | map(attribute='address') | list | json }}
         cache_ports: {{ cache_ports | json }}
         ingress_address: {{ omega.ingress.address | json }}
+        exporter_port: {{ omega.monitoring.exporter_port }}
+        scraper: {{ (omega.nodes[omega.monitoring.node].address if omega.monitoring.node else '') | json }}
         other_bridges: {{ other_bridges | json }}
     - makedirs: True
 

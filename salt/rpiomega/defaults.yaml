@@ -80,7 +80,7 @@ monitoring:
   rules_dir: /etc/rpiomega/monitoring/rules
   collector_dir: /usr/local/lib/rpiomega/metrics    # salt/consul/files/consul_health.py has the same path
   text_dir: /run/rpiomega-metrics                   # RuntimeDirectory of salt/consul/files/health.service
-  storage: /var/lib/rpiomega-prometheus
+  storage: /var/lib/rpiomega/prometheus
   retention: {time: 30d, size: 500MB}
 
 formula:

@@ -22,6 +22,7 @@ SITE = {
         "acme": {"email": "me@example.org", "provider": "duckdns", "credentials": "duckdns"},
     },
     "journal": {"max_use": "50M"},
+    "monitoring": {},
     "system": {"swap": "zram"},
     "time": {"servers": ["10.0.0.9"]},
     "upgrades": {"security": True, "reboot": True},
@@ -69,7 +70,7 @@ def names(chunks, *functions):
 
 
 def test_clean_includes_every_clean_sls_in_a_safe_order(clean):
-    order = list(dict.fromkeys(chunk["__sls__"].removesuffix(".clean") for chunk in clean))
+    order = list(dict.fromkeys(chunk["__sls__"].partition(".")[0] for chunk in clean))
     assert sorted([*order, "repo"]) == NAMES  # repo.clean has only a schedule, which needs a running minion
     assert order.index("swarm") == 0
     assert order.index("consul") < order.index("docker") > order.index("registry")

@@ -16,6 +16,7 @@ STACK_NAME = "com.docker.stack.namespace"  # the label of everything that `docke
 ONE_SHOT = 5.0  # seconds; a task that exits with code 0 sooner is considered a one-shot task
 # Task states, from swarmkit's api/types.proto.
 _UNASSIGNED = ("new", "pending")
+_FAILED = ("failed", "rejected")
 _TERMINAL = ("complete", "shutdown", "failed", "rejected", "remove", "orphaned")
 
 
@@ -67,6 +68,37 @@ def ends_at_once(service: Mapping[str, Any], tasks: Iterable[Mapping[str, Any]])
     return "paused" in message and any(
         task["Status"]["State"] == "complete" and task["ID"] in message for task in tasks
     )
+
+
+def tasks_of(service: Mapping[str, Any], tasks: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the tasks that belong to a service, oldest first."""
+    return sorted((task for task in tasks if task["ServiceID"] == service["ID"]), key=lambda task: task["CreatedAt"])
+
+
+def running_tasks(tasks: Iterable[dict[str, Any]], nodes: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Return the tasks that run on nodes that are not down. The engine's own count includes those of a dead node."""
+    down = {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
+    running = [task for task in tasks if task["Status"]["State"] == task["DesiredState"] == "running"]
+    return [task for task in running if task["NodeID"] not in down]
+
+
+def desired_tasks(service: Mapping[str, Any], tasks: list[dict[str, Any]]) -> int:
+    """
+    Return how many tasks of a service should run, not counting jobs and one-shot tasks that have completed.
+
+    :param service: an entry of /services?status=true
+    :param tasks: the result of `tasks_of`
+    """
+    spec = service["Spec"]
+    condition = (spec["TaskTemplate"].get("RestartPolicy") or {}).get("Condition")
+    if any("Job" in mode for mode in spec["Mode"]) or condition == "on-failure" and ends_at_once(service, tasks):
+        return 0
+    last = {task.get("Slot") or task.get("NodeID"): task for task in tasks}.values()
+    complete = [task for task in last if task["Status"]["State"] == "complete"]
+    ended = sum(condition == "none" or condition == "on-failure" and lifetime(task) < ONE_SHOT for task in complete)
+    # The engine counts no task of a global service while all of them wait to be started again.
+    failing = "Global" in spec["Mode"] and any(task["Status"]["State"] in _FAILED for task in tasks[-1:])
+    return max(int((service.get("ServiceStatus") or {}).get("DesiredTasks", 0)) - ended, int(failing))
 
 
 def autolocked(root_dir: str) -> bool | None:

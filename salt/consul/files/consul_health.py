@@ -4,17 +4,19 @@ Report the health of dockerd and salt-minion to the local Consul agent.
 
 The agent runs in a container and may not run scripts, so it has TTL checks, which become critical 30 s after the last
 report. systemd is queried before docker.sock, because a connection to the socket would start a stopped dockerd.
-Standard library only.
+While monitoring is on, a second thread collects metrics. Standard library only.
 
 Usage: consul_health.py CONFIG_DIR  (the directory with the agent's consul.json)
 """
 
 import http.client
+import importlib
 import json
 import pathlib
 import socket
 import subprocess
 import sys
+import threading
 import time
 
 INTERVAL = 10.0
@@ -25,6 +27,7 @@ VALIDATION_WINDOW = 15.0
 TIMEOUT = 3.0
 PROBE_TIMEOUT = 10.0  # for systemd and dockerd: a busy node must not be removed from DNS
 DOCKER_SOCKET = "/var/run/docker.sock"
+COLLECTOR_DIR = pathlib.Path("/usr/local/lib/rpiomega/metrics")  # installed by salt/monitoring
 # A critical check removes all services of the node from DNS, which is appropriate only if Docker is down.
 FAILURE_STATUS = {"docker": "critical", "salt-minion": "warning"}
 
@@ -96,6 +99,12 @@ def token_problem(token):
     return ""
 
 
+def collect_metrics():
+    """Run salt/monitoring/files/collector.py forever. In its own thread, it cannot delay or end the reports."""
+    sys.path.insert(0, str(COLLECTOR_DIR))
+    importlib.import_module("collector").run()
+
+
 def main(config_dir):
     """Probe the units and report their status forever. Log only changes."""
     config, logged, last_accepted = pathlib.Path(config_dir) / "consul.json", {}, None
@@ -128,4 +137,6 @@ def main(config_dir):
 
 
 if __name__ == "__main__":
+    if COLLECTOR_DIR.is_dir():
+        threading.Thread(target=collect_metrics, daemon=True).start()
     main(sys.argv[1])

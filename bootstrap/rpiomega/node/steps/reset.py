@@ -32,6 +32,7 @@ DATA = {
     f"{layout.SECRETS}/stacks": "the stacks of `rpiomega deploy`",
     f"{layout.SECRETS}/b2": "B2 application keys",
     layout.CONSUL_SNAPSHOTS: "Consul snapshots",
+    "/var/lib/rpiomega/prometheus": "the history of the metrics",
     "/root/rpiomega-master-until-*": "secrets of a former master",
     "/root/rpiomega-before-restore-*": "files that a restore has replaced",
 }

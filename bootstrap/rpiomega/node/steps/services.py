@@ -14,7 +14,6 @@ from rpiomega.node.errors import StepError
 from rpiomega.node.step import Step
 
 ENDED = "its last task ended with exit code 0"  # `Service.error` of a service that Swarm takes for finished
-FAILED = ("failed", "rejected")
 MAX_ERROR = 2000  # characters; a worker reports the errors, and must not make the answer of a manager too large
 NO_IMAGE = "No such image"
 # The placement constraint of a service that waits for a node in maintenance (omega.swarm.maintenance: here).
@@ -116,22 +115,18 @@ def read(board: Board, nodes: list[dict[str, Any]]) -> dict[str, Service] | None
 
 
 def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> Service:
-    """Build a `Service` from its Docker API entry, the tasks of all services, and the nodes.
-
-    The engine's own count of running tasks is not used: it includes the task of a dead node.
-    """
-    spec, down = entry["Spec"], {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
-    own = sorted((task for task in tasks if task["ServiceID"] == entry["ID"]), key=lambda task: task["CreatedAt"])
-    running = [task["NodeID"] for task in own if task["Status"]["State"] == task["DesiredState"] == "running"]
+    """Build a `Service` from its Docker API entry, the tasks of all services, and the nodes."""
+    spec, own = entry["Spec"], dockerd.tasks_of(entry, tasks)
+    running = dockerd.running_tasks(own, nodes)
     errors = [task["Status"]["Err"] for task in own if task["Status"].get("Err")]
     if own and own[-1]["Status"]["State"] == "complete" and own[-1]["DesiredState"] != "running":
         errors.append(ENDED)
     waits = [constraint for constraint in constraints_of(spec) if constraint.startswith(MAINTENANCE_CONSTRAINT)]
     pins, is_global = service_data.pinned_labels(spec), service_data.is_global(spec)
     return Service(
-        running=len([node for node in running if node not in down]),
-        desired=_desired(entry, own),
-        nodes=sorted({*running} - down),
+        running=len(running),
+        desired=dockerd.desired_tasks(entry, own),
+        nodes=sorted({task["NodeID"] for task in running}),
         error=errors[-1][:MAX_ERROR] if errors else "",
         awaited_node=waits[0].removeprefix(MAINTENANCE_CONSTRAINT) if waits else "",
         data=service_data.of_service(spec),
@@ -141,20 +136,3 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         stack=(spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""),
         needs_remote=remote_placement.requires_label(spec),
     )
-
-
-def _desired(entry: dict[str, Any], tasks: list[dict[str, Any]]) -> int:
-    """Return how many tasks should run, not counting jobs and one-shot tasks that have completed."""
-    spec = entry["Spec"]
-    condition = (spec["TaskTemplate"].get("RestartPolicy") or {}).get("Condition")
-    if any("Job" in mode for mode in spec["Mode"]) or condition == "on-failure" and dockerd.ends_at_once(entry, tasks):
-        return 0
-    last = {task.get("Slot") or task.get("NodeID"): task for task in tasks}.values()
-    complete = [task for task in last if task["Status"]["State"] == "complete"]
-    ended = sum(
-        condition == "none" or condition == "on-failure" and dockerd.lifetime(task) < dockerd.ONE_SHOT
-        for task in complete
-    )
-    # The engine counts no task of a global service while all of them wait to be started again.
-    failing = service_data.is_global(spec) and any(task["Status"]["State"] in FAILED for task in tasks[-1:])
-    return max(int((entry.get("ServiceStatus") or {}).get("DesiredTasks", 0)) - ended, int(failing))

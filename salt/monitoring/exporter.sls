@@ -1,0 +1,72 @@
+{#- node_exporter, and the collector of the rpiomega_* metrics, which runs in the unit of consul.health. -#}
+{% from 'rpiomega/map.jinja' import omega, node, roles, packages with context %}
+{% import 'monitoring/package.jinja' as package with context %}
+{% set monitoring = omega.monitoring %}
+{% set has_backups = omega.backup.bucket != '' %}
+{#- The limit of a drill is twice its interval, as in `rpiomega status`. #}
+{% set drill_days = {'weekly': 14, 'monthly': 62}.get(omega.backup.drill.every, 0) %}
+
+include:
+  - packages.dpkg
+
+monitoring.collector.program:
+  file.managed:
+    - names:
+      - {{ monitoring.collector_dir }}/collector.py:
+        - source: salt://monitoring/files/collector.py
+      {%- for module in ['constraints', 'dockerd', 'local_api', 'quorum', 'rfc3339', 'timer'] %}
+      - {{ monitoring.collector_dir }}/omega/core/{{ module }}.py:
+        - source: salt://_utils/omega/core/{{ module }}.py
+      {%- endfor %}
+    - makedirs: True
+    - dir_mode: '0755'
+    - mode: '0644'
+
+monitoring.collector.settings:
+  file.serialize:
+    - name: {{ monitoring.collector_dir }}/settings.json
+    - serializer: json
+    - dataset:
+        output: {{ monitoring.text_dir }}/rpiomega.prom
+        manager: {{ 'manager' in roles }}
+        consul_config: {{ omega.consul.config_dir }}/consul.json
+        backup_max_age: {{ omega.backup.max_age * 3600 if has_backups else 0 }}
+        drill_max_age: {{ drill_days * 86400 if has_backups else 0 }}
+        certificates:
+          consul: {{ omega.consul.config_dir }}/tls/cert.pem
+          consul-ca: {{ omega.consul.config_dir }}/tls/ca.pem
+          local: {{ omega.ingress.dynamic_dir }}/*.local.yml
+          local-ca: /etc/rpiomega/local-ca/cert.pem
+          acme: {{ omega.ingress.dynamic_dir }}/acme.yml
+    - mode: '0644'
+    - require:
+      - file: monitoring.collector.program
+
+monitoring.collector:
+  service.running:
+    - name: rpiomega-consul-health
+    - watch:
+      - file: monitoring.collector.program
+      - file: monitoring.collector.settings
+
+{{ package.installed('monitoring.exporter.package', 'prometheus-node-exporter', packages) }}
+
+monitoring.exporter.unit:
+  file.managed:
+    - name: /etc/systemd/system/rpiomega-node-exporter.service
+    - source: salt://monitoring/files/node-exporter.service
+    - template: jinja
+    - context:
+        listen: {{ node.address }}:{{ monitoring.exporter_port }}
+        scraper: {{ omega.nodes[monitoring.node].address }}
+        text_dir: {{ monitoring.text_dir }}
+    - mode: '0644'
+
+monitoring.exporter:
+  service.running:
+    - name: rpiomega-node-exporter
+    - enable: True
+    - require:
+      - pkg: monitoring.exporter.package
+    - watch:
+      - file: monitoring.exporter.unit

@@ -1,0 +1,207 @@
+"""
+Collect the rpiomega_* metrics for node_exporter's textfile collector. docs/reference/metrics.md describes them.
+
+`run` is a thread of salt/consul/files/consul_health.py, which saves the memory of a second interpreter. Each source
+yields samples as (name, labels, value). A source that fails yields nothing more. Standard library only.
+"""
+
+import functools
+import glob
+import json
+import os
+import re
+import shutil
+import subprocess
+import time
+from datetime import datetime, timezone
+from pathlib import Path
+
+from omega.core import constraints, dockerd, local_api, quorum
+
+INTERVAL = 15.0  # seconds
+TIMEOUT = 10.0
+# Prometheus rejects a scrape with a longer label value, and a worker chooses its own hostname.
+MAX_LABEL_LENGTH = 100
+SYS = Path("/sys")
+MOUNTS = Path("/proc/self/mounts")
+BACKUP_STATE = Path("/var/lib/rpiomega/backup/state.json")
+REBOOT_REQUIRED = Path("/run/reboot-required")
+DOCKER_PID_FILE = Path("/run/docker.pid")
+CONSUL = "http://127.0.0.1:8500"
+SERF_ALIVE = 1  # hashicorp/serf, MemberStatus
+MAINTENANCE_LABEL = "rpiomega.maintenance"  # omega.swarm.nodes.labels.MAINTENANCE
+# Bits 0 to 3 of `vcgencmd get_throttled`; 16 to 19 are the same since boot (raspberrypi.com/documentation/computers).
+CONDITIONS = ("under_voltage", "frequency_capped", "throttled", "soft_temperature_limit")
+SINCE_BOOT_SHIFT = 16
+SECTOR_BYTES = 512
+
+
+def output_of(*command, stdin=""):
+    """Run a program and return its output. Raise OSError or SubprocessError if it fails."""
+    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT, check=True).stdout
+
+
+def get(address, path, token=""):
+    """Return the decoded response of Docker or Consul. Raise OSError unless the status is 200."""
+    response = local_api.request(address, "GET", path, TIMEOUT, token=token)
+    if response.status != 200:
+        raise OSError(f"{path}: {response.message}")
+    return response.data
+
+
+def power(settings):
+    """Yield the firmware's throttling conditions, or only the kernel's under-voltage alarm without vcgencmd."""
+    if shutil.which("vcgencmd"):
+        mask = int(output_of("vcgencmd", "get_throttled").partition("=")[2], 16)
+        for bit, condition in enumerate(CONDITIONS):
+            yield "throttled", {"condition": condition}, mask >> bit & 1
+            yield "throttled_since_boot", {"condition": condition}, mask >> (bit + SINCE_BOOT_SHIFT) & 1
+        return
+    for alarm in SYS.glob("class/hwmon/*/in0_lcrit_alarm"):
+        if alarm.with_name("name").read_text().strip() == "rpi_volt":
+            yield "throttled", {"condition": "under_voltage"}, int(alarm.read_text())
+
+
+def system(settings):
+    """Yield whether a reboot is pending, and the state of the root file system."""
+    yield "reboot_required", {}, REBOOT_REQUIRED.exists()
+    mounts = [line.split() for line in MOUNTS.read_text(errors="replace").splitlines()]
+    options = [fields[3] for fields in mounts if fields[1] == "/"][-1].split(",")
+    # Since Linux 6.15, ext4 stays "rw" after an error, and shows one of the other two options.
+    yield "root_read_only", {}, any(option in options for option in ("ro", "emergency_ro", "shutdown"))
+    number = os.stat("/").st_dev
+    device = (SYS / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
+    if device.exists():
+        disk = device.parent if (device / "partition").exists() else device
+        # Field 7 is the number of sectors written (the kernel's Documentation/block/stat.rst).
+        yield "root_written_bytes_total", {}, int((disk / "stat").read_text().split()[6]) * SECTOR_BYTES
+
+
+def backups(settings):
+    """Yield the limits and the last results of backups and restore drills, from the file of omega.backup.state."""
+    if not settings["backup_max_age"]:
+        return
+    yield "backup_max_age_seconds", {}, settings["backup_max_age"]
+    if settings["drill_max_age"]:
+        yield "drill_max_age_seconds", {}, settings["drill_max_age"]
+    state = json.loads(BACKUP_STATE.read_text()) if BACKUP_STATE.exists() else {}
+    for job, success, result in (("backup", "success", "last"), ("drill", "proven", "drill")):
+        if state.get(success):
+            yield f"{job}_last_success_timestamp_seconds", {}, state[success]
+        if state.get(result):
+            yield f"{job}_failed", {}, not state[result].get("ok")
+
+
+@functools.lru_cache(maxsize=256)
+def expiry(pem):
+    """Return the Unix time at which a certificate expires."""
+    text = output_of("openssl", "x509", "-noout", "-enddate", stdin=pem).strip()
+    return datetime.strptime(text, "notAfter=%b %d %H:%M:%S %Y GMT").replace(tzinfo=timezone.utc).timestamp()
+
+
+def read_certificate(path):
+    """Return the first certificate of a PEM file, or of a file for Traefik, which is JSON."""
+    text = Path(path).read_text()
+    if path.endswith(".yml"):
+        text = json.loads(text)["tls"]["certificates"][0]["certFile"]
+    return re.search("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----", text)[0]
+
+
+def certificates(settings):
+    """Yield the earliest expiry of each kind of certificate that this node has."""
+    for name, pattern in settings["certificates"].items():
+        times = [expiry(read_certificate(path)) for path in glob.glob(pattern)]
+        if times:
+            yield "certificate_expiry_timestamp_seconds", {"certificate": name}, min(times)
+
+
+def raft(name, available, voters):
+    """Yield the quorum metrics of the swarm or of Consul."""
+    yield "quorum_margin", {"raft": name}, quorum.failure_tolerance(available, voters)
+    yield "quorum_voters", {"raft": name}, voters
+
+
+def consul(settings):
+    """Yield Consul's quorum. Both requests work without a leader."""
+    token = json.loads(Path(settings["consul_config"]).read_text())["acl"]["tokens"]["agent"]
+    servers = get(CONSUL, "/v1/operator/raft/configuration?stale", token)["Servers"]
+    voters = [server["Address"].rpartition(":")[0] for server in servers if server["Voter"]]
+    alive = {member["Addr"] for member in get(CONSUL, "/v1/agent/members", token) if member["Status"] == SERF_ALIVE}
+    yield from raft("consul", len(alive.intersection(voters)), len(voters))
+
+
+def hostname(node):
+    """Return the hostname of a swarm node, which is its name in the site file."""
+    return (node.get("Description") or {}).get("Hostname", "")
+
+
+def pinned_node(spec, nodes):
+    """Return the only node that satisfies a service's placement constraints, or ""."""
+    rules = constraints.constraints_of(spec)
+    eligible = {hostname(node) for node in nodes if all(constraints.meets(rule, node) for rule in rules)}
+    return eligible.pop() if len(eligible) == 1 else ""
+
+
+def swarm(settings):
+    """Yield the swarm's quorum, its nodes in maintenance, and the tasks of each service."""
+    # A connection to the socket would start a stopped dockerd.
+    if not DOCKER_PID_FILE.exists():
+        return
+    try:
+        nodes = get(dockerd.SOCKET, "/nodes")
+    except OSError as error:
+        if "does not have a leader" in str(error):
+            yield "quorum_margin", {"raft": "swarm"}, -1
+        raise
+    managers = [node for node in nodes if node.get("ManagerStatus")]
+    reachable = [node for node in managers if node["ManagerStatus"].get("Reachability") == "reachable"]
+    # After a new board has taken a manager's address, the old entry stays "reachable".
+    yield from raft("swarm", sum(node["Status"]["State"] != "down" for node in reachable), len(managers))
+    for node in nodes:
+        if (node["Spec"].get("Labels") or {}).get(MAINTENANCE_LABEL) == node["ID"]:
+            yield "maintenance", {"maintenance_node": hostname(node)}, 1
+    services, all_tasks = get(dockerd.SOCKET, "/services?status=true"), get(dockerd.SOCKET, "/tasks")
+    for service in services:
+        tasks = dockerd.tasks_of(service, all_tasks)
+        labels = {"service": service["Spec"]["Name"], "pinned_node": pinned_node(service["Spec"], nodes)}
+        yield "service_running_tasks", labels, len(dockerd.running_tasks(tasks, nodes))
+        yield "service_desired_tasks", labels, dockerd.desired_tasks(service, tasks)
+
+
+def series(name, labels):
+    """Return a metric's name and labels in Prometheus's text format. Unusual characters become underscores."""
+    pairs = [(key, re.sub(r"[^A-Za-z0-9_.-]", "_", value[:MAX_LABEL_LENGTH])) for key, value in labels.items()]
+    return f"rpiomega_{name}{{" + ",".join(f'{key}="{value}"' for key, value in pairs if value) + "}"
+
+
+def collect(settings):
+    """Return the content of the text file, and {source: error message} of the sources that failed."""
+    sources = [power, system, backups, certificates]
+    if settings["manager"]:
+        sources += [consul, swarm]
+    values, errors = {}, {}
+    for source in sources:
+        try:
+            for name, labels, value in source(settings):
+                values[series(name, labels)] = float(value)
+        except Exception as error:  # noqa: BLE001 - no source may end the thread, or hide the other sources
+            errors[source.__name__] = f"{type(error).__name__}: {error}"
+    return "".join(f"{key} {value}\n" for key, value in sorted(values.items())), errors
+
+
+def run():
+    """Rewrite the text file forever, with the settings beside this module. Log only changes."""
+    settings = json.loads(Path(__file__).with_name("settings.json").read_text())
+    output, last_errors = Path(settings["output"]), {}
+    while True:
+        text, errors = collect(settings)
+        try:
+            temporary = output.with_suffix(".tmp")
+            temporary.write_text(text)
+            temporary.replace(output)
+        except OSError as error:
+            errors["output"] = str(error)
+        if errors != last_errors:
+            last_errors = errors
+            print(f"metrics: {errors or 'all sources respond'}", flush=True)
+        time.sleep(INTERVAL)

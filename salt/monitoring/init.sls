@@ -1,0 +1,16 @@
+{#- node_exporter on every node, and Prometheus on the monitoring node; see docs/how-to/monitoring.md. -#}
+{% from 'rpiomega/map.jinja' import omega with context %}
+{% set monitoring = omega.monitoring %}
+
+{% if monitoring.node %}
+include:
+  - monitoring.exporter
+  {%- if monitoring.node == grains['id'] %}
+  - monitoring.prometheus
+  {%- elif salt['file.file_exists'](monitoring.config_dir ~ '/prometheus.yml') %}
+  - monitoring.prometheus_clean
+  {%- endif %}
+{% elif salt['file.directory_exists'](monitoring.collector_dir) %}
+include:
+  - monitoring.clean
+{% endif %}

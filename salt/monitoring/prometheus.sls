@@ -1,0 +1,76 @@
+{#- Prometheus, on the loopback interface of the monitoring node. -#}
+{% from 'rpiomega/map.jinja' import omega, packages with context %}
+{% import 'monitoring/package.jinja' as package with context %}
+{% set monitoring = omega.monitoring %}
+{% set targets = {'manager': {}, 'worker': {}} %}
+{% for name, entry in omega.nodes.items() %}
+{% do targets['manager' if 'manager' in entry.get('roles', []) else 'worker'].update({name: entry.address}) %}
+{% endfor %}
+
+include:
+  - packages.dpkg
+
+monitoring.prometheus.directories:
+  file.directory:
+    - names:
+      - {{ monitoring.config_dir }}
+      - {{ monitoring.rules_dir }}
+    - mode: '0755'
+    - makedirs: True
+
+monitoring.prometheus.config:
+  file.managed:
+    - name: {{ monitoring.config_dir }}/prometheus.yml
+    - source: salt://monitoring/files/prometheus.yml.jinja
+    - template: jinja
+    - context: {{ {'monitoring': monitoring, 'targets': targets} | json }}
+    - mode: '0644'
+    - require:
+      - file: monitoring.prometheus.directories
+
+{{ package.installed('monitoring.prometheus.package', 'prometheus', packages) }}
+
+monitoring.prometheus.units:
+  file.managed:
+    - names:
+      {%- for unit in ['prometheus.service', 'prometheus-api.socket', 'prometheus-api.service'] %}
+      - /etc/systemd/system/rpiomega-{{ unit }}:
+        - source: salt://monitoring/files/{{ unit }}
+      {%- endfor %}
+    - template: jinja
+    - context: {{ {'monitoring': monitoring} | json }}
+    - mode: '0644'
+  cmd.run:
+    - name: systemctl daemon-reload && systemctl try-restart rpiomega-prometheus
+    - onchanges:
+      - file: monitoring.prometheus.units
+
+{#- A reload keeps pending and firing alerts. #}
+monitoring.prometheus:
+  service.running:
+    - name: rpiomega-prometheus
+    - enable: True
+    - reload: True
+    - require:
+      - pkg: monitoring.prometheus.package
+      - cmd: monitoring.prometheus.units
+    - watch:
+      - file: monitoring.prometheus.config
+
+{#- The flags show that this Prometheus responds, and not another program that has the port. #}
+monitoring.prometheus.ready:
+  http.wait_for_successful_query:
+    - name: http://{{ monitoring.prometheus }}/api/v1/status/flags
+    - match: {{ monitoring.storage }}
+    - wait_for: 180
+    - request_interval: 1
+    - onchanges:
+      - service: monitoring.prometheus
+      - cmd: monitoring.prometheus.units
+
+monitoring.prometheus.api:
+  service.running:
+    - name: rpiomega-prometheus-api.socket
+    - enable: True
+    - require:
+      - cmd: monitoring.prometheus.units
