@@ -230,3 +230,8 @@ def test_stack_files_are_written_once(tmp_path):
     step.apply()
     assert not step.check()
     assert (tmp_path / layout.STACK_FILES.lstrip("/") / "web/logo").read_bytes() == b"\xff"
+
+
+def test_a_failed_command_is_reported_with_its_error_output():
+    failed = {"__id__": "acme", "result": False, "comment": 'Command "renew" run', "changes": {"stderr": "no token"}}
+    assert states.parse({"cmd_|-acme": failed}).failures == [states.Entry("acme", "no token")]

@@ -65,13 +65,19 @@ def parse(returned: Any) -> StateRun:
         if result is False and comment.startswith(REQUISITE_FAILED):
             run.skipped += 1
         elif result is False:
-            run.failures.append(Entry(name, comment))
+            run.failures.append(Entry(name, _stderr(state) or comment))
         elif result is None or state.get("changes"):
             beginning = comment[: report.MAX_LINE]  # textwrap needs quadratic time for some texts
             run.changes.append(Entry(name, textwrap.shorten(beginning, MAX_CHANGE_WIDTH, placeholder=" ...")))
     if run.skipped and not run.failures:
         run.failures.append(Entry("state.apply", f"{report.count(run.skipped, 'state')} did not run"))
     return run
+
+
+def _stderr(state: dict[str, Any]) -> str:
+    """Return the error output of a `cmd` state, whose comment only repeats the command; "" for other states."""
+    changes = state.get("changes")
+    return _text(changes.get("stderr") or "") if isinstance(changes, dict) else ""
 
 
 def _text(value: Any) -> str:
