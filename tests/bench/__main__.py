@@ -30,8 +30,10 @@ def main(only: str, nodes: int | None, output: Path | None) -> None:
         raise click.UsageError(f"unknown section {', '.join(unknown)}: choose from {', '.join(SECTIONS)}")
     if nodes and not output:
         raise click.UsageError("--nodes needs --output, so that a trial does not replace the published results")
-    if os.environ.get("RPIOMEGA_LAB") and names != ["apps"]:
-        raise click.UsageError("RPIOMEGA_LAB needs --only apps: the other sections start with blank nodes")
+    if os.environ.get("RPIOMEGA_LAB") and not set(names) <= {"apps", "monitoring"}:
+        raise click.UsageError(
+            "RPIOMEGA_LAB needs --only apps or monitoring: the other sections start with blank nodes"
+        )
     results_file, page = report.RESULTS, report.PAGE
     if output:
         output.mkdir(parents=True, exist_ok=True)

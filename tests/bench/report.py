@@ -52,6 +52,7 @@ APPS = {
     "`ssh MANAGER docker service ls`": "service ls",
     "`rpiomega ps`": "ps",
 }
+DASHBOARD = {"`rpiomega status`": "status", "`rpiomega dashboard --export`": "dashboard"}
 REQUESTS = {"sent": "Sent", "failed": "Failed", "slowest": "Slowest, s"}
 COLUMNS = {
     "seconds": "Wall time, s",
@@ -94,7 +95,20 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         ("Memory of Salt, Consul and Docker on the master", memory, "MiB", "at most", 450),
         ("Throughput of an overlay network, against the bare tunnel", throughput, "times", "at least", 0.7),
         ("A remote task answers after its link has returned", tunnel.get("recovery", MISSING), "s", "at most", 30),
+        *_monitoring_goals(results),
         *_app_goals(results),
+    ]
+
+
+def _monitoring_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
+    data = results.get("monitoring", {})
+    memory = {node: sum(sizes.values()) for node, sizes in data.get("memory", {}).items()}
+    dashboard = value(results, "monitoring", "dashboard") / value(results, "monitoring", "status")
+    return [
+        ("Memory of monitoring on a node", memory.get("Other node", MISSING), "MB", "at most", 25),
+        ("Memory of monitoring on the monitoring node", memory.get("Monitoring node", MISSING), "MB", "at most", 120),
+        ("Writes of monitoring in a day, for five nodes", data.get("written", MISSING), "MB", "at most", 100),
+        ("`rpiomega dashboard --export`, against `rpiomega status`", dashboard, "times as long", "at most", 1.2),
     ]
 
 
@@ -196,6 +210,10 @@ def markdown(results: dict) -> str:
         "Memory": [images.get("memory"), _columns("MiB", memory)],
         "A cloud node": [times({"`rpiomega cloud up` to a task": ("cloud", "cloud up")}), _columns("", tunnel)],
         "Apps": [times(of("apps", APPS)), _columns("Requests", requests), _columns("Memory of the ingress", ingress)],
+        "Monitoring": [
+            times(of("monitoring", DASHBOARD)),
+            _columns("Memory, MB", results.get("monitoring", {}).get("memory", {})),
+        ],
         "Runs": [_table(["Section", "Date", "Commit", "Host", "ansible-core", "Failed"], runs)],
     }
     blocks = [[f"## {heading}", *filter(None, content)] for heading, content in parts.items() if any(content)]

@@ -26,6 +26,7 @@ from rpiomega_lab.engine import LabError
 from tests.bench.apps import apps
 from tests.bench.cloud import cloud
 from tests.bench.meter import Meter
+from tests.bench.monitoring import monitoring
 
 ANSIBLE = Path(__file__).with_name("ansible")
 RUNS = 3
@@ -135,6 +136,7 @@ SECTIONS = {
     "slow": (slow, 3),
     "cloud": (cloud, 3),
     "apps": (apps, 3),
+    "monitoring": (monitoring, 3),
 }
 
 

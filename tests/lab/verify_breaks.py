@@ -349,6 +349,15 @@ BREAKS = {
         "systemctl stop rpiomega-consul-health",
         "systemctl start rpiomega-consul-health",
     ),
+    "monitoring that was not applied": Break(
+        [
+            "the_exporter_runs_only_if_configured",
+            "the_metrics_of_the_node_are_current",
+            "prometheus_scrapes_exactly_the_nodes_of_the_site",
+        ],
+        site={"monitoring": {}},
+        seen=FIRST,
+    ),
     "names elsewhere": Break(["dns_resolves_every_node"], site={"nodes": "other addresses"}),
     "no snapshots": Break(
         ["snapshots_are_scheduled_and_private"],

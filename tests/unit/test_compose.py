@@ -199,11 +199,12 @@ def test_variables_that_a_diff_could_show_are_private(project):
     assert convert.convert(loaded).private_values == ["hunter2"]
 
 
-@pytest.mark.parametrize("app", ["uptime-kuma", "vaultwarden", "miniflux"])
+@pytest.mark.parametrize("app", ["uptime-kuma", "vaultwarden", "miniflux", "grafana"])
 def test_an_example_app_converts_and_has_the_name_that_its_comment_promises(app, tmp_path, monkeypatch):
     folder = Path(__file__).parents[2] / "examples" / app
     monkeypatch.chdir(folder)
-    stack = convert.convert(compose.load(environment={"DB_PASSWORD": "one", "ADMIN_PASSWORD": "two"}))
+    environment = {"DB_PASSWORD": "one", "ADMIN_PASSWORD": "two", "MONITORING_NODE": "pi2"}
+    stack = convert.convert(compose.load(environment=environment))
     converted = tmp_path / "compose.yml"
     converted.write_text(yaml.safe_dump(stack.compose))
     routing = Routing(app, [str(converted)], {"ingress": {"address": "192.168.1.20"}})

@@ -20,6 +20,7 @@ from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Settings, SshError
+from rpiomega.site.monitoring import Monitoring
 from rpiomega.site.schema import Site
 
 
@@ -114,6 +115,14 @@ def test_each_fault_causes_exactly_its_finding(path, value, check, severity):
     (finding,) = [item for item in evaluate(site(), decoded(n1=facts, n2=healthy("n2"))) if item.node == "n1"]
     assert (finding.check, finding.severity) == (check, severity)
     assert finding.message and finding.hint
+
+
+@pytest.mark.parametrize(
+    ("monitoring", "nodes", "checks"), [({}, 3, ["monitoring-memory"]), ({"node": "n2"}, 3, []), ({}, 1, [])]
+)
+def test_a_master_with_1_gb_should_leave_monitoring_to_another_node(monitoring, nodes, checks):
+    cluster = site(nodes).model_copy(update={"monitoring": Monitoring(**monitoring)})
+    assert [finding.check for finding in evaluate(cluster, decoded(n1={**healthy(), "memory_mb": 905}))] == checks
 
 
 def test_a_small_master_that_is_a_worker_suggests_move_master():

@@ -140,9 +140,12 @@ class CloudUp:
         inventories.remember(session, instance)
 
     def _apply_states(self) -> None:
-        """Apply the highstate on the new nodes, and on the managers, which admit them."""
+        """Apply the highstate on the new nodes, on the managers, which admit them, and on the monitoring node."""
         session, started = self.session, time.monotonic()
-        run = apply.Apply(session, session.select([*self._boards, *(node.name for node in session.site.managers)]))
+        names = [*self._boards, *(node.name for node in session.site.managers)]
+        if session.site.monitoring_node:
+            names.append(session.site.monitoring_node)
+        run = apply.Apply(session, session.select(list(dict.fromkeys(names))))
         run.check()
         run.apply()
         states.print_result(session, run.results, started)

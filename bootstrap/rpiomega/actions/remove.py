@@ -180,7 +180,7 @@ class Removal:
         phases.append(
             Phase("Revoke its Consul token and secrets", self._revoke_consul, done=lambda: not self.facts.in_consul)
         )
-        if self.site.firewall.enabled and not self.request.reset:
+        if (self.site.firewall.enabled or self.site.monitoring_node) and not self.request.reset:
             title = "Remove its address from the other nodes' firewalls"
             phases.append(Phase(title, self._update_firewalls, done=lambda: self.facts.removed))
         return [*phases, Phase("Delete its Salt key", self._delete_key, done=lambda: not self.facts.has_key)]
@@ -291,7 +291,7 @@ class Removal:
         assert self._node
         for function in ("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup"):
             self._node.call(function, detach=True)
-        self._run_states("state.apply", mods="firewall.clean", queue=states.QUEUE)
+        self._run_states("state.apply", mods="monitoring.clean,firewall.clean", queue=states.QUEUE)
         # Last: a resumed run skips this phase if the minion does not respond.
         for function in ("service.disable", "service.stop"):
             if self._node.call(function, name="salt-minion") is not True:
@@ -313,7 +313,7 @@ class Removal:
         return self._master.call("rpiomega.removal", node=self.name)["consul"] != "alive"
 
     def _update_firewalls(self) -> None:
-        """Update the firewall and the tunnel of the remaining nodes. A node that is down does not stop the removal."""
+        """Update the remaining nodes' firewall, tunnel and monitoring. A node that is down does not stop this."""
         others = [name for name in self.site.nodes if name != self.name]
         runs = states.apply_highstate(self.session, others, mods=states.ADMISSION)
         for name in states.failed_nodes(runs):

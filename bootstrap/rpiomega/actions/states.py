@@ -23,7 +23,7 @@ TIMEOUT = 4 * 3600.0  # seconds; a last resort, because each state has its own t
 QUEUE = 10
 # Syncs outdated modules. The highstate begins with this SLS; a run of named states has to include it.
 SYNC_MODULES = "rpiomega.modules"
-ADMISSION = "firewall,wireguard"  # the states that decide which nodes may connect
+ADMISSION = "firewall,wireguard,monitoring"  # the states that decide which nodes may connect, and which are scraped
 # The comment of a state that did not run (salt/state.py, call_chunk).
 REQUISITE_FAILED = "One or more requisite failed"
 MAX_FAILURE_LINES = 12

@@ -8,10 +8,11 @@ from rpiomega.health.finding import Finding
 from rpiomega.node import salt_config
 from rpiomega.node.doctor.system import BootFacts
 from rpiomega.node.steps.doctor import BoardFacts
-from rpiomega.site import Node
+from rpiomega.site import Node, Site
 
 CLOCK_OFFSET_WARNING, CLOCK_OFFSET_ERROR = 5.0, 60.0  # seconds
 MANAGER_MEMORY_MB = 900
+MONITORING_MASTER_MEMORY_MB = 1500  # between the boards with 1 GB and 2 GB
 
 
 def memory_cgroup(node: str, facts: BoardFacts) -> Iterator[Finding]:
@@ -50,6 +51,15 @@ def memory(node: Node, total_mb: int) -> Iterator[Finding]:
     elif "master" in node.roles:
         hint = "use a larger board, or make another node the master: `rpiomega move-master`"
         yield Finding(node.name, "memory", "warning", f"{total_mb} MB of memory is low for the master: {usage}", hint)
+
+
+def monitoring_memory(node: Node, total_mb: int, site: Site) -> Iterator[Finding]:
+    """Check that the master has enough memory to be the monitoring node too, if another node could be."""
+    is_both = node.name == site.monitoring_node == site.master.name
+    if is_both and total_mb < MONITORING_MASTER_MEMORY_MB and len(site.home_nodes) > 1:
+        message = f"{total_mb} MB of memory is low for both the master and monitoring, which use about 700 MB"
+        hint = "set monitoring.node in the site file to another node, then run `rpiomega apply`"
+        yield Finding(node.name, "monitoring-memory", "warning", message, hint)
 
 
 def clock(node: str, facts: BoardFacts) -> Iterator[Finding]:

@@ -21,6 +21,9 @@ def read_site(path):
     formula = yaml.safe_load((HERE / "defaults.yaml").read_text())
     merged = merge(merge(defaults["site"], formula), site_file)
     merged["nodes"] = {name: merge(defaults["node"], entry) for name, entry in site_file["nodes"].items()}
+    if "monitoring" in site_file and not merged["monitoring"]["node"]:
+        master = next(name for name, entry in merged["nodes"].items() if "master" in entry["roles"])
+        merged["monitoring"]["node"] = master
     if any(map(is_remote, merged["nodes"].values())):
         from rpiomega.site import instances, load
 

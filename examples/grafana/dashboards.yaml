@@ -1,0 +1,6 @@
+# https://grafana.com/docs/grafana/latest/administration/provisioning/#dashboards
+apiVersion: 1
+providers:
+  - name: rpiomega
+    type: file
+    options: {path: /etc/grafana/dashboards}
