@@ -10,6 +10,7 @@
 # make nemesis     a random mix of faults with a checked history, SEED=1 MINUTES=30
 # make lab-stacks  addresses on virtual Pis of every network stack
 # make bench       the benchmarks of docs/explanation/benchmarks.md: all, or ONLY=ansible,cluster
+# make screenshots the README's pictures, from the running demo or from LAB=NAME
 # make kitchen     the states in test-kitchen where it is installed, else on virtual Pis of the same roles
 # make lock        update the lock files from which the nodes install Python packages
 # make clean       remove what was built here (not a running demo)
@@ -33,7 +34,7 @@ started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
 .PHONY: demo cloud-demo demo-down test test-cluster test-long test-vm test-salt faults nemesis lint lab-stacks bench
-.PHONY: kitchen lock clean
+.PHONY: screenshots kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
@@ -110,6 +111,10 @@ lab-stacks:
 bench:
 	@sh bootstrap/workstation.sh bench
 	@.venv-bench/bin/python -m tests.bench $(if $(ONLY),--only $(ONLY))
+
+screenshots:
+	@sh bootstrap/workstation.sh screenshots
+	@PATH=$(CURDIR)/.venv-screenshots/bin:$$PATH python -m tests.screenshots $(or $(LAB),demo)
 
 # The lab runs the same checks as the suites of .kitchen.yml. If one fails, the lab stays up for you to look at.
 kitchen:

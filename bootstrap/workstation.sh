@@ -6,6 +6,7 @@
 #   sh bootstrap/workstation.sh vm           as `test`, and an emulator that builds images of another architecture
 #   sh bootstrap/workstation.sh salt 3007    .venv-3007: what tests/modules needs, with another release of Salt
 #   sh bootstrap/workstation.sh bench        what `lab` installs, and .venv-bench with Ansible and Matplotlib
+#   sh bootstrap/workstation.sh screenshots  what `lab` installs, Chromium, and .venv-screenshots with termtosvg
 #   sh bootstrap/workstation.sh lock         .venv-lock with uv
 #   sh bootstrap/workstation.sh stop         stops the Docker daemon, if it was this script that started it
 set -eu
@@ -34,6 +35,10 @@ missing_packages() {
     if [ "$1" = vm ]; then
         [ -e /usr/lib/binfmt.d/qemu-aarch64.conf ] || emulator_registered || echo qemu-user-static
         have arch-test || echo arch-test
+    fi
+    if [ "$1" = screenshots ]; then
+        have chromium || have chromium-browser || echo chromium
+        [ -d /usr/share/fonts/opentype/inter ] || echo fonts-inter
     fi
     if [ "$1" = test ]; then
         have age || echo age
@@ -199,6 +204,11 @@ case ${1:-} in
         # Compiling all of Ansible's collections takes minutes, and the playbook uses one of them.
         export PIP_COMPILE=false
         make_venv .venv-bench bench
+        ;;
+    screenshots)
+        sh bootstrap/workstation.sh lab
+        install_packages screenshots
+        make_venv .venv-screenshots screenshots
         ;;
     lock)
         install_packages lock

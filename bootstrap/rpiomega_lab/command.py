@@ -121,6 +121,7 @@ def demo(name: str, **options: Any) -> None:
     option = "" if name == "demo" else f" --name {name}"
     click.echo(f"Log in:         .venv/bin/rpiomega lab ssh{option} {cluster.node_names()[0]}")
     click.echo(f"Apply an edit:  .venv/bin/rpiomega apply --site {os.path.relpath(cluster.site_file)}")
+    click.echo(f"Dashboard:      .venv/bin/rpiomega dashboard --site {os.path.relpath(cluster.site_file)}")
     click.echo(f"Remove the lab: {'make demo-down' if name == 'demo' else f'.venv/bin/rpiomega lab down{option}'}")
     if not options["cloud"]:
         print_app_urls(cluster)

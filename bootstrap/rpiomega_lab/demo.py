@@ -31,6 +31,7 @@ INSTANCE_TYPES = {"amd64": ("t3.small", "e2-small"), "arm64": ("t4g.small", "c4a
 def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     """Run the demo on the lab that `bring_up` returns. Raise LabError at the first failure."""
     lab, log = _start(bring_up, phases), phases.log
+    sitefile.update(lab, {"monitoring": {}})
     with phases.phase("rpiomega bootstrap"):
         bootstrap(lab, log)
     with phases.phase(ACCEPT_ALL):

@@ -1,10 +1,19 @@
 """Headless Chromium with a profile of its own."""
 
+import html
+import json
 import os
+import re
 import shutil
 import subprocess
 
 OFFLINE = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic"]
+# Chromium's window has a minimum width, a frame has none.
+FRAME = """<!doctype html><body style="margin: 0"><iframe src="{url}" width="{width}" height="100" frameborder="0"
+  onload="const {{scrollWidth, clientWidth, scrollHeight}} = contentDocument.documentElement;
+    const requests = contentWindow.performance.getEntriesByType('resource').map(entry => entry.name);
+    document.title = JSON.stringify({{overflow: scrollWidth - clientWidth, height: scrollHeight, requests}})">
+</iframe>"""
 
 
 def trust(home, ca_file):
@@ -31,3 +40,14 @@ def load(url, home, *options):
     )
     assert done.returncode == 0, done.stderr
     return done.stdout or done.stderr
+
+
+def measure(file, home, width):
+    """Lay out an HTML file at a width in pixels.
+
+    :return: ``overflow`` (horizontal) and ``height`` in pixels, and ``requests``: the URLs that the page has requested
+    """
+    frame = home / "frame.html"
+    frame.write_text(FRAME.format(url=file.as_uri(), width=width))
+    dom = load(frame.as_uri(), home, "--allow-file-access-from-files", "--hide-scrollbars")
+    return json.loads(html.unescape(re.search("<title>(.*)</title>", dom)[1]))

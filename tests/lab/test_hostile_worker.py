@@ -36,6 +36,7 @@ EACH_KIND = TEXT + TYPES + ROLES
 COMMANDS = {
     "status": ALL,
     "status --json": TEXT,
+    "dashboard --export {tmp}/dashboard.html": ALL,
     "ps": TEXT + ROLES,
     "logs household_web --tail 20": TEXT,
     "doctor": ALL,

@@ -17,6 +17,7 @@ import time
 
 import browser
 import commands
+import dashboard_data
 import port_scan
 import pytest
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, failed, run
@@ -125,6 +126,19 @@ def test_back_up(cluster):
     household.check(cluster.lab)
 
 
+def dashboard(cluster, folder):
+    """Return the text of each section of the exported dashboard."""
+    cluster.must("dashboard", "--export", str(folder / "dashboard.html"))
+    return dashboard_data.sections((folder / "dashboard.html").read_text())
+
+
+def test_the_dashboard_shows_the_nodes_and_services(cluster, tmp_path):
+    sections = dashboard(cluster, tmp_path)
+    assert [name for name in cluster.names if name not in sections["nodes"]] == []
+    for text in ("household_db", "household_web", f"https://{household.HOST_NAME}"):
+        assert text in sections["services"]
+
+
 def test_ps_logs_exec_and_ssh(cluster):
     node = cluster.node_of("db")
     (db,) = commands.parsed(cluster.rpiomega("ps", "db", "--json"))
@@ -167,7 +181,7 @@ def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
     household.check(cluster.lab)
 
 
-def test_power_cut_of_the_databases_node(cluster, docker):
+def test_power_cut_of_the_databases_node(cluster, docker, tmp_path):
     node = cluster.node_of("db")
     others, board = cluster.others(node), pi.find(docker, cluster.lab, node)
     pi.kill(board)
@@ -180,6 +194,7 @@ def test_power_cut_of_the_databases_node(cluster, docker):
     try:
         cluster.wait(f"the swarm to report {node} as down", outage_is_detected, 2 * POWER_CUT)
         status = cluster.rpiomega("status", "--json")
+        sections = dashboard(cluster, tmp_path)
         assert (
             sum(bool(cluster.on(other, f"ip address show to {cluster.lab.address(ingress.HOST)}")) for other in others)
             == 1
@@ -190,6 +205,7 @@ def test_power_cut_of_the_databases_node(cluster, docker):
     assert status.returncode == 1
     findings = json.loads(status.stdout)["findings"]
     assert any("household_db" in finding["message"] for finding in findings), findings
+    assert "household_db" in sections["findings"] and node in sections["findings"], sections
     household.check(cluster.lab, timeout=240)
     assert cluster.node_of("db") == node
     cluster.wait_healthy()

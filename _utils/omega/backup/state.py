@@ -12,6 +12,7 @@ from omega.core import files
 from omega.core.backup_state import invalid_keys
 
 VERSION = 1
+HISTORY_SECONDS = 31 * 86400  # of `history`, which `rpiomega dashboard` shows
 INTERRUPTED = "interrupted before it could report a result"
 
 
@@ -57,7 +58,7 @@ def record_start(path: str, run: str, repository: str = "") -> None:
     """
     reset: dict[str, Any] = {}
     if read(path).get("repository") not in (None, repository):
-        reset = {"success": None, "proven": None, "drill": None, "files": {}, "stored": None, "key": ""}
+        reset = {"success": None, "proven": None, "drill": None, "files": {}, "stored": None, "key": "", "history": []}
     update(path, current={"id": run, "started": int(time.time())}, repository=repository, **reset)
 
 
@@ -71,11 +72,15 @@ def record_result(path: str, report: dict[str, Any], all_groups: bool = True) ->
     """Record the result of a run, and return the new state.
 
     :param report: stored as `last`
-    :param all_groups: the run covered all groups; only such a run counts as the last success
+    :param all_groups: the run covered all groups; only such a run counts as the last success, and enters `history`
     """
     changes: dict[str, Any] = {"last": report, "current": None}
     saved = {item["name"]: item["files"] for item in report["groups"] if item["ok"]}
-    changes["files"] = {**read(path).get("files", {}), **saved}
+    previous = read(path)
+    changes["files"] = {**previous.get("files", {}), **saved}
+    if all_groups:
+        recent = [run for run in previous.get("history", []) if run["ended"] > report["ended"] - HISTORY_SECONDS]
+        changes["history"] = [*recent, {"ended": report["ended"], "ok": report["ok"]}]
     if report["ok"] and all_groups:
         changes["success"] = report["ended"]
     return update(path, **changes)

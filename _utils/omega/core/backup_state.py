@@ -36,10 +36,12 @@ JobResult = Annotated[
 ]
 Restored = Annotated[dict[str, Any], Keys({}, time=Timestamp, failed=list[str])]
 CurrentRun = Annotated[dict[str, Any], Keys({"id": str, "started": Timestamp})]
+PastRun = Annotated[dict[str, Any], Keys({"ended": Timestamp, "ok": bool})]
 _TYPES: dict[str, Any] = {
     "last": Optional[JobResult],
     "drill": Optional[JobResult],
     "success": Optional[Timestamp],
+    "history": list[PastRun],
     "proven": Optional[Timestamp],
     "current": Optional[CurrentRun],
     "restored": Optional[Restored],

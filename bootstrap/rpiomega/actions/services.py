@@ -106,7 +106,7 @@ def _row(swarm: Swarm, name: str) -> dict[str, Any]:
         "running": state.running,
         "desired": state.desired,
         "nodes": swarm.node_names(state.nodes),
-        "urls": [f"https://{host}" for host in service.hosts],
+        "urls": [f"https://{host}" for host in state.hosts],
         "ports": list(_published_ports(swarm, service)),
         "data": [_data_location(swarm, state, data) for data in state.data],
         "error": state.error,
@@ -118,7 +118,7 @@ def _published_ports(swarm: Swarm, service: ServiceDetails) -> Iterator[str]:
     site = swarm.site
     running = [site.nodes[name] for name in swarm.node_names(service.state.nodes) if name in site.nodes]
     at_home = [node for node in running if not node.is_remote] or [site.nodes[swarm.manager.name]]
-    for port in service.ports:
+    for port in service.state.ports:
         suffix = "" if port.protocol == "tcp" else f"/{port.protocol}"
         for node in at_home[:1] if port.on_all_nodes else running:
             yield f"{node.host if node.is_remote else node.address}:{port.number}{suffix}"

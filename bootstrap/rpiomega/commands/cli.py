@@ -39,6 +39,7 @@ SECTIONS = {
     },
     "Inspect": {
         "status": "Show nodes, quorums, services and problems.",
+        "dashboard": "Show the cluster in a browser.",
         "doctor": "Diagnose hardware, network and software problems.",
         "verify": "Check that the nodes match the site file.",
     },

@@ -1,1 +1,1 @@
-"""Read-only checks of a cluster: status, doctor and verify."""
+"""Read-only checks of a cluster: status, dashboard, doctor and verify."""

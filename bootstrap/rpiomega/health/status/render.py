@@ -77,7 +77,7 @@ def rows(cluster: ClusterView) -> list[dict[str, Any]]:
             "name": name,
             "address": node.address,
             "roles": node.roles,
-            "swarm": _swarm_cell(cluster, name) + (", maintenance" if name in cluster.maintenance else ""),
+            "swarm": swarm_cell(cluster, name) + (", maintenance" if name in cluster.maintenance else ""),
             "consul": _consul_cell(cluster, name),
             "docker": facts.swarm.version,
             "b2": facts.b2,
@@ -122,7 +122,8 @@ def _job_cell(facts: BackupState, job: str, success_key: str, result_key: str) -
     return f"{cell}, failed" if result and not result.get("ok") else cell
 
 
-def _swarm_cell(cluster: ClusterView, name: str) -> str:
+def swarm_cell(cluster: ClusterView, name: str) -> str:
+    """Return a node's role in the swarm, or its state if it has none, for a table."""
     if name not in cluster.site.nodes:
         return "no instance"
     if name in cluster.busy:

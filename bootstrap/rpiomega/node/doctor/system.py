@@ -11,12 +11,11 @@ from typing import Optional
 from urllib.parse import urlsplit
 
 from omega.core import apt_sources
+from rpiomega.node import usage
 from rpiomega.node.board import Board
-from rpiomega.node.errors import StepError
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cmdline import Cmdline
 
-TEMPERATURE = "/sys/class/thermal/thermal_zone0/temp"
 UNITS = ("docker", "salt-minion")
 # Path -> software that competes for ports, iptables rules or containers.
 CONFLICTING_SOFTWARE = {
@@ -72,11 +71,7 @@ def power(board: Board) -> PowerFacts:
     """Return the throttling bits and the temperature."""
     output = board.shell.run(["vcgencmd", "get_throttled"]).output if board.has("vcgencmd") else ""
     throttled = re.search(r"throttled=(0x[0-9a-fA-F]+)", output)
-    try:
-        celsius = int(board.read(TEMPERATURE) or "") / 1000
-    except (ValueError, StepError):  # no sensor, or its driver returns an error
-        celsius = None
-    return PowerFacts(int(throttled[1], 16) if throttled else 0, celsius)
+    return PowerFacts(int(throttled[1], 16) if throttled else 0, usage.temperature(board))
 
 
 def clock(board: Board) -> ClockFacts:

@@ -12,13 +12,14 @@ from typing import Annotated, Any
 
 from omega.core import dockerd, service_data
 from omega.core.schema import Keys, Name
-from rpiomega.node import api, mark, saved
+from rpiomega.node import api, mark, saved, usage
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
 from rpiomega.node.step import Step
 from rpiomega.node.steps import services
 from rpiomega.node.steps.membership import served_site
 from rpiomega.node.steps.services import Service
+from rpiomega.node.usage import Usage
 
 RECORD = "/v1/kv/rpiomega/swarm/record?stale"
 PUBLISHED = "/v1/kv/rpiomega/swarm/nodes/?recurse&stale"
@@ -116,6 +117,7 @@ class ClusterStatus:
     b2: str = ""
     saved: dict[str, Any] = field(default_factory=dict)
     file_systems: dict[str, storage.FileSystem] = field(default_factory=dict)
+    usage: Usage = field(default_factory=Usage)
     blank: bool = False
     site: str = ""
     volumes: list[str] = field(default_factory=list)
@@ -150,6 +152,7 @@ class ReadClusterStatus(Step[ClusterStatus]):
             saved=saved.state(self.board),
             site=served_site(self.board),
             file_systems=storage.file_systems(self.board, folders),
+            usage=usage.read(self.board),
             **(_volumes(self.board) if info else {}),
             busy=api.busy_daemon(self.board),  # after all queries
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from omega.core import routes, service_data
+from omega.core import service_data
 from omega.core.schema import Name
 from rpiomega.node import api
 from rpiomega.node.errors import StepError
@@ -24,22 +24,11 @@ class Task:
 
 
 @dataclass(frozen=True)
-class Port:
-    """A published port. `on_all_nodes`: through the routing mesh, and not only on the nodes that run a task."""
-
-    number: int
-    protocol: Name
-    on_all_nodes: bool
-
-
-@dataclass(frozen=True)
 class ServiceDetails:
-    """A service with its current and former tasks. `hosts`: its names in Traefik; `tty`: whether it has a terminal."""
+    """A service with its current and former tasks. `tty`: whether it has a terminal."""
 
     state: Service
     tasks: list[Task]
-    hosts: list[Name]
-    ports: list[Port]
     tty: bool
 
 
@@ -85,12 +74,6 @@ def _service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dic
     return ServiceDetails(
         state=services.service(entry, tasks, nodes),
         tasks=[_task(spec["Name"], task) for task in tasks if task["ServiceID"] == entry["ID"] and task.get("NodeID")],
-        hosts=routes.hosts(spec),
-        ports=[
-            Port(port["PublishedPort"], port["Protocol"], port.get("PublishMode") != "host")
-            for port in (entry.get("Endpoint") or {}).get("Ports") or []
-            if port.get("PublishedPort")
-        ],
         tty=bool((spec["TaskTemplate"].get("ContainerSpec") or {}).get("TTY")),
     )
 

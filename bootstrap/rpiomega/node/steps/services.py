@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import constraints, dockerd, remote_placement, service_data
+from omega.core import constraints, dockerd, remote_placement, routes, service_data
 from omega.core.constraints import constraints_of
+from omega.core.schema import Name
 from omega.core.service_data import Data
 from rpiomega.node import api
 from rpiomega.node.board import Board
@@ -18,6 +19,15 @@ MAX_ERROR = 2000  # characters; a worker reports the errors, and must not make t
 NO_IMAGE = "No such image"
 # The placement constraint of a service that waits for a node in maintenance (omega.swarm.maintenance: here).
 MAINTENANCE_CONSTRAINT = "node.labels.rpiomega.maintenance=="
+
+
+@dataclass(frozen=True)
+class Port:
+    """A published port. `on_all_nodes`: through the routing mesh, and not only on the nodes that run a task."""
+
+    number: int
+    protocol: Name
+    on_all_nodes: bool
 
 
 @dataclass(frozen=True)
@@ -35,6 +45,7 @@ class Service:
     :param is_global: whether it is a global service
     :param stack: the name of its stack
     :param needs_remote: whether a constraint on the label of remote nodes keeps it off the nodes at home
+    :param hosts: its names in Traefik
     """
 
     running: int
@@ -48,6 +59,8 @@ class Service:
     is_global: bool = False
     stack: str = ""
     needs_remote: bool = False
+    hosts: list[Name] = field(default_factory=list)
+    ports: list[Port] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -135,4 +148,10 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         is_global=is_global,
         stack=(spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""),
         needs_remote=remote_placement.requires_label(spec),
+        hosts=routes.hosts(spec),
+        ports=[
+            Port(port["PublishedPort"], port["Protocol"], port.get("PublishMode") != "host")
+            for port in (entry.get("Endpoint") or {}).get("Ports") or []
+            if port.get("PublishedPort")
+        ],
     )

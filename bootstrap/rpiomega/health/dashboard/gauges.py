@@ -1,0 +1,120 @@
+"""A node's temperature, load, memory and disk: the current values from its facts, and plots of their history."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import dataclass
+
+import pygal
+
+from rpiomega.health.doctor.power import THROTTLE_CELSIUS
+from rpiomega.node.steps.cluster import ClusterStatus
+from rpiomega.node.steps.history import ReadHistory
+from rpiomega.remote.report import size
+
+PLOT_WIDTH, PLOT_HEIGHT = 208, 40  # the style sheet scales the plots
+VIEW_BOX = "4 -2 200 42"  # without the 2 % that pygal leaves free on each side, and with room for a line at the top
+HIGH = 0.9  # of a gauge's scale: from here on it is highlighted
+
+
+@dataclass(frozen=True)
+class Metric:
+    """A column of the node table.
+
+    :param query: PromQL for the same quantity as `current` returns (docs/reference/metrics.md)
+    :param format: a format string for a value
+    """
+
+    query: str
+    format: str
+
+
+METRICS = {
+    "Temperature": Metric('node_thermal_zone_temp{zone="0"}', "{:.0f} °C"),
+    "Load": Metric("node_load1", "{:.2f}"),
+    "Memory": Metric("100 * (1 - node_memory_MemAvailable_bytes / node_memory_MemTotal_bytes)", "{:.0f} %"),
+    "Disk": Metric('100 * (1 - node_filesystem_avail_bytes{mountpoint="/"} / node_filesystem_size_bytes)', "{:.0f} %"),
+}
+READ_HISTORY = ReadHistory({name: metric.query for name, metric in METRICS.items()}, seconds=24 * 3600, points=96)
+
+
+@dataclass(frozen=True)
+class Gauge:
+    """A current value, or None if it is unknown. `limit`: the end of its scale; `detail`: a text beside the value."""
+
+    value: float | None
+    limit: float = 100
+    detail: str = ""
+
+    @property
+    def fraction(self) -> float:
+        """Return the value as a part of the scale, from 0 to 1."""
+        return min(max((self.value or 0) / self.limit, 0), 1)
+
+    @property
+    def is_high(self) -> bool:
+        """Return whether the value is near or above its limit."""
+        return self.fraction >= HIGH
+
+
+@dataclass(frozen=True)
+class Plot:
+    """The SVG path data of a time series, with one line and one area for each stretch without a gap."""
+
+    lines: list[str]
+    areas: list[str]
+    minimum: float
+    maximum: float
+
+
+def current(facts: ClusterStatus) -> dict[str, Gauge]:
+    """Return a gauge for each of METRICS."""
+    usage, root = facts.usage, facts.file_systems.get("/")
+    cores = max(usage.cores or 1, 1)
+    return {
+        "Temperature": Gauge(usage.celsius, THROTTLE_CELSIUS),
+        "Load": Gauge(usage.load, cores, f"{cores} CPU" if usage.cores else ""),
+        "Memory": _percent_used(usage.memory_available, usage.memory_total),
+        "Disk": _percent_used(root.free_mb * 10**6, root.total_mb * 10**6) if root else Gauge(None),
+    }
+
+
+def _percent_used(free: int | None, total: int | None) -> Gauge:
+    if free is None or not total:
+        return Gauge(None)
+    return Gauge(100 * (1 - free / total), detail=f"{size(free)} free")
+
+
+def plot(values: list[float | None], limit: float) -> Plot | None:
+    """Return the plot of a series of `History`, from 0 to `limit` or its maximum; None if it has no values.
+
+    Only pygal's paths are used. Its complete SVG has a script and a style sheet with fixed colours, which suit neither
+    the page's Content-Security-Policy nor its two themes.
+    """
+    values = values[-READ_HISTORY.points :]
+    known = [value for value in values if value is not None]
+    if len(known) < 2:
+        return None
+    chart = pygal.XY(
+        width=PLOT_WIDTH,
+        height=PLOT_HEIGHT,
+        xrange=(0, len(values) - 1),
+        range=(0, max(limit, *known)),
+        margin=0,
+        spacing=0,
+        show_dots=False,
+        show_legend=False,
+        show_x_labels=False,
+        show_y_labels=False,
+        css=(),
+        js=(),
+    )
+    for is_gap, stretch in itertools.groupby(enumerate(values), key=lambda point: point[1] is None):
+        if not is_gap:
+            points = list(stretch)
+            chart.add("line", points)
+            chart.add("area", points, fill=True)
+    paths = [(path.get("d"), "nofill" in path.get("class")) for path in chart.render_tree().iter("path")]
+    lines = [data for data, is_line in paths if is_line]
+    areas = [data for data, is_line in paths if not is_line]
+    return Plot(lines, areas, min(known), max(known))

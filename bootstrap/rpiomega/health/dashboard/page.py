@@ -1,0 +1,226 @@
+"""Renders a snapshot as one HTML document that needs no other file."""
+
+from __future__ import annotations
+
+import base64
+import datetime
+import hashlib
+import time
+from dataclasses import dataclass, field
+from importlib import resources
+
+import jinja2
+from markupsafe import Markup
+
+from rpiomega.health.dashboard import gauges
+from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.finding import Finding
+from rpiomega.health.status import render as status
+from rpiomega.health.status.evaluate import evaluate
+from rpiomega.health.status.view import ClusterView
+from rpiomega.node.backup import BackupState
+from rpiomega.node.steps.cluster import ClusterStatus
+from rpiomega.node.steps.services import Service
+from rpiomega.remote import report
+
+BACKUP_DAYS = 30
+REFRESH_INTERVAL = 15  # seconds
+
+
+def _asset(name: str) -> Markup:
+    return Markup((resources.files(__package__) / "templates" / name).read_text(encoding="utf-8"))
+
+
+def _csp_hash(text: str) -> str:
+    return f"'sha256-{base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()}'"
+
+
+STYLE, SCRIPT = _asset("page.css"), _asset("refresh.js")
+CONTENT_SECURITY_POLICY = (
+    f"default-src 'none'; style-src {_csp_hash(STYLE)}; script-src {_csp_hash(SCRIPT)}; connect-src 'self'; "
+    "img-src data:; base-uri 'none'; form-action 'none'"
+)
+
+
+def _printable(value: object) -> object:
+    """Escape control characters, bidi overrides and invalid UTF-8, which HTML escaping leaves alone."""
+    return report.printable(value) if isinstance(value, str) and not isinstance(value, Markup) else value
+
+
+_TEMPLATES = jinja2.Environment(
+    loader=jinja2.PackageLoader(str(__package__)),
+    autoescape=True,
+    finalize=_printable,
+    undefined=jinja2.StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+_TEMPLATES.filters.update(age=report.age, local=report.local)
+
+
+@dataclass(frozen=True)
+class Summary:
+    """The top of the page. `severity`: ``ok``, ``warning`` or ``error``; `state` and `margin` are sentences."""
+
+    severity: str
+    state: str
+    margin: str
+
+
+@dataclass(frozen=True)
+class ServiceCard:
+    """A service in the column of a node. `severity`: ``ok``, ``warning``, ``error``, or ``off`` if none should run."""
+
+    name: str
+    service: Service
+    running: int
+    severity: str
+
+
+@dataclass(frozen=True)
+class NodeRow:
+    """A node of the site file.
+
+    :param severity: ``ok``, ``warning``, ``error``, or ``off`` if the node is not expected to work
+    :param state: its role in the swarm, or why it is not in service
+    :param current: by the keys of `gauges.METRICS`, like `plots`
+    """
+
+    name: str
+    severity: str
+    state: str
+    address: str
+    uptime: float | None = None
+    current: dict[str, gauges.Gauge] = field(default_factory=dict)
+    plots: dict[str, gauges.Plot | None] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class BackupDay:
+    """A day in a node's strip. `result`: ``ok``, ``failed`` or ``none``; `proven`: the day of the last passed drill."""
+
+    date: datetime.date
+    result: str
+    proven: bool
+
+
+def render(snapshot: Snapshot, live: bool) -> str:
+    """Return the page.
+
+    :param live: include the script that refreshes the page from its server
+    """
+    cluster = snapshot.cluster
+    findings = evaluate(cluster)
+    backed_up = cluster.site.backed_up if cluster.site.backup.bucket else []
+    return _TEMPLATES.get_template("page.html").render(
+        style=STYLE,
+        script=SCRIPT if live else "",
+        policy=CONTENT_SECURITY_POLICY,
+        refresh_interval=REFRESH_INTERVAL,
+        time=time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(cluster.now)),
+        snapshot=snapshot,
+        cluster=cluster,
+        summary=summarize(cluster, findings),
+        findings=findings,
+        metrics=gauges.METRICS,
+        view_box=gauges.VIEW_BOX,
+        nodes={name: _node_row(snapshot, name) for name in cluster.site.all_nodes},
+        complete_services=sum(row["running"] >= row["desired"] for row in status.service_rows(cluster)),
+        columns=service_columns(cluster),
+        backup_days=BACKUP_DAYS,
+        backups={
+            name: (backup_days(cluster.backups.get(name), cluster.now), *status.backup_cells(cluster.backups.get(name)))
+            for name in backed_up
+        },
+    )
+
+
+def summarize(cluster: ClusterView, findings: list[Finding]) -> Summary:
+    """Return the state of the cluster in one sentence, and its failure tolerance in another."""
+    if not cluster.facts and not cluster.busy:
+        return Summary("error", "No node is reachable.", "")
+    errors = [finding for finding in findings if finding.severity == "error"]
+    warnings = [finding for finding in findings if finding.severity == "warning"]
+    outages = []
+    for check, noun, state in (("unreachable", "node", "unreachable"), ("service", "service", "down")):
+        if number := sum(finding.check == check for finding in errors):
+            outages.append(f"{report.count(number, noun)} {state}")
+    if errors:
+        return Summary("error", f"{', '.join(outages) or report.count(len(errors), 'error')}.", _margin(cluster))
+    if warnings:
+        return Summary("warning", f"Running, with {report.count(len(warnings), 'warning')}.", _margin(cluster))
+    return Summary("ok", "All well.", _margin(cluster))
+
+
+def _margin(cluster: ClusterView) -> str:
+    quorums = [quorum for quorum in (cluster.swarm, cluster.consul) if quorum.total]
+    if not quorums:
+        return ""
+    if not all(quorum.is_met for quorum in quorums):
+        return "The quorum is lost."
+    if all(quorum.total == 1 for quorum in quorums):
+        return "The cluster depends on its only manager."
+    tolerance = min(quorum.failure_tolerance for quorum in quorums)
+    if tolerance > 1:
+        return f"{tolerance} more managers may fail."
+    return "One more manager may fail." if tolerance else "No further manager may fail."
+
+
+def _node_row(snapshot: Snapshot, name: str) -> NodeRow:
+    cluster = snapshot.cluster
+    address = cluster.site.all_nodes[name].address
+    if name not in cluster.site.nodes:
+        return NodeRow(name, "off", "no instance", address)
+    facts = cluster.facts.get(name, ClusterStatus())
+    if name in cluster.maintenance:
+        severity, state = "off", "in maintenance"
+    elif name in cluster.unreachable:
+        severity, state = "error", "busy" if name in cluster.busy else "unreachable"
+    else:
+        in_service = facts.swarm.state == "active" or not cluster.site.swarm.enabled
+        severity, state = "ok" if in_service else "warning", status.swarm_cell(cluster, name)
+    current = gauges.current(facts)
+    plots = {
+        metric: gauges.plot(snapshot.history.series.get(metric, {}).get(name, []), gauge.limit)
+        for metric, gauge in current.items()
+    }
+    return NodeRow(name, severity, state, address, facts.usage.uptime, current, plots)
+
+
+def service_columns(cluster: ClusterView) -> dict[str, list[ServiceCard]]:
+    """Return the services of each node. A service without a task is on the node with its data, or else under ""."""
+    columns: dict[str, list[ServiceCard]] = {name: [] for name in cluster.site.nodes}
+    for name, service in sorted(cluster.services.items()):
+        running = cluster.running_tasks(service)
+        if running > 0:
+            severity = "ok" if running >= service.desired else "warning"
+        elif service.desired:
+            severity = "error"
+        else:
+            severity = "off"
+        holders = [node for node in cluster.swarm_nodes if node.data.keys() & service.pins]
+        for node in {node.name for node in cluster.nodes_of(service) or holders} or {""}:
+            columns.setdefault(node, []).append(ServiceCard(name, service, running, severity))
+    return columns
+
+
+def backup_days(backup: BackupState | None, now: float) -> list[BackupDay]:
+    """Return the last BACKUP_DAYS days in the workstation's time zone, the oldest first; [] if the state is unknown.
+
+    A day with a successful backup is ``ok``, even if another run of that day failed.
+    """
+    if not backup:
+        return []
+
+    def day(timestamp: float) -> tuple[int, ...]:
+        return time.localtime(timestamp)[:3]  # a node can report a year that `datetime` refuses
+
+    runs = backup.state.get("history") or []
+    results = {day(run["ended"]): "failed" for run in runs if not run["ok"]}
+    results |= {day(run["ended"]): "ok" for run in runs if run["ok"]}
+    results[day(backup.state.get("success") or 0)] = "ok"  # on a restored node, this run is not in the history
+    proven = day(backup.state.get("proven") or 0)
+    dates = [datetime.date.fromtimestamp(now) - datetime.timedelta(ago) for ago in reversed(range(BACKUP_DAYS))]
+    return [
+        BackupDay(date, results.get(date.timetuple()[:3], "none"), date.timetuple()[:3] == proven) for date in dates
+    ]

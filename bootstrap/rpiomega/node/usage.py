@@ -1,0 +1,58 @@
+"""Reads a board's current temperature, load and memory. File formats: proc(5)."""
+
+from __future__ import annotations
+
+import os
+import re
+from dataclasses import dataclass
+from typing import Optional
+
+from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
+
+TEMPERATURE = "/sys/class/thermal/thermal_zone0/temp"
+
+
+@dataclass(frozen=True)
+class Usage:
+    """A board's current measurements. None stands for a value that the board cannot measure.
+
+    :param celsius: the CPU's temperature
+    :param load: the load average over one minute
+    :param memory_total: bytes, like `memory_available`
+    :param uptime: seconds since boot
+    """
+
+    celsius: Optional[float] = None
+    load: Optional[float] = None
+    cores: Optional[int] = None
+    memory_total: Optional[int] = None
+    memory_available: Optional[int] = None
+    uptime: Optional[float] = None
+
+
+def read(board: Board) -> Usage:
+    """Return the current measurements."""
+    meminfo = re.findall(r"^(\w+): +(\d+) kB$", board.read("/proc/meminfo") or "", re.MULTILINE)
+    memory = {key: int(kibibytes) * 1024 for key, kibibytes in meminfo}
+    return Usage(
+        celsius=temperature(board),
+        load=_first_number(board, "/proc/loadavg"),
+        cores=os.cpu_count(),
+        memory_total=memory.get("MemTotal"),
+        memory_available=memory.get("MemAvailable"),
+        uptime=_first_number(board, "/proc/uptime"),
+    )
+
+
+def temperature(board: Board) -> float | None:
+    """Return the CPU's temperature in degrees Celsius, or None without a sensor."""
+    millidegrees = _first_number(board, TEMPERATURE)
+    return None if millidegrees is None else millidegrees / 1000
+
+
+def _first_number(board: Board, path: str) -> float | None:
+    try:
+        return float((board.read(path) or "").partition(" ")[0])
+    except (ValueError, StepError):  # the file is missing, or its driver returns an error
+        return None

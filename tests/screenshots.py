@@ -1,0 +1,78 @@
+"""Regenerates docs/images from a running lab with the household stack: `make screenshots`, or `LAB=NAME` for another.
+
+The recording shows real commands with their real output. Only the typing is simulated, and long waits are shortened.
+"""
+
+import argparse
+import os
+import shlex
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from rpiomega_lab import household, state
+from rpiomega_lab.cloud import apis
+from tests.lab import browser
+
+IMAGES = Path(__file__).resolve().parents[1] / "docs" / "images"
+WIDTH = 1100  # pixels
+COLOUR_SCHEMES = {"dark": 0, "light": 1}  # Blink's PreferredColorScheme
+TERMINAL = "116x30"
+COMMANDS = ("rpiomega deploy", "rpiomega ps", "rpiomega status")
+TYPIST = r"""
+set -e
+for command in "$@"; do
+  printf '\033[32m~/household\033[0m $ '
+  for word in $command; do sleep 0.4; printf '\033[1m%s\033[0m ' "$word"; done
+  sleep 0.4; echo
+  $command
+  echo; sleep 2
+done
+touch succeeded
+"""
+
+
+def screenshot_dashboard(folder, environment):
+    """Write dashboard-light.png and dashboard-dark.png."""
+    page = folder / "dashboard.html"
+    subprocess.run(["rpiomega", "dashboard", "--export", page], env=environment, check=True)
+    height = browser.measure(page, folder, WIDTH)["height"]
+    for name, scheme in COLOUR_SCHEMES.items():
+        options = [f"--window-size={WIDTH},{height}", "--force-device-scale-factor=2", "--hide-scrollbars"]
+        options += [f"--blink-settings=preferredColorScheme={scheme}", f"--screenshot={IMAGES}/dashboard-{name}.png"]
+        browser.load(page.as_uri(), folder, *options)
+
+
+def record_terminal(lab, folder, environment):
+    """Deploy the household stack again, and write terminal.svg."""
+    project = folder / household.STACK
+    compose, *overrides = household.prepare(lab)
+    shutil.copytree(compose.parent, project)
+    for override in overrides:  # under the name that `deploy` reads by default
+        shutil.copy(override, project / "compose.override.yml")
+    script = shlex.join(["sh", "-c", TYPIST, "sh", *COMMANDS])
+    options = ["--screen-geometry", TERMINAL, "--template", "window_frame", "--theme", "base16_default_dark"]
+    options += ["--min-frame-duration", "300", "--max-frame-duration", "2000", "--loop-delay", "6000"]
+    # termtosvg stops recording at the end of its input, and does not pass on the script's exit code.
+    command = ["termtosvg", "terminal.svg", "--command", script, *options]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=project, env=environment) as recorder:
+        recorder.wait()
+    if not (project / "succeeded").exists():
+        raise SystemExit(f"a recorded command has failed on the lab {lab.name}: see its output above")
+    shutil.copy(project / "terminal.svg", IMAGES)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("lab")
+    lab = state.existing(parser.parse_args().lab)
+    environment = os.environ | apis.environment(lab) | {"RPIOMEGA_SITE": str(lab.site_file), "TERM": "xterm-256color"}
+    IMAGES.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory() as folder:
+        screenshot_dashboard(Path(folder), environment)
+        record_terminal(lab, Path(folder), environment)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,246 @@
+"""`rpiomega dashboard`: the page's content, its sources and its server. tests/lab has the tests with a browser."""
+
+import dataclasses
+import re
+import socket
+import threading
+import urllib.request
+from urllib.parse import parse_qsl, urlsplit
+
+import dashboard_data as data
+import pytest
+import yaml
+from click.testing import CliRunner
+from fake_node import FakeNode
+
+from omega.core import local_api, schema
+from rpiomega.commands import cli
+from rpiomega.errors import BadInput, NodeError
+from rpiomega.health.dashboard import gauges, page, server
+from rpiomega.health.status.evaluate import evaluate
+from rpiomega.node import usage
+from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
+from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
+from rpiomega.node.steps.history import History, ReadHistory
+from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
+
+PLOT = '<svg class="plot"'
+
+
+def sections(snapshot):
+    return data.sections(page.render(snapshot, live=False))
+
+
+@pytest.mark.parametrize("down", [[], ["pi-2"], ["pi-1", "pi-2"], list(data.ROLES)])
+def test_the_page_has_every_node_and_the_findings_of_status(down):
+    snapshot = data.snapshot(down)
+    shown, findings = sections(snapshot), evaluate(snapshot.cluster)
+    assert bool(shown["findings"]) == bool(findings) == bool(down)
+    for finding in findings:
+        assert f"{finding.node}: {finding.message} {finding.hint}" in shown["findings"]
+    assert [name for name in data.ROLES if name not in shown["nodes"]] == []
+    assert page.summarize(snapshot.cluster, findings).severity == ("error" if down else "ok")
+
+
+def test_the_summary_tells_the_quorum_margins_apart():
+    clusters = [data.snapshot(down).cluster for down in ([], ["pi-4"], ["pi-2"], ["pi-1", "pi-2"])]
+    healthy, no_worker, no_margin, no_quorum = (page.summarize(cluster, []).margin for cluster in clusters)
+    assert healthy == no_worker and len({healthy, no_margin, no_quorum}) == 3
+
+
+def test_a_service_is_on_the_nodes_of_its_tasks_or_else_of_its_data():
+    columns = page.service_columns(data.snapshot(["pi-2", "pi-4"]).cluster)
+    assert {node: [(card.name, card.severity) for card in cards] for node, cards in columns.items()} == {
+        "pi-1": [("shop_web", "warning")],
+        "pi-2": [("shop_db", "error")],
+        "pi-3": [("shop_worker", "ok")],
+        "pi-4": [],
+        "": [("dns", "error")],
+    }
+
+
+def test_a_service_shows_its_url_or_its_port():
+    html = page.render(data.snapshot(), live=False)
+    assert 'href="https://shop.local"' in html
+    assert "192.168.1.13:53/udp" in data.sections(html)["services"]
+
+
+def test_a_missing_sensor_is_not_shown_as_zero():
+    rows = sections(data.snapshot(monitoring=False))["nodes"].split("pi-")[1:]
+    assert re.search(r"48 °C 0\.30 .* 88 % .* 80 %", rows[0])
+    assert [("n/a" in row, "°C" in row) for row in rows] == [(False, True)] * 3 + [(True, False)]
+
+
+def test_a_board_reports_only_what_it_can_measure(tmp_path):
+    board = Board(str(tmp_path))
+    assert dataclasses.replace(usage.read(board), cores=None) == usage.Usage()
+    files = {
+        usage.TEMPERATURE: "48312\n",
+        "/proc/loadavg": "0.52 0.40 0.31 1/213 4711\n",
+        "/proc/meminfo": "MemTotal:        1000 kB\nMemFree:  10 kB\nMemAvailable:     250 kB\n",
+        "/proc/uptime": "350.50 1200.00\n",
+    }
+    for path, text in files.items():
+        (tmp_path / path[1:]).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path[1:]).write_text(text)
+    assert dataclasses.replace(usage.read(board), cores=None) == usage.Usage(48.312, 0.52, None, 1024000, 256000, 350.5)
+
+
+def test_a_day_is_green_after_any_successful_backup():
+    backup = data.backup()
+    backup.state["history"] += [{"ended": data.NOW, "ok": False}, {"ended": schema.MAX_TIMESTAMP, "ok": True}]
+    days = page.backup_days(backup, data.NOW)
+    assert [day.result for day in days] == ["none"] * 10 + ["ok"] * 14 + ["failed"] + ["ok"] * 5
+    assert [day for day in days if day.proven] == [days[-3]]
+
+
+def test_text_from_nodes_is_escaped_and_the_masters_site_file_is_not_shown():
+    attack = '"><img src=x onerror=alert(1)>\u202e\udcff'
+    reported = data.facts()
+    reported["pi-1"]["site"] = "password: hunter2"
+    reported["pi-3"]["deployed"] = {
+        f"{attack}_{attack}": {"running": 0, "desired": 1, "stack": attack, "error": attack}
+    }
+    reported["pi-4"]["swarm"]["state"] = attack
+    snapshot = dataclasses.replace(data.snapshot(reported=reported), history_error=NodeError(attack))
+    html = page.render(snapshot, live=True).encode().decode()
+    assert [text for text in ("<img", "\u202e", "hunter2") if text in html] == []
+    assert all("<img src=x" in data.sections(html)[name] for name in ("findings", "nodes", "services"))
+
+
+def test_a_plot_has_a_gap_where_a_node_was_off():
+    plot = gauges.plot([1, 2, None, None, 3, 4, 5, None], 10)
+    assert (len(plot.lines), len(plot.areas), plot.minimum, plot.maximum) == (2, 2, 1, 5)
+    assert gauges.plot([None] * 10, 10) is None
+
+
+def test_absurd_numbers_from_a_node_do_not_break_the_page():
+    reported, huge = data.facts(), float(schema.MAX_NUMBER)
+    reported["pi-4"]["usage"] = {"celsius": -huge, "load": huge, "cores": 0, "memory_total": 0, "memory_available": -1}
+    history = History(-1, {"Load": {"pi-4": [huge, -huge, 0.0] * 10_000, "pi-3": [-1.0, -1.0], "stranger": [1.0, 2.0]}})
+    html = page.render(dataclasses.replace(data.snapshot(reported=reported), history=history), live=False)
+    assert html.count(PLOT) == 2 and len(html) < 100_000
+
+
+@pytest.mark.parametrize(("recorded", "points", "seconds"), [(10, 0, 0), (600, 20, 600), (86430, 96, 86400)])
+def test_the_history_covers_what_prometheus_has_recorded(monkeypatch, recorded, points, seconds):
+    def prometheus(_address, _method, path, _timeout):
+        query = dict(parse_qsl(urlsplit(path).query))
+        if "time" in query:
+            result = [{"value": [0, str(int(query["time"]) - recorded)]}]
+        else:
+            start, end, step = (int(query[key]) for key in ("start", "end", "step"))
+            result = [{"metric": {"node": "pi-1"}, "values": [[start, "1.5"], [start + step, "NaN"], [end, "2"]]}]
+        return local_api.Response(200, None, "", {"data": {"result": result}})
+
+    monkeypatch.setattr(local_api, "request", prometheus)
+    history = ReadHistory({"Load": "node_load1"}, 86400, 96).result()
+    assert history == History(seconds, {"Load": {"pi-1": [1.5, *[None] * (points - 2), 2.0]}} if points else {})
+
+
+@pytest.fixture
+def site_file(tmp_path):
+    """A function that writes the site file, with more sections, and returns its path."""
+
+    def write(**sections):
+        nodes = {name: {"address": data.ADDRESSES[name], "roles": roles} for name, roles in data.ROLES.items()}
+        (tmp_path / "site.sls").write_text(
+            yaml.safe_dump({"rpiomega": {"cluster": "home", "nodes": nodes, **sections}})
+        )
+        return tmp_path / "site.sls"
+
+    return write
+
+
+@pytest.fixture
+def nodes(monkeypatch, tmp_path):
+    """The fake that answers for all nodes; `node.remote` is a node's name."""
+    monkeypatch.setenv("RPIOMEGA_LOGS", str(tmp_path))
+    monkeypatch.setattr(Session, "node", lambda _session, name, _row=None: Node(name))
+    facts = {name: schema.decode(ClusterStatus, entry, name) for name, entry in data.facts().items()}
+    return FakeNode({ReadClusterStatus: lambda node, _: facts[node.remote]}).install(monkeypatch)
+
+
+def export(site_file):
+    file = site_file.with_name("page.html")
+    done = CliRunner().invoke(cli.main, ["dashboard", "--site", str(site_file), "--export", str(file)])
+    assert done.exit_code == 0, done.output
+    return file.read_text()
+
+
+def test_the_history_is_one_job_that_runs_while_the_nodes_are_queried(nodes, site_file):
+    both_running, status = threading.Barrier(2, timeout=30), nodes.answers[ReadClusterStatus]
+
+    def answer(node, step):
+        if node.remote == "pi-2":
+            both_running.wait()
+        return data.history() if isinstance(step, ReadHistory) else status(node, step)
+
+    nodes.answers = {ReadClusterStatus: answer, ReadHistory: answer}
+    html = export(site_file(monitoring={"node": "pi-2"}))
+    assert (html.count(PLOT), nodes.dry_runs, "<script" in html) == (15, [True] * 5, False)
+
+
+@pytest.mark.parametrize("more", [{}, {"monitoring": {}}], ids=["no monitoring", "no Prometheus"])
+def test_without_history_only_the_plots_are_missing(nodes, site_file, more):
+    nodes.answers[ReadHistory] = NodeError("connection refused")
+    html = export(site_file(**more))
+    shown = data.sections(html)
+    assert PLOT not in html and "48 °C" in shown["nodes"] and "shop_db" in shown["services"]
+    assert ("connection refused" in shown["nodes"]) == bool(more)
+
+
+def test_a_prometheus_that_does_not_respond_is_an_error_of_the_step(monkeypatch):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        monkeypatch.setattr("rpiomega.node.steps.history.PROMETHEUS", f"http://127.0.0.1:{closed.getsockname()[1]}")
+        with pytest.raises(StepError):
+            gauges.READ_HISTORY.result()
+
+
+def test_requests_share_a_recent_page_and_a_later_one_reads_the_site_file_again(
+    nodes, site_file, tmp_path, monkeypatch
+):
+    with Session(site_file(), log_dir=tmp_path) as session:
+        monkeypatch.setattr(server, "MAX_AGE", 3600)
+        client = server.create_app(server.LivePage(session)).test_client()
+        assert client.get("/").text == client.get("/").text and len(nodes.sent) == len(data.ROLES)
+
+        monkeypatch.setattr(server, "MAX_AGE", 0)
+        client = server.create_app(server.LivePage(session)).test_client()
+        assert client.get("/").status_code == 200
+        site_file(misspelled=1)
+        response = client.get("/")
+    assert (response.status_code, response.mimetype, "misspelled" in response.text) == (503, "text/plain", True)
+
+
+@pytest.mark.parametrize(
+    ("method", "host", "status"),
+    [
+        ("GET", "127.0.0.1:8314", 200),
+        ("GET", "localhost:9000", 200),
+        ("GET", "attacker.example:8314", 400),
+        ("GET", "127.0.0.1.attacker.example", 400),
+        ("GET", "attacker.localhost", 400),
+        ("POST", "localhost", 405),
+    ],
+)
+def test_only_a_get_with_a_loopback_host_gets_the_page(method, host, status):
+    response = server.create_app(lambda: "the page").test_client().open("/", method=method, headers={"Host": host})
+    assert (response.status_code, response.text == "the page") == (status, status == 200)
+    policy = response.headers["Content-Security-Policy"]
+    assert "default-src 'none'" in policy and "frame-ancestors 'none'" in policy and "unsafe" not in policy
+
+
+def test_the_server_listens_only_on_its_loopback_address_and_reports_a_port_in_use():
+    app = server.create_app(lambda: "the page")
+    url = server.start(app, 0)
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=30) as response:
+        assert response.read() == b"the page"
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.2", urlsplit(url).port), 30)
+    with pytest.raises(BadInput) as error:
+        server.start(app, urlsplit(url).port)
+    assert "--port" in error.value.hint
