@@ -158,7 +158,9 @@ def test_a_site_without_a_swarm_has_no_node_missing_in_it(site, facts):
     for fact in facts.values():
         fact["swarm"] = {**fact["swarm"], "state": "inactive", "manager": False, "cluster_id": "", "node_id": ""}
         fact["nodes"], fact["consul"]["record"] = [], {}
-    without = type(site).model_validate({**site.model_dump(exclude={"ingress"}), "swarm": {"enabled": False}})
+    without = type(site).model_validate(
+        {**site.model_dump(exclude={"ingress", "monitoring"}), "swarm": {"enabled": False}}
+    )
     assert evaluate_facts(without, facts)[1] == {}
 
 
