@@ -87,6 +87,8 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     certificate = store.acme_for(site, minion_id)
     if certificate:
         node_secrets["acme"] = certificate
+    if site_nodes.monitoring_node(site) == minion_id:
+        node_secrets["alerts"] = store.alert_secrets(site)
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
     roots = (__opts__.get("file_roots") or {}).get("base") or []

@@ -97,6 +97,31 @@ install_docker_command() {
     fi
 }
 
+# unpack_program VENV PROGRAM PACKAGE...: unpacks the first package that apt knows into the venv, and links its program.
+# Installing the package would start a daemon that listens on all addresses.
+unpack_program() {
+    link=$1/bin/$2 program=$2 files=$1/packages/$2
+    mkdir -p "$files"
+    shift 2
+    if [ -x "$link" ] || have "$program"; then return 0; fi
+    have apt-get || { say "missing: $program - install it with this system's package manager"; exit 1; }
+    say "unpacking $program"
+    [ "$(id -u)" != 0 ] || apt_get update -qq
+    download=$(mktemp -d)
+    for package; do
+        if (cd "$download" && apt-get download -qq "$package" 2>/dev/null); then break; fi
+    done
+    dpkg-deb --extract "$download"/*.deb "$files" 2>/dev/null && ln -sf "../packages/$program/usr/bin/$program" "$link"
+    rm -rf "$download"
+    [ -x "$link" ] || { say "cannot download $program from $*: run apt-get update as root"; exit 1; }
+}
+
+# Debian 12 has promtool in the package prometheus, Debian 13 in a package of its own.
+unpack_alert_programs() {
+    unpack_program "$1" promtool promtool prometheus
+    unpack_program "$1" prometheus-alertmanager prometheus-alertmanager
+}
+
 # systemd-binfmt does this at boot, but not every machine runs systemd.
 register_emulator() {
     emulator_registered && return 0
@@ -182,6 +207,7 @@ case ${1:-} in
         install_packages "$1"
         install_docker_command "$1"
         make_venv .venv "$1"
+        [ "$1" = lab ] || unpack_alert_programs .venv
         start_docker
         ;;
     cloudlab)
@@ -198,6 +224,7 @@ case ${1:-} in
         install_docker_command test
         check_owner
         make_venv ".venv-${2:?which release? as in: workstation.sh salt 3007}" modules "salt~=$2.0"
+        unpack_alert_programs ".venv-$2"
         ;;
     bench)
         sh bootstrap/workstation.sh lab

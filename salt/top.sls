@@ -38,6 +38,7 @@ base:
     - acme
     - backup
     - monitoring
+    - alerts
     {% if 'master' in roles and not opts.get('rpiomega_masterless') %}
     - repo
     {% endif %}

@@ -7,6 +7,7 @@ include:
   - keepalived.clean
   - ingress.clean
   - acme.clean
+  - alerts.clean
   - monitoring.clean
   - backup.clean
   - repo.clean

@@ -83,6 +83,10 @@ monitoring:
   storage: /var/lib/rpiomega/prometheus
   retention: {time: 30d, size: 500MB}
 
+alerts:
+  config_dir: /etc/rpiomega/alerts
+  state_directory: rpiomega-alertmanager    # below /var/lib
+
 formula:
   path: /srv/rpiomega/formula
   local_remote: /srv/rpiomega/formula.git

@@ -81,6 +81,7 @@ EXEMPT = {
     "exec": "passes the node's output on unchanged, as docs/security.md says",
     "ssh": "passes the node's output on unchanged, as docs/security.md says",
     "ca": "contacts only the master; test_local_names.py has a master that lies",
+    "alerts": "contacts only the monitoring node, and prints only validated names and escaped text",
     "cloud": "runs the phases of `up` and `remove`; test_cloud_nodes.py has a hostile remote node",
     "deploy": "contacts only the master and a manager",
     "rm": "contacts only the master and a manager",

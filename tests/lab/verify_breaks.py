@@ -419,6 +419,11 @@ BREAKS = {
         at=FIRST,
         seen=FIRST,
     ),
+    "no alerts": Break(
+        ["alertmanager_runs_with_every_receiver", "prometheus_evaluates_the_alert_rules"],
+        site={"monitoring": {"heartbeat": "url"}},
+        seen=FIRST,
+    ),
     "no schedule": Break(["formula_updates_are_scheduled_if_configured"], site={"formula": {"every": 60}}, seen=FIRST),
     "site file for all to read": Break(
         ["the_site_file_is_not_world_readable"],

@@ -22,7 +22,7 @@ SITE = {
         "acme": {"email": "me@example.org", "provider": "duckdns", "credentials": "duckdns"},
     },
     "journal": {"max_use": "50M"},
-    "monitoring": {},
+    "monitoring": {"heartbeat": "url"},
     "system": {"swap": "zram"},
     "time": {"servers": ["10.0.0.9"]},
     "upgrades": {"security": True, "reboot": True},
@@ -43,7 +43,7 @@ SYSTEM_SERVICES = {"apt-daily.timer", "apt-daily-upgrade.timer", "avahi-daemon",
 def functions(tmp_path_factory):
     opts = formula_minion.options(tmp_path_factory.mktemp("minion"))
     opts.update(id="pi1", grains={**salt.loader.grains(opts), "id": "pi1"})
-    opts["pillar"] = {"rpiomega": SITE, "rpiomega_secrets": {}}
+    opts["pillar"] = {"rpiomega": SITE, "rpiomega_secrets": {"alerts": {}}}
     return salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))
 
 

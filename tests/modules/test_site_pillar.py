@@ -104,3 +104,25 @@ def test_a_remote_node_gets_an_address_and_secrets_only_while_it_is_in_the_tunne
         assert pillar["rpiomega_secrets"]["consul"]
     else:
         assert pillar == {}
+
+
+def alert_secrets(load, tmp_path, node, content="https://ntfy.example/s3cret\n", mode=0o600):
+    """Return pi2's secrets of the receivers, if `node` is the monitoring node."""
+    if content is not None:
+        path = tmp_path / "secrets/monitoring/url"
+        path.parent.mkdir(parents=True)
+        path.write_text(content)
+        path.chmod(mode)
+    site = f"{GOOD}  monitoring: {{node: {node}, alerts: {{ntfy: url}}}}\n"
+    return load(site.encode())["rpiomega_secrets"].get("alerts")
+
+
+@pytest.mark.parametrize(("node", "expected"), [("pi2", {"ntfy": "https://ntfy.example/s3cret"}), ("pi1", None)])
+def test_only_the_monitoring_node_gets_the_secrets_of_the_receivers(load, tmp_path, node, expected):
+    assert alert_secrets(load, tmp_path, node) == expected
+
+
+@pytest.mark.parametrize("fault", [{"content": None}, {"content": "ntfy.example/s3cret"}, {"mode": 0o644}])
+def test_an_unusable_secret_of_a_receiver_is_named_but_not_quoted(load, tmp_path, fault):
+    problem = alert_secrets(load, tmp_path, "pi2", **fault)["problem"]
+    assert ("monitoring/url" in problem, "s3cret" in problem) == (True, False)

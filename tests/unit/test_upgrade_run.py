@@ -8,6 +8,7 @@ import pytest
 from salt.exceptions import AuthenticationError, SaltClientError
 
 from omega.consul.servers import Server
+from omega.core import silence
 from omega.upgrade import facts, minions, preflight, save
 from omega.upgrade import run as upgrade_run
 from omega.upgrade.errors import UpgradeError
@@ -62,6 +63,10 @@ class FakeMinions:
     def respond(self, name, function, arguments, keywords):
         self.contacted.add(name)
         return getattr(self, function.replace(".", "_"))(name, *arguments, **keywords)
+
+    def cmd_retcode(self, name, command):
+        self.calls.append(f"{name}: {command}")
+        return 1
 
     def test_ping(self, _name):
         return True
@@ -562,3 +567,11 @@ def test_a_call_fails_if_the_master_stays_down(salt_minions, monkeypatch):
     salt_minions._client = SimpleNamespace(run_job=run_job)
     with fails("master_unavailable"):
         salt_minions.call("pi1", "state.apply", "docker")
+
+
+def test_a_node_that_is_not_drained_is_silenced_before_its_reboot(cluster):
+    cluster.site["monitoring"] = {"node": "pi2"}
+    cluster.minions.version = dict.fromkeys(NAMES, NEW)
+    cluster.minions.reboot_required, cluster.site["swarm"] = {"pi4"}, {"enabled": False}
+    cluster.run()
+    assert cluster.minions.calls == [f"pi2: {silence.command(['pi4'])}", "upgrade.reboot pi4"]

@@ -10,6 +10,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       images/                    the CA, certificate and passwords of the registry for built images
       b2/<file>                  written by the owner
       acme/<file>                the DNS provider's credentials, written by the owner
+      monitoring/<file>          the secrets of the alert receivers, written by the owner
       lego/  certificates/       the ACME account and certificate; see salt/acme/init.sls
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
       stacks/<name>.json         written by `rpiomega deploy`; see omega.core.stack_record
@@ -34,6 +35,7 @@ from omega.b2 import files
 from omega.core import built_images, layout, pki
 from omega.core import files as core_files
 from omega.core.errors import Failure
+from omega.secrets import alerts
 from omega.secrets import backup as backup_secrets
 from omega.site import nodes as site_nodes
 
@@ -231,6 +233,18 @@ class Store:
         if not domain or "manager" not in site_nodes.roles(site, name):
             return None
         return core_files.read(str(self.root / "certificates" / f"{domain}.pem"))
+
+    def alert_secrets(self, site: dict[str, Any]) -> dict[str, str]:
+        """
+        Return the secrets of the alert receivers, which only the monitoring node gets.
+
+        :return: the result of `omega.secrets.alerts.read`; ``{"problem": ...}`` if a file is missing or invalid, so
+            that only the state `alerts` fails
+        """
+        try:
+            return alerts.read(self.root / "monitoring", site["monitoring"])
+        except Failure as error:
+            return {"problem": str(error)}
 
     def _authority(self, cluster: str) -> tuple[bytes, bytes]:
         """Return the CA's (certificate, key). The key is never replaced: nodes with different CAs cannot connect."""

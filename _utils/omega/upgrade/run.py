@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -9,6 +10,7 @@ from typing import Any
 
 from omega.consul import servers as consul_servers
 from omega.consul.client import Client, ConsulError, transient_or_denied
+from omega.core import silence
 from omega.core.errors import Failure
 from omega.core.polling import TimedOut, until, until_clear
 from omega.site import nodes as site_nodes
@@ -262,11 +264,20 @@ class RollingUpgrade:
         self.report(f"{step.label}: started ({step.reason})" if step.reason else f"{step.label}: started")
         if step.node and step is node_steps[0]:
             self._begin_node(journal, upgrade, step.node)
+        if step.action in (plan.INSTALL, plan.REBOOT) and not journal.nodes[step.node].get("drained"):
+            self._silence_alerts(step.node)
         actions[step.action](journal, step.node)
         self.report(f"{step.label}: done ({time.monotonic() - started:.0f} s)")
         if step.node and step is node_steps[-1]:
             journal.update(node_finished_at=time.time())
             journal.remove_node(step.node)
+
+    def _silence_alerts(self, name: str) -> None:
+        """Try to silence the alerts about a node. A drained node is silenced by its maintenance."""
+        monitor = site_nodes.monitoring_node(self.site)
+        if monitor:
+            with contextlib.suppress(UpgradeError):
+                self.minions.gather([monitor], "cmd.retcode", silence.command([name]), timeout=POLL_TIMEOUT)
 
     def _begin_node(self, journal: Journal, upgrade: UpgradePlan, name: str) -> None:
         """Wait until the preflight checks pass for a node, then record its boot ID and open ports in the journal."""

@@ -30,7 +30,7 @@ BOOTSTRAP_KEYS = (
     *("network.*", "system.*", "salt.*", "sources.*"),
 )
 # The keys from which the master derives the nodes' secrets.
-SECRET_KEYS = ("nodes.*.roles", "b2.*", "backup.bucket", "ingress.address")
+SECRET_KEYS = ("nodes.*.roles", "b2.*", "backup.bucket", "ingress.address", "monitoring.*")
 
 
 def apply(session: Session, names: Sequence[str]) -> dict[str, states.StateRun]:

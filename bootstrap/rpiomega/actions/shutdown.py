@@ -6,7 +6,9 @@ after the next boot the services are on the same nodes.
 
 from __future__ import annotations
 
-from omega.core import power
+import contextlib
+
+from omega.core import power, silence
 from omega.core.polling import NotYet, TimedOut, until
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.health.status.view import ClusterView, Quorum, compose
@@ -54,12 +56,27 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
         raise ChecksFailed
     if not session.confirm():
         return
+    _silence_alerts(session, remotes, reachable)
     bulk = session.run(reachable, lambda row: power_off(row, remotes[row.name]), all_at_once=True)
     summary = f"{count(len(reachable) - len(bulk.errors), 'node')} off"
     session.say(f"{summary}; not known to be off: {', '.join(unreachable)}" if unreachable else summary)
     bulk.check()
     if unreachable:
         raise ChecksFailed
+
+
+def _silence_alerts(session: Session, remotes: dict[str, Remote], names: list[str]) -> None:
+    """Silence the alerts about nodes until they are back, or warn.
+
+    A monitoring node that is powered off too needs no silence: it starts no alerts for some minutes after its boot.
+    """
+    monitor = session.site.monitoring_node
+    if not monitor or monitor in names:
+        return
+    with contextlib.suppress(SshError):
+        if monitor in remotes and remotes[monitor].run(Remote.as_root(silence.command(names))).returncode == 0:
+            return
+    session.warn(f"warning: cannot silence the alerts on {monitor}")
 
 
 def quorum_problem(view: ClusterView, names: list[str]) -> str:

@@ -42,6 +42,7 @@ SECTIONS = {
         "dashboard": "Show the cluster in a browser.",
         "doctor": "Diagnose hardware, network and software problems.",
         "verify": "Check that the nodes match the site file.",
+        "alerts": "Test the delivery of alerts.",
     },
     "Operate": {
         "apply": "Apply the site file to the cluster.",

@@ -1,0 +1,93 @@
+"""Sends a test alert through Alertmanager on the monitoring node."""
+
+from __future__ import annotations
+
+import collections
+import datetime
+import re
+import time
+from dataclasses import dataclass
+from typing import Any
+
+from omega.core import local_api
+from omega.core.schema import Name
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Step
+
+UNIT = "rpiomega-alertmanager"
+LOG_HINT = f"on the monitoring node: sudo journalctl -u {UNIT}"
+REQUEST_TIMEOUT = 10.0  # seconds
+DELIVERY_TIMEOUT = 60.0  # seconds; Alertmanager abandons a notification after its group_interval, 30 s
+LIFETIME = datetime.timedelta(minutes=5)
+COUNTER = re.compile(r"^alertmanager_(notification\w*)_total\{.*\} (\S+)$", re.MULTILINE)
+# The first attempt is logged with the key `receiver`, and a final error as "RECEIVER/INTEGRATION[0]: ...".
+LOGGED_ERROR = re.compile(r'(?:receiver=(\w+) .*err="|err="(\w+)/\w+\[\d+\]: (?:notify retry [^:]*: )?)(.*)"')
+
+
+@dataclass
+class SendTestAlert(Step[list[Name]]):
+    """Returns the names of the receivers once all have accepted the alert. Fails with the response of any other."""
+
+    step_name = "test_alert"
+    locks = False
+    wait_timeout = DELIVERY_TIMEOUT
+
+    cluster: str
+    address: str = "http://127.0.0.1:9093"  # monitoring.alertmanager in salt/rpiomega/defaults.yaml
+
+    def result(self) -> list[Name]:
+        receivers = [item["name"] for item in self._request("/api/v2/receivers").data if item["name"] != "discard"]
+        before, started = self._counters(), time.time()
+        now = datetime.datetime.now(datetime.timezone.utc)
+        labels = {"alertname": "Test", "cluster": self.cluster, "since": f"{started:.3f}"}
+        annotations = {"summary": "Test alert", "next": "nothing, your alerts work"}
+        alert = {"labels": labels, "annotations": annotations, "endsAt": (now + LIFETIME).isoformat()}
+        self._request("/api/v2/alerts", [alert])
+
+        def delivered() -> tuple[bool, str]:
+            # Alertmanager has no API for the result of a notification: only counters, and its log.
+            counts = self._counters() - before
+            if counts["notification_requests_failed"]:
+                self._raise_logged_errors(started)
+                return False, "a receiver has failed"
+            finished = counts["notification_requests"]
+            return finished >= max(len(receivers), counts["notifications"]), f"{finished} of {len(receivers)}"
+
+        try:
+            self.board.wait("the receivers to accept the alert", delivered, DELIVERY_TIMEOUT, LOG_HINT)
+        finally:
+            # Prevents retries, and a second message when the alert ends.
+            silence = {
+                "matchers": [{"name": name, "value": value, "isRegex": False} for name, value in labels.items()],
+                "startsAt": now.isoformat(),
+                "endsAt": (now + 2 * LIFETIME).isoformat(),
+                "createdBy": "rpiomega",
+                "comment": "The test is over.",
+            }
+            self._request("/api/v2/silences", silence)
+        return receivers
+
+    def _counters(self) -> collections.Counter[str]:
+        """Return the numbers of started `notifications`, and of finished and failed `notification_requests`."""
+        counters: collections.Counter[str] = collections.Counter()
+        for name, value in COUNTER.findall(self._request("/metrics").text):
+            counters[name] += int(float(value))
+        return counters
+
+    def _raise_logged_errors(self, since: float) -> None:
+        """Raise StepError if Alertmanager has logged errors of receivers since a Unix time. The log has no secrets."""
+        log = self.board.shell.run(["journalctl", f"--unit={UNIT}", f"--since=@{since:.6f}", "--output=cat"]).output
+        errors = {first or final: text.replace('\\"', '"') for first, final, text in LOGGED_ERROR.findall(log)}
+        if errors:
+            cause = "; ".join(f"{name} did not accept the alert: {text[:500]}" for name, text in errors.items())
+            hint = "correct its settings, or its file in the master's /etc/rpiomega/secrets/monitoring"
+            raise StepError(cause, f"{hint}; then rpiomega apply")
+
+    def _request(self, path: str, body: Any = None) -> local_api.Response:
+        try:
+            response = local_api.request(self.address, "POST" if body else "GET", path, REQUEST_TIMEOUT, body)
+        except ConnectionError as error:
+            raise StepError(f"Alertmanager does not respond: {error}", "rpiomega apply") from None
+        if response.status != 200:
+            raise StepError(f"Alertmanager refused {path}: {response.message}", LOG_HINT)
+        return response

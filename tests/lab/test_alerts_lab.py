@@ -1,0 +1,166 @@
+"""Alerts on three managers with the household stack and Debian's ntfy server. The tests are steps, in their order.
+
+RPIOMEGA_LAB may name such a cluster on trixie, with backups. It is left healthy, and keeps sending to the ntfy server.
+"""
+
+import contextlib
+import json
+import os
+import time
+import urllib.parse
+import urllib.request
+
+import pytest
+from lab_cluster import Cluster
+
+from omega.core import polling
+from rpiomega import site
+from rpiomega_lab import engine, household, pi, state
+
+pytestmark = pytest.mark.long
+DEADLINE = 180  # seconds for an alert about a node or a service
+HEARTBEAT_INTERVAL = 60
+NTFY_PORT = 2586
+TOPIC = "alerts-k7q2"
+INSTALL_NTFY = f"""
+set -e
+command -v ntfy || apt-get install -qqy --no-install-recommends ntfy
+printf 'listen-http: ":{NTFY_PORT}"\\nvisitor-request-limit-burst: 100000\\n' > /etc/ntfy/server.yml
+systemctl enable ntfy; systemctl restart ntfy
+"""
+FILL_DISK = "mkdir -p /mnt/full; mount -t tmpfs -o size=1m tmpfs /mnt/full; fallocate -l 1000k /mnt/full/file"
+KEY_FILE = "/etc/rpiomega/backup/aws"
+BREAK_KEY = f"sed -i.good '/^aws_access_key_id/s/$/0/' {KEY_FILE}; systemctl start --no-block rpiomega-backup"
+UPDATE_DATABASE = "docker service update --detach --constraint-{} node.labels.nowhere==true household_db"
+
+
+class MonitoredCluster(Cluster):
+    """`monitor` sends the alerts, `receiver` runs ntfy, and `victim` is the third node, which has no database."""
+
+    def assign_nodes(self):
+        self.monitor = site.load(self.lab.site_file).monitoring_node or self.master
+        database = self.node_of("db")
+        self.victim, self.receiver = sorted(self.others(self.monitor), key=lambda node: node == database)
+        self.ntfy = f"http://{self.lab.node_address(self.receiver)}:{NTFY_PORT}"
+        self.seen = set()
+
+    def set_secret(self, name, url):
+        self.on(self.master, f"echo {url} | install -D -m 600 /dev/stdin /etc/rpiomega/secrets/monitoring/{name}")
+
+    def messages(self, topic=TOPIC):
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"{self.ntfy}/{topic}/json?poll=1", timeout=60) as response:
+            return [json.loads(line) for line in response]
+
+    def take_messages(self, count=0):
+        """Wait for `count` new messages; return all new messages."""
+
+        def new():
+            return [message for message in self.messages() if message["id"] not in self.seen]
+
+        with contextlib.suppress(polling.TimedOut):
+            polling.until(lambda: len(new()) >= count, self.lab.timeout(2 * DEADLINE), pause=3)
+        messages = new()
+        self.seen |= {message["id"] for message in messages}
+        print(*messages, sep="\n")
+        return messages
+
+    def query(self, expression):
+        """Return the series of a PromQL expression."""
+        url = f"http://127.0.0.1:9090/api/v1/query?query={urllib.parse.quote(expression)}"
+        return json.loads(self.on(self.monitor, f"curl -fsS '{url}'"))["data"]["result"]
+
+    def wait_for_query(self, expression, timeout):
+        polling.until(lambda: self.query(expression), self.lab.timeout(timeout), expression, engine.LabError, pause=5)
+
+    @contextlib.contextmanager
+    def powered_off(self, node):
+        container = pi.find(engine.connect(), self.lab, node)
+        pi.kill(container)
+        try:
+            yield
+        finally:
+            container.start()
+            pi.wait_booted(self.lab, node, container)
+            pi.wait_login(self.lab, node)
+
+
+@pytest.fixture(scope="module")
+def cluster(make_lab):
+    if name := os.environ.get("RPIOMEGA_LAB"):
+        cluster = MonitoredCluster(state.existing(name))
+    else:
+        cluster = MonitoredCluster(make_lab("alertslab", 3, b2=True, ingress=True, release="trixie")).set_up()
+        cluster.deploy()
+    cluster.assign_nodes()
+    cluster.on(cluster.receiver, INSTALL_NTFY, timeout=300)
+    cluster.set_secret("ntfy-url", f"{cluster.ntfy}/{TOPIC}/wrong/path")
+    cluster.set_secret("heartbeat-url", f"{cluster.ntfy}/heartbeat")
+    cluster.edit_site(monitoring={"alerts": {"ntfy": "ntfy-url"}, "heartbeat": "heartbeat-url"})
+    assert TOPIC not in cluster.must("apply")
+    return cluster
+
+
+def test_a_wrong_url_fails_the_test_alert_and_the_right_url_delivers_it(cluster):
+    try:
+        done = cluster.rpiomega("alerts", "test")
+    finally:
+        cluster.set_secret("ntfy-url", f"{cluster.ntfy}/{TOPIC}")
+        cluster.on(cluster.monitor, "salt-call --retcode-passthrough state.sls alerts", timeout=300)
+    assert (done.returncode, "page not found" in done.stderr) == (1, True)
+    assert TOPIC not in done.stderr + cluster.on(cluster.monitor, "journalctl -u rpiomega-alertmanager")
+    assert cluster.on(cluster.master, f"grep -rls {TOPIC} /var/cache/salt/master/jobs /var/log/salt || true") == ""
+    cluster.must("alerts", "test")
+    assert [message["title"] for message in cluster.take_messages(1)] == ["Test alert"]
+
+
+def test_each_fault_is_one_message_and_one_recovery(cluster):
+    node, victim = cluster.receiver, cluster.victim
+    cluster.wait_for_query("absent(cluster:starting or node:unsettled)", 900)
+    with contextlib.ExitStack() as repairs:
+        repairs.callback(cluster.must, "backup", "now", node)
+        repairs.callback(cluster.on, node, f"mv {KEY_FILE}.good {KEY_FILE}")
+        cluster.on(node, BREAK_KEY)
+        repairs.callback(cluster.on, node, "umount /mnt/full; rmdir /mnt/full")
+        cluster.on(node, FILL_DISK)
+        repairs.callback(cluster.on, node, UPDATE_DATABASE.format("rm"))
+        started = time.time()
+        cluster.on(node, UPDATE_DATABASE.format("add"))
+        repairs.enter_context(cluster.powered_off(victim))
+        alerts = cluster.take_messages(4)
+        cluster.on(cluster.monitor, "systemctl restart rpiomega-prometheus rpiomega-alertmanager")
+    recoveries = cluster.take_messages(4)
+    subjects = {"backup": node, "disk": node, "household_db": "household_db", victim: victim}
+    assert len(alerts) == len(subjects)
+    for word, subject in subjects.items():
+        (alert,) = [message for message in alerts if word in message["title"]]
+        assert subject in alert["title"]
+        assert subject in alert["message"].partition("rpiomega ")[2]
+        if word == subject:
+            assert alert["time"] - started < cluster.lab.timeout(DEADLINE)
+    assert sorted(each["title"] for each in recoveries) == sorted(f"Resolved: {each['title']}" for each in alerts)
+
+
+def test_a_maintenance_sends_nothing(cluster):
+    try:
+        cluster.must("maintenance", cluster.victim, "--stop")
+        with cluster.powered_off(cluster.victim):
+            cluster.wait_for_query("count_over_time(alert:NodeDown:condition[150s]) >= 9", 2 * DEADLINE)
+    finally:
+        cluster.must("maintenance", cluster.victim, "--end")
+    cluster.wait_healthy()
+    assert cluster.take_messages() == []
+
+
+def test_the_heartbeat_stops_with_the_monitoring_node_and_its_return_sends_nothing(cluster):
+    def silent_for():
+        return time.time() - cluster.messages("heartbeat")[-1]["time"]
+
+    assert silent_for() < 2 * HEARTBEAT_INTERVAL
+    with cluster.powered_off(cluster.monitor):
+        polling.until(lambda: silent_for() > 2 * HEARTBEAT_INTERVAL, DEADLINE, "the heartbeat to stop", pause=3)
+    cluster.wait("the heartbeat to resume", lambda: silent_for() < HEARTBEAT_INTERVAL, DEADLINE)
+    cluster.wait_healthy()
+    household.check(cluster.lab)
+    assert cluster.query("ALERTS{alertname!='Heartbeat'}") == []
+    assert cluster.take_messages() == []

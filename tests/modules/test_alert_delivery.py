@@ -1,0 +1,107 @@
+"""The state `alerts` and `rpiomega alerts test`, with a real Alertmanager that reads the rendered configuration."""
+
+import contextlib
+import http.server
+import json
+import os
+import socket
+import subprocess
+import threading
+
+import pytest
+from alerts_minion import Minion, alertmanager_command
+
+from omega.core import local_api
+from omega.core.polling import until
+from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
+from rpiomega.node.shell import Result
+from rpiomega.node.steps.alerts import SendTestAlert
+
+SECRET = "s3cret-t0pic"
+EMAIL = {"to": "me@example.org", "server": "127.0.0.1", "port": 1, "user": "me", "password": "smtp"}
+
+
+class Receiver(http.server.BaseHTTPRequestHandler):
+    """Accepts the paths below /ok. The response to any other quotes the path, as that of Express does."""
+
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.requests.append((self.path.split("/")[2], body["commonLabels"]["alertname"]))
+        self.send_response(200 if self.path.startswith("/ok/") else 404)
+        self.end_headers()
+        self.wfile.write(f"no such topic: {self.path.partition('?')[0]}".encode())
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture
+def receiver():
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
+        server.requests, server.url = [], f"http://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def alertmanager(tmp_path, machine_grains, monkeypatch):
+    """`alertmanager(monitoring, secrets)` starts Alertmanager as its unit does, and returns the step that tests it."""
+    log = tmp_path / "journal"
+
+    def start(monitoring, secrets):
+        minion = Minion(tmp_path, machine_grains, monitoring, secrets)
+        assert SECRET not in json.dumps(minion.chunks)
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            listen = f"127.0.0.1:{free.getsockname()[1]}"
+        command = [*alertmanager_command(), f"--config.file={minion.write('alertmanager.yml')}"]
+        command += [f"--web.listen-address={listen}", "--cluster.listen-address=", f"--storage.path={tmp_path}"]
+        redact = ["sed", "-uEf", minion.write("redact.sed")]
+        sed = stack.enter_context(
+            subprocess.Popen(redact, stdin=subprocess.PIPE, stdout=stack.enter_context(log.open("w")))
+        )
+        stack.callback(stack.enter_context(subprocess.Popen(command, stderr=sed.stdin)).terminate)
+        until(lambda: local_api.request(f"http://{listen}", "GET", "/-/ready", 5), 30, retry_on=ConnectionError)
+        board = Board()
+        monkeypatch.setattr(board.shell, "run", lambda _journalctl: Result(0, log.read_text()))
+        return SendTestAlert("omega", f"http://{listen}").on(board)
+
+    with contextlib.ExitStack() as stack:
+        yield start
+    assert SECRET not in log.read_text()
+
+
+def test_each_receiver_gets_the_test_alert_once(alertmanager, receiver):
+    secrets = {name: f"{receiver.url}/ok/{name}/{SECRET}" for name in ("ntfy", "webhook", "heartbeat")}
+    step = alertmanager({"alerts": {"ntfy": "a", "webhook": "b"}, "heartbeat": "c"}, secrets)
+    assert sorted(step.result()) == sorted(secrets)
+    assert sorted(receiver.requests) == [(name, "Test") for name in sorted(secrets)]
+    assert local_api.request(step.address, "GET", "/api/v2/alerts?silenced=false", 5).data == []
+
+
+@pytest.mark.parametrize(("url", "response"), [("{}/wrong/x", "no such topic"), ("http://127.0.0.1:1", "refused")])
+def test_a_wrong_url_fails_with_the_response_and_without_the_url(alertmanager, receiver, url, response):
+    secrets = {"ntfy": f"{url.format(receiver.url)}/{SECRET}?auth={SECRET}", "webhook": f"{receiver.url}/ok/webhook"}
+    with pytest.raises(StepError, match=f"^ntfy .*{response}") as raised:
+        alertmanager({"alerts": {"ntfy": "a", "webhook": "b"}}, secrets).result()
+    assert SECRET not in str(raised.value)
+
+
+def test_alertmanager_accepts_the_settings_of_email_and_telegram(alertmanager):
+    alerts = {"email": EMAIL, "telegram": {"token": "bot", "chat": -100123}}
+    step = alertmanager({"alerts": alerts}, {"email": f'{SECRET}: "#', "telegram": f"1:{SECRET}"})
+    receivers = local_api.request(step.address, "GET", "/api/v2/receivers", 5).data
+    assert {"email", "telegram"} < {each["name"] for each in receivers}
+
+
+def test_an_unusable_secret_fails_the_state_and_changes_nothing(tmp_path, machine_grains):
+    (chunk,) = Minion(tmp_path, machine_grains, {"heartbeat": "url"}, {"problem": "url: missing"}).chunks
+    assert (chunk["fun"], chunk["comment"]) == ("fail_without_changes", "url: missing")
+
+
+@pytest.mark.parametrize("monitoring", [{}, {"node": "pi2", "heartbeat": "url"}])
+def test_a_node_that_no_longer_sends_alerts_removes_alertmanager(tmp_path, machine_grains, monkeypatch, monitoring):
+    isdir = os.path.isdir
+    monkeypatch.setattr(os.path, "isdir", lambda path: path == "/etc/rpiomega/alerts" or isdir(path))
+    assert {chunk["__sls__"] for chunk in Minion(tmp_path, machine_grains, monitoring, None).chunks} == {"alerts.clean"}
