@@ -64,7 +64,10 @@ class History:
             value = [None, *(value for (start, end), value in changes if start <= minute < end)][-1]
             if any(node == name and start <= minute < end for name, start, end in self.outages):
                 value = 0 if metric == "up" else None
-            values.append("stale" if value is None or self.gap[0] <= minute < self.gap[1] else str(value))
+            if self.gap[0] <= minute < self.gap[1]:
+                values.append("_")  # Prometheus is off, and marks nothing as stale
+            else:
+                values.append("stale" if value is None else str(value))
         labels = {"job": "node", "node": node, "role": "manager" if node in MANAGERS else "worker", **dict(labels)}
         return {"series": metric + selector(labels), "values": " ".join(values)}
 
