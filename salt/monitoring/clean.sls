@@ -22,6 +22,7 @@ monitoring.clean.files:
       - {{ omega.monitoring.collector_dir }}
     - require:
       - service: monitoring.clean.exporter
+      - file: monitoring.clean.package
       - sls: monitoring.prometheus_clean
   cmd.run:
     - name: systemctl daemon-reload && systemctl try-restart rpiomega-consul-health

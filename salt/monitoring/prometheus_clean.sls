@@ -21,6 +21,7 @@ monitoring.prometheus_clean.files:
       - {{ omega.monitoring.config_dir }}/prometheus.yml
     - require:
       - service: monitoring.prometheus_clean.units
+      - file: monitoring.prometheus_clean.package
   module.run:
     - service.systemctl_reload: []
     - onchanges:
