@@ -17,7 +17,6 @@ monitoring.clean.files:
   file.absent:
     - names:
       - /etc/systemd/system/rpiomega-node-exporter.service
-      - {{ omega.monitoring.text_dir }}/rpiomega.prom
       - {{ omega.monitoring.config_dir }}
       - {{ omega.monitoring.collector_dir }}
     - require:
@@ -28,3 +27,9 @@ monitoring.clean.files:
     - name: systemctl daemon-reload && systemctl try-restart rpiomega-consul-health
     - onchanges:
       - file: monitoring.clean.files
+
+monitoring.clean.metrics:
+  file.absent:
+    - name: {{ omega.monitoring.text_dir }}/rpiomega.prom
+    - require:
+      - cmd: monitoring.clean.files
