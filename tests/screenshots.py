@@ -18,8 +18,8 @@ from tests.lab import browser
 IMAGES = Path(__file__).resolve().parents[1] / "docs" / "images"
 WIDTH = 1100  # pixels
 COLOUR_SCHEMES = {"dark": 0, "light": 1}  # Blink's PreferredColorScheme
-TERMINAL = "116x30"
-COMMANDS = ("rpiomega deploy", "rpiomega ps", "rpiomega status")
+TERMINAL = "140x32"  # `status` needs this width with backups
+COMMANDS = ("rpiomega deploy", "rpiomega ps db", "rpiomega status")
 TYPIST = r"""
 set -e
 for command in "$@"; do
@@ -39,7 +39,7 @@ def screenshot_dashboard(folder, environment):
     subprocess.run(["rpiomega", "dashboard", "--export", page], env=environment, check=True)
     height = browser.measure(page, folder, WIDTH)["height"]
     for name, scheme in COLOUR_SCHEMES.items():
-        options = [f"--window-size={WIDTH},{height}", "--force-device-scale-factor=2", "--hide-scrollbars"]
+        options = [f"--window-size={WIDTH},{height}", "--force-device-scale-factor=1.5", "--hide-scrollbars"]
         options += [f"--blink-settings=preferredColorScheme={scheme}", f"--screenshot={IMAGES}/dashboard-{name}.png"]
         browser.load(page.as_uri(), folder, *options)
 
