@@ -110,13 +110,14 @@ def test_a_wrong_url_fails_the_test_alert_and_the_right_url_delivers_it(cluster)
     assert (done.returncode, "page not found" in done.stderr) == (1, True)
     assert TOPIC not in done.stderr + cluster.on(cluster.monitor, "journalctl -u rpiomega-alertmanager")
     assert cluster.on(cluster.master, f"grep -rls {TOPIC} /var/cache/salt/master/jobs /var/log/salt || true") == ""
+    cluster.wait_for_query("absent(cluster:starting or node:unsettled or ALERTS{alertname!='Heartbeat'})", 900)
+    cluster.take_messages()
     cluster.must("alerts", "test")
     assert [message["title"] for message in cluster.take_messages(1)] == ["Test alert"]
 
 
 def test_each_fault_is_one_message_and_one_recovery(cluster):
     node, victim = cluster.receiver, cluster.victim
-    cluster.wait_for_query("absent(cluster:starting or node:unsettled)", 900)
     with contextlib.ExitStack() as repairs:
         repairs.callback(cluster.must, "backup", "now", node)
         repairs.callback(cluster.on, node, f"mv {KEY_FILE}.good {KEY_FILE}")

@@ -77,7 +77,8 @@ class SendTestAlert(Step[list[Name]]):
     def _raise_logged_errors(self, since: float) -> None:
         """Raise StepError if Alertmanager has logged errors of receivers since a Unix time. The log has no secrets."""
         log = self.board.shell.run(["journalctl", f"--unit={UNIT}", f"--since=@{since:.6f}", "--output=cat"]).output
-        errors = {first or final: text.replace('\\"', '"') for first, final, text in LOGGED_ERROR.findall(log)}
+        unescaped = log.replace('\\"', '"').replace("\\n", " ")
+        errors = {first or final: text.strip() for first, final, text in LOGGED_ERROR.findall(unescaped)}
         if errors:
             cause = "; ".join(f"{name} did not accept the alert: {text[:500]}" for name, text in errors.items())
             hint = "correct its settings, or its file in the master's /etc/rpiomega/secrets/monitoring"
