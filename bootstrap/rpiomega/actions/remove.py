@@ -291,7 +291,7 @@ class Removal:
         assert self._node
         for function in ("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup"):
             self._node.call(function, detach=True)
-        self._run_states("state.apply", mods="monitoring.clean,firewall.clean", queue=states.QUEUE)
+        self._run_states("state.apply", mods="alerts.clean,monitoring.clean,firewall.clean", queue=states.QUEUE)
         # Last: a resumed run skips this phase if the minion does not respond.
         for function in ("service.disable", "service.stop"):
             if self._node.call(function, name="salt-minion") is not True:
