@@ -52,7 +52,7 @@ def skip_after_a_failed_step(request, failures_before):
 
 
 def test_set_up(cluster):
-    cluster.edit_site(backup={"bucket": BUCKET}, docker={"version": OLDER})
+    cluster.edit_site(backup={"bucket": BUCKET}, docker={"version": OLDER}, monitoring={"node": cluster.names[1]})
     cluster.must("bootstrap")
     assert remote.run_everywhere(cluster.lab, "hostname") == {name: name for name in cluster.names}
 
@@ -195,13 +195,12 @@ def test_power_cut_of_the_databases_node(cluster, docker, tmp_path):
         cluster.wait(f"the swarm to report {node} as down", outage_is_detected, 2 * POWER_CUT)
         status = cluster.rpiomega("status", "--json")
         sections = dashboard(cluster, tmp_path)
-        assert (
-            sum(bool(cluster.on(other, f"ip address show to {cluster.lab.address(ingress.HOST)}")) for other in others)
-            == 1
-        )
+        show_address = f"ip address show to {cluster.lab.address(ingress.HOST)}"
+        holders = [other for other in others if cluster.on(other, show_address)]
     finally:
         board.start()
         pi.wait_booted(cluster.lab, node, board)
+    assert len(holders) == 1
     assert status.returncode == 1
     findings = json.loads(status.stdout)["findings"]
     assert any("household_db" in finding["message"] for finding in findings), findings
