@@ -107,7 +107,7 @@ def _monitoring_goals(results: dict) -> list[tuple[str, float, str, str, float]]
     return [
         ("Memory of monitoring on a node", memory.get("Other node", MISSING), "MB", "at most", 25),
         ("Memory of monitoring on the monitoring node", memory.get("Monitoring node", MISSING), "MB", "at most", 120),
-        ("Writes of monitoring in a day, for five nodes", data.get("written", MISSING), "MB", "at most", 100),
+        ("Daily writes for five nodes, without ext4's journal", data.get("written", MISSING), "MB", "at most", 100),
         ("`rpiomega dashboard --export`, against `rpiomega status`", dashboard, "times as long", "at most", 1.2),
     ]
 
