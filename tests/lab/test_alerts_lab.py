@@ -28,10 +28,15 @@ command -v ntfy || apt-get install -qqy --no-install-recommends ntfy
 printf 'listen-http: ":{NTFY_PORT}"\\nvisitor-request-limit-burst: 100000\\n' > /etc/ntfy/server.yml
 systemctl enable ntfy; systemctl restart ntfy
 """
-FILL_DISK = "mkdir -p /mnt/full; mount -t tmpfs -o size=1m tmpfs /mnt/full; fallocate -l 1000k /mnt/full/file"
+# In a container, a new mount does not propagate to the namespace of a running unit.
+FILL_DISK = """
+mkdir -p /mnt/full; mount -t tmpfs -o size=1m tmpfs /mnt/full; fallocate -l 1000k /mnt/full/file
+systemctl restart rpiomega-node-exporter
+"""
 KEY_FILE = "/etc/rpiomega/backup/aws"
 BREAK_KEY = f"sed -i.good '/^aws_access_key_id/s/$/0/' {KEY_FILE}; systemctl start --no-block rpiomega-backup"
-UPDATE_DATABASE = "docker service update --detach --constraint-{} node.labels.nowhere==true household_db"
+# No node can run the new task. A service that is scaled to 0 would not be down.
+STOP_DATABASE = "docker service update --detach --reserve-memory 100T household_db"
 
 
 class MonitoredCluster(Cluster):
@@ -116,41 +121,46 @@ def test_a_wrong_url_fails_the_test_alert_and_the_right_url_delivers_it(cluster)
     assert [message["title"] for message in cluster.take_messages(1)] == ["Test alert"]
 
 
-def test_each_fault_is_one_message_and_one_recovery(cluster):
-    node, victim = cluster.receiver, cluster.victim
-    with contextlib.ExitStack() as repairs:
-        repairs.callback(cluster.must, "backup", "now", node)
-        repairs.callback(cluster.on, node, f"mv {KEY_FILE}.good {KEY_FILE}")
-        cluster.on(node, BREAK_KEY)
-        repairs.callback(cluster.on, node, "umount /mnt/full; rmdir /mnt/full")
-        cluster.on(node, FILL_DISK)
-        repairs.callback(cluster.on, node, UPDATE_DATABASE.format("rm"))
-        started = time.time()
-        cluster.on(node, UPDATE_DATABASE.format("add"))
-        repairs.enter_context(cluster.powered_off(victim))
-        alerts = cluster.take_messages(4)
-        cluster.on(cluster.monitor, "systemctl restart rpiomega-prometheus rpiomega-alertmanager")
-    recoveries = cluster.take_messages(4)
-    subjects = {"backup": node, "disk": node, "household_db": "household_db", victim: victim}
+def assert_one_message_each(alerts, recoveries, subjects):
+    """`subjects`: a word of each expected alert's title -> the node or service that the alert and its command name."""
     assert len(alerts) == len(subjects)
     for word, subject in subjects.items():
         (alert,) = [message for message in alerts if word in message["title"]]
         assert subject in alert["title"]
         assert subject in alert["message"].partition("rpiomega ")[2]
-        if word == subject:
-            assert alert["time"] - started < cluster.lab.timeout(DEADLINE)
     assert sorted(each["title"] for each in recoveries) == sorted(f"Resolved: {each['title']}" for each in alerts)
 
 
-def test_a_maintenance_sends_nothing(cluster):
-    try:
-        cluster.must("maintenance", cluster.victim, "--stop")
-        with cluster.powered_off(cluster.victim):
-            cluster.wait_for_query("count_over_time(alert:NodeDown:condition[150s]) >= 9", 2 * DEADLINE)
-    finally:
-        cluster.must("maintenance", cluster.victim, "--end")
+def test_a_dead_node_and_a_broken_backup_key_are_one_message_and_one_recovery_each(cluster):
+    node, victim = cluster.receiver, cluster.victim
+    with contextlib.ExitStack() as repairs:
+        repairs.callback(cluster.must, "backup", "now", node)
+        repairs.callback(cluster.on, node, f"mv {KEY_FILE}.good {KEY_FILE}")
+        cluster.on(node, BREAK_KEY)
+        started = time.time()
+        repairs.enter_context(cluster.powered_off(victim))
+        alerts = cluster.take_messages(2)
+        cluster.on(cluster.monitor, "systemctl restart rpiomega-prometheus rpiomega-alertmanager")
+    assert_one_message_each(alerts, cluster.take_messages(2), {"backup": node, victim: victim})
+    assert all(alert["time"] - started < cluster.lab.timeout(DEADLINE) for alert in alerts if victim in alert["title"])
+
+
+def test_a_maintenance_sends_nothing_but_a_stopped_database_and_a_full_disk_do(cluster):
+    node, victim = cluster.receiver, cluster.victim
+    with contextlib.ExitStack() as repairs:
+        repairs.callback(cluster.must, "maintenance", victim, "--end")
+        cluster.must("maintenance", victim, "--stop")
+        repairs.enter_context(cluster.powered_off(victim))
+        repairs.callback(cluster.on, node, "umount /mnt/full; rmdir /mnt/full")
+        cluster.on(node, FILL_DISK)
+        started = time.time()
+        cluster.wait("the update of the database", lambda: cluster.on(node, STOP_DATABASE))
+        repairs.callback(cluster.on, node, "docker service rollback --detach household_db")
+        alerts = cluster.take_messages(2)
+        cluster.wait_for_query("count_over_time(alert:NodeDown:condition[2m]) >= 8", DEADLINE)
+    assert_one_message_each(alerts, cluster.take_messages(2), {"disk": node, "household_db": "household_db"})
+    assert all(alert["time"] - started < cluster.lab.timeout(DEADLINE) for alert in alerts if "_db" in alert["title"])
     cluster.wait_healthy()
-    assert cluster.take_messages() == []
 
 
 def test_the_heartbeat_stops_with_the_monitoring_node_and_its_return_sends_nothing(cluster):
