@@ -111,7 +111,6 @@ def test_a_wrong_url_fails_the_test_alert_and_the_right_url_delivers_it(cluster)
         done = cluster.rpiomega("alerts", "test")
     finally:
         cluster.set_secret("ntfy-url", f"{cluster.ntfy}/{TOPIC}")
-        cluster.on(cluster.monitor, "salt-call --retcode-passthrough state.sls alerts", timeout=300)
     assert (done.returncode, "page not found" in done.stderr) == (1, True)
     assert TOPIC not in done.stderr + cluster.on(cluster.monitor, "journalctl -u rpiomega-alertmanager")
     assert cluster.on(cluster.master, f"grep -rls {TOPIC} /var/cache/salt/master/jobs /var/log/salt || true") == ""

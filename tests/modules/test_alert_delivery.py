@@ -23,14 +23,14 @@ EMAIL = {"to": "me@example.org", "server": "127.0.0.1", "port": 1, "user": "me",
 
 
 class Receiver(http.server.BaseHTTPRequestHandler):
-    """Accepts the paths below /ok. The response to any other quotes the path, as that of Express does."""
+    """Accepts the paths below /ok. The response to any other quotes the path and query, as that of Express does."""
 
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.requests.append((self.path.split("/")[2], body["commonLabels"]["alertname"]))
         self.send_response(200 if self.path.startswith("/ok/") else 404)
         self.end_headers()
-        self.wfile.write(f"no such topic: {self.path.partition('?')[0]}".encode())
+        self.wfile.write(f"no such topic: {self.path.partition('&template')[0]}".encode())
 
     def log_message(self, *_):
         pass

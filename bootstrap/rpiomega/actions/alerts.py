@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from rpiomega.errors import BadInput, about_node
+from rpiomega.actions import states
+from rpiomega.errors import BadInput, Refused, about_node
 from rpiomega.node.steps.alerts import SendTestAlert
 from rpiomega.remote.session import Session
 
@@ -10,11 +11,22 @@ from rpiomega.remote.session import Session
 def send_test_alert(session: Session) -> list[str]:
     """Send an alert through Alertmanager on the monitoring node; return the receivers, all of which have accepted it.
 
+    The state `alerts` is applied first: otherwise, a secret file that was edited since the last apply would not be
+    tested.
+
     :raises BadInput: the site file has no receiver
-    :raises NodeError: Alertmanager does not run, or a receiver has failed
+    :raises Refused: ``not_applied``: the master's site file lacks a receiver
+    :raises NodeError: the state or a receiver has failed
     """
     site = session.site
-    if not (site.monitoring.heartbeat or any(site.monitoring.alerts.model_dump().values())):
+    settings = {**site.monitoring.alerts.model_dump(), "heartbeat": site.monitoring.heartbeat}
+    configured = {name for name, value in settings.items() if value}
+    if not configured:
         raise BadInput(f"{session.site_file} has no receiver in monitoring.alerts", "see docs/how-to/monitoring.md")
     with about_node(site.monitoring_node):
-        return session.node(site.monitoring_node).step(SendTestAlert(site.cluster))
+        node = session.node(site.monitoring_node)
+        states.apply_states(node, ["alerts"])
+        receivers = node.step(SendTestAlert(site.cluster))
+    if untested := ", ".join(sorted(configured.difference(receivers))):
+        raise Refused("not_applied", f"the cluster does not have the receiver {untested} yet", "rpiomega apply")
+    return receivers
