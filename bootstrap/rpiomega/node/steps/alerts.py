@@ -82,7 +82,7 @@ class SendTestAlert(Step[list[Name]]):
         if errors:
             cause = "; ".join(f"{name} did not accept the alert: {text[:500]}" for name, text in errors.items())
             hint = "correct its settings, or its file in the master's /etc/rpiomega/secrets/monitoring"
-            raise StepError(cause, f"{hint}; then rpiomega apply")
+            raise StepError(cause, f"{hint}; after an edit of the site file, rpiomega apply")
 
     def _request(self, path: str, body: Any = None) -> local_api.Response:
         try:
