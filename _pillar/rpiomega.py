@@ -69,24 +69,17 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         raise SaltRenderError(f"{minion_id} was evicted: connect a blank board, and run `rpiomega replace {minion_id}`")
     store = secrets_store.Store(secrets)
     node_secrets = {"consul": store.consul_for(site, minion_id)}
-    account = store.b2_for(site, minion_id)
-    if account:
-        node_secrets["b2"] = account
-    backup = store.backup_for(site, minion_id)
-    if backup:
-        node_secrets["backup"] = backup
+    optional = {
+        "b2": store.b2_for(site, minion_id),
+        "backup": store.backup_for(site, minion_id),
+        "local_ca": store.local_ca_for(site, minion_id),
+        "images": store.images_for(site, minion_id),
+        "acme": store.acme_for(site, minion_id),
+    }
+    node_secrets.update({key: value for key, value in optional.items() if value})
     # The master has the files anyway, and needs the names for a restore.
     if {"master", "manager"} & set(site_nodes.roles(site, minion_id)) and (records := stack_record.read_all(secrets)):
         node_secrets["stacks"] = records
-    local_ca = store.local_ca_for(site, minion_id)
-    if local_ca:
-        node_secrets["local_ca"] = local_ca
-    images = store.images_for(site, minion_id)
-    if images:
-        node_secrets["images"] = images
-    certificate = store.acme_for(site, minion_id)
-    if certificate:
-        node_secrets["acme"] = certificate
     if site_nodes.monitoring_node(site) == minion_id:
         node_secrets["alerts"] = store.alert_secrets(site)
     if site_nodes.master(site) == minion_id:

@@ -119,7 +119,7 @@ def test_a_plot_has_a_gap_where_a_node_was_off():
 def test_absurd_numbers_from_a_node_do_not_break_the_page():
     reported, huge = data.facts(), float(schema.MAX_NUMBER)
     reported["pi-4"]["usage"] = {"celsius": -huge, "load": huge, "cores": 0, "memory_total": 0, "memory_available": -1}
-    history = History(-1, {"Load": {"pi-4": [huge, -huge, 0.0] * 100, "pi-3": [-1.0, -1.0], "stranger": [1.0, 2.0]}})
+    history = History(-1, {"Load": {"pi-4": [huge, -huge, 0.0] * 100, "pi-3": [-1.0, -1.0], "unknown": [1.0, 2.0]}})
     html = page.render(dataclasses.replace(data.snapshot(reported=reported), history=history), live=False)
     assert html.count(PLOT) == 2
     assert gauges.plot([9.0] + [1.0] * gauges.READ_HISTORY.points, 10).maximum == 1

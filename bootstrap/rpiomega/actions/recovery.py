@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import built_images, consul_agent, layout
+from rpiomega.actions import build
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.backup_access import lend_access
 from rpiomega.actions.states import StateRun, apply_states
@@ -61,14 +62,13 @@ class Recovery:
         return NodePhase("Restore folders and volumes", names, self._restore_data, done=self._has_data)
 
     def start_registry(self, files: Sequence[MasterFile]) -> list[NodePhase]:
-        """Return the phase that starts the registry for built images, if the lost master's `files` show that it had
-        one.
+        """Return the phase that starts the registry for built images, if the lost master's `files` enable it.
 
         It precedes the highstate, in which each manager asks the registry whether a stack's images exist.
         """
         if not any(item.path == f"{layout.SECRETS}/{built_images.ENABLED}" for item in files):
             return []
-        master, states = self.session.site.master.name, ["docker", "firewall", "images"]
+        master, states = self.session.site.master.name, ["docker", *build.STATES]
         return [NodePhase("Start the registry for built images", [master], lambda row: self.apply(row, states))]
 
     def wait_for_services(self, manager: Callable[[], str]) -> Phase:

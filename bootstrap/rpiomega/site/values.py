@@ -170,21 +170,22 @@ LocalFile = _string(
 Architecture = Literal["amd64", "arm64", "armhf"]  # as `dpkg --print-architecture` prints it
 # Pydantic inserts these markers into the location of an error: for an invalid mapping key, and for a union's member.
 LOCATION_MARKERS = ("[key]", "[single]", "[mapping]")
+_SECRET_FILE = r"[A-Za-z0-9_][A-Za-z0-9._-]*"  # in a directory of the master's secrets
 # Sensitive: a pasted account key must not reach error messages or the master's job cache.
 AccountFile = _string(
-    r"[A-Za-z0-9_][A-Za-z0-9._-]*",
+    _SECRET_FILE,
     "a file name",
     "name a file in the master's /etc/rpiomega/secrets/b2; never put the key itself here (docs/reference/states.md)",
     sensitive=True,
 )
 AcmeFile = _string(
-    r"|[A-Za-z0-9_][A-Za-z0-9._-]*",
+    f"|{_SECRET_FILE}",
     "a file name",
     "name a file in the master's /etc/rpiomega/secrets/acme; never put the token itself here (docs/how-to/ingress.md)",
     sensitive=True,
 )
 MonitoringFile = _string(
-    r"|[A-Za-z0-9_][A-Za-z0-9._-]*",
+    f"|{_SECRET_FILE}",
     "a file name",
     "name a file in the master's /etc/rpiomega/secrets/monitoring; never put the URL, password or token itself here "
     "(docs/how-to/monitoring.md)",
