@@ -9,6 +9,7 @@ from omega.core import routes
 from omega.core.dockerd import STACK_NAME
 from omega.swarm.api import SwarmError
 from omega.swarm.stack import check
+from omega.swarm.stack.proxy import Mutation
 from omega.swarm.stack.routing import NETWORK, SERVICE, Routing
 
 SITE = {"nodes": {"pi1": {}}, "ingress": {"address": "192.168.1.20"}}
@@ -133,11 +134,22 @@ def test_a_route_that_cannot_work_is_refused(routing, labels, network):
     ],
 )
 def test_a_port_of_the_ingress_is_available_only_on_workers(mode, constraint, is_refused):
-    def publishing(name, mode):
-        task = {"ContainerSpec": {"Image": "proxy"}, "Placement": {"Constraints": [constraint]}}
-        ports = [{"PublishedPort": 443, "TargetPort": 443, "PublishMode": mode}]
-        return {"Name": name, "TaskTemplate": task, "EndpointSpec": {"Ports": ports}}
+    traefik = publishing(SERVICE, "host", constraint)
+    assert bool(problems_of_creating(publishing("shop_web", mode, constraint), traefik)) == is_refused
 
-    creation = SimpleNamespace(kind="services", verb="create", body=publishing("shop_web", mode))
-    traefik = {"ID": "1", "Spec": publishing(SERVICE, "host")}
-    assert bool(check.problems([creation], [traefik], SimpleNamespace(folder="/stack"))) == is_refused
+
+@pytest.mark.parametrize(("name", "mode"), [(SERVICE, "host"), ("shop_web", "ingress")])
+def test_a_service_that_another_manager_created_during_the_dry_run_does_not_conflict_with_itself(name, mode):
+    service = publishing(name, mode, "node.role == manager")
+    assert problems_of_creating(service, service) == []
+
+
+def publishing(name, mode, constraint):
+    task = {"ContainerSpec": {"Image": "proxy"}, "Placement": {"Constraints": [constraint]}}
+    ports = [{"PublishedPort": 443, "TargetPort": 443, "PublishMode": mode}]
+    return {"Name": name, "TaskTemplate": task, "EndpointSpec": {"Ports": ports}}
+
+
+def problems_of_creating(new, existing):
+    creation = Mutation("create", "services", body=new)
+    return check.problems([creation], [{"ID": "1", "Spec": existing}], SimpleNamespace(folder="/stack"))

@@ -157,9 +157,10 @@ def _avoids_managers(spec: dict[str, Any]) -> bool:
 def _port_conflicts(mutations: list[Mutation], services: list[dict[str, Any]]) -> list[str]:
     """Return a message for each port that two services would publish after the deployment."""
     replaced = {item.target for item in mutations if item.kind == "services" and item.verb != "create"}
-    after = [item["Spec"] for item in services if item["ID"] not in replaced]
-    after += [item.body for item in mutations if item.kind == "services" and item.verb != "remove"]
     in_stack = {item.body.get("Name") for item in mutations if item.kind == "services"}
+    # Also by name: a dry run holds no lock, so another manager may since have created a service that it would create.
+    after = [item["Spec"] for item in services if item["ID"] not in replaced and item["Spec"]["Name"] not in in_stack]
+    after += [item.body for item in mutations if item.kind == "services" and item.verb != "remove"]
     conflicts, publishers = [], dict[tuple[int, str], list[tuple[str, str]]]()
     for spec in after:
         for port in _published(spec):
