@@ -38,8 +38,10 @@ names.program:
     - names:
       - {{ program }}/names:
         - source: salt://names/files/names.py
-      - {{ program }}/omega/core/routes.py:
-        - source: salt://_utils/omega/core/routes.py
+      {%- for module in ['local_api', 'routes', 'timer'] %}
+      - {{ program }}/omega/core/{{ module }}.py:
+        - source: salt://_utils/omega/core/{{ module }}.py
+      {%- endfor %}
     - makedirs: True
     - dir_mode: '0755'
     - mode: '0644'

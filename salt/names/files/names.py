@@ -7,19 +7,16 @@ section 9), and each manager has its own keys. Avahi and OpenSSL do the work. St
 Usage: names.py ADDRESS CA_DIRECTORY TRAEFIK_DIRECTORY
 """
 
-import contextlib
-import http.client
 import json
 import os
 import pathlib
 import select
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 
-from omega.core import routes
+from omega.core import local_api, routes
 
 DOCKER_SOCKET = "/var/run/docker.sock"
 DOCKER_PID_FILE = "/var/run/docker.pid"
@@ -56,19 +53,14 @@ subjectAltName = DNS:{name}
 
 
 def list_services():
-    """Return the swarm's services from the Docker API. Raise OSError or HTTPException if they are unavailable."""
+    """Return the swarm's services from the Docker API. Raise OSError if they are unavailable."""
     # A connection to the socket would start a stopped dockerd.
     if not os.path.exists(DOCKER_PID_FILE):
         raise OSError("dockerd is not running")
-    with contextlib.closing(http.client.HTTPConnection("localhost")) as connection:
-        connection.sock = socket.socket(socket.AF_UNIX)
-        connection.sock.settimeout(TIMEOUT)
-        connection.sock.connect(DOCKER_SOCKET)
-        connection.request("GET", "/services")
-        response = connection.getresponse()
-        if response.status != http.client.OK:
-            raise OSError(response.read().decode(errors="replace").strip())
-        return json.load(response)
+    response = local_api.request(DOCKER_SOCKET, "GET", "/services", TIMEOUT)
+    if response.status != 200:
+        raise OSError(response.message)
+    return response.data
 
 
 def local_names(services):
@@ -183,7 +175,7 @@ def main(address, authority, directory):
                 update_certificates(names, authority, directory, now)
                 checked_names, checked_at = names, now
             last_problem = ""
-        except (OSError, http.client.HTTPException) as error:
+        except OSError as error:
             if str(error) != last_problem:
                 last_problem = str(error)
                 print(f"cannot update the names: {error}", flush=True)
