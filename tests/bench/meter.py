@@ -74,13 +74,17 @@ class Meter:
         """Run a shell script on a node as root, without SSH; return its output."""
         return engine.run(self._containers[node], script)
 
-    def measure(self, action: Callable[[], object], runs: int = 1) -> dict[str, float]:
-        """Call `action` `runs` times, and return the median of each of these values, and `runs`.
+    def measure(self, action: Callable[[], object], runs: int = 1, pause: float = 0) -> dict[str, float]:
+        """Call `action` `runs` times, each after `pause` seconds; return the median of each of these values, and
+        `runs`.
 
         `seconds`: wall time. `master`, `others` (their mean), `workstation`: CPU seconds. `outside`: the mean number
         of cores that were busy with anything else, which includes the lab's stand-ins.
         """
-        samples = [self._sample(action) for _ in range(runs)]
+        samples = []
+        for _ in range(runs):
+            time.sleep(pause)
+            samples.append(self._sample(action))
         medians = {key: round(statistics.median(sample[key] for sample in samples), 3) for key in samples[0]}
         return medians | {"runs": runs}
 

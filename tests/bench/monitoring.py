@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
+import signal
+import subprocess
+import sys
 import time
+import urllib.request
 from typing import TYPE_CHECKING
 
 import yaml
 
 from rpiomega import site
+from rpiomega.health.dashboard import server
 from tests.bench.meter import PROCESSES, Meter
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from tests.bench.sections import Section
 
 RUNS = 5
@@ -34,6 +42,9 @@ def monitoring(meter: Meter, section: Section) -> None:
     section.time(meter, "status", lambda: meter.rpiomega("status"), RUNS)
     page = meter.lab.results / "dashboard.html"
     section.time(meter, "dashboard", lambda: meter.rpiomega("dashboard", "--export", str(page)), RUNS)
+    with section.attempt("page"), _dashboard_server(meter) as url:
+        browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        section.record("page", meter.measure(lambda: browser.open(url).read(), RUNS, pause=server.MAX_AGE))
 
     with section.attempt("writes"):
         before, started = _written(meter, monitor), time.monotonic()
@@ -52,6 +63,18 @@ def monitoring(meter: Meter, section: Section) -> None:
             "Other node": exporter[other] | collector,
             "Monitoring node": exporter[monitor] | collector | servers,
         }
+
+
+@contextlib.contextmanager
+def _dashboard_server(meter: Meter) -> Iterator[str]:
+    """Run `rpiomega dashboard`, and yield its URL."""
+    options = ["--no-open", "--port", "0", "--site", str(meter.lab.site_file), "--log-dir", str(meter.lab.results)]
+    command = [sys.executable, "-m", "rpiomega", "dashboard", *options]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield re.search(r"http://\S+", process.stdout.readline())[0]
+        finally:
+            process.send_signal(signal.SIGINT)
 
 
 def _switch_on(meter: Meter) -> str:

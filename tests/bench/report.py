@@ -52,7 +52,11 @@ APPS = {
     "`ssh MANAGER docker service ls`": "service ls",
     "`rpiomega ps`": "ps",
 }
-DASHBOARD = {"`rpiomega status`": "status", "`rpiomega dashboard --export`": "dashboard"}
+DASHBOARD = {
+    "`rpiomega status`": "status",
+    "`rpiomega dashboard --export`": "dashboard",
+    "Loading the served page": "page",
+}
 REQUESTS = {"sent": "Sent", "failed": "Failed", "slowest": "Slowest, s"}
 COLUMNS = {
     "seconds": "Wall time, s",
@@ -103,12 +107,19 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
 def _monitoring_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
     data = results.get("monitoring", {})
     memory = {node: sum(sizes.values()) for node, sizes in data.get("memory", {}).items()}
-    dashboard = value(results, "monitoring", "dashboard") / value(results, "monitoring", "status")
+    status, dashboard, page = (value(results, "monitoring", name) for name in DASHBOARD.values())
     return [
         ("Memory of monitoring on a node", memory.get("Other node", MISSING), "MB", "at most", 25),
         ("Memory of monitoring on the monitoring node", memory.get("Monitoring node", MISSING), "MB", "at most", 120),
         ("Daily writes for five nodes, without ext4's journal", data.get("written", MISSING), "MB", "at most", 100),
-        ("`rpiomega dashboard --export`, against `rpiomega status`", dashboard, "times as long", "at most", 1.2),
+        ("Loading the dashboard, against `rpiomega status`", page / status, "times as long", "at most", 1.2),
+        (
+            "`rpiomega dashboard --export`, against `rpiomega status`",
+            dashboard / status,
+            "times as long",
+            "at most",
+            1.2,
+        ),
     ]
 
 

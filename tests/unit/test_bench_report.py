@@ -20,7 +20,7 @@ def test_goals_are_met_missed_or_not_measured():
         "cluster": section(setup=101, apply=2.1, **{"salt apply": 2}),
         "slow": section(setup=899),
     }
-    assert verdicts(results) == ["no", "yes", "no", "", "yes", *[""] * 14]
+    assert verdicts(results) == ["no", "yes", "no", "", "yes", *[""] * 15]
 
 
 def test_ps_has_half_a_second_extra_and_one_failed_request_misses_the_goal():
