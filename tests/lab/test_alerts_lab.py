@@ -109,14 +109,20 @@ def cluster(make_lab):
 def test_a_wrong_url_fails_the_test_alert_and_the_right_url_delivers_it(cluster):
     try:
         done = cluster.rpiomega("alerts", "test")
+        status = cluster.must("status", "--json")
     finally:
         cluster.set_secret("ntfy-url", f"{cluster.ntfy}/{TOPIC}")
     assert (done.returncode, "page not found" in done.stderr) == (1, True)
-    assert TOPIC not in done.stderr + cluster.on(cluster.monitor, "journalctl -u rpiomega-alertmanager")
+    assert "alert-delivery" in [finding["check"] for finding in json.loads(status)["findings"]]
+    assert TOPIC not in done.stderr + status + cluster.on(cluster.monitor, "journalctl -u rpiomega-alertmanager")
     assert cluster.on(cluster.master, f"grep -rls {TOPIC} /var/cache/salt/master/jobs /var/log/salt || true") == ""
     cluster.wait_for_query("absent(cluster:starting or node:unsettled or ALERTS{alertname!='Heartbeat'})", 900)
     cluster.take_messages()
     cluster.must("alerts", "test")
+    cluster.on(cluster.monitor, "systemctl stop rpiomega-alertmanager")
+    findings = json.loads(cluster.must("status", "--json"))["findings"]
+    cluster.on(cluster.monitor, "systemctl start rpiomega-alertmanager")
+    assert "monitoring" in [finding["check"] for finding in findings]
     assert [message["title"] for message in cluster.take_messages(1)] == ["Test alert"]
 
 

@@ -21,6 +21,7 @@ from rpiomega.health.status.evaluate import evaluate
 from rpiomega.node import usage
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
+from rpiomega.node.steps.alerts import MonitoringHealth, ReadMonitoringHealth
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
 from rpiomega.node.steps.history import History, ReadHistory
 from rpiomega.remote.node import Node
@@ -161,7 +162,8 @@ def nodes(monkeypatch, tmp_path):
     monkeypatch.setenv("RPIOMEGA_LOGS", str(tmp_path))
     monkeypatch.setattr(Session, "node", lambda _session, name, _row=None: Node(name))
     facts = {name: schema.decode(ClusterStatus, entry, name) for name, entry in data.facts().items()}
-    return FakeNode({ReadClusterStatus: lambda node, _: facts[node.remote]}).install(monkeypatch)
+    answers = {ReadClusterStatus: lambda node, _: facts[node.remote], ReadMonitoringHealth: MonitoringHealth()}
+    return FakeNode(answers).install(monkeypatch)
 
 
 def export(site_file):
@@ -179,7 +181,7 @@ def test_the_history_is_one_job_that_runs_while_the_nodes_are_queried(nodes, sit
             both_running.wait()
         return data.history() if isinstance(step, ReadHistory) else status(node, step)
 
-    nodes.answers = {ReadClusterStatus: answer, ReadHistory: answer}
+    nodes.answers |= {ReadClusterStatus: answer, ReadHistory: answer}
     html = export(site_file(monitoring={"node": "pi-2"}))
     assert (html.count(PLOT), nodes.dry_runs, "<script" in html) == (15, [True] * 5, False)
 

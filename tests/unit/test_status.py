@@ -17,7 +17,8 @@ from rpiomega.errors import NodeError, Refused
 from rpiomega.health.status import evaluate, gather, render, view
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps import services
-from rpiomega.node.steps.cluster import ClusterStatus
+from rpiomega.node.steps.alerts import MonitoringHealth
+from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
 from rpiomega.remote.ssh import SshError
 from rpiomega.site.backup import Backup
 from rpiomega.site.schema import Node, Site
@@ -181,7 +182,7 @@ def test_a_service_with_missing_tasks_is_reported(site, facts, running, severity
     assert [finding.severity for finding in findings.values()] == ([severity] if severity else [])
     for finding in findings.values():
         assert (finding.node, finding.check, finding.message.split()[0]) == ("a", "service", "web")
-        assert "sudo docker service ps --no-trunc web" in finding.hint
+        assert finding.hint == "rpiomega logs web"
 
 
 def test_services_are_listed_with_their_replicas_and_nodes(site, facts):
@@ -457,7 +458,7 @@ def test_a_master_with_another_site_file_is_a_warning(site, facts, tmp_path, mon
 
     def findings(served):
         answers = {**decoded, "m": dataclasses.replace(decoded["m"], site=served)}
-        monkeypatch.setattr(gather, "_query", lambda _node, row, _backups: (answers[row.name], None))
+        monkeypatch.setattr(gather, "_query", lambda _site, _node, name: {ReadClusterStatus: answers[name]})
         monkeypatch.setattr(gather.Session, "node", lambda *_: None)
         done = CliRunner().invoke(cli.main, ["status", "--site", str(file), "--json", "--log-dir", str(tmp_path)])
         return [finding["check"] for finding in json.loads(done.output)["findings"]]
@@ -651,6 +652,42 @@ def test_a_completed_service_gets_the_command_that_restarts_it(site, facts):
     facts["a"]["deployed"] = {"web": vars(services.service(entry, tasks, []))}
     (finding,) = evaluate_facts(site, facts)[1].values()
     assert ("137" in finding.message, "--force web" in finding.hint) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("states", "lifetime", "age", "image", "is_reported"),
+    [
+        (["failed"] * 3, 20, 5, "web:1", True),
+        (["failed"] * 3, 20, 60, "web:1", False),  # it has outlived its predecessors
+        (["failed"] * 3, 20, 5, "web:2", False),  # the owner has deployed a fix
+        (["failed"] * 3, 30 * 86400, 5, "web:1", False),  # three power cuts
+        (["failed"] * 2, 20, 5, "web:1", False),
+        (["failed", "shutdown", "failed", "failed"], 20, 5, "web:1", False),
+        (["complete"] * 3, 20, 5, "web:1", False),
+    ],
+)
+def test_a_crash_loop_is_reported_while_its_task_is_running(site, facts, states, lifetime, age, image, is_reported):
+    def task(state, created, ended, image):
+        created, ended = (time.strftime("%FT%TZ", time.gmtime(time.time() - ago)) for ago in (created, ended))
+        status = {"State": state, "Timestamp": ended, "Err": "non-zero exit (3)" if state == "failed" else ""}
+        identity = {"ServiceID": "1", "Slot": 1, "NodeID": "id-w", "Spec": {"ContainerSpec": {"Image": image}}}
+        return identity | {"DesiredState": state, "CreatedAt": created, "Status": status}
+
+    ends = [age + number * lifetime for number in reversed(range(len(states)))]
+    tasks = [task(state, end + lifetime, end, "web:1") for state, end in zip(states, ends)]
+    entry = {"ID": "1", "Spec": {"Mode": {}, "TaskTemplate": {}}, "ServiceStatus": {"DesiredTasks": 1}}
+    facts["a"]["deployed"] = {"web": vars(services.service(entry, [*tasks, task("running", age, age, image)], []))}
+    findings = [(each.hint, "exit (3)" in each.message) for each in evaluate_facts(site, facts)[1].values()]
+    assert findings == ([("rpiomega logs web", True)] if is_reported else [])
+
+
+def test_a_stopped_prometheus_and_a_failing_receiver_are_reported_for_the_monitoring_node(site, facts):
+    site = Site.model_validate(site.model_dump(include={"cluster", "nodes"}) | {"monitoring": {"node": "b"}})
+    cluster, _ = evaluate_facts(site, facts)
+    cluster.monitoring = MonitoringHealth(["rpiomega-prometheus"], {"ntfy": "status code 403"})
+    findings = {(finding.node, finding.check): finding for finding in evaluate.evaluate(cluster)}
+    assert set(findings) == {("b", "monitoring"), ("b", "alert-delivery")}
+    assert "status code 403" in findings["b", "alert-delivery"].message
 
 
 def test_the_only_copy_of_a_missing_volume_is_offered_and_not_called_surplus(site, facts):

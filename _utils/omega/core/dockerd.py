@@ -14,6 +14,8 @@ NO_VOLUME = "ListVolumes"
 SERVICE_NAME = "com.docker.swarm.service.name"  # the engine's label of a service's container
 STACK_NAME = "com.docker.stack.namespace"  # the label of everything that `docker stack deploy` creates
 ONE_SHOT = 5.0  # seconds; a task that exits with code 0 sooner is considered a one-shot task
+CRASH_LOOP_FAILURES = 3
+CRASH_LOOP_LIFETIME = 600.0  # seconds; the failure of an older task, as at a power cut, is not part of a crash loop
 # Task states, from swarmkit's api/types.proto.
 _UNASSIGNED = ("new", "pending")
 _FAILED = ("failed", "rejected")
@@ -80,6 +82,31 @@ def running_tasks(tasks: Iterable[dict[str, Any]], nodes: Iterable[Mapping[str, 
     down = {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
     running = [task for task in tasks if task["Status"]["State"] == task["DesiredState"] == "running"]
     return [task for task in running if task["NodeID"] not in down]
+
+
+def is_crash_looping(tasks: list[dict[str, Any]], now: float) -> bool:
+    """
+    Return whether a service's newest task in some slot is likely to fail like its predecessors.
+
+    That is the case if the previous CRASH_LOOP_FAILURES tasks had the same spec and failed, until the newest task has
+    lived twice as long as any of them.
+
+    :param tasks: the result of `tasks_of`
+    :param now: Unix time
+    """
+    slots: dict[object, list[dict[str, Any]]] = {}
+    for task in tasks:
+        slots.setdefault(task.get("Slot") or task.get("NodeID"), []).append(task)
+    for *previous, newest in slots.values():
+        lifetimes = [
+            lifetime(task)
+            for task in previous[-CRASH_LOOP_FAILURES:]
+            if task["Status"]["State"] == "failed" and task.get("Spec") == newest.get("Spec")
+        ]
+        is_loop = len(lifetimes) == CRASH_LOOP_FAILURES and max(lifetimes) < CRASH_LOOP_LIFETIME
+        if is_loop and now - rfc3339.seconds(newest["CreatedAt"]) < 2 * max(lifetimes):
+            return True
+    return False
 
 
 def desired_tasks(service: Mapping[str, Any], tasks: list[dict[str, Any]]) -> int:

@@ -19,8 +19,7 @@ def send_test_alert(session: Session) -> list[str]:
     :raises NodeError: the state or a receiver has failed
     """
     site = session.site
-    settings = {**site.monitoring.alerts.model_dump(), "heartbeat": site.monitoring.heartbeat}
-    configured = {name for name, value in settings.items() if value}
+    configured = site.monitoring.receivers
     if not configured:
         raise BadInput(f"{session.site_file} has no receiver in monitoring.alerts", "see docs/how-to/monitoring.md")
     with about_node(site.monitoring_node):

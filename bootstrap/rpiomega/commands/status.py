@@ -6,7 +6,6 @@ import time
 
 import click
 
-from rpiomega.cloud import inventory
 from rpiomega.commands import options
 from rpiomega.errors import ChecksFailed
 from rpiomega.health.finding import Finding
@@ -41,9 +40,7 @@ def status(session: Session, nodes: tuple[str, ...], watch: bool) -> None:
 
 
 def _show(session: Session, patterns: tuple[str, ...], watch: bool) -> list[Finding]:
-    instances = inventory.refresh(session)
-    cluster = gather(session, session.select(patterns), show_progress=not watch)
-    cluster.inventory = instances
+    cluster = gather(session, patterns, show_progress=not watch)
     findings = evaluate(cluster)
     if session.as_json:
         click.echo(render.as_json(cluster, findings))

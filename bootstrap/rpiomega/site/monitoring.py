@@ -42,3 +42,8 @@ class Monitoring(Section):
     heartbeat: MonitoringFile = Field(
         "", description="File with a URL that is requested regularly, so that its service notices a silent cluster."
     )
+
+    @property
+    def receivers(self) -> set[str]:
+        """Return the names of the configured receivers in Alertmanager, which include ``heartbeat``."""
+        return {name for name, value in {**self.alerts.model_dump(), "heartbeat": self.heartbeat}.items() if value}

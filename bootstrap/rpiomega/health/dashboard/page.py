@@ -193,7 +193,7 @@ def service_columns(cluster: ClusterView) -> dict[str, list[ServiceCard]]:
     for name, service in sorted(cluster.services.items()):
         running = cluster.running_tasks(service)
         if running > 0:
-            severity = "ok" if running >= service.desired else "warning"
+            severity = "ok" if running >= service.desired and not service.crash_looping else "warning"
         elif service.desired:
             severity = "error"
         else:

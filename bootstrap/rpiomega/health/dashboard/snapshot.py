@@ -5,7 +5,6 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
-from rpiomega.cloud import inventory
 from rpiomega.errors import NodeError
 from rpiomega.health.dashboard.gauges import READ_HISTORY
 from rpiomega.health.status.gather import gather
@@ -29,9 +28,7 @@ def take(session: Session) -> Snapshot:
     _ = session.pool  # created on first use, which must not happen in two threads at once
     with ThreadPoolExecutor(1) as background:
         history = background.submit(_read_history, session, monitoring_node)
-        instances = inventory.refresh(session)
-        cluster = gather(session, session.select(), show_progress=False)
-        cluster.inventory = instances
+        cluster = gather(session, show_progress=False)
         try:
             return Snapshot(cluster, history.result())
         except NodeError as error:

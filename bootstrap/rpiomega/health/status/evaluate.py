@@ -13,7 +13,7 @@ from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
 
 # Checks that are expected to fail on a node that is switched off or rebooting.
-OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master")
+OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master", "monitoring")
 
 
 def evaluate(cluster: ClusterView) -> list[Finding]:
@@ -54,6 +54,17 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     yield from _consul_membership(cluster, name)
     yield from _master_archive(cluster, name)
     yield from backup.check(name, cluster.backups.get(name), cluster.site)
+    if name == cluster.site.monitoring_node:
+        yield from _monitoring(cluster, name)
+
+
+def _monitoring(cluster: ClusterView, name: str) -> Iterator[Finding]:
+    for unit in cluster.monitoring.stopped:
+        hint = f"{apply_hint(name)}; if it stops again, on {name}: sudo journalctl -u {unit}"
+        yield Finding(name, "monitoring", "warning", f"{unit} is not running, so no alert can be sent", hint)
+    for receiver, error in cluster.monitoring.errors.items():
+        message = f"the receiver {receiver} is not accepting alerts: {error}"
+        yield Finding(name, "alert-delivery", "warning", message, "rpiomega alerts test")
 
 
 def _caused_by_maintenance(cluster: ClusterView, finding: Finding) -> bool:

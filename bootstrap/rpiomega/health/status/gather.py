@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from rpiomega.cloud import inventory
 from rpiomega.errors import Refused, Stopped
 from rpiomega.health.status import view
-from rpiomega.node.backup import BackupState
+from rpiomega.node.step import Step
+from rpiomega.node.steps.alerts import MonitoringHealth, ReadMonitoringHealth
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
 from rpiomega.node.steps.tunnel import ProbeTunnel
@@ -12,47 +16,59 @@ from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
+from rpiomega.site import Site
 from rpiomega.site.document import same_settings
 
 
-def gather(session: Session, names: list[str], show_progress: bool = True) -> view.ClusterView:
-    """Query nodes in parallel; return the cluster view, with the unreachable nodes. Raise Stopped if interrupted."""
+def gather(session: Session, patterns: tuple[str, ...] = (), show_progress: bool = True) -> view.ClusterView:
+    """Query nodes in parallel; return the cluster view, with the unreachable nodes. Raise Stopped if interrupted.
+
+    :param patterns: of node names; default: all nodes
+    """
+    instances = inventory.refresh(session)  # updates `session.site`
     site = session.site
-    facts: dict[str, ClusterStatus] = {}
-    backups: dict[str, BackupState] = {}
-    tunnel_failures: dict[str, list[str]] = {}
+    results: dict[str, dict[type, Any]] = {}
 
     def query(row: Row) -> None:
-        node = session.node(row.name, row)
-        facts[row.name], backup = _query(node, row, bool(site.backup.bucket) and row.name in site.backed_up)
-        if site.nodes[row.name].is_remote and not facts[row.name].blank:
-            probe = ProbeTunnel([other.address for other in site.home_nodes.values()])
-            tunnel_failures[row.name] = node.step(probe, dry_run=True)
-        if backup:
-            backups[row.name] = backup
+        results[row.name] = _query(site, session.node(row.name, row), row.name)
 
-    bulk = session.bulk(names, quiet=True, all_at_once=True)
+    def results_of(step: type[Step[Any]]) -> dict[str, Any]:
+        return {name: by_step[step] for name, by_step in results.items() if step in by_step}
+
+    bulk = session.bulk(session.select(patterns), quiet=True, all_at_once=True)
     bulk.live = bulk.live and show_progress
     if not bulk.run(query, session.pool.cancel):
         raise Stopped
-    cluster = view.compose(site, facts, bulk.errors, backups)
-    cluster.tunnel_failures = tunnel_failures
-    served = facts.get(site.master.name, ClusterStatus()).site
+    cluster = view.compose(site, results_of(ReadClusterStatus), bulk.errors, results_of(ReadBackupState))
+    cluster.inventory = instances
+    cluster.tunnel_failures = results_of(ProbeTunnel)
+    cluster.monitoring = results_of(ReadMonitoringHealth).get(site.monitoring_node, MonitoringHealth())
+    served = cluster.facts.get(site.master.name, ClusterStatus()).site
     cluster.site_file_differs = bool(served) and not same_settings(
         served, session.site_file.read_text(encoding="utf-8")
     )
     return cluster
 
 
-def _query(node: Node, row: Row, has_backups: bool) -> tuple[ClusterStatus, BackupState | None]:
-    backup_steps = [ReadBackupState()] if has_backups else []
+def _query(site: Site, node: Node, name: str) -> dict[type, Any]:
+    """Return the result of each step that applies to a node, by the step's class."""
+    steps: list[Step[Any]] = [ReadClusterStatus()]
+    if site.backup.bucket and name in site.backed_up:
+        steps.append(ReadBackupState())
+    if name == site.monitoring_node:
+        steps.append(ReadMonitoringHealth(bool(site.monitoring.receivers)))
     try:
-        outcomes = node.steps([ReadClusterStatus(), *backup_steps], dry_run=True)
+        outcomes = node.steps(steps, dry_run=True)
     except SshError as error:
         if error.kind != "python":
             raise
-        return ClusterStatus(blank=True), None  # the bootstrap installs Python
-    if daemon := outcomes[ReadClusterStatus].result.busy:
-        hint = f"try again in a few minutes; if the node stays busy, see `top` on {row.name}"
-        raise Refused("busy", f"the node is up, but so busy that {daemon} has not responded", hint)
-    return outcomes[ReadClusterStatus].result, outcomes[ReadBackupState].result if backup_steps else None
+        return {ReadClusterStatus: ClusterStatus(blank=True)}  # the bootstrap installs Python
+    facts = outcomes[ReadClusterStatus].result
+    if facts.busy:
+        hint = f"try again in a few minutes; if the node stays busy, see `top` on {name}"
+        raise Refused("busy", f"the node is up, but so busy that {facts.busy} has not responded", hint)
+    results: dict[type, Any] = {type(step): outcomes[type(step)].result for step in steps}
+    if site.nodes[name].is_remote and not facts.blank:
+        probe = ProbeTunnel([other.address for other in site.home_nodes.values()])
+        results[ProbeTunnel] = node.step(probe, dry_run=True)
+    return results

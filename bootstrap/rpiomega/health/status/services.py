@@ -28,9 +28,12 @@ def waits_for_maintenance(service: Service, record: dict[str, str]) -> bool:
 
 
 def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
-    """Yield a finding if a service runs fewer tasks than desired."""
+    """Yield a finding if a service runs fewer tasks than desired, or is about to do so again."""
     running = cluster.running_tasks(service)
     if running >= service.desired:
+        if running and service.crash_looping:
+            message = f"{name} keeps restarting: {service.error}"
+            yield Finding(cluster.reporting_manager, "service", "warning", message, f"rpiomega logs {name}")
         return
     node, cause, hint = _diagnose(cluster, name, service)
     message = f"{name} is degraded ({running} of {service.desired} tasks)" if running > 0 else f"{name} is down"
@@ -69,7 +72,7 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
     if service.error == ENDED:
         cause = f"{service.error}, and its restart_policy does not restart it"
         return manager, cause, f"on {manager}: sudo docker service update --detach --force {name}"
-    return manager, service.error, f"on {manager}: sudo docker service ps --no-trunc {name}"
+    return manager, service.error, f"rpiomega logs {name}"
 
 
 def _other_copy_hint(cluster: ClusterView, data: Data, holder: str) -> str:

@@ -14,6 +14,7 @@ from omega.core import quorum, rfc3339
 from rpiomega.cloud.inventory import Inventory
 from rpiomega.errors import NodeError, is_busy
 from rpiomega.node.backup import BackupState
+from rpiomega.node.steps.alerts import MonitoringHealth
 from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Published, SwarmNode
 from rpiomega.node.steps.services import Service
 from rpiomega.remote.ssh_errors import SshError
@@ -78,6 +79,7 @@ class ClusterView:
     maintenance: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> its record in Consul
     inventory: Inventory = field(default_factory=Inventory)  # the instances of the cloud nodes
     tunnel_failures: dict[str, list[str]] = field(default_factory=dict)  # remote node -> addresses that it cannot reach
+    monitoring: MonitoringHealth = field(default_factory=MonitoringHealth)
     site_file_differs: bool = False  # between the master and the workstation
     now: float = field(default_factory=time.time)  # seconds since 1970
 

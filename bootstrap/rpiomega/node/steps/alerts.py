@@ -1,4 +1,4 @@
-"""Sends a test alert through Alertmanager on the monitoring node."""
+"""Checks on the monitoring node that alerts are delivered."""
 
 from __future__ import annotations
 
@@ -6,22 +6,50 @@ import collections
 import datetime
 import re
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import local_api
 from omega.core.schema import Name
+from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Step
 
-UNIT = "rpiomega-alertmanager"
+UNIT, PROMETHEUS_UNIT = "rpiomega-alertmanager", "rpiomega-prometheus"
 LOG_HINT = f"on the monitoring node: sudo journalctl -u {UNIT}"
 REQUEST_TIMEOUT = 10.0  # seconds
 DELIVERY_TIMEOUT = 60.0  # seconds; Alertmanager abandons a notification after its group_interval, 30 s
+ERROR_WINDOW = 75.0  # seconds; Alertmanager logs an undelivered notification again in each group_interval
+MAX_ERROR = 500  # characters
 LIFETIME = datetime.timedelta(minutes=5)
 COUNTER = re.compile(r"^alertmanager_(notification\w*)_total\{.*\} (\S+)$", re.MULTILINE)
 # The first attempt is logged with the key `receiver`, and a final error as "RECEIVER/INTEGRATION[0]: ...".
 LOGGED_ERROR = re.compile(r'(?:receiver=(\w+) .*err="|err="(\w+)/\w+\[\d+\]: (?:notify retry [^:]*: )?)(.*)"')
+
+
+@dataclass(frozen=True)
+class MonitoringHealth:
+    """`stopped`: the units that should run, but do not; `errors`: receiver -> why it is not accepting an alert."""
+
+    stopped: list[Name] = field(default_factory=list)
+    errors: dict[Name, str] = field(default_factory=dict)
+
+
+@dataclass
+class ReadMonitoringHealth(Step[MonitoringHealth]):
+    """Returns the problems that no alert can report. `has_receivers`: whether Alertmanager should run."""
+
+    step_name = "monitoring_health"
+
+    has_receivers: bool
+
+    def result(self) -> MonitoringHealth:
+        units = [PROMETHEUS_UNIT, UNIT] if self.has_receivers else [PROMETHEUS_UNIT]
+        states = self.board.shell.run(["systemctl", "is-active", *units]).output.split()
+        return MonitoringHealth(
+            stopped=[unit for unit, state in zip(units, states) if state not in ("active", "reloading")],
+            errors=_logged_errors(self.board, time.time() - ERROR_WINDOW) if self.has_receivers else {},
+        )
 
 
 @dataclass
@@ -75,12 +103,9 @@ class SendTestAlert(Step[list[Name]]):
         return counters
 
     def _raise_logged_errors(self, since: float) -> None:
-        """Raise StepError if Alertmanager has logged errors of receivers since a Unix time. The log has no secrets."""
-        log = self.board.shell.run(["journalctl", f"--unit={UNIT}", f"--since=@{since:.6f}", "--output=cat"]).output
-        unescaped = log.replace('\\"', '"').replace("\\n", " ")
-        errors = {first or final: text.strip() for first, final, text in LOGGED_ERROR.findall(unescaped)}
-        if errors:
-            cause = "; ".join(f"{name} did not accept the alert: {text[:500]}" for name, text in errors.items())
+        """Raise StepError if Alertmanager has logged errors of receivers since a Unix time."""
+        if errors := _logged_errors(self.board, since):
+            cause = "; ".join(f"{name} did not accept the alert: {text}" for name, text in errors.items())
             hint = "correct its settings, or its file in the master's /etc/rpiomega/secrets/monitoring"
             raise StepError(cause, f"{hint}; after an edit of the site file, rpiomega apply")
 
@@ -92,3 +117,10 @@ class SendTestAlert(Step[list[Name]]):
         if response.status != 200:
             raise StepError(f"Alertmanager refused {path}: {response.message}", LOG_HINT)
         return response
+
+
+def _logged_errors(board: Board, since: float) -> dict[str, str]:
+    """Return receiver -> its last error since a Unix time. Alertmanager's log has no secrets (salt/alerts)."""
+    log = board.shell.run(["journalctl", f"--unit={UNIT}", f"--since=@{since:.6f}", "--output=cat"]).output
+    unescaped = log.replace('\\"', '"').replace("\\n", " ")
+    return {first or final: text.strip()[:MAX_ERROR] for first, final, text in LOGGED_ERROR.findall(unescaped)}

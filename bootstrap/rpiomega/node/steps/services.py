@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -38,6 +39,7 @@ class Service:
     :param desired: the number of tasks that should run
     :param nodes: the NodeIDs of the running tasks
     :param error: the most recent task error
+    :param crash_looping: whether its tasks keep failing, even if one is running at the moment
     :param awaited_node: the NodeID of the node in maintenance that the service waits for
     :param data: the service's node-local data
     :param pins: the data labels in its placement constraints
@@ -52,6 +54,7 @@ class Service:
     desired: int
     nodes: list[str] = field(default_factory=list)
     error: str = ""
+    crash_looping: bool = False
     awaited_node: str = ""
     data: list[Data] = field(default_factory=list)
     pins: list[str] = field(default_factory=list)
@@ -141,6 +144,7 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         desired=dockerd.desired_tasks(entry, own),
         nodes=sorted({task["NodeID"] for task in running}),
         error=errors[-1][:MAX_ERROR] if errors else "",
+        crash_looping=dockerd.is_crash_looping(own, time.time()),
         awaited_node=waits[0].removeprefix(MAINTENANCE_CONSTRAINT) if waits else "",
         data=service_data.of_service(spec),
         pins=pins,
