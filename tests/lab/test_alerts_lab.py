@@ -109,7 +109,7 @@ def cluster(make_lab):
 def test_a_wrong_url_fails_the_test_alert_and_the_right_url_delivers_it(cluster):
     try:
         done = cluster.rpiomega("alerts", "test")
-        status = cluster.must("status", "--json")
+        status = cluster.rpiomega("status", "--json").stdout
     finally:
         cluster.set_secret("ntfy-url", f"{cluster.ntfy}/{TOPIC}")
     assert (done.returncode, "page not found" in done.stderr) == (1, True)
@@ -120,7 +120,7 @@ def test_a_wrong_url_fails_the_test_alert_and_the_right_url_delivers_it(cluster)
     cluster.take_messages()
     cluster.must("alerts", "test")
     cluster.on(cluster.monitor, "systemctl stop rpiomega-alertmanager")
-    findings = json.loads(cluster.must("status", "--json"))["findings"]
+    findings = json.loads(cluster.rpiomega("status", "--json").stdout)["findings"]
     cluster.on(cluster.monitor, "systemctl start rpiomega-alertmanager")
     assert "monitoring" in [finding["check"] for finding in findings]
     assert [message["title"] for message in cluster.take_messages(1)] == ["Test alert"]
