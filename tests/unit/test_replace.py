@@ -13,6 +13,7 @@ from rpiomega.actions.replace import board, run
 from rpiomega.actions.replace.run import Replacement, ReplaceRequest
 from rpiomega.backup import phrase
 from rpiomega.backup.archive import content, live
+from rpiomega.backup.kit import render_page
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.keys import DeleteKey
@@ -102,6 +103,12 @@ def test_the_new_boards_own_address_is_checked_and_stays_out_of_the_site():
         board.with_host(own, "w", "-oProxyCommand=x")
 
 
+def write_kit(path):
+    kit = {"cluster": "omega", "bucket": "pi-backups", "endpoint": "https://s3.example.org", "region": "eu"}
+    kit |= {"key_id": "1", "key": "k", "recovery": phrase.generate(), "master": "m", "nodes": ["m", "w"]}
+    path.write_text(render_page(kit, NOW))
+
+
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -110,15 +117,13 @@ def test_the_new_boards_own_address_is_checked_and_stays_out_of_the_site():
         (["x"], "x is not a node"),
         (["w"], "--yes"),
         (["w", "--yes", "--host", "a b"], "--host"),
-        (["w", "--yes", "--from", "f"], "--from"),
+        (["w", "--yes", "--from", "f"], "omit --from"),
         (["w", "--yes", "--new-swarm"], "--new-swarm"),
     ],
 )
 def test_bad_input_ends_before_any_board_is_asked(tmp_path, monkeypatch, arguments, said):
     monkeypatch.chdir(tmp_path)
-    kit = {"cluster": "omega", "bucket": "pi-backups", "endpoint": "https://s3.example.org", "region": "eu"}
-    kit |= {"key_id": "1", "key": "k", "recovery": phrase.generate(), "master": "m", "nodes": ["m", "w"]}
-    (tmp_path / "f").write_text(json.dumps(kit))
+    write_kit(tmp_path / "f")
     (tmp_path / "site.sls").write_text(
         json.dumps(
             {
@@ -134,6 +139,20 @@ def test_bad_input_ends_before_any_board_is_asked(tmp_path, monkeypatch, argumen
     )
     done = CliRunner().invoke(cli.main, ["replace", "--site", "site.sls", *arguments])
     assert (done.exit_code, said in done.output) == (2, True), done.output
+
+
+def test_a_lost_site_file_is_left_to_the_kit(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write_kit(tmp_path / "kit")
+    loaded = []
+
+    def load(_session, kit, _passphrase_file):
+        loaded.append(kit["master"])
+        return types.SimpleNamespace(files=["a file of the master"])
+
+    monkeypatch.setattr(run.master_archive, "load", load)
+    done = CliRunner().invoke(cli.main, ["replace", "--site", "site.sls", "m", "--from", "kit", "--dry-run"])
+    assert (done.exit_code, loaded) == (0, ["m"]), done.output
 
 
 def test_a_new_board_is_looked_at_and_then_known_in_place_of_the_dead_one(machines, pool, tmp_path):

@@ -34,7 +34,6 @@ def replace(session: Session, **request: Any) -> None:
     With backups, the new board gets a new repository and a new B2 key. Without the admin key, the old key stays valid
     until you run `rpiomega backup init`, and the exit code is 1.
     """
-    session.require_board(request["name"], "remove it and add it again: see docs/how-to/cloud.md")
     if replace_node(session, ReplaceRequest(**request)):
         backup = f"; rpiomega backup now{session.site_option}" if session.site.backup.bucket else ""
         session.say(f"{request['name']} is replaced; next: rpiomega status{session.site_option}{backup}")

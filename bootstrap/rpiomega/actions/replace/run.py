@@ -105,6 +105,8 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
 
 def _validate(site: Site, request: ReplaceRequest) -> None:
     name, has_source = request.name, request.source is not None
+    if name in site.all_nodes and site.all_nodes[name].is_remote:
+        raise BadInput(f"{name} is a remote node", "remove it and add it again: see docs/how-to/cloud.md")
     if problem := unknown_node(site, [name]):
         raise BadInput(problem)
     if name == site.master.name and not has_source:
