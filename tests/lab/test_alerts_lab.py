@@ -97,6 +97,7 @@ def cluster(make_lab):
     else:
         cluster = MonitoredCluster(make_lab("alertslab", 3, b2=True, ingress=True, release="trixie")).set_up()
         cluster.deploy()
+        cluster.must("backup", "now")
     cluster.assign_nodes()
     cluster.on(cluster.receiver, INSTALL_NTFY, timeout=300)
     cluster.set_secret("ntfy-url", f"{cluster.ntfy}/{TOPIC}/wrong/path")
