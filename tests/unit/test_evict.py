@@ -66,6 +66,13 @@ def cluster(tmp_path, monkeypatch):
         "swarm.rotate_tokens": True,
         "swarm.rotate_ca": {},
     }
+
+    def apply_states(node, call):
+        names = call["mods"].split(",")[1:]
+        fake.changes.extend(f"{name} on {node.remote.name}" for name in names)
+        # As on a worker of a cluster that has never built an image.
+        return {} if set(names) <= {"images", "names"} else APPLIED
+
     for key in fake.results:
         fake.answers[key] = lambda _node, _request, key=key: fake.changes.append(key) or fake.results[key]
     fake.answers |= {
@@ -74,9 +81,7 @@ def cluster(tmp_path, monkeypatch):
         BlockNode: None,
         ReadEviction: lambda *_: fake.record,
         WriteEviction: lambda _, step: setattr(fake, "record", step.from_json(step.to_json()).record),
-        "state.apply": lambda node, call: (
-            fake.changes.append(f"{call['mods'].split(',')[1]} on {node.remote.name}") or APPLIED
-        ),
+        "state.apply": apply_states,
     }
 
     def connected(pool, site, name, *_):
@@ -97,7 +102,7 @@ def test_new_secrets_are_created_only_after_the_node_has_lost_their_channels(clu
     done = evict(site_file, "--yes")
     assert done.exit_code == 0, done.output
     assert [str(change).split(" on ")[0] for change in cluster.changes[2:]] == [
-        *("rpiomega.revoke", "swarm.evict", "firewall", "firewall"),
+        *("rpiomega.revoke", "swarm.evict", *["firewall", "wireguard", "monitoring"] * 2),
         *("rpiomega.rotate_consul", "consul", "consul", "swarm.rotate_tokens"),
     ]
     assert cluster.changes[:2] == [DeleteKey, RotateSessionKey]

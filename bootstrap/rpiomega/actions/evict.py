@@ -206,11 +206,9 @@ class Eviction:
         self.record.rotating = True
         self._save()
         self.session.master().call("rpiomega.rotate_consul", rebuild=self.record.manager, detach=True)
-        applied = self._apply("consul")
-        if self.record.manager and self.session.site.swarm.enabled:
-            applied = self._apply("images") and applied
+        # In one run, because `images` and `names` have no states for some nodes, and an empty run is a failure.
+        applied = self._apply("consul", "images", "names") if self.record.manager else self._apply("consul")
         if self.record.manager and self.session.site.ingress.address:
-            applied = self._apply("names") and applied
             self.session.warn(
                 "The CA for .local names was exposed, and has been replaced: delete it from all your devices, "
                 f"then run `rpiomega ca{self.session.site_option}`"
@@ -228,20 +226,20 @@ class Eviction:
         except NodeError as error:
             self.problems.append(str(error))
 
-    def _apply(self, state: str) -> bool:
-        """Apply a state on all reachable nodes at once; return whether it succeeded on all nodes."""
+    def _apply(self, *sls: str) -> bool:
+        """Apply states on all reachable nodes at once; return whether they succeeded on all nodes."""
 
         def apply(row: Row) -> None:
             self._unreachable.add(row.name)
             node = self.session.node(row.name, row)
             self._unreachable.remove(row.name)
-            states.apply_states(node, [state])
-            if state == "consul" and self.record.manager:
+            states.apply_states(node, sls)
+            if "consul" in sls and self.record.manager:
                 node.call("saltutil.refresh_pillar")  # the minion's own jobs use the token in its memory
 
         names = [name for name in self.session.select() if name not in self._unreachable]
         errors = self.session.run(names, apply, all_at_once=True).errors
-        self.problems += [f"{name}: state {state} not applied: {error.message}" for name, error in errors.items()]
+        self.problems += [f"{name}: {', '.join(sls)} not applied: {error.message}" for name, error in errors.items()]
         return not (errors or self._unreachable)
 
 
