@@ -38,11 +38,16 @@ def test_a_board_that_lives_is_refused(swarm, restored, refused):
 
 def test_a_service_is_reported_with_its_last_error():
     entry = {"ID": "1", "Spec": {"Mode": {"Global": {}}, "TaskTemplate": {}}}
-    task = {"ServiceID": "1", "DesiredState": "shutdown"}
+
+    def task(service, day, state, error):
+        created = f"2026-01-0{day}T00:00:00Z"
+        status = {"State": state, "Err": error, "Timestamp": created}
+        return {"ServiceID": service, "DesiredState": "shutdown", "CreatedAt": created, "Status": status}
+
     tasks = [
-        {**task, "CreatedAt": "2", "Status": {"State": "rejected", "Err": "No such image: own:1"}},
-        {**task, "CreatedAt": "1", "Status": {"State": "failed", "Err": "older"}},
-        {**task, "ServiceID": "2", "CreatedAt": "3", "Status": {"State": "failed", "Err": "of another"}},
+        task("1", 2, "rejected", "No such image: own:1"),
+        task("1", 1, "failed", "older"),
+        task("2", 3, "failed", "of another"),
     ]
     # Global: while its tasks wait to be started again the engine wants none.
     found = services.service({**entry, "ServiceStatus": {}}, tasks, [])
