@@ -2,6 +2,7 @@
 {% from 'rpiomega/map.jinja' import omega, node, roles, packages with context %}
 {% import 'monitoring/package.jinja' as package with context %}
 {% set monitoring = omega.monitoring %}
+{#- `formula.followed` renders every SLS, so this one must also render while `monitoring.node` is empty. #}
 {% set has_backups = omega.backup.bucket != '' %}
 {#- The limit of a drill is twice its interval, as in `rpiomega status`. #}
 {% set drill_days = {'weekly': 14, 'monthly': 62}.get(omega.backup.drill.every, 0) %}
@@ -58,7 +59,7 @@ monitoring.exporter.unit:
     - template: jinja
     - context:
         listen: {{ node.address }}:{{ monitoring.exporter_port }}
-        scraper: {{ omega.nodes[monitoring.node].address }}
+        scraper: {{ omega.nodes.get(monitoring.node, node).address }}
         text_dir: {{ monitoring.text_dir }}
     - mode: '0644'
 
