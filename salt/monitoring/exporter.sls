@@ -2,7 +2,6 @@
 {% from 'rpiomega/map.jinja' import omega, node, roles, packages with context %}
 {% import 'monitoring/package.jinja' as package with context %}
 {% set monitoring = omega.monitoring %}
-{#- `formula.followed` renders every SLS, so this one must also render while `monitoring.node` is empty. #}
 {% set has_backups = omega.backup.bucket != '' %}
 {#- The limit of a drill is twice its interval, as in `rpiomega status`. #}
 {% set drill_days = {'weekly': 14, 'monthly': 62}.get(omega.backup.drill.every, 0) %}
@@ -52,6 +51,7 @@ monitoring.collector:
 
 {{ package.installed('monitoring.exporter.package', 'prometheus-node-exporter', packages) }}
 
+{#- `formula.followed` renders every SLS, so this one must also render while `monitoring.node` is empty. #}
 monitoring.exporter.unit:
   file.managed:
     - name: /etc/systemd/system/rpiomega-node-exporter.service

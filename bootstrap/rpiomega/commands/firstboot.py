@@ -9,7 +9,7 @@ import click
 from rpiomega.commands import options
 from rpiomega.errors import about_node
 from rpiomega.provision.firstboot import settings, write
-from rpiomega.remote.session import Session
+from rpiomega.remote.session import Session, require_board
 
 
 @click.command()
@@ -27,7 +27,7 @@ def firstboot(session: Session, node: str, output: Path, release: str, key: Path
 
     With these files on its boot partition, a blank board starts with the user, SSH key, hostname and address of NODE.
     """
-    session.require_board(node, "it has no SD card: see docs/how-to/cloud.md")
+    require_board(session.site, node, "it has no SD card: see docs/how-to/cloud.md")
     node = session.select_one(node)
     with about_node(node):
         setup = settings.for_node(session.site, session.site.nodes[node], session.site_file.parent, key)

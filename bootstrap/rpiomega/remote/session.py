@@ -112,11 +112,6 @@ class Session:
             raise BadInput(f"cloud nodes have no backups: {', '.join(selected)}", "see docs/how-to/cloud.md")
         return names
 
-    def require_board(self, name: str, hint: str) -> None:
-        """Raise BadInput with `hint` if a node is remote."""
-        if name in self.site.all_nodes and self.site.all_nodes[name].is_remote:
-            raise BadInput(f"{name} is a remote node", hint)
-
     def require_backups(self) -> None:
         """Raise BadInput unless the site has a backup bucket."""
         if not self.site.backup.bucket:
@@ -232,3 +227,9 @@ class Session:
         if self.dry_run:
             return False
         return self.yes or input("Continue? [y/N] ").strip().lower() in ("y", "yes")
+
+
+def require_board(site: Site, name: str, hint: str) -> None:
+    """Raise BadInput with `hint` if a node is remote."""
+    if name in site.all_nodes and site.all_nodes[name].is_remote:
+        raise BadInput(f"{name} is a remote node", hint)

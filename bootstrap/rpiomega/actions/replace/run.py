@@ -31,7 +31,7 @@ from rpiomega.provision.keys import unresponsive_minions
 from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
-from rpiomega.remote.session import Session
+from rpiomega.remote.session import Session, require_board
 from rpiomega.remote.ssh import Remote
 from rpiomega.site import Site, load
 from rpiomega.site.load import unknown_node
@@ -105,8 +105,7 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
 
 def _validate(site: Site, request: ReplaceRequest) -> None:
     name, has_source = request.name, request.source is not None
-    if name in site.all_nodes and site.all_nodes[name].is_remote:
-        raise BadInput(f"{name} is a remote node", "remove it and add it again: see docs/how-to/cloud.md")
+    require_board(site, name, "remove it and add it again: see docs/how-to/cloud.md")
     if problem := unknown_node(site, [name]):
         raise BadInput(problem)
     if name == site.master.name and not has_source:
