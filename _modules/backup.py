@@ -12,7 +12,7 @@ from salt.exceptions import CommandExecutionError
 from omega.backup import catalog, history, restic, retention
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
-from omega.backup.restore import disk_errors
+from omega.backup.errors import disk_errors
 from omega.consul import client as consul_client
 from omega.core import consul_agent, execution, layout
 from omega.core.errors import Failure

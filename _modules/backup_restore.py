@@ -6,10 +6,15 @@ All functions work with ``salt-call --local``, without a Salt master.
 import contextlib
 import os
 
-from omega.backup import drill as drills
-from omega.backup import restic, restore, restore_node, restore_volume, settings
+from omega.backup import restic, settings
+from omega.backup.lock import run_lock
 from omega.core import execution
 from omega.docker import engine
+from omega.restore import drill as drills
+from omega.restore import file as restore_file
+from omega.restore import node as restore_node
+from omega.restore import volume as restore_volume
+from omega.restore.common import RestoreOptions
 
 __virtualname__ = "backup_restore"
 
@@ -38,9 +43,9 @@ def file(path, to=None, at=None, dry_run=False):
 
         salt-call --local backup_restore.file /home/pi/notes.txt at='2026-11-28 14:00'
     """
-    options = restore.RestoreOptions(at, bool(dry_run))
+    options = RestoreOptions(at, bool(dry_run))
     with _optional_engine() as (client, _):  # without Docker, no container can be using the path
-        return restore.restore_file(
+        return restore_file.restore_file(
             restic.node_repository(), str(path), options, to, settings.BackupDirs(), client
         ).as_dict()
 
@@ -73,7 +78,7 @@ def volume(name, at=None, dry_run=False, force=False):
     """
     with _engine() as client:
         named = (*restore_node.named_paths(settings.load()), os.path.normpath(str(name)))
-        options = restore.RestoreOptions(at, bool(dry_run), bool(force), named)
+        options = RestoreOptions(at, bool(dry_run), bool(force), named)
         report = restore_volume.restore_volume(
             restic.node_repository(), client, str(name), options, settings.BackupDirs()
         )
@@ -105,7 +110,7 @@ def node(at=None, dry_run=False, force=False, only=()):
 
         salt-call --local backup_restore.node dry_run=True
     """
-    options = restore.RestoreOptions(at, bool(dry_run), bool(force))
+    options = RestoreOptions(at, bool(dry_run), bool(force))
     with _optional_engine() as (client, problem):
         report = restore_node.NodeRestore(
             restic.node_repository(), client, settings.load(), options, settings.BackupDirs(), problem, only or ()
@@ -132,7 +137,7 @@ def finish():
     names = restore_volume.interrupted_restores(dirs)
     if not names:
         return []
-    with _engine() as client, restore.run_lock(dirs):
+    with _engine() as client, run_lock(dirs):
         return [line for name in names for line in [restore_volume.finish(client, name, dirs)] if line]
 
 

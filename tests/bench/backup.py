@@ -29,7 +29,9 @@ sys.path[:0] = [str(ROOT / "tests"), str(ROOT / "tests/modules"), str(ROOT / "_u
 import backup_bucket  # noqa: E402
 from dockerds import Dockerds  # noqa: E402
 
-from omega.backup import restore, restore_volume  # noqa: E402
+from omega.restore import file as restore_file  # noqa: E402
+from omega.restore import volume as restore_volume  # noqa: E402
+from omega.restore.common import RestoreOptions  # noqa: E402
 
 LARGE = 150  # files that have half of the bytes
 VOLUME = "data"
@@ -73,7 +75,7 @@ def _round(megabytes: int, files: int, number: int) -> dict[str, float]:
         plain = _Plain(node)
         found = _backups(node, plain, number)
         began = time.monotonic()
-        restore.restore_file(node.repository, str(node.data / "d0/f0"), restore.RestoreOptions(), None, node.dirs)
+        restore_file.restore_file(node.repository, str(node.data / "d0/f0"), RestoreOptions(), None, node.dirs)
         found["one file restored, s"] = time.monotonic() - began
         with Dockerds(["pi1"]) as daemons:
             client = daemons["pi1"].client(timeout=600)
@@ -85,7 +87,7 @@ def _round(megabytes: int, files: int, number: int) -> dict[str, float]:
             shutil.rmtree(volume)
             volume.mkdir()
             began = time.monotonic()
-            restore_volume.restore_volume(node.repository, client, VOLUME, restore.RestoreOptions(), node.dirs)
+            restore_volume.restore_volume(node.repository, client, VOLUME, RestoreOptions(), node.dirs)
             found["volume restored, s"] = time.monotonic() - began
             assert sum(len(names) for _, _, names in os.walk(volume)) >= files
             client.close()

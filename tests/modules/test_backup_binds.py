@@ -15,10 +15,14 @@ from backup_repository import picture
 from backup_site import entry
 from docker.types import Mount
 
-from omega.backup import drill, restore, restore_node, restore_volume, save, swap
+from omega.backup import save
 from omega.backup.errors import RestoreError
-from omega.backup.restore import RestoreOptions
 from omega.core.polling import until
+from omega.restore import drill, swap
+from omega.restore import file as restore_file
+from omega.restore import node as restore_node
+from omega.restore import volume as restore_volume
+from omega.restore.common import RestoreOptions
 
 pytestmark = pytest.mark.cluster
 daemon = backup_site.daemon
@@ -113,7 +117,7 @@ def test_a_live_bind_mount_is_replaced_only_by_force_and_nested_data_stays(node)
     assert refused.value.kind == "in_use"
 
     filled(node.home / "pi")
-    restore.restore_file(node.repository, str(node.home / "pi"), RestoreOptions(), None, node.dirs, node.client)
+    restore_file.restore_file(node.repository, str(node.home / "pi"), RestoreOptions(), None, node.dirs, node.client)
     assert not (node.home / "pi/data").exists() and (outer / "data").read_text() == "newer"
 
     started = node.client.api.inspect_container(browser.id)["State"]["StartedAt"]
@@ -215,7 +219,7 @@ def test_a_file_mounted_by_a_running_container_is_not_replaced(node):
     (folder / "photo").unlink()
 
     def restored(path):
-        return restore.restore_file(node.repository, str(path), RestoreOptions(), None, node.dirs, node.client)
+        return restore_file.restore_file(node.repository, str(path), RestoreOptions(), None, node.dirs, node.client)
 
     for path in (folder, folder / "data"):
         with pytest.raises(RestoreError) as refused:

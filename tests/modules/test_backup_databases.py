@@ -10,9 +10,10 @@ import yaml
 from backup_site import entry
 from dockerds import missing
 
-from omega.backup import drill, restore_volume
-from omega.backup.restore import RestoreOptions
 from omega.core.polling import until
+from omega.restore import drill
+from omega.restore import volume as restore_volume
+from omega.restore.common import RestoreOptions
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
 

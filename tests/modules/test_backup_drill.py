@@ -10,8 +10,9 @@ import backup_repository
 import pytest
 from backup_repository import restore_fails
 
-from omega.backup import check, compare, drill, manifest, restic, state
+from omega.backup import manifest, restic, state
 from omega.backup.settings import BackupDirs
+from omega.restore import check, compare, drill
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="owners are set by root")
 

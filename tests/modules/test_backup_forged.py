@@ -14,8 +14,10 @@ import tiny_image
 from backup_repository import restore_fails
 from dockerds import missing
 
-from omega.backup import drill, fetch, manifest, restic, restore_node, retention
-from omega.backup.restore import RestoreOptions
+from omega.backup import manifest, restic, retention
+from omega.restore import drill, fetch
+from omega.restore import node as restore_node
+from omega.restore.common import RestoreOptions
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="restores run as root")
 daemon, node, bare = backup_site.daemon, backup_site.node, backup_site.bare

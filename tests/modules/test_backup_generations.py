@@ -15,9 +15,11 @@ import restic_repository
 from backup_master import client, init, refusal
 from click.testing import CliRunner
 
-from omega.backup import config_files, history, repositories, restic, restore
+from omega.backup import config_files, history, repositories, restic
 from omega.backup.settings import BackupDirs
 from omega.core import layout
+from omega.restore import file as restore_file
+from omega.restore.common import RestoreOptions
 from omega.secrets.store import Store
 from rpiomega.actions import backup as backups
 from rpiomega.actions.backup_access import KeyRevocation, lend_access
@@ -92,7 +94,7 @@ class Cluster:
     def read(self, repository, at=None):
         """Return the text that a restore of /data gives."""
         dirs, target = BackupDirs(*(str(self.folder / name) for name in "abc")), self.folder / "restored"
-        restore.restore_file(repository, "/data", restore.RestoreOptions(at), str(target), dirs)
+        restore_file.restore_file(repository, "/data", RestoreOptions(at), str(target), dirs)
         return (target / "data").read_text()
 
     def kit(self):

@@ -7,8 +7,9 @@ import pytest
 from backup_site import Node, entry
 from dockerds import Dockerds, Unsupported, missing
 
-from omega.backup import drill, plan
+from omega.backup import plan
 from omega.consul import snapshot
+from omega.restore import drill
 
 
 @pytest.fixture

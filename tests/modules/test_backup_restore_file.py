@@ -8,10 +8,13 @@ import backup_repository
 import pytest
 from backup_repository import restore_fails
 
-from omega.backup import catalog, fetch, restore, swap
+from omega.backup import catalog
 from omega.backup.errors import ResticError, RestoreError
-from omega.backup.restore import RestoreOptions
+from omega.backup.lock import run_lock
 from omega.backup.settings import BackupDirs
+from omega.restore import fetch, swap
+from omega.restore import file as restore_file
+from omega.restore.common import RestoreOptions
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="owners are set by root")
 
@@ -34,7 +37,9 @@ def get(repo, tmp_path):
     dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
 
     def get(path, to=None, **wanted):
-        return restore.restore_file(repo.repository, os.fsdecode(path), RestoreOptions(**wanted), to and str(to), dirs)
+        return restore_file.restore_file(
+            repo.repository, os.fsdecode(path), RestoreOptions(**wanted), to and str(to), dirs
+        )
 
     return get
 
@@ -209,9 +214,9 @@ def test_a_wrong_password(repo, home, get):
 
 def test_a_restore_waits_for_the_lock_and_then_reports_it(repo, home, get, tmp_path, monkeypatch):
     repo.save(home)
-    monkeypatch.setattr(restore.run_lock.__wrapped__, "__defaults__", (0.2,))
+    monkeypatch.setattr(run_lock.__wrapped__, "__defaults__", (0.2,))
     with (
-        restore.run_lock(BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))),
+        run_lock(BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))),
         restore_fails("busy"),
     ):
         get(home / "acl")

@@ -17,7 +17,8 @@ import pytest
 import restic_program
 from click.testing import CliRunner
 
-from omega.backup import fetch, restic
+from omega.backup import restic
+from omega.restore import fetch
 from rpiomega.actions import master_archive
 from rpiomega.backup import kit as kits
 from rpiomega.backup.archive import content, live, snapshot

@@ -10,10 +10,11 @@ import pytest
 from backup_repository import picture, restore_fails
 from dockerds import missing
 
-from omega.backup import restore, restore_node
 from omega.backup.errors import RestoreError
-from omega.backup.restore import RestoreOptions
 from omega.core import mounts
+from omega.restore import file as restore_file
+from omega.restore import node as restore_node
+from omega.restore.common import RestoreOptions
 
 daemon, node, bare = backup_site.daemon, backup_site.node, backup_site.bare
 
@@ -137,7 +138,7 @@ def test_a_disk_mounted_inside_a_home_stays_mounted(bare):
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", disk], check=True)
     try:
         with restore_fails("mounted"):
-            restore.restore_file(bare.repository, str(bare.home / "pi"), RestoreOptions(), None, bare.dirs)
+            restore_file.restore_file(bare.repository, str(bare.home / "pi"), RestoreOptions(), None, bare.dirs)
         report = restored(bare)
         assert left(report) == {}, report["left"]
         assert os.path.ismount(disk)
@@ -256,7 +257,7 @@ def test_homes_symlinked_to_a_disk_keep_the_current_authorized_keys(bare, there)
         assert (bare.home / "pi/notes").read_text() == "old notes"
         return
     with restore_fails("link"):
-        restore.restore_file(bare.repository, str(bare.home), RestoreOptions(), None, bare.dirs)
+        restore_file.restore_file(bare.repository, str(bare.home), RestoreOptions(), None, bare.dirs)
     assert login.read_text() == "ssh-ed25519 NEW pi\n"
 
 
@@ -265,14 +266,14 @@ def test_a_failure_inside_a_retried_directory_is_reported(bare, monkeypatch):
     homes(bare)
     assert bare.run()["ok"]
     new_card(bare)
-    real = restore.restore_file
+    real = restore_file.restore_file
 
     def full(repository, path, *more):
         if path.endswith("/pi"):
             raise RestoreError("no_space", "too large", "", path)
         return real(repository, path, *more)
 
-    monkeypatch.setattr(restore, "restore_file", full)
+    monkeypatch.setattr(restore_file, "restore_file", full)
     assert left(restored(bare, only=[str(bare.home)])) == {f"{bare.home}/pi": True}
 
 
@@ -304,7 +305,7 @@ def test_a_home_restored_alone_keeps_the_current_authorized_keys(bare, what):
     assert bare.run()["ok"]
     login.write_text("ssh-ed25519 NEW pi\n")
     path = str(bare.home / what).rstrip("/")
-    done = restore.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs)
+    done = restore_file.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs)
     assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
     assert str(login) in done.actions[-1]
-    assert "matches" in restore.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs).actions[0]
+    assert "matches" in restore_file.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs).actions[0]

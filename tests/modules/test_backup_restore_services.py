@@ -17,10 +17,13 @@ from backup_repository import restore_fails
 from dockerds import missing
 from test_backup_databases import recipes
 
-from omega.backup import dump_restore, fetch, restore_node, restore_volume, swap
 from omega.backup.errors import RestoreError
-from omega.backup.restore import RestoreOptions
 from omega.core.polling import until
+from omega.restore import dump as dump_restore
+from omega.restore import fetch, swap
+from omega.restore import node as restore_node
+from omega.restore import volume as restore_volume
+from omega.restore.common import RestoreOptions
 from rpiomega.backup import restore as workstation
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]

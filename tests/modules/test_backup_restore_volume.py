@@ -12,12 +12,14 @@ import backup_repository
 import pytest
 from backup_repository import restore_fails
 
-from omega.backup import fetch, manifest, restore_volume
+from omega.backup import manifest
 from omega.backup.errors import ResticError
-from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.core import files
 from omega.core.polling import until
+from omega.restore import fetch
+from omega.restore import volume as restore_volume
+from omega.restore.common import RestoreOptions
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="volumes are of root")
 HERE = pathlib.Path(__file__).parent

@@ -6,8 +6,10 @@ import sqlite3
 import backup_repository
 import backup_site
 
-from omega.backup import drill, restore, restore_volume
-from omega.backup.restore import RestoreOptions
+from omega.restore import drill
+from omega.restore import file as restore_file
+from omega.restore import volume as restore_volume
+from omega.restore.common import RestoreOptions
 
 daemon, node = backup_site.daemon, backup_site.node
 
@@ -48,7 +50,7 @@ def test_a_run_is_verified_and_restored(node):
     restore_volume.restore_volume(node.repository, node.client, dumped.name, RestoreOptions(force=True), node.dirs)
     assert (node.path(dumped) / "restored").read_text() == f"rows of {dumped.name}\n"
     (node.home / "letter.txt").unlink()
-    restore.restore_file(node.repository, str(node.home / "letter.txt"), RestoreOptions(), None, node.dirs)
+    restore_file.restore_file(node.repository, str(node.home / "letter.txt"), RestoreOptions(), None, node.dirs)
     assert (node.home / "letter.txt").read_text() == "dear"
     assert node.run()["ok"]
     assert prove(node)["ok"]

@@ -12,12 +12,12 @@ from swarm_minion import Minion
 from swarm_site import Site, until
 
 from omega.backup import run as backup_run
-from omega.backup.restore import RestoreOptions
 from omega.consul import snapshot
 from omega.core.dockerd import autolocked
 from omega.core.service_data import VOLUME, Data
 from omega.recovery import consul as recovery_consul
 from omega.recovery import swarm as recovery_swarm
+from omega.restore.common import RestoreOptions
 from omega.swarm import check, maintenance
 from omega.swarm.api import Engine
 from omega.swarm.record import Store

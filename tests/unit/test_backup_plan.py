@@ -6,13 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from omega.backup import catalog, compare, config_files, manifest, retention
+from omega.backup import catalog, config_files, manifest, retention
 from omega.backup import facts as node_facts
 from omega.backup.errors import RetryLimit, classify, timeout_error
 from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
 from omega.backup.plan import plan
 from omega.backup.settings import BackupSettings
 from omega.core import files
+from omega.restore import compare
 
 FOLDER = PathInfo("folder")
 

@@ -5,7 +5,7 @@ import sqlite3
 
 import pytest
 
-from omega.backup import check
+from omega.restore import check
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ import json
 import pytest
 from fake_node import FakeNode
 
-from omega.backup.restore import RestoreOptions
 from omega.recovery import consul
+from omega.restore.common import RestoreOptions
 from rpiomega.actions.restore_cluster import files_for_new_boards, refuse_live_node, require_former_manager
 from rpiomega.actions.states import apply_states
 from rpiomega.backup.archive.content import MasterArchive, parse_site

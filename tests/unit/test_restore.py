@@ -15,10 +15,11 @@ from fake_node import FakeNode
 from systemd_node import SITE, TIMEOUT, SaltNode
 
 from omega.backup import catalog
-from omega.backup import restore as node_restore
 from omega.backup.errors import RestoreError
+from omega.backup.lock import run_lock
 from omega.backup.settings import BackupDirs
 from omega.core import job, rfc3339
+from omega.restore.common import progress_callback
 from rpiomega.backup import restore
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
@@ -211,10 +212,10 @@ def test_only_the_restore_of_cluster_data_needs_the_master():
 def test_a_restore_reports_that_it_waits_for_the_lock_and_each_change_of_its_progress(tmp_path, monkeypatch):
     monkeypatch.setenv(job.FOLDER_VARIABLE, str(tmp_path))
     places = BackupDirs(settings=str(tmp_path), state=str(tmp_path), run=str(tmp_path))
-    with node_restore.run_lock(places):
-        with pytest.raises(RestoreError), node_restore.run_lock(places, 0):
+    with run_lock(places):
+        with pytest.raises(RestoreError), run_lock(places, 0):
             pass
-        report = node_restore.progress_callback(places, "/x", total=1000)
+        report = progress_callback(places, "/x", total=1000)
         for restored in (1, 2, 500):
             report({"bytes_restored": restored})
     waiting, *events = map(json.loads, (tmp_path / "events").read_text().splitlines())

@@ -8,11 +8,14 @@ from types import SimpleNamespace
 import docker
 import pytest
 
-from omega.backup import fetch, quiesce, restore, restore_volume
+from omega.backup import quiesce
 from omega.backup.facts import Container
-from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.docker.engine import EngineError
+from omega.restore import fetch
+from omega.restore import file as restore_file
+from omega.restore import volume as restore_volume
+from omega.restore.common import RestoreOptions
 
 
 @pytest.fixture
@@ -29,7 +32,7 @@ def home(tmp_path, monkeypatch):
         return shutil.copytree(saved, made, symlinks=True)
 
     row = {"id": "1", "time": "2026-01-02T12:00:00Z", "source": None}
-    monkeypatch.setattr(restore, "_find_path", lambda repository, path, at: (row, path, {"files": 3, "bytes": 15}))
+    monkeypatch.setattr(restore_file, "_find_path", lambda repository, path, at: (row, path, {"files": 3, "bytes": 15}))
     monkeypatch.setattr(fetch, "restore_into", into)
     return home
 
@@ -56,7 +59,7 @@ def test_only_differing_files_are_kept(home, tmp_path, change):
     if change:
         change(home)
     dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
-    report = restore.restore_file(None, str(home), RestoreOptions(), dirs=dirs)
+    report = restore_file.restore_file(None, str(home), RestoreOptions(), dirs=dirs)
     kept = [path.name for path in tmp_path.iterdir() if ".before-restore-" in path.name]
     assert bool(kept) == bool(report.kept) == bool(change)
     assert (home / "below/notes").read_text() == "as it was saved"

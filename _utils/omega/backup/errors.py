@@ -7,8 +7,10 @@ library, and restic prints them unchanged.
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -176,6 +178,19 @@ def timeout_error(seconds: float, lines: list[str]) -> ResticError:
     kind = kind_of(" ".join(messages[-3:])) or "killed"
     last = f"; last: {_clean(messages[-1])}" if messages else ""
     return ResticError(kind, f"restic timed out after {seconds:g} s{last}", _HINTS.get(kind, ""))
+
+
+@contextlib.contextmanager
+def disk_errors(subject: str) -> Iterator[None]:
+    """Convert an OSError in the block to a RestoreError."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno is None:
+            raise
+        kind = "no_space" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "not_restored"
+        where = f" {error.filename}" if error.filename else ""
+        raise RestoreError(kind, f"{error.strerror}{where}", "see `df -h` and `dmesg`", subject) from error
 
 
 def _event_message(event: dict[str, Any]) -> str:

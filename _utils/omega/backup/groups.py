@@ -24,6 +24,15 @@ NODE_PATHS = (
     "/opt/rpiomega",
     "/opt/saltstack",
 )
+# The operating system runs or obeys files in these trees, except in _DATA_TREES.
+_SYSTEM_TREES = (
+    *("/bin", "/boot", "/dev", "/etc", "/lib", "/lib32", "/lib64", "/proc"),
+    *("/root", "/run", "/sbin", "/snap", "/sys", "/usr", "/var"),
+)
+_DATA_TREES = ("/var/www", "/var/tmp")
+# The names of what a restore leaves inside a mount point, which is not backed up.
+STAGING = ".rpiomega-restoring"
+KEPT = ".before-restore-"
 
 
 @dataclass(frozen=True)
@@ -97,6 +106,12 @@ class PlanDraft:
                 )
                 points.append(point)
         return points
+
+
+def is_system_location(path: str) -> bool:
+    """Return whether data at this path is restored only if the owner names the path."""
+    in_system = path == "/" or any(within(path, tree) for tree in _SYSTEM_TREES)
+    return in_system and not any(within(path, tree) for tree in _DATA_TREES)
 
 
 def mount_hint(point: str) -> str:

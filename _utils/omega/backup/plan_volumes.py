@@ -6,8 +6,7 @@ import os
 from collections.abc import Mapping
 from dataclasses import replace
 
-from omega.backup import catalog, swap
-from omega.backup.destinations import is_system_location
+from omega.backup import catalog
 from omega.backup.facts import (
     BackupFacts,
     Container,
@@ -20,7 +19,18 @@ from omega.backup.facts import (
     unsupported_reason,
     volume_path,
 )
-from omega.backup.groups import MASTER_PATHS, NODE_PATHS, BackupGroup, FailedItem, PlanDraft, SkippedItem, mount_hint
+from omega.backup.groups import (
+    KEPT,
+    MASTER_PATHS,
+    NODE_PATHS,
+    STAGING,
+    BackupGroup,
+    FailedItem,
+    PlanDraft,
+    SkippedItem,
+    is_system_location,
+    mount_hint,
+)
 from omega.backup.modes import LABEL, managed_by_rpiomega, mode_of, opt_out_reason
 from omega.backup.restic import escape_pattern
 from omega.core import dockerd
@@ -206,7 +216,7 @@ def _excludes(group: BackupGroup, separate: Mapping[str, list[str]], draft: Plan
         patterns += map(escape_pattern, [*others, *draft.skip_foreign_mounts(path, others)])
         # Use only patterns that name this directory: `*.log` is meant for home directories and would break a database.
         patterns += paths_below(path, draft.settings.exclude)
-        patterns += [f"{escape_pattern(path)}/{name}*" for name in (swap.STAGING, swap.KEPT) if path in facts.mounts]
+        patterns += [f"{escape_pattern(path)}/{name}*" for name in (STAGING, KEPT) if path in facts.mounts]
     return tuple(dict.fromkeys(patterns))
 
 

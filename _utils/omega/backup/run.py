@@ -18,8 +18,8 @@ from omega.backup import catalog, plan, quiesce, restic, save, state
 from omega.backup import facts as node_facts
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.groups import BackupGroup, BackupPlan
+from omega.backup.lock import run_lock
 from omega.backup.progress import Progress
-from omega.backup.restore import run_lock
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import clock, polling
 from omega.core.errors import Failure, line, steps

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, consistency, dump, manifest, raft, restic, standalone
+from omega.backup import catalog, consistency, container_config, dump, manifest, raft, restic
 from omega.backup.errors import ResticError
 from omega.backup.facts import volume_path
 from omega.backup.groups import BackupGroup
@@ -146,7 +146,7 @@ def _save_dump(context: RunContext, item: BackupGroup) -> dict[str, Any]:
         counts = {"files": 1, "bytes": written["size"]}
         status = os.lstat(written["path"])
         sample = [{**{key: written[key] for key in ("path", "size", "sha256")}, "mtime": status.st_mtime_ns}]
-        container = standalone.describe(context.client, item.containers[0].id)
+        container = container_config.describe(context.client, item.containers[0].id)
         _write_manifest(context, item, sample, counts, {"dump": written, "container": container})
         parent = _latest_snapshot(context, item.name)
         return _report_entry(item, _backup(context, item, (written["path"],), parent, written["size"]))

@@ -11,15 +11,16 @@ import os
 import tempfile
 from typing import Any
 
-from omega.backup import catalog, fetch, history
+from omega.backup import catalog, history
 from omega.backup.errors import RestoreError
 from omega.backup.restic import Repository
-from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.consul import snapshot
 from omega.consul.client import Client
 from omega.core.polling import until
 from omega.recovery import source
+from omega.restore import fetch
+from omega.restore.common import RestoreOptions
 
 REGISTER_TIMEOUT = 120.0  # seconds; the leader reconciles members with the catalog once a minute (reconcileInterval)
 

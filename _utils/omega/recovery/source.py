@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.backup import catalog, history, restore_node, state
+from omega.backup import catalog, history, state
 from omega.backup.restic import Repository
-from omega.backup.restore import RestoreOptions
 from omega.backup.settings import BackupDirs
+from omega.restore import node as restore_node
+from omega.restore.common import RestoreOptions
 
 
 def select_snapshot(repository: Repository, group: str, options: RestoreOptions, dirs: BackupDirs) -> dict[str, Any]:
-    """Return a group's snapshot from the run that `restore_node` selects, or else the latest snapshot before that run.
+    """Return a group's snapshot from the run that a node restore selects, or else the latest snapshot before that run.
 
     :param group: ``consul`` or ``swarm``
     :raises RestoreError: not_found
@@ -28,7 +29,7 @@ def select_snapshot(repository: Repository, group: str, options: RestoreOptions,
 
 
 def new_report(what: str, options: RestoreOptions, snapshot: dict[str, Any] | None = None) -> dict[str, Any]:
-    """Return a report without actions, in the format of `omega.backup.restore.RestoreReport`."""
+    """Return a report without actions, in the format of `omega.restore.common.RestoreReport`."""
     origin = (
         {"snapshot": snapshot["id"], "time": catalog.time_of(snapshot)} if snapshot else {"snapshot": "", "time": 0.0}
     )

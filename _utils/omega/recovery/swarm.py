@@ -11,16 +11,18 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.backup import catalog, fetch, history, swap
-from omega.backup.errors import RestoreError
+from omega.backup import catalog, history
+from omega.backup.errors import RestoreError, disk_errors
+from omega.backup.lock import run_lock
 from omega.backup.restic import Repository
-from omega.backup.restore import RestoreOptions, disk_errors, progress_callback, run_lock
 from omega.backup.settings import BackupDirs
 from omega.core import files, stack_record
 from omega.core.dockerd import autolocked
 from omega.core.polling import NotYet, until
 from omega.docker.service import Service
 from omega.recovery import source
+from omega.restore import fetch, swap
+from omega.restore.common import RestoreOptions, progress_callback
 from omega.services import pinning
 from omega.swarm import check
 from omega.swarm.api import Engine, LocalNode, describe

@@ -15,14 +15,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, check, compare, fetch, restic, state
+from omega.backup import catalog, restic, state
 from omega.backup.errors import ResticError, RestoreError
+from omega.backup.lock import run_lock
 from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
-from omega.backup.restore import run_lock
 from omega.backup.settings import BackupDirs
 from omega.core.errors import Failure, line
+from omega.restore import check, compare, fetch
 
 if TYPE_CHECKING:
     from docker import DockerClient

@@ -12,20 +12,14 @@ import stat
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from omega.backup import swap
 from omega.backup.errors import RestoreError
 from omega.backup.facts import paths_below
-from omega.backup.groups import MASTER_PATHS, NODE_PATHS
+from omega.backup.groups import MASTER_PATHS, NODE_PATHS, is_system_location
 from omega.core import files
 from omega.core.service_data import within
+from omega.restore import swap
 
 INACTIVE_SUFFIX = ".from-backup"
-# The operating system runs or obeys files in these trees, except in _DATA_TREES.
-_SYSTEM_TREES = (
-    *("/bin", "/boot", "/dev", "/etc", "/lib", "/lib32", "/lib64", "/proc"),
-    *("/root", "/run", "/sbin", "/snap", "/sys", "/usr", "/var"),
-)
-_DATA_TREES = ("/var/www", "/var/tmp")
 # containerd searches /opt/containerd/bin for its programs; the others are Salt's default file and pillar roots.
 _RESERVED_PATHS = (*NODE_PATHS, *MASTER_PATHS, "/opt/containerd", "/srv/salt", "/srv/pillar")
 # Files in a home that grant a login, run at login, or replace commands such as sudo, docker and python3. The account
@@ -40,12 +34,6 @@ _LOGIN_FILES = (
 )
 _FIRST_USER_ID = 1000  # UID_MIN in login.defs(5)
 _CAPABILITIES = "security.capability"  # capabilities(7)
-
-
-def is_system_location(path: str) -> bool:
-    """Return whether data at this path is restored only if the owner names the path."""
-    in_system = path == "/" or any(within(path, tree) for tree in _SYSTEM_TREES)
-    return in_system and not any(within(path, tree) for tree in _DATA_TREES)
 
 
 def resolve_parent(path: str) -> str:

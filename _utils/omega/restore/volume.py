@@ -20,27 +20,20 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
-from omega.backup import (
-    catalog,
-    dump_restore,
-    fetch,
-    history,
-    quiesce,
-    ssh_keys,
-    standalone,
-    state,
-    swap,
-)
-from omega.backup.destinations import Destinations, remove_privileges
-from omega.backup.errors import RestoreError
+from omega.backup import catalog, container_config, history, quiesce, state
+from omega.backup.errors import RestoreError, disk_errors
 from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount_name, mount_point, volume_path
+from omega.backup.lock import run_lock
 from omega.backup.restic import Repository
-from omega.backup.restore import RestoreOptions, RestoreReport, disk_errors, progress_callback, run_lock
 from omega.backup.settings import BackupDirs
 from omega.core import consul_agent, dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
 from omega.core.service_data import bound_folder, within
 from omega.docker.engine import api_errors
+from omega.restore import dump as dump_restore
+from omega.restore import fetch, ssh_keys, swap
+from omega.restore.common import RestoreOptions, RestoreReport, progress_callback
+from omega.restore.destinations import Destinations, remove_privileges
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -480,7 +473,7 @@ def _sees_new_data(client: DockerClient, item: Container, name: str, inode: int,
     if is_bind(name):
         return rfc3339.seconds(info["State"]["StartedAt"]) > swapped_at
     target = next((mount["Destination"] for mount in info["Mounts"] if mount.get("Name") == name), "")
-    return _inode(f"/proc/{standalone.pid_of(info)}/root{target}") == inode
+    return _inode(f"/proc/{container_config.pid_of(info)}/root{target}") == inode
 
 
 def _create_volume(client: DockerClient, volume: Volume) -> str:

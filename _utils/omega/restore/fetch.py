@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import json
 import os
 import re
@@ -12,12 +11,13 @@ import tempfile
 from collections.abc import Callable
 from typing import Any
 
-from omega.backup import manifest_schema, restic
+from omega.backup import restic
 from omega.backup.catalog import format_time, time_of
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.restic import Repository
 from omega.core import files
+from omega.restore import manifest_schema
 
 MARGIN = 32 << 20  # bytes to leave free on the disk
 MAX_MANIFEST_SIZE = 16 << 20  # bytes
@@ -115,13 +115,6 @@ def require_space(folder: str, required: int, subject: str) -> None:
     if required + MARGIN > free:
         sizes = f"not enough space in {folder}: {_mib(required + MARGIN)} MiB needed, {_mib(free)} MiB free"
         raise RestoreError("no_space", sizes, "see `df -h`, or restore to another directory with --to", subject)
-
-
-def disk_error(error: OSError, subject: str) -> RestoreError:
-    """Convert an OSError to a RestoreError."""
-    kind = "no_space" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "not_restored"
-    where = f" {error.filename}" if error.filename else ""
-    return RestoreError(kind, f"{error.strerror}{where}", "see `df -h` and `dmesg`", subject)
 
 
 def _mib(size: int) -> int:

@@ -14,10 +14,9 @@ import stat
 from collections.abc import Collection, Iterable, Sequence
 
 from omega.backup.errors import RestoreError
+from omega.backup.groups import KEPT, STAGING
 from omega.core import files, mounts
 
-STAGING = ".rpiomega-restoring"
-KEPT = ".before-restore-"
 _RENAME_EXCHANGE = 2  # renameat2(2)
 _AT_FDCWD = -100  # AT_FDCWD
 _RESTORE_ELSEWHERE_HINT = "restore the files to another directory with `rpiomega restore file --to`"

@@ -1,7 +1,6 @@
 """Runs a temporary copy of a service's container outside the swarm and without a network.
 
-This allows a dump to be loaded before the service starts. `describe` records the necessary configuration at backup
-time. It includes the container's environment and secrets, so it must be stored only in the encrypted snapshot.
+This allows a dump to be loaded before the service starts.
 
 A snapshot may be forged, so the container gets only Docker's default capabilities, and no file of the node itself.
 """
@@ -16,12 +15,13 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump
-from omega.backup.destinations import Destinations
+from omega.backup.container_config import CONFIG, HOST_CONFIG, executable_name, listening_ports, pid_of
 from omega.backup.errors import RestoreError
-from omega.core import consul_agent, files, mounts
+from omega.core import consul_agent, files
 from omega.core.polling import until_clear
 from omega.core.service_data import bound_folder
 from omega.docker.engine import EngineError, api_errors
+from omega.restore.destinations import Destinations
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -29,51 +29,10 @@ if TYPE_CHECKING:
 LABEL = "rpiomega.restore"  # marks the temporary containers
 START_TIMEOUT = 900.0  # seconds; a database first initializes its files, which is slow on an SD card
 STOP_TIMEOUT = 30  # seconds, unless the service sets a longer timeout
-_CONFIG = ("Hostname", "User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "Tty", "OpenStdin")
-_HOST_CONFIG = ("GroupAdd", "Init", "ShmSize", "Tmpfs", "Ulimits")
-_LISTEN = "0A"  # socket state in /proc/net/tcp; see proc_net(5)
-_LOOPBACK = ("0100007F", "00000000000000000000000001000000")
 
 
 class StartError(RestoreError):
     """The container exited or did not become ready."""
-
-
-def describe(client: DockerClient, container_id: str) -> dict[str, Any]:
-    """Return the JSON-serializable configuration needed to recreate a running container on a new node.
-
-    :raises EngineError: the container no longer exists, or Docker does not respond
-    """
-    with api_errors(f"cannot inspect container {container_id[:12]}", "see `docker ps`"):
-        info = client.api.inspect_container(container_id)
-        config, host, pid = info["Config"], info["HostConfig"], pid_of(info)
-        requested = {mount["Target"]: mount for mount in host.get("Mounts") or ()}
-        return {
-            "name": info["Name"].lstrip("/"),
-            "image": config["Image"],
-            "image_id": info["Image"],
-            "config": {key: config.get(key) for key in _CONFIG},
-            "host_config": {key: host.get(key) for key in _HOST_CONFIG},
-            "stop_timeout": config.get("StopTimeout") or 0,
-            "mounts": [_describe_mount(mount, requested.get(mount["Destination"], {})) for mount in info["Mounts"]],
-            "files": list(_read_secrets(pid)),
-            "program": _executable_name(pid),
-            "ports": _listening_ports(pid),
-        }
-
-
-def pid_of(info: Mapping[str, Any]) -> int:
-    """Return the PID of an inspected container's main process as seen in this /proc, or 0 if it is not running.
-
-    A Docker daemon in its own PID namespace reports a different PID (NSpid in proc_pid_status(5)).
-    """
-    reported = str(info["State"]["Pid"])
-    for pid in (reported, *filter(str.isdigit, os.listdir("/proc"))) if reported != "0" else ():
-        with contextlib.suppress(OSError):
-            numbers = (files.read(f"/proc/{pid}/status") or "").partition("NSpid:")[2].partition("\n")[0].split()
-            if reported in numbers and info["Id"] in (files.read(f"/proc/{pid}/cgroup") or ""):
-                return int(pid)
-    return int(reported)
 
 
 @contextlib.contextmanager
@@ -87,7 +46,7 @@ def temporary_container(
 ) -> Iterator[str]:
     """Start a temporary container and yield its ID once it is ready. Afterwards, stop it cleanly and remove it.
 
-    :param description: result of `describe`
+    :param description: result of `omega.backup.container_config.describe`
     :param folders: {volume name or bind mount path: replacement path}; other mounts are used if they exist and
         `destinations` permits them
     :param scratch: a directory on tmpfs for the secrets
@@ -96,14 +55,14 @@ def temporary_container(
     :raises EngineError: the image cannot be pulled, or a Docker request failed
     """
     image = _ensure_image(client, description)
-    config = {key: description["config"].get(key) for key in _CONFIG}
+    config = {key: description["config"].get(key) for key in CONFIG}
     config.update(Image=image, Labels={LABEL: ""}, Healthcheck={"Test": ["NONE"]})
     if idle:
         config.update(Entrypoint=["sh"], Cmd=[], OpenStdin=True)
     try:
         with api_errors(f"cannot run a temporary container of {description['image']}"):
             mounted = [*_mounts(client, description, folders, destinations), *_secret_mounts(description, scratch)]
-            config["HostConfig"] = {key: description["host_config"].get(key) for key in _HOST_CONFIG}
+            config["HostConfig"] = {key: description["host_config"].get(key) for key in HOST_CONFIG}
             config["HostConfig"].update(NetworkMode="none", Mounts=mounted, LogConfig={"Type": "local"})
             container = client.api.create_container_from_config(config)["Id"]
             client.api.start(container)
@@ -124,52 +83,6 @@ def remove_containers(client: DockerClient, scratch: str) -> None:
             client.api.remove_container(container["Id"], v=True, force=True)
 
 
-def _describe_mount(mount: Mapping[str, Any], requested: Mapping[str, Any]) -> dict[str, Any]:
-    entry = {"type": mount["Type"], "source": mount.get("Name") or mount["Source"], "target": mount["Destination"]}
-    entry.update(read_only=not mount["RW"], subpath=(requested.get("VolumeOptions") or {}).get("Subpath") or "")
-    try:
-        return {**entry, **_ownership(os.stat(os.path.normpath(os.path.join(mount["Source"], entry["subpath"]))))}
-    except OSError:  # tmpfs or a plugin volume
-        return {**entry, "uid": 0, "gid": 0, "mode": stat.S_IFDIR | 0o755}
-
-
-def _ownership(status: os.stat_result) -> dict[str, int]:
-    return {"uid": status.st_uid, "gid": status.st_gid, "mode": status.st_mode}
-
-
-def _read_secrets(pid: int) -> Iterator[dict[str, Any]]:
-    """Yield a task's secrets and configs. Docker does not list them as mounts; they are single files on a tmpfs."""
-    for line in (files.read(f"/proc/{pid}/mountinfo") or "").splitlines():
-        fields, kind = line.split(), line.partition(" - ")[2].split()[0]
-        target = mounts.plain(fields[4])
-        if kind != "tmpfs" or target.startswith(("/proc/", "/sys/", "/dev/")):
-            continue
-        path = f"/proc/{pid}/root{target}"
-        if not os.path.isfile(path):
-            continue
-        with open(path, "rb") as file:
-            status = os.fstat(file.fileno())
-            # Check the device: a symlink created by the container could point to a file on the node.
-            if f"{os.major(status.st_dev)}:{os.minor(status.st_dev)}" == fields[2]:
-                yield {"target": target, "content": base64.b64encode(file.read()).decode(), **_ownership(status)}
-
-
-def _executable_name(pid: int) -> str:
-    with contextlib.suppress(OSError):
-        return os.path.basename(os.readlink(f"/proc/{pid}/exe"))
-    return ""
-
-
-def _listening_ports(pid: int) -> dict[str, list[int]]:
-    """Return the listening TCP ports in a process's network namespace: {"public": on all addresses, "loopback"}."""
-    lines = [line for name in ("tcp", "tcp6") for line in (files.read(f"/proc/{pid}/net/{name}") or "").splitlines()]
-    listening = [row[1].split(":") for row in map(str.split, lines) if row[3] == _LISTEN]
-    return {
-        "public": sorted({int(port, 16) for address, port in listening if not address.strip("0")}),
-        "loopback": sorted({int(port, 16) for address, port in listening if address in _LOOPBACK}),
-    }
-
-
 def _wait_until_ready(client: DockerClient, container: str, description: Mapping[str, Any]) -> None:
     """Wait until the container listens on a recorded port or, if it had none, runs the recorded executable.
 
@@ -184,8 +97,8 @@ def _wait_until_ready(client: DockerClient, container: str, description: Mapping
             detail = dump.error_suffix(client.api.logs(container, tail=5))
             raise StartError("not_restored", f"{description['image']} exited with code {state['ExitCode']}{detail}")
         if scope:
-            return "" if {*description["ports"][scope]} & {*_listening_ports(pid)[scope]} else "is not listening"
-        return "" if _executable_name(pid) == description["program"] else f"has not started {description['program']}"
+            return "" if {*description["ports"][scope]} & {*listening_ports(pid)[scope]} else "is not listening"
+        return "" if executable_name(pid) == description["program"] else f"has not started {description['program']}"
 
     if reason := until_clear(problem, START_TIMEOUT, ProcessLookupError):
         raise StartError("not_restored", f"{description['image']} {reason} after {START_TIMEOUT:g} s")

@@ -16,8 +16,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, dump, fetch, standalone
-from omega.backup.destinations import Destinations
+from omega.backup import catalog, dump
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import Container
 from omega.backup.restic import Repository
@@ -25,6 +24,8 @@ from omega.backup.settings import BackupDirs
 from omega.core import dockerd, files, service_data
 from omega.core.polling import until, until_clear
 from omega.docker.engine import api_errors
+from omega.restore import fetch, standalone
+from omega.restore.destinations import Destinations
 
 if TYPE_CHECKING:
     from docker import DockerClient

@@ -15,17 +15,20 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, fetch, history, restic, restore, restore_volume, ssh_keys, state
-from omega.backup.destinations import Destinations, resolve_parent
+from omega.backup import catalog, history, restic, state
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import is_bind, probe_path, volume_path
 from omega.backup.restic import Repository
-from omega.backup.restore import RestoreOptions, RestoreReport
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import consul_agent
 from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.docker.engine import api_errors
+from omega.restore import fetch, ssh_keys
+from omega.restore import file as restore_file
+from omega.restore import volume as restore_volume
+from omega.restore.common import RestoreOptions, RestoreReport
+from omega.restore.destinations import Destinations, resolve_parent
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -249,7 +252,7 @@ class NodeRestore:
         self._destinations.require(resolve_parent(path), path)
         options = RestoreOptions(catalog.time_of(snapshot), self.options.dry_run)
         self._merge_report(
-            restore.restore_file(self.repository, path, options, None, self.dirs, self.client, self._destinations)
+            restore_file.restore_file(self.repository, path, options, None, self.dirs, self.client, self._destinations)
         )
 
     # -- volumes --------------------------------------------------------------------------------------------

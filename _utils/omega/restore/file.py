@@ -6,59 +6,25 @@ import contextlib
 import glob
 import os
 import time
-from collections.abc import Callable, Iterator
-from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, fetch, history, ssh_keys, state, swap
-from omega.backup.destinations import Destinations, remove_privileges, resolve_parent
-from omega.backup.errors import RestoreError
+from omega.backup import catalog, history, state
+from omega.backup.errors import RestoreError, disk_errors
 from omega.backup.facts import mount_name
-from omega.backup.progress import Progress
+from omega.backup.lock import run_lock
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
-from omega.core import files, job
+from omega.core import files
 from omega.core.service_data import is_system_path, within
 from omega.docker.engine import api_errors
+from omega.restore import fetch, ssh_keys, swap
+from omega.restore.common import RestoreOptions, RestoreReport, progress_callback
+from omega.restore.destinations import Destinations, remove_privileges, resolve_parent
 
 if TYPE_CHECKING:
     from docker import DockerClient
 
 SEARCH_DEPTH = 10  # snapshots to search for a path that the selected snapshot lacks
-LOCK_TIMEOUT = 60.0
-
-
-@dataclass(frozen=True)
-class RestoreOptions:
-    """The options that all kinds of restore share."""
-
-    at: str | float | None = None  # restore the latest backup up to this time; see `catalog.parse_time`
-    dry_run: bool = False  # report the actions without performing them
-    force: bool = False  # restore data that is in use; does not apply to files
-    named: tuple[str, ...] = ()  # the system locations that a volume may be restored to; see `Destinations`
-
-
-@dataclass
-class RestoreReport:
-    """The result of a restore or dry run. `actions` lists the steps in order."""
-
-    what: str
-    snapshot: str
-    time: float
-    target: str
-    dry_run: bool
-    files: int = 0
-    bytes: int = 0
-    kept: str = ""
-    in_use: list[str] = field(default_factory=list)
-    hint: str = ""  # the next step if the restore is refused because of `in_use`
-    stopped: list[str] = field(default_factory=list)  # services whose tasks swarm did not restart
-    actions: list[str] = field(default_factory=list)
-    seconds: float = 0.0
-
-    def as_dict(self) -> dict[str, Any]:
-        """Return the report as JSON-serializable data."""
-        return asdict(self)
 
 
 def restore_file(
@@ -202,40 +168,3 @@ def _file_actions(report: RestoreReport, folder: str) -> list[str]:
     size = f"{report.files} {'entry' if report.files == 1 else 'entries'}, {report.bytes} bytes"
     actions.append(f"restore {report.target} ({size}) from the snapshot of {catalog.format_time(report.time)}")
     return actions
-
-
-@contextlib.contextmanager
-def run_lock(dirs: BackupDirs, timeout: float = LOCK_TIMEOUT) -> Iterator[None]:
-    """Hold the lock that allows only one backup, restore or drill at a time on this node.
-
-    :param timeout: seconds to wait for the lock
-    :raises RestoreError: busy
-    """
-    dirs.create()
-    busy = RestoreError("busy", "another backup, restore or drill is running", "see `rpiomega backup status`")
-    if files.locked(dirs.lock):
-        job.progress("waiting for the running backup, drill or restore")
-    with open(dirs.lock, "a", encoding="utf-8") as handle:
-        files.lock(handle, timeout, lambda seen: busy)
-        try:
-            yield
-        finally:
-            files.remove(dirs.progress)
-
-
-@contextlib.contextmanager
-def disk_errors(subject: str) -> Iterator[None]:
-    """Convert an OSError in the block to a RestoreError."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno is None:
-            raise
-        raise fetch.disk_error(error, subject) from error
-
-
-def progress_callback(dirs: BackupDirs, group: str, total: int) -> Callable[[dict[str, Any]], None]:
-    """Start reporting the progress of a restore of `total` bytes. Return the callback for restic's status messages."""
-    progress = Progress(dirs.progress)
-    progress.at("restore", group, total)
-    return progress.event
