@@ -69,7 +69,10 @@ def ensure_vendor(client: docker.DockerClient, release: str, report: Report, sal
     """Return the tag of the image with the vendors' repositories: Docker's, and Salt's if `salt` is set."""
     kind, parts = ("vendor-salt", "docker salt") if salt else ("vendor", "docker")
     names = ["vendor_apt.py", *(f"vendor_{part}.py" for part in parts.split())]
-    return _ensure(client, kind, release, names, report, {"PARTS": parts, "RELEASE": release}, "provision-vendor.sh")
+    settings = {"PARTS": parts, "RELEASE": release, "MIRROR": debian_mirror()}
+    if suite := os.environ.get("RPIOMEGA_DOCKER_SUITE"):
+        kind, settings["SUITE"] = f"{kind}-{suite}", suite
+    return _ensure(client, kind, release, names, report, settings, "provision-vendor.sh")
 
 
 def ensure_b2(client: docker.DockerClient, release: str, report: Report) -> str:

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Runs once in a container of the Debian base: apt repositories laid out and signed as the vendors' own, holding Debian's
 # programs (and a Salt from the Python package index) under the vendors' package names.
-# Environment: PARTS, some of "docker salt"; RELEASE, Debian's code name.
+# Environment: PARTS, some of "docker salt"; RELEASE, Debian's code name; optionally SUITE, a newer suite at MIRROR
+# to take Docker from.
 set -eu
 here=$(dirname "$0")
 . "$here/common.sh"
@@ -12,6 +13,7 @@ trust_extra_certificates
 root=/srv/www/$(od -An -N4 -tx1 /dev/urandom | tr -d ' ')
 mkdir -p "$root"
 case " $PARTS " in *" salt "*) install_packages python3-venv gcc libc6-dev python3-dev ;; esac
+[ -z "${SUITE:-}" ] || echo "deb $MIRROR $SUITE main" > /etc/apt/sources.list.d/newer.list
 apt-get update -q
 for part in $PARTS; do
     python3 "$here/vendor_$part.py" "$RELEASE" "$root/$part"

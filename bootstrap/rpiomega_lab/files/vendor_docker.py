@@ -13,6 +13,7 @@ import vendor_apt as apt
 # As Docker numbers its packages. The programs inside are Debian's and say so.
 VERSIONS = ("28.5.1", "28.5.2", "29.7.2")
 CONTAINERD = ("1.7.28-1", "1.7.29-1", "2.2.1-1")
+BUILDX = "0.29.1-1"
 NUMBERS = {"bookworm": "12", "trixie": "13"}
 # What docker-ce depends on, by its major version (deb/common/control of docker-ce-packaging, branches 28.x and master).
 NEEDS = {
@@ -26,6 +27,7 @@ RELATIONS = {
         "Replaces": OLD,
     },
     "docker-ce-cli": {"Conflicts": "docker-engine, docker-cli", "Replaces": OLD},
+    "docker-buildx-plugin": {"Conflicts": "docker-buildx", "Replaces": "docker-buildx"},
     "containerd.io": {
         "Provides": "containerd, runc",
         "Conflicts": "containerd, runc",
@@ -63,6 +65,10 @@ def main(release: str, root: pathlib.Path) -> None:
         for version in CONTAINERD:
             control = {"Package": "containerd.io", "Version": version + vendor, **described("containerd.io", needs)}
             apt.build(containerd, control, pool)
+        if has("docker-buildx"):
+            control = {"Package": "docker-buildx-plugin", "Version": BUILDX + vendor}
+            control |= described("docker-buildx-plugin", needs)
+            apt.build(apt.download("docker-buildx", work / "buildx"), control, pool)
     versions = [f"5:{version}-1{vendor}" for version in VERSIONS]
     apt.publish(linux, release, "stable", linux / "gpg", {"versions": versions})
 
