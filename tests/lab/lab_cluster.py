@@ -1,5 +1,6 @@
 """A cluster of virtual Pis, as the tests drive it: with the commands of the README."""
 
+import contextlib
 import json
 import os
 import subprocess
@@ -137,6 +138,22 @@ class Cluster:
         fresh = [line for line in self.lab.known_hosts.read_text().splitlines() if line.split()[0] in nodes]
         old = [line for line in known if line.split()[0] not in nodes]
         self.lab.known_hosts.write_text("\n".join([*fresh, *old]) + "\n")
+
+    @contextlib.contextmanager
+    def powered_off(self, node):
+        """Cut a node's power; after the block, restore it and wait until the node has booted."""
+        container = pi.find(engine.connect(), self.lab, node)
+        pi.kill(container)
+        try:
+            yield
+        finally:
+            container.start()
+            pi.wait_booted(self.lab, node, container)
+            pi.wait_login(self.lab, node)
+
+    def set_alert_url(self, name, url):
+        """Write a receiver's URL to the master's file of that name."""
+        self.on(self.master, f"echo {url} | install -D -m 600 /dev/stdin /etc/rpiomega/secrets/monitoring/{name}")
 
     def forget_host_keys(self, *nodes):
         """Run `ssh-keygen -R` for the addresses of nodes, as the docs say after a new card."""

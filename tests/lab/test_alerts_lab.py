@@ -8,26 +8,18 @@ import json
 import os
 import time
 import urllib.parse
-import urllib.request
 
 import pytest
 from lab_cluster import Cluster
+from ntfy import TOPIC, Ntfy
 
 from omega.core import polling
 from rpiomega import site
-from rpiomega_lab import engine, household, pi, state
+from rpiomega_lab import engine, household, state
 
 pytestmark = pytest.mark.long
 DEADLINE = 180  # seconds for an alert about a node or a service
 HEARTBEAT_INTERVAL = 60
-NTFY_PORT = 2586
-TOPIC = "alerts-k7q2"
-INSTALL_NTFY = f"""
-set -e
-command -v ntfy || apt-get install -qqy --no-install-recommends ntfy
-printf 'listen-http: ":{NTFY_PORT}"\\nvisitor-request-limit-burst: 100000\\n' > /etc/ntfy/server.yml
-systemctl enable ntfy; systemctl restart ntfy
-"""
 # In a container, a new mount does not propagate to the namespace of a running unit.
 FILL_DISK = """
 mkdir -p /mnt/full; mount -t tmpfs -o size=1m tmpfs /mnt/full; fallocate -l 1000k /mnt/full/file
@@ -40,35 +32,13 @@ STOP_DATABASE = "docker service update --detach --reserve-memory 100T household_
 
 
 class MonitoredCluster(Cluster):
-    """`monitor` sends the alerts, `receiver` runs ntfy, and `victim` is the third node, which has no database."""
+    """`monitor` sends the alerts, `victim` is switched off and has no database, and `third` gets the other faults."""
 
     def assign_nodes(self):
         self.monitor = site.load(self.lab.site_file).monitoring_node or self.master
         database = self.node_of("db")
-        self.victim, self.receiver = sorted(self.others(self.monitor), key=lambda node: node == database)
-        self.ntfy = f"http://{self.lab.node_address(self.receiver)}:{NTFY_PORT}"
-        self.seen = set()
-
-    def set_secret(self, name, url):
-        self.on(self.master, f"echo {url} | install -D -m 600 /dev/stdin /etc/rpiomega/secrets/monitoring/{name}")
-
-    def messages(self, topic=TOPIC):
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(f"{self.ntfy}/{topic}/json?poll=1", timeout=60) as response:
-            return [json.loads(line) for line in response]
-
-    def take_messages(self, count=0):
-        """Wait for `count` new messages; return all new messages."""
-
-        def new():
-            return [message for message in self.messages() if message["id"] not in self.seen]
-
-        with contextlib.suppress(polling.TimedOut):
-            polling.until(lambda: len(new()) >= count, self.lab.timeout(2 * DEADLINE), pause=3)
-        messages = new()
-        self.seen |= {message["id"] for message in messages}
-        print(*messages, sep="\n")
-        return messages
+        self.victim, self.third = sorted(self.others(self.monitor), key=lambda node: node == database)
+        self.ntfy = Ntfy(self.lab)
 
     def query(self, expression):
         """Return the series of a PromQL expression."""
@@ -77,17 +47,6 @@ class MonitoredCluster(Cluster):
 
     def wait_for_query(self, expression, timeout):
         polling.until(lambda: self.query(expression), self.lab.timeout(timeout), expression, engine.LabError, pause=5)
-
-    @contextlib.contextmanager
-    def powered_off(self, node):
-        container = pi.find(engine.connect(), self.lab, node)
-        pi.kill(container)
-        try:
-            yield
-        finally:
-            container.start()
-            pi.wait_booted(self.lab, node, container)
-            pi.wait_login(self.lab, node)
 
 
 @pytest.fixture(scope="module")
@@ -99,9 +58,8 @@ def cluster(make_lab):
         cluster.deploy()
         cluster.must("backup", "now")
     cluster.assign_nodes()
-    cluster.on(cluster.receiver, INSTALL_NTFY, timeout=300)
-    cluster.set_secret("ntfy-url", f"{cluster.ntfy}/{TOPIC}/wrong/path")
-    cluster.set_secret("heartbeat-url", f"{cluster.ntfy}/heartbeat")
+    cluster.set_alert_url("ntfy-url", f"{cluster.ntfy.url}/{TOPIC}/wrong/path")
+    cluster.set_alert_url("heartbeat-url", f"{cluster.ntfy.url}/heartbeat")
     cluster.edit_site(monitoring={"alerts": {"ntfy": "ntfy-url"}, "heartbeat": "heartbeat-url"})
     assert TOPIC not in cluster.must("apply")
     return cluster
@@ -112,19 +70,19 @@ def test_a_wrong_url_fails_the_test_alert_and_the_right_url_delivers_it(cluster)
         done = cluster.rpiomega("alerts", "test")
         status = cluster.rpiomega("status", "--json").stdout
     finally:
-        cluster.set_secret("ntfy-url", f"{cluster.ntfy}/{TOPIC}")
+        cluster.set_alert_url("ntfy-url", f"{cluster.ntfy.url}/{TOPIC}")
     assert (done.returncode, "page not found" in done.stderr) == (1, True)
     assert "alert-delivery" in [finding["check"] for finding in json.loads(status)["findings"]]
     assert TOPIC not in done.stderr + status + cluster.on(cluster.monitor, "journalctl -u rpiomega-alertmanager")
     assert cluster.on(cluster.master, f"grep -rls {TOPIC} /var/cache/salt/master/jobs /var/log/salt || true") == ""
     cluster.wait_for_query("absent(cluster:starting or node:unsettled or ALERTS{alertname!='Heartbeat'})", 900)
-    cluster.take_messages()
+    cluster.ntfy.take_messages()
     cluster.must("alerts", "test")
     cluster.on(cluster.monitor, "systemctl stop rpiomega-alertmanager")
     findings = json.loads(cluster.rpiomega("status", "--json").stdout)["findings"]
     cluster.on(cluster.monitor, "systemctl start rpiomega-alertmanager")
     assert "monitoring" in [finding["check"] for finding in findings]
-    assert [message["title"] for message in cluster.take_messages(1)] == ["Test alert"]
+    assert [message["title"] for message in cluster.ntfy.take_messages(1)] == ["Test alert"]
 
 
 def assert_one_message_each(alerts, recoveries, subjects):
@@ -138,21 +96,21 @@ def assert_one_message_each(alerts, recoveries, subjects):
 
 
 def test_a_dead_node_and_a_broken_backup_key_are_one_message_and_one_recovery_each(cluster):
-    node, victim = cluster.receiver, cluster.victim
+    node, victim = cluster.third, cluster.victim
     with contextlib.ExitStack() as repairs:
         repairs.callback(cluster.must, "backup", "now", node)
         repairs.callback(cluster.on, node, f"mv {KEY_FILE}.good {KEY_FILE}")
         cluster.on(node, BREAK_KEY)
         started = time.time()
         repairs.enter_context(cluster.powered_off(victim))
-        alerts = cluster.take_messages(2)
+        alerts = cluster.ntfy.take_messages(2)
         cluster.on(cluster.monitor, "systemctl restart rpiomega-prometheus rpiomega-alertmanager")
-    assert_one_message_each(alerts, cluster.take_messages(2), {"backup": node, victim: victim})
+    assert_one_message_each(alerts, cluster.ntfy.take_messages(2), {"backup": node, victim: victim})
     assert all(alert["time"] - started < cluster.lab.timeout(DEADLINE) for alert in alerts if victim in alert["title"])
 
 
 def test_a_maintenance_sends_nothing_but_a_stopped_database_and_a_full_disk_do(cluster):
-    node, victim = cluster.receiver, cluster.victim
+    node, victim = cluster.third, cluster.victim
     with contextlib.ExitStack() as repairs:
         repairs.callback(cluster.must, "maintenance", victim, "--end")
         cluster.must("maintenance", victim, "--stop")
@@ -162,16 +120,16 @@ def test_a_maintenance_sends_nothing_but_a_stopped_database_and_a_full_disk_do(c
         started = time.time()
         cluster.wait("the update of the database", lambda: cluster.on(node, STOP_DATABASE))
         repairs.callback(cluster.on, node, "docker service rollback --detach household_db")
-        alerts = cluster.take_messages(2)
+        alerts = cluster.ntfy.take_messages(2)
         cluster.wait_for_query("count_over_time(alert:NodeDown:condition[2m]) >= 8", DEADLINE)
-    assert_one_message_each(alerts, cluster.take_messages(2), {"disk": node, "household_db": "household_db"})
+    assert_one_message_each(alerts, cluster.ntfy.take_messages(2), {"disk": node, "household_db": "household_db"})
     assert all(alert["time"] - started < cluster.lab.timeout(DEADLINE) for alert in alerts if "_db" in alert["title"])
     cluster.wait_healthy()
 
 
 def test_the_heartbeat_stops_with_the_monitoring_node_and_its_return_sends_nothing(cluster):
     def silent_for():
-        return time.time() - cluster.messages("heartbeat")[-1]["time"]
+        return time.time() - cluster.ntfy.messages("heartbeat")[-1]["time"]
 
     assert silent_for() < 2 * HEARTBEAT_INTERVAL
     with cluster.powered_off(cluster.monitor):
@@ -180,4 +138,4 @@ def test_the_heartbeat_stops_with_the_monitoring_node_and_its_return_sends_nothi
     cluster.wait_healthy()
     household.check(cluster.lab)
     assert cluster.query("ALERTS{alertname!='Heartbeat'}") == []
-    assert cluster.take_messages() == []
+    assert cluster.ntfy.take_messages() == []
