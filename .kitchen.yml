@@ -57,7 +57,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-single
       pillars_from_files: {site.sls: tests/kitchen/single.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, registry, b2, consul, swarm, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, image_cache, b2, consul, swarm, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
@@ -69,7 +69,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-master
       pillars_from_files: {site.sls: tests/kitchen/cluster.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, registry, b2, consul, swarm, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, image_cache, b2, consul, swarm, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
@@ -85,7 +85,7 @@ suites:
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
-        --site=tests/kitchen/cluster.sls -k "not (test_board or test_repo or test_registry or test_consul or test_swarm)" tests/verify
+        --site=tests/kitchen/cluster.sls -k "not (test_board or test_repo or test_image_cache or test_consul or test_swarm)" tests/verify
 
   - name: worker
     driver_config: {hostname: kitchen-worker}
@@ -96,4 +96,4 @@ suites:
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
-        --site=tests/kitchen/cluster.sls -k "not (test_board or test_repo or test_registry or test_consul or test_swarm)" tests/verify
+        --site=tests/kitchen/cluster.sls -k "not (test_board or test_repo or test_image_cache or test_consul or test_swarm)" tests/verify

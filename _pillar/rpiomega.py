@@ -73,7 +73,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         "b2": store.b2_for(site, minion_id),
         "backup": store.backup_for(site, minion_id),
         "local_ca": store.local_ca_for(site, minion_id),
-        "images": store.images_for(site, minion_id),
+        "registry": store.registry_for(site, minion_id),
         "acme": store.acme_for(site, minion_id),
     }
     node_secrets.update({key: value for key, value in optional.items() if value})

@@ -100,9 +100,9 @@ def absent(name, stop_timeout=20):
 
     .. code-block:: yaml
 
-        registry.container.removed:
+        image_cache.container.removed:
           container.absent:
-            - name: rpiomega-registry
+            - name: rpiomega-image-cache
     """
     try:
         client = engine.connect()

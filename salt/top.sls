@@ -13,7 +13,7 @@ base:
     - firewall
     - wireguard
     {% if 'master' in roles %}
-    - registry
+    - image_cache
     {#- The first Consul server needs up to 10 s to elect itself, and does so while the packages are installed. #}
     - consul.agent
     {% endif %}
@@ -30,7 +30,7 @@ base:
     {#- Before swarm, because stacks join the network of the ingress. #}
     - ingress
     {% if omega.swarm.enabled %}
-    - images
+    - registry
     - swarm
     - keepalived
     - names

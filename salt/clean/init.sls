@@ -13,8 +13,8 @@ include:
   - repo.clean
   - consul.clean
   - b2.clean
-  - images.clean
   - registry.clean
+  - image_cache.clean
   - packages.clean
   - wireguard.clean
   - firewall.clean

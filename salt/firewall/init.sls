@@ -3,16 +3,16 @@
 {% set ruleset = '/etc/rpiomega/firewall.nft' %}
 {% set cache_ports = [] %}
 {% if 'master' in roles and omega.cache.packages %}{% do cache_ports.append(omega.cache.packages_port) %}{% endif %}
-{% if 'master' in roles and omega.cache.images %}{% do cache_ports.append(omega.cache.registry.port) %}{% endif %}
+{% if 'master' in roles and omega.cache.images %}{% do cache_ports.append(omega.image_cache.port) %}{% endif %}
 {#- The routing mesh would publish every port on a remote node's public address, so its default is to drop. SSH stays
     open to all, because the address at home changes. 51900 is omega.core.wireguard.PORT. #}
 {% set remote = true if node.get('remote') or node.get('cloud') else false %}
 {% set firewall = dict(omega.firewall) %}
 {#- Remote nodes pull built images through the tunnel, but cannot reach the port for pushes. #}
-{% if 'master' in roles and 'images' in pillar.get('rpiomega_secrets', {}) %}
-{% set tcp = firewall.cluster_ports.tcp + [omega.images.ports.pull] %}
+{% if 'master' in roles and 'registry' in pillar.get('rpiomega_secrets', {}) %}
+{% set tcp = firewall.cluster_ports.tcp + [omega.registry.ports.pull] %}
 {% do firewall.update({'cluster_ports': dict(firewall.cluster_ports, tcp=tcp)}) %}
-{% do cache_ports.append(omega.images.ports.push) %}
+{% do cache_ports.append(omega.registry.ports.push) %}
 {% endif %}
 {% if remote %}
 {% set anywhere = ['0.0.0.0/0', '::/0'] %}

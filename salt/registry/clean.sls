@@ -1,32 +1,23 @@
-{#- Stops the image cache. The package docker-registry and its images are kept: the owner may have used them before. -#}
+{#- Removes the registry and its images, which `rpiomega deploy` can build again. The packages are kept. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
-{% set registry = omega.cache.registry %}
-{% set drop_in = '/etc/systemd/system/docker-registry.service.d/rpiomega.conf' %}
 
-registry.clean.service:
+registry.clean.services:
   service.dead:
-    - name: docker-registry
+    - names: [rpiomega-registry@pull, rpiomega-registry@push]
     - enable: False
-    - onlyif: test -e {{ drop_in }}
-
-registry.clean.container:
-  cmd.run:
-    - name: docker rm --force --volumes {{ registry.container }}
-    - onlyif: docker container inspect {{ registry.container }}
-
-registry.clean.volume:
-  cmd.run:
-    - name: docker volume rm {{ registry.container }}
-    - onlyif: docker volume inspect {{ registry.container }}
+    - onlyif: test -e {{ omega.registry.unit }}
 
 registry.clean.files:
   file.absent:
     - names:
-      - {{ drop_in }}
-      - {{ registry.config }}
+      - {{ omega.registry.unit }}
+      - {{ omega.registry.config }}
+      - {{ omega.registry.storage }}
+      - {{ omega.registry.push_config }}
     - require:
-      - service: registry.clean.service
-  module.run:
-    - service.systemctl_reload: []
-    - onchanges:
-      - file: registry.clean.files
+      - service: registry.clean.services
+
+registry.clean.ca:
+  cmd.run:
+    - name: rm /etc/docker/certs.d/*/rpiomega.crt
+    - onlyif: ls /etc/docker/certs.d/*/rpiomega.crt

@@ -1,112 +1,71 @@
-{#- A pull-through cache on the master, which rpiomega/map.jinja adds to Docker's mirrors. -#}
-{% from 'rpiomega/map.jinja' import omega with context %}
-{% set registry = omega.cache.registry %}
-{% set method = 'none' if not omega.cache.images else 'container' if omega.cache.image else 'package' %}
-{% set drop_in = '/etc/systemd/system/docker-registry.service.d/rpiomega.conf' %}
-{% set has_config = salt['file.file_exists'](registry.config) %}
+{#- The registry for the images that `rpiomega deploy` builds. The pillar has its secrets only after the first build. -#}
+{% from 'rpiomega/map.jinja' import omega, master, roles, docker with context %}
+{% set registry = omega.registry %}
+{% set enabled = 'registry' in pillar.get('rpiomega_secrets', {}) %}
 
+{% if enabled %}
 include:
-  - docker
   - packages.dpkg
+  {% if 'master' in roles %}
+  - registry.server
+  {% endif %}
 
-{#- The container and the package use the same port, so first remove the one that is not selected. -#}
-{% if method != 'package' and salt['file.file_exists'](drop_in) %}
-registry.service.stopped:
+{% if 'master' not in roles and salt['file.file_exists'](registry.unit) %}
+{#- This node is a former master. Its images are kept until `rpiomega reset`. #}
+registry.server.stopped:
   service.dead:
-    - name: docker-registry
+    - names: [rpiomega-registry@pull, rpiomega-registry@push]
     - enable: False
 
-registry.service.removed:
+registry.server.removed:
   file.absent:
-    - name: {{ drop_in }}
+    - names: [{{ registry.unit }}, {{ registry.config }}]
     - require:
-      - service: registry.service.stopped
+      - service: registry.server.stopped
 {% endif %}
 
-{% if method != 'container' and has_config %}
-registry.container.removed:
-  container.absent:
-    - name: {{ registry.container }}
-    - require:
-      - service: docker.service
-{% endif %}
-
-{% if method == 'none' and has_config %}
-registry.config:
-  file.absent:
-    - name: {{ registry.config }}
-    - require:
-      - container: registry.container.removed
-{% elif method != 'none' %}
-registry.config:
-  file.serialize:
-    - name: {{ registry.config }}
-    - serializer: yaml
-    - makedirs: True
-    - dataset:
-        version: '0.1'
-        storage:
-          filesystem: {rootdirectory: {{ registry.folder }}}
-          delete: {enabled: true}
-        http: {addr: ':{{ registry.port }}'}
-        proxy: {remoteurl: '{{ omega.cache.upstream }}'}
-{% endif %}
-
-{% if method == 'container' %}
-registry.image:
-  container.image_present:
-    - name: {{ omega.cache.image | json }}
-    - require:
-      - service: docker.service
-
-registry.container:
-  container.running:
-    - name: {{ registry.container }}
-    - image: {{ omega.cache.image | json }}
-    - command: [{{ registry.config }}]
-    - network_mode: host
-    - volumes:
-      - {{ registry.config }}:{{ registry.config }}:ro
-      - {{ registry.container }}:{{ registry.folder }}
-      {% if omega.sources.ca_bundle %}
-      - /etc/ssl/certs/ca-certificates.crt:/etc/ssl/certs/ca-certificates.crt:ro
-      {% endif %}
-    - config: [{{ registry.config }}]
-    - require:
-      - container: registry.image
-      - file: registry.config
-{% endif %}
-
-{% if method == 'package' %}
-registry.unit:
+{#- Docker reads these files for each request, and trusts the CA only for this address and port. #}
+{% for access, port in registry.ports.items() %}
+registry.ca.{{ access }}:
   file.managed:
-    - name: {{ drop_in }}
-    - source: salt://registry/files/service.conf
-    - template: jinja
-    - context: {config: {{ registry.config }}}
+    - name: /etc/docker/certs.d/{{ master.address }}:{{ port }}/rpiomega.crt
+    - contents_pillar: rpiomega_secrets:registry:ca
+    - makedirs: True
+{% endfor %}
+
+{% if 'manager' in roles %}
+{#- `docker stack deploy --with-registry-auth` passes this login to the nodes that run a service. #}
+registry.login.pull:
+  file.serialize:
+    - name: /root/.docker/config.json
+    - serializer: json
+    - dataset_pillar: rpiomega_secrets:registry:logins:pull
+    - merge_if_exists: True
+    - show_changes: False
+    - mode: '0600'
     - makedirs: True
 
-registry.package:
+registry.login.push:
+  file.serialize:
+    - name: {{ registry.push_config }}/config.json
+    - serializer: json
+    - dataset_pillar: rpiomega_secrets:registry:logins:push
+    - show_changes: False
+    - mode: '0600'
+    - makedirs: True
+
+{#- Without the plugin, as on Debian 12, `docker build` uses the legacy builder. #}
+{% set buildx = registry.buildx[docker.source] %}
+{% set plugin = '/usr/libexec/docker/cli-plugins/docker-buildx' %}
+{% if not salt['file.file_exists'](plugin) and salt['cmd.run_stdout'](['apt-cache', 'madison', buildx]) %}
+registry.buildx:
   pkg.installed:
-    - name: docker-registry
+    - name: {{ buildx }}
     - install_recommends: False
-    - require:
-      - file: registry.config
-      - file: registry.unit
-
-registry.service:
-  service.running:
-    - name: docker-registry
-    - enable: True
-    - require:
-      - pkg: registry.package
-    - watch:
-      - file: registry.config
-      - file: registry.unit
-
-registry.unit.in_force:
-  dropin.in_force:
-    - name: {{ drop_in }}
-    - require:
-      - service: registry.service
+{% endif %}
+{% else %}
+registry.login.push:
+  file.absent:
+    - name: {{ registry.push_config }}
+{% endif %}
 {% endif %}

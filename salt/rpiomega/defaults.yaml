@@ -93,18 +93,19 @@ formula:
 
 cache:
   packages_port: 3142
-  registry:
-    port: 5000
-    config: /etc/docker/registry/rpiomega.yml
-    folder: /var/lib/docker-registry
-    container: rpiomega-registry
+
+image_cache:
+  port: 5000
+  config: /etc/docker/registry/rpiomega-image-cache.yml
+  folder: /var/lib/docker-registry
+  container: rpiomega-image-cache
 
 # The registry for built images. omega.core.built_images has the same values.
-images:
+registry:
   ports: {pull: 5490, push: 5491}
   config: /etc/docker/registry/rpiomega
   storage: /var/lib/rpiomega-registry
-  push_config: /etc/rpiomega/images
+  push_config: /etc/rpiomega/registry
   unit: /etc/systemd/system/rpiomega-registry@.service
   buildx: {vendor: docker-buildx-plugin, distribution: docker-buildx}
 

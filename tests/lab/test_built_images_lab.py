@@ -5,7 +5,7 @@ import os
 import pytest
 from lab_cluster import Cluster
 
-from rpiomega.node.steps.images import REPOSITORIES
+from rpiomega.node.steps.registry import REPOSITORIES
 from rpiomega_lab import state
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]

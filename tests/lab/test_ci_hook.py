@@ -12,7 +12,7 @@ import pytest
 from lab_cluster import Cluster
 
 from omega.core import built_images
-from rpiomega.node.steps.images import REPOSITORIES
+from rpiomega.node.steps.registry import REPOSITORIES
 
 pytestmark = pytest.mark.long
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/how-to/ci.md").read_text()

@@ -46,7 +46,7 @@ def options(lab):
         },
         "consul": {"snapshots": {"keep": 3}},
         "packages": {"extra": ["tree"], "roles": {"manager": ["jq"]}},
-        # What is behind the registry only has to answer.
+        # What is behind the image cache only has to answer.
         "cache": {"packages": True, "images": True, "upstream": cache},
         "upgrades": {"security": True, "reboot": True, "start": "03:10", "hold": ["linux-image-*"]},
         "time": {"servers": ["ntp.example.com"]},

@@ -202,8 +202,8 @@ BREAKS = {
         site={"cache": {"packages": True}},
         seen=FIRST,
     ),
-    "no registry": Break(
-        ["the_registry_is_the_first_mirror", "the_registry_responds"],
+    "no image cache": Break(
+        ["the_image_cache_is_the_first_mirror", "the_image_cache_responds"],
         site={"cache": {"images": True}},
         seen=FIRST,
     ),

@@ -73,7 +73,7 @@ def test_clean_includes_every_clean_sls_in_a_safe_order(clean):
     order = list(dict.fromkeys(chunk["__sls__"].partition(".")[0] for chunk in clean))
     assert sorted([*order, "repo"]) == NAMES  # repo.clean has only a schedule, which needs a running minion
     assert order.index("swarm") == 0
-    assert order.index("consul") < order.index("docker") > order.index("registry")
+    assert order.index("consul") < order.index("docker") > order.index("image_cache")
 
 
 def test_only_leaving_the_cluster_needs_a_custom_state_and_its_failure_stops_the_run(clean):

@@ -123,19 +123,19 @@ def test_the_cache_is_the_masters_and_asks_the_sites_proxy(render):
     assert worker["packages.proxy.probe"]["context"] == {"address": "10.0.0.1", "port": 3142}
 
 
-def test_the_registry_on_the_master_comes_before_other_mirrors(render):
+def test_the_image_cache_on_the_master_comes_before_other_mirrors(render):
     found = render("docker", "pi3", docker={"mirrors": ["http://mirror.example"]}, cache={"images": True})
     assert "['http://10.0.0.1:5000', 'http://mirror.example']" in str(found)
 
 
-def test_the_registry_runs_from_a_package_or_from_an_image(render):
-    package = render("registry", cache={"images": True})
-    assert package["registry.service"]["name"] == "docker-registry"
-    image = render("registry", cache={"images": True, "image": "registry:3"})
-    assert image["registry.container"]["name"] == "rpiomega-registry"
-    assert "registry.service" not in image
-    assert image["registry.config"]["dataset"] == package["registry.config"]["dataset"]
-    assert not any(name.startswith("registry") for name in render("registry"))
+def test_the_image_cache_runs_from_a_package_or_from_an_image(render):
+    package = render("image_cache", cache={"images": True})
+    assert package["image_cache.service"]["name"] == "docker-registry"
+    image = render("image_cache", cache={"images": True, "image": "registry:3"})
+    assert image["image_cache.container"]["name"] == "rpiomega-image-cache"
+    assert "image_cache.service" not in image
+    assert image["image_cache.config"]["dataset"] == package["image_cache.config"]["dataset"]
+    assert not any(name.startswith("image_cache") for name in render("image_cache"))
 
 
 def test_journal_storage_follows_the_site(render):
@@ -462,4 +462,4 @@ def test_the_firewall_does_not_take_the_owners_bridge_for_dockers(render):
 
 
 def test_the_registry_for_built_images_is_absent_before_the_first_build(render):
-    assert render("images") == {}
+    assert render("registry") == {}

@@ -122,9 +122,9 @@ def certificate(tmp_path, nodes):
 
 
 def settings_of(sls_text, folder, port, upstream):
-    """Return the settings that state `registry` writes, for another directory, port and upstream."""
+    """Return the settings that state `image_cache` writes, for another directory, port and upstream."""
     found = re.search(r"- dataset:\n(.*?){% endif %}", sls_text, re.DOTALL)[1]
-    for name, value in {"registry.folder": folder, "registry.port": port, "omega.cache.upstream": upstream}.items():
+    for name, value in {"cache.folder": folder, "cache.port": port, "omega.cache.upstream": upstream}.items():
         found = found.replace("{{ " + name + " }}", str(value))
     return yaml.safe_load(found)
 
@@ -138,7 +138,7 @@ def test_nodes_pull_an_image_once_and_work_without_the_master(nodes, serve, cert
     hub = {"version": "0.1", "storage": storage, "http": {"addr": f"{host}:443"}}
     hub["http"]["tls"] = {"certificate": str(crt), "key": str(key)}
     _, asked = serve("hub", hub, (host, 443))
-    sls = (ROOT / "salt/registry/init.sls").read_text()
+    sls = (ROOT / "salt/image_cache/init.sls").read_text()
     master, _ = serve("master", settings_of(sls, tmp_path / "master", 5055, f"https://{host}"), (host, 5055))
     (tmp_path / "hosts").write_text(f"127.0.0.1 localhost\n{host} {HUB}\n")
     for node in nodes.nodes.values():
@@ -174,7 +174,7 @@ def test_a_node_cannot_upload_to_the_image_cache(serve, tmp_path):
             ports.append(free.getsockname()[1])
     storage = {"filesystem": {"rootdirectory": str(tmp_path / "hub")}}
     serve("hub", {"version": "0.1", "storage": storage, "http": {"addr": f":{ports[0]}"}}, ("127.0.0.1", ports[0]))
-    sls, upstream = (ROOT / "salt/registry/init.sls").read_text(), f"http://127.0.0.1:{ports[0]}"
+    sls, upstream = (ROOT / "salt/image_cache/init.sls").read_text(), f"http://127.0.0.1:{ports[0]}"
     serve("master", settings_of(sls, tmp_path / "master", ports[1], upstream), ("127.0.0.1", ports[1]))
 
     def upload(port):

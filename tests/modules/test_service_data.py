@@ -21,7 +21,7 @@ from omega.consul import client as consul_client
 from omega.core import overlay_mtu, remote_placement
 from omega.core.service_data import BIND, HERE, MISSING, VOLUME, Data
 from omega.services import view
-from omega.swarm import ingress, probe
+from omega.swarm import network_mtu, probe
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.record import Store
 from rpiomega.node.steps import services
@@ -194,7 +194,7 @@ def test_the_ingress_network_is_recreated_for_the_tunnel_even_after_an_interrupt
     (after,) = current()
     assert (overlay_mtu.of_network(after), after["IPAM"]["Config"]) == (1380, before["IPAM"]["Config"])
     assert swarm.minion.state("swarm.cluster", "omega")["changes"] == {}
-    assert remote.client.get(ingress.REMOVED) is None
+    assert remote.client.get(network_mtu.REMOVED) is None
     until(lambda: list(map(overlay_mtu.of_network, current("pi2"))) == [1380], 60, "a worker to use the new network")
 
 

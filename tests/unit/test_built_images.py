@@ -19,7 +19,7 @@ from rpiomega.actions.build import use_image
 from rpiomega.apps import context
 from rpiomega.errors import BadInput
 from rpiomega.node.board import Board
-from rpiomega.node.steps.images import REPOSITORIES, CollectImages
+from rpiomega.node.steps.registry import REPOSITORIES, CollectImages
 
 VARIABLES = {"SET": "yes"}
 SITE = {
@@ -82,9 +82,9 @@ def test_a_redeployment_keeps_the_platforms_of_an_unchanged_image():
 
 def test_only_managers_get_logins_and_only_after_the_first_build(tmp_path):
     store = Store(tmp_path)
-    assert store.images_for(SITE, "master") is None
+    assert store.registry_for(SITE, "master") is None
     (tmp_path / built_images.ENABLED).touch()
-    assert {name: set(store.images_for(SITE, name)) for name in SITE["nodes"]} == {
+    assert {name: set(store.registry_for(SITE, name)) for name in SITE["nodes"]} == {
         "master": {"ca", "cert", "key", "passwords"},
         "manager": {"ca", "logins"},
         "worker": {"ca"},
@@ -94,7 +94,7 @@ def test_only_managers_get_logins_and_only_after_the_first_build(tmp_path):
 @pytest.mark.parametrize("manager", [False, True])
 def test_the_eviction_of_a_manager_replaces_all_secrets_but_the_pull_password(tmp_path, monkeypatch, manager):
     def secrets():
-        master = store.images_for(SITE, "master")
+        master = store.registry_for(SITE, "master")
         return {**master.pop("passwords"), **master}
 
     monkeypatch.setattr(removal_node.transfer, "export_keys", mock.Mock())
@@ -129,9 +129,9 @@ def test_an_image_is_missing_only_if_the_registry_says_so(monkeypatch, tags, mis
 
 
 def test_the_states_use_the_same_constants():
-    images = yaml.safe_load((Path(__file__).parents[2] / "salt/rpiomega/defaults.yaml").read_text())["images"]
+    defaults = yaml.safe_load((Path(__file__).parents[2] / "salt/rpiomega/defaults.yaml").read_text())["registry"]
     for key in ("ports", "config", "storage", "push_config"):
-        assert images[key] == getattr(built_images, key.upper())
+        assert defaults[key] == getattr(built_images, key.upper())
 
 
 def test_collection_keeps_the_running_the_previous_and_newer_images(tmp_path):

@@ -71,7 +71,7 @@ def cluster(tmp_path, monkeypatch):
         names = call["mods"].split(",")[1:]
         fake.changes.extend(f"{name} on {node.remote.name}" for name in names)
         # As on a worker of a cluster that has never built an image.
-        return {} if set(names) <= {"images", "names"} else APPLIED
+        return {} if set(names) <= {"registry", "names"} else APPLIED
 
     for key in fake.results:
         fake.answers[key] = lambda _node, _request, key=key: fake.changes.append(key) or fake.results[key]
@@ -123,7 +123,7 @@ def test_a_manager_or_consul_server_gets_both_authorities_replaced(cluster, site
     assert evict(site_file, "--yes").exit_code == 0
     assert ("rpiomega.rotate_consul", {"rebuild": True}) in cluster.sent
     assert cluster.changes[-1] == "swarm.rotate_ca"
-    assert {"images on m", "images on w"} <= set(cluster.changes[cluster.changes.index("rpiomega.rotate_consul") :])
+    assert {"registry on m", "registry on w"} <= set(cluster.changes[cluster.changes.index("rpiomega.rotate_consul") :])
 
 
 @pytest.mark.parametrize("function", ["rpiomega.revoke", "swarm.evict", "rpiomega.rotate_consul"])

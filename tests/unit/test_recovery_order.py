@@ -205,7 +205,7 @@ def test_a_cluster_without_backups_gets_its_secrets_before_the_highstate(cluster
 def test_the_registry_starts_on_its_restored_folder_and_missing_images_are_reported(cluster, session, warning, unbuilt):
     cluster.warnings = [warning]
     shared = restore_all(session, files=[MasterFile(f"{layout.SECRETS}/{built_images.ENABLED}", "file")])
-    registry = "rpiomega.modules,docker,firewall,images"
+    registry = "rpiomega.modules,docker,firewall,registry"
     assert cluster.of("m")[-6:] == ["node", "consul", "swarm", registry, "highstate", "services"]
     assert shared.unbuilt == unbuilt
 

@@ -28,7 +28,8 @@ EXAMPLES = sorted((ROOT / "examples").glob("site-*.sls"))
 PARTIAL = {
     "consul": {"snapshots": {"keep": 3}},
     "docker": {"daemon": {"log-opts": {"max-size": "5m"}}, "mirrors": ["http://mirror.example"]},
-    "cache": {"images": True, "registry": {"port": 5001}},
+    "cache": {"images": True},
+    "image_cache": {"port": 5001},
 }
 AS_THE_STATES_SEE_IT = "{% from 'rpiomega/map.jinja' import omega, node, docker with context %}" + (
     "{{ {'omega': omega, 'node': node, 'docker': docker} | json }}"
@@ -146,7 +147,7 @@ def test_the_checks_merge_settings_as_the_states_do(states, tmp_path, example, l
     assert docker == seen["docker"]
     assert docker["source"] == "distribution"
     assert {**read["nodes"][name], **seen["node"]} == {**read["nodes"][name], "docker": {"source": "distribution"}}
-    # map.jinja puts the master's registry among the mirrors in place; nodes have their defaults here.
+    # map.jinja puts the master's image cache among the mirrors in place; nodes have their defaults here.
     for key in seen["omega"].keys() - {"docker", "nodes"}:
         assert read[key] == seen["omega"][key], key
 

@@ -37,7 +37,7 @@ def render(name: str, site: dict[str, Any], secrets: Mapping[str, Any], settings
     master = "maintenance" in credentials
     node_settings = {
         **settings,
-        "paths": backup_paths(name, site, settings, has_registry=master and "images" in secrets),
+        "paths": backup_paths(name, site, settings, has_registry=master and "registry" in secrets),
         "node": name,
         "cluster": site.get("cluster", ""),
         "roles": site_nodes.roles(site, name),

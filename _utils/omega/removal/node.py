@@ -159,7 +159,7 @@ def rotate_secrets(client: Client, rebuild: bool, secrets: str = layout.SECRETS)
     if rebuild:
         transfer.export_keys(client, os.path.join(secrets, "consul"))
         Store(secrets).delete_local_ca()
-        Store(secrets).revoke_image_secrets()
+        Store(secrets).revoke_registry_secrets()
     Store(secrets).revoke_consul_secrets(rebuild)
 
 

@@ -7,7 +7,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       consul/revoked.json        digests of former gossip keys
       consul/nodes/<name>/token  cert.pem  key.pem
       local-ca/cert.pem  key.pem the CA for .local names
-      images/                    the CA, certificate and passwords of the registry for built images
+      registry/                  the CA, certificate and passwords of the registry for built images
       b2/<file>                  written by the owner
       acme/<file>                the DNS provider's credentials, written by the owner
       monitoring/<file>          the secrets of the alert receivers, written by the owner
@@ -185,7 +185,7 @@ class Store:
             except Failure as error:
                 return {"problem": str(error)}
 
-    def images_for(self, site: dict[str, Any], name: str) -> dict[str, Any] | None:
+    def registry_for(self, site: dict[str, Any], name: str) -> dict[str, Any] | None:
         """
         Return the secrets of node ``name`` for the registry of built images; None before the cluster's first build.
 
@@ -198,17 +198,17 @@ class Store:
         address = site_nodes.address(site, master)
         with self.locked():
             authority = f"{site.get('cluster', 'omega')} registry"
-            ca, ca_key = self._pair("images/ca.pem", "images/ca-key.pem", lambda: pki.new_ca(authority))
+            ca, ca_key = self._pair("registry/ca.pem", "registry/ca-key.pem", lambda: pki.new_ca(authority))
             renewed = pki.renewed_ca(ca, ca_key)
             if renewed != ca:
-                _write(self.root / "images/ca.pem", renewed)
+                _write(self.root / "registry/ca.pem", renewed)
             passwords = {
-                access: self._read_or_create(f"images/{access}.password", _uuid).decode()
+                access: self._read_or_create(f"registry/{access}.password", _uuid).decode()
                 for access in built_images.PORTS
             }
             secrets: dict[str, Any] = {"ca": renewed.decode()}
             if name == master:
-                cert, key = self._certificate("images/server", renewed, ca_key, master, [], [address])
+                cert, key = self._certificate("registry/server", renewed, ca_key, master, [], [address])
                 secrets.update(cert=cert.decode(), key=key.decode(), passwords=passwords)
         if "manager" in site_nodes.roles(site, name):
             secrets["logins"] = {
@@ -217,7 +217,7 @@ class Store:
             }
         return secrets
 
-    def revoke_image_secrets(self) -> None:
+    def revoke_registry_secrets(self) -> None:
         """
         Delete the registry's push password, CA and certificate, so that they are generated again.
 
@@ -225,7 +225,7 @@ class Store:
         """
         with self.locked():
             for name in ("push.password", "server", "ca.pem", "ca-key.pem"):
-                core_files.remove_tree(str(self.root / "images" / name))
+                core_files.remove_tree(str(self.root / "registry" / name))
 
     def acme_for(self, site: dict[str, Any], name: str) -> str | None:
         """Return the certificate chain and key (PEM) for ``ingress.domain``; None for a worker, or before issuance."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from omega.core.errors import line
 from omega.site import nodes as site_nodes
-from omega.swarm import ingress
+from omega.swarm import network_mtu
 from omega.swarm.api import Engine, LocalNode, SwarmError, describe
 from omega.swarm.manager import ManagerRun
 from omega.swarm.record import Store
@@ -116,7 +116,7 @@ class SettingsRun(ManagerRun):
     def _fit_networks(self, remote: Collection[str], test: bool) -> None:
         """Fit an unused ingress network to the tunnel, and warn about the networks that the owner must re-create."""
         mtu = site_nodes.tunnel_mtu(self.site)
-        if change := ingress.fit(self.engine, self.store, mtu, test):
+        if change := network_mtu.fit_ingress(self.engine, self.store, mtu, test):
             self.changes["ingress MTU"] = change
-        oversized = ingress.oversized_networks(self.engine, remote, mtu)
+        oversized = network_mtu.oversized_networks(self.engine, remote, mtu)
         self.warnings += [line(network.message, network.hint) for network in oversized if network.services]

@@ -19,14 +19,14 @@ from rpiomega.actions.managers import connect_manager
 from rpiomega.apps import context
 from rpiomega.apps.compose import Project, checking
 from rpiomega.errors import NodeError, Refused, about_node
-from rpiomega.node.steps.images import CollectImages, EnableRegistry
+from rpiomega.node.steps.registry import CollectImages, EnableRegistry
 from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import JOB_TIMEOUT, Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError, classify, shell
 
-STATES = ["firewall", "images"]
+STATES = ["firewall", "registry"]
 NOT_BUILT = "not-built-yet"
 LOCK = "/run/rpiomega-build.lock"
 _PUSHED = re.compile(r"^([0-9a-f]{12}): digest: (sha256:[0-9a-f]{64}) ", re.MULTILINE)

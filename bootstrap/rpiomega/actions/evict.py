@@ -206,8 +206,8 @@ class Eviction:
         self.record.rotating = True
         self._save()
         self.session.master().call("rpiomega.rotate_consul", rebuild=self.record.manager, detach=True)
-        # In one run, because `images` and `names` have no states for some nodes, and an empty run is a failure.
-        applied = self._apply("consul", "images", "names") if self.record.manager else self._apply("consul")
+        # In one run, because `registry` and `names` have no states for some nodes, and an empty run is a failure.
+        applied = self._apply("consul", "registry", "names") if self.record.manager else self._apply("consul")
         if self.record.manager and self.session.site.ingress.address:
             self.session.warn(
                 "The CA for .local names was exposed, and has been replaced: delete it from all your devices, "

@@ -15,7 +15,7 @@ from omega.site import nodes as site_nodes
 
 PORT = built_images.PORTS["pull"]
 TIMEOUT = 10  # seconds
-# The state `images` writes both files.
+# The state `registry` writes both files.
 CA_FILE = "/etc/docker/certs.d/{}/rpiomega.crt"
 LOGINS = "/root/.docker/config.json"
 _IMAGE = re.compile(rf"(?P<registry>[\d.]+:{PORT})/(?P<repository>[^:]+):(?P<tag>\w+)@sha256:\w+")

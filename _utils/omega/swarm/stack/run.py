@@ -18,7 +18,7 @@ from omega.core.dockerd import STACK_NAME
 from omega.core.errors import line
 from omega.core.polling import InProgress, NotYet, TimedOut, until
 from omega.site import nodes as site_nodes
-from omega.swarm import ingress, maintenance
+from omega.swarm import maintenance, network_mtu
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.record import PREFIX, Store
 from omega.swarm.stack import check, diff, files, routing
@@ -263,7 +263,7 @@ class StackDeployment(StackOperation):
         """Warn about oversized networks of this stack's services; `swarm.cluster` has checked only the old services."""
         if self.remote:
             deployed = {item.body.get("Name") for item in self._mutations if item.kind == "services"}
-            oversized = ingress.oversized_networks(self.engine, self.remote, self.tunnel_mtu)
+            oversized = network_mtu.oversized_networks(self.engine, self.remote, self.tunnel_mtu)
             self._warn(line(item.message, item.hint) for item in oversized if deployed.intersection(item.services))
 
     def _partial_changes(self, planned: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:

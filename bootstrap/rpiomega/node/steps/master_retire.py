@@ -18,7 +18,7 @@ UNITS = {
     "apt-cacher-ng.service": "/etc/apt-cacher-ng/zz_rpiomega.conf",
     "docker-registry.service": "/etc/systemd/system/docker-registry.service.d/rpiomega.conf",
 }
-REGISTRY = ("rpiomega-registry", "/etc/docker/registry/rpiomega.yml")
+IMAGE_CACHE = ("rpiomega-image-cache", "/etc/docker/registry/rpiomega-image-cache.yml")
 # The pillars that Salt has rendered for all nodes, and Consul's snapshots, which contain its tokens.
 CLUSTER_SECRETS = ["/var/cache/salt/master", layout.CONSUL_SNAPSHOTS]
 
@@ -46,8 +46,8 @@ class MasterRetire(Step[None]):
             for unit in self._units():
                 self.board.shell.run(["systemctl", "disable", "--now", "--quiet", unit], timeout=120)
                 self._require_stopped(unit)
-        if self.board.has("docker") and self.board.exists(REGISTRY[1]):
-            self.board.shell.run(["docker", "rm", "--force", REGISTRY[0]], timeout=60)
+        if self.board.has("docker") and self.board.exists(IMAGE_CACHE[1]):
+            self.board.shell.run(["docker", "rm", "--force", IMAGE_CACHE[0]], timeout=60)
         kept = self.board.path(KEPT.format(time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())))
         for path in self._paths():
             os.makedirs(kept, mode=0o700, exist_ok=True)
@@ -67,7 +67,7 @@ class MasterRetire(Step[None]):
 
     def _paths(self) -> list[str]:
         """Return the existing paths that only a master has, in the order in which they are moved."""
-        paths = [layout.SECRETS, "/etc/salt/pki/master", os.path.dirname(layout.SITE_FILE), REGISTRY[1]]
+        paths = [layout.SECRETS, "/etc/salt/pki/master", os.path.dirname(layout.SITE_FILE), IMAGE_CACHE[1]]
         paths += CLUSTER_SECRETS
         paths += ["/etc/systemd/system/rpiomega-consul-snapshot.service"]
         paths += [marker for marker in UNITS.values() if marker != layout.MASTER_CONFIG]

@@ -49,7 +49,7 @@ def docker_settings(site, node):
     """Return Docker's settings on a node (`docker` in map.jinja)."""
     settings = dict(site["docker"])
     if site["cache"]["images"]:
-        settings["mirrors"] = [registry_url(site), *settings["mirrors"]]
+        settings["mirrors"] = [image_cache_url(site), *settings["mirrors"]]
     if node["docker"]["source"] != "site":
         settings["source"] = node["docker"]["source"]
     if node["docker"]["data_root"]:
@@ -57,7 +57,7 @@ def docker_settings(site, node):
     return settings
 
 
-def registry_url(site):
-    """Return the URL of the master's registry."""
+def image_cache_url(site):
+    """Return the URL of the master's image cache."""
     master = next(entry for entry in site["nodes"].values() if "master" in entry["roles"])
-    return f"http://{master['address']}:{site['cache']['registry']['port']}"
+    return f"http://{master['address']}:{site['image_cache']['port']}"

@@ -1,4 +1,4 @@
-"""Re-create the swarm's ingress network with an MTU that fits the tunnel to the remote nodes."""
+"""Find overlay networks whose MTU is too large for the tunnel to remote nodes, and re-create the routing mesh's."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def oversized_networks(engine: Engine, remote: Collection[str], mtu: int) -> lis
     return overlay_mtu.oversized(engine.listed("networks", {"scope": "swarm"}), engine.services(), remote, mtu)
 
 
-def fit(engine: Engine, store: Store, mtu: int, test: bool = False) -> dict[str, int] | None:
+def fit_ingress(engine: Engine, store: Store, mtu: int, test: bool = False) -> dict[str, int] | None:
     """
     Re-create the ingress network if its MTU is too large and no service uses it, or finish an interrupted attempt.
 

@@ -13,7 +13,7 @@ from rpiomega.node.step import Diff, Step
 
 # The storage layout is documented in registry/storage/paths.go of github.com/distribution/distribution.
 REPOSITORIES = f"{built_images.STORAGE}/docker/registry/v2/repositories"
-READY = f"{built_images.STORAGE}/ready"  # the state `images` has been applied on the nodes
+READY = f"{built_images.STORAGE}/ready"  # the state `registry` has been applied on the nodes
 HISTORY = f"{built_images.STORAGE}/deployed/{{}}.json"  # of a stack: {service: [current tag, previous tag]}
 PUSH_UNIT = "rpiomega-registry@push"
 COLLECT_TIMEOUT = 1800  # seconds
