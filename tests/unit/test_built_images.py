@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from omega.backup.config_files import backup_paths
-from omega.core import built_images
+from omega.core import built_images, layout
 from omega.removal import node as removal_node
 from omega.secrets.store import Store
 from omega.swarm.stack import built
@@ -19,7 +19,7 @@ from rpiomega.actions.build import use_image
 from rpiomega.apps import context
 from rpiomega.errors import BadInput
 from rpiomega.node.board import Board
-from rpiomega.node.steps.registry import REPOSITORIES, CollectImages
+from rpiomega.node.steps.registry import REPOSITORIES, CollectImages, EnableRegistry
 
 VARIABLES = {"SET": "yes"}
 SITE = {
@@ -159,3 +159,10 @@ def test_collection_keeps_the_running_the_previous_and_newer_images(tmp_path):
         push(tag, time)
     assert collect(web="three") == collect(web="three") == {"two", "three", "concurrent"}
     assert collect() == set()
+
+
+def test_enabling_the_registry_leaves_only_private_files_in_the_secrets_folder(tmp_path):
+    board = Board(str(tmp_path))
+    EnableRegistry().on(board).apply()
+    modes = {path.name: path.stat().st_mode & 0o777 for path in Path(board.path(layout.SECRETS)).iterdir()}
+    assert modes == {built_images.ENABLED: 0o600}

@@ -35,7 +35,7 @@ class EnableRegistry(Step[bool]):
 
     def apply(self) -> None:
         for path in self._missing():
-            files.write(self.board.path(path), "")
+            files.write(self.board.path(path), "", 0o600)
 
     def result(self) -> bool:
         return self.board.exists(READY)
