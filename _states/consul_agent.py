@@ -178,7 +178,7 @@ def _pillar_problem(node, site, secrets):
         hint = f"`rpiomega remove {node}` takes it out of the cluster; to keep it, add it to the site file"
         return f"{node} is not among the site's nodes: {hint}"
     if site_nodes.master(site) is None:
-        return "no node has the role master: assign it in pillar/site.sls"
+        return "no node has the role master: assign it in the site file"
     if not secrets.get("consul"):
         return (
             f"the pillar of {node} has no Consul secrets: check ext_pillar `rpiomega` in "

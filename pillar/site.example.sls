@@ -1,5 +1,5 @@
 #!yaml
-# Example site file. `rpiomega init` generates your own pillar/site.sls; alternatively, copy this file there.
+# Example site file. `rpiomega init` generates your own; or copy this one to site.sls, and run `rpiomega site add`.
 # It is plain YAML without Jinja. Only `cluster` and `nodes` are required. Apart from these and `network`, all values
 # below are the defaults. Reference: docs/reference/site.md. Validate with `rpiomega check`.
 rpiomega:

@@ -15,3 +15,14 @@ def cache() -> Path:
 def logs(cluster: str) -> Path:
     """Return the default folder for the logs of a cluster's nodes."""
     return Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "rpiomega" / "logs" / cluster
+
+
+def registered_sites() -> Path:
+    """Return the file that lists the registered sites."""
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "rpiomega" / "sites.json"
+
+
+def checkout() -> Path | None:
+    """Return the top folder of the checkout that this code runs from; None for an installed package."""
+    parent = Path(__file__).resolve().parents[1]
+    return parent.parent if parent.name == "bootstrap" else None

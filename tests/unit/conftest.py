@@ -24,6 +24,14 @@ settings.register_profile("busy", deadline=None, suppress_health_check=[HealthCh
 settings.load_profile("busy")
 
 
+@pytest.fixture(autouse=True)
+def no_own_site(monkeypatch, tmp_path_factory):
+    """No test finds or changes the sites of the person who runs it."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.getbasetemp() / f"config-{uuid.uuid4()}"))
+    monkeypatch.delenv("RPIOMEGA_SITE", raising=False)
+    monkeypatch.setattr("rpiomega.paths.checkout", lambda: None)
+
+
 @dataclass
 class Server:
     """An sshd: `start` and `stop` it, `settings` to log in."""

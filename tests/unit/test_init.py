@@ -23,10 +23,9 @@ SCANNED = [
 @pytest.fixture(autouse=True)
 def site_file(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("RPIOMEGA_SITE", raising=False)
     monkeypatch.setattr(init, "scan", lambda *_: SCANNED)
     monkeypatch.setattr(init.local_network, "interfaces", lambda _: [("eth0", IPv4Interface("10.0.0.2/22"))])
-    return tmp_path / "pillar/site.sls"
+    return tmp_path / "site.sls"
 
 
 def run(*arguments, answers=None):
@@ -51,11 +50,6 @@ def test_options_give_a_file_that_passes_every_check(site_file, boards, managers
     assert run("check").exit_code == 0
 
 
-def test_the_site_file_can_be_in_the_current_folder(tmp_path):
-    assert run("init", "--site=site.sls", "--host=10.0.1.57").exit_code == 0
-    assert len(load(tmp_path / "site.sls").nodes) == 1
-
-
 def test_a_scan_takes_the_boards_with_ssh_and_does_not_make_their_leases_static(site_file):
     assert run("init", "--scan").exit_code == 0
     site = load(site_file)
@@ -72,7 +66,6 @@ def test_questions_offer_the_scanned_boards_and_repeat_after_an_invalid_address(
 
 
 def test_an_existing_file_is_replaced_only_with_force_and_only_by_a_valid_one(site_file):
-    site_file.parent.mkdir()
     site_file.write_text("mine")
     assert run("init", "--scan").exit_code == 2
     assert run("init", "--scan", "--force", "--cluster=Not valid").exit_code == 2

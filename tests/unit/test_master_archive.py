@@ -22,6 +22,7 @@ from rpiomega.node import saved as node_saved
 from rpiomega.node.board import Board
 from rpiomega.node.steps.master_saved import MasterSaved
 from rpiomega.remote import reach
+from rpiomega.site.selection import RegisteredSites
 
 PHRASE = "correct horse battery staple"
 SITE = """\
@@ -233,6 +234,24 @@ def test_a_cluster_without_backups_is_never_reported_as_restored(workstation, mo
     monkeypatch.setattr("rpiomega.actions.restore_cluster.run_phases", lambda *_: True)
     result = rpiomega("restore", "cluster", "--from", "saved")
     assert (result.exit_code, "lost:" in result.stdout, site_file.read_text()) == (1, True, SITE)
+
+
+def test_without_a_site_the_restored_one_is_registered_and_no_foreign_file_is_used(workstation, monkeypatch):
+    def restore(folder):
+        folder.mkdir(exist_ok=True)
+        monkeypatch.chdir(folder)
+        options = ["--from", workstation.file, "--passphrase-file", workstation.path / "phrase"]
+        return CliRunner().invoke(cli.main, ["restore", "cluster", *map(str, options)])
+
+    assert save().exit_code == 0
+    monkeypatch.setattr("rpiomega.actions.restore_cluster.run_phases", lambda *_: True)
+    assert restore(workstation.path).exit_code == 2  # it has a site file
+    site_file, elsewhere = workstation.path / "home/site.sls", workstation.path / "elsewhere"
+    for folder in (site_file.parent, elsewhere):
+        restore(folder)
+        assert (site_file.read_text(), RegisteredSites.read().sites) == (SITE, {"omega": site_file})
+        site_file.unlink()
+    assert (list(elsewhere.iterdir()), (site_file.parent / ".gitignore").exists()) == ([], True)
 
 
 @pytest.fixture(scope="module")

@@ -16,11 +16,11 @@ from rpiomega.node.steps.formula import SITE_FILES
 from rpiomega.node.steps.inventory import SERVED
 from rpiomega.node.steps.master_saved import MasterSaved
 from rpiomega.remote.session import Session
-from rpiomega.site import Site
+from rpiomega.site import Site, selection
 from rpiomega.site import load as load_site
 
 Source = EncryptedArchive | Kit  # the value of --from
-OTHER_CLUSTER_HINT = "use a file of this cluster, or move the site file away to restore the saved site file"
+OTHER_CLUSTER_HINT = "use a file of this cluster, or restore the saved site file into a new folder with --site ./FOLDER"
 
 
 def save(session: Session, file: Path, passphrase_file: Path | None) -> MasterArchive:
@@ -55,13 +55,18 @@ def check(file: Path, passphrase_file: Path | None) -> MasterArchive:
 def load(session: Session, source: Source, passphrase_file: Path | None = None, at: float = 0) -> MasterArchive:
     """Return a lost master's archive. Restore the site file and the files that it names, if they are missing.
 
-    Call this before the first use of `session.site`. A dry run writes nothing.
+    Without any site, the current folder becomes the site. Call this before the first use of `session.site`. A dry run
+    writes nothing.
 
     :param passphrase_file: for an archive file; None: prompt
     :param at: for a kit: use the newest backup up to this time, in seconds since 1970; 0: the newest
     :raises Refused: ``other_cluster``, ``other_master``, ``other_bucket``: the source does not match the site file;
         ``no_backup_keys``; the kinds of `EncryptedArchive.decrypt`, `snapshot.find` and `snapshot.read`
+    :raises BadInput: there is no site, and the current folder has a site file that is not registered
     """
+    if session.no_site and session.site_file.exists():
+        hint = "if it is this cluster's, run `rpiomega site add .`; otherwise run the command in a new folder"
+        raise BadInput(f"{session.site_file.absolute()} exists, but is not a registered site", hint)
     site = load_site(session.site_file, files=False) if session.site_file.exists() else None
     if isinstance(source, EncryptedArchive):
         archive = source.decrypt(encrypted.get_passphrase(passphrase_file))
@@ -138,5 +143,12 @@ def _restore_site_files(session: Session, archive: MasterArchive, read_copy: sit
     elif session.dry_run:
         session.say(f"{path}: would be restored, with the files that it names")
     else:
+        if session.no_site:
+            selection.register(archive.site.cluster, path, "select it with --site")
+            session.no_site = False
+            session.say(f"{archive.site.cluster} is now the current site, in {Path.cwd()}")
+        if not session.site_option:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            selection.ignore_in_git(path.parent)
         site_files.write_private(path, site_files.restore(saved, path.parent, read_copy, False, session.say).encode())
         session.say(f"{path}: restored")

@@ -51,9 +51,9 @@ To restore the cluster you need this page, and a Linux machine with git and Pyth
 1. Install rpiomega:
 {install}
     cd rpiomega && python3 -m venv .venv && .venv/bin/pip install -e . && . .venv/bin/activate
-2. Type the lines from `cluster` to `check` above into a file, kit.txt.
+2. Type the lines from `cluster` to `check` above into a file, kit.txt, in a new folder.
 3. Prepare blank boards as in README.md (your SSH key, sudo without a password), at the addresses of the lost nodes.
-4. Restore. The site file and the files that it names come from the backup; restic is downloaded.
+4. Restore, in the folder of kit.txt. The site file and its files come from the backup; restic is downloaded.
     rpiomega restore cluster --from kit.txt --dry-run    # shows what would be restored
     rpiomega restore cluster --from kit.txt    # all boards are lost
     rpiomega replace {master} --from kit.txt    # only the master is lost

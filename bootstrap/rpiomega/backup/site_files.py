@@ -15,6 +15,7 @@ import yaml
 
 from omega.core.files import replacing
 from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET
+from rpiomega.site import selection
 from rpiomega.site.document import TOP
 from rpiomega.site.values import Architecture
 
@@ -47,6 +48,8 @@ def restore(text: str, folder: Path, read_copy: ReadCopy, trusted: bool, say: Ca
             path = folder / RESTORED / path.name
             text = _set(text, key, f"{RESTORED}/{path.name}")
         write_private(path, data)
+        if key == WIFI_SECRET and path.resolve().is_relative_to(folder.resolve()):
+            selection.ignore_in_git(folder, (f"/{path.resolve().relative_to(folder.resolve())}",))
         say(f"{key}: restored {path}")
     if trusted:
         return text

@@ -20,7 +20,8 @@ from rpiomega.errors import BadInput, ChecksFailed, NodesFailed, Stopped
 # a test compares them.
 SECTIONS = {
     "Set up": {
-        "init": "Create the site file.",
+        "init": "Create a site in the current folder.",
+        "site": "List the registered sites, and choose the current one.",
         "scan": "List the boards on the local network.",
         "firstboot": "Write the first-boot files for a node's SD card.",
         "check": "Validate the site file.",

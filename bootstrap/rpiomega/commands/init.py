@@ -15,15 +15,16 @@ from rpiomega.provision.scan import hosts as local_network
 from rpiomega.provision.scan.run import SshLogin, scan
 from rpiomega.remote.report import printable
 from rpiomega.remote.session import Session
-from rpiomega.site import Site, SiteError, template
+from rpiomega.site import Site, SiteError, selection, template
 from rpiomega.site.load import parse
 
 SCAN_TIMEOUT = 3.0
 DEFAULT_PREFIX = 24
+NAME_TAKEN_HINT = "choose another cluster name (--cluster)"
 
 
 @click.command()
-@options.site
+@options.new_site
 @click.option("--host", "hosts", multiple=True, metavar="ADDRESS", help="Current address of a board; repeatable.")
 @click.option("--scan", "use_scan", is_flag=True, help="Use all boards that a scan finds.")
 @click.option("--cluster", default="home", show_default=True, help="Cluster name.")
@@ -51,7 +52,9 @@ def init(
     ingress: IPv4Address | None,
     force: bool,
 ) -> None:
-    """Create the site file.
+    """Create a site in the current folder.
+
+    Write site.sls and a .gitignore, and make this the current site, which commands use in any folder.
 
     Without --host or --scan, scan the network and ask a few questions. The first board becomes the master; with three
     or more boards, the first three become managers. No board is changed.
@@ -61,12 +64,16 @@ def init(
         raise click.UsageError(f"{site_file} already exists: edit it, or add --force to overwrite it")
     if hosts and use_scan:
         raise click.UsageError("--host and --scan are mutually exclusive")
+    interactive = not hosts and not use_scan and _has_terminal()
+    if interactive:
+        cluster = click.prompt("Cluster name", default=cluster)
+    if not session.site_option:
+        selection.RegisteredSites.read().require_free(cluster, site_file, NAME_TAKEN_HINT)
     if hosts:
         boards = list(hosts)
     elif use_scan:
         boards = _discover(network, user)
-    elif _has_terminal():
-        cluster = click.prompt("Cluster name", default=cluster)
+    elif interactive:
         user = click.prompt("SSH user on the boards", default=user)
         boards = _ask_boards(_discover(network, user))
         first_address = first_address or _ask_first_address()
@@ -78,6 +85,9 @@ def init(
     prefix = network.prefixlen if network else _local_prefix(first_address or boards[0])
     settings = template.NewSite(cluster, boards, user, prefix, first_address, gateway, ingress)
     site = _write(site_file, template.render(settings))
+    if not session.site_option:
+        selection.ignore_in_git(site_file.parent)
+        selection.register(site.cluster, site_file, NAME_TAKEN_HINT)
     _print_summary(session, site)
 
 
@@ -132,7 +142,6 @@ def _write(site_file: Path, text: str) -> Site:
     except SiteError as error:
         raise click.UsageError(f"{site_file} was not written, because it would be invalid:\n{error}") from None
     try:
-        site_file.parent.mkdir(parents=True, exist_ok=True)
         files.write(str(site_file), text, 0o644)
     except OSError as error:
         raise click.ClickException(f"cannot write {site_file}: {error.strerror}; select a path with --site") from None
@@ -147,4 +156,6 @@ def _print_summary(session: Session, site: Site) -> None:
         click.echo(f"  {node.name:15}  {address}  {', '.join(node.roles)}")
     if not site.network.manage:
         click.echo("Reserve these addresses in your router's DHCP settings: they must not change.")
+    if not session.site_option:
+        click.echo(f"{site.cluster} is now the current site: commands use it in any folder.")
     click.echo(f"Next: review {site_file}, then run `rpiomega up{session.site_option}`")

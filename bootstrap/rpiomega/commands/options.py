@@ -14,6 +14,7 @@ from __future__ import annotations
 import functools
 import json
 import resource
+import shlex
 import signal
 import sys
 from collections.abc import Callable
@@ -23,7 +24,8 @@ from typing import Any, TypeVar
 import click
 
 from omega.core.errors import Failure
-from rpiomega.remote.session import SITE_FILE, Session
+from rpiomega.remote.session import Session
+from rpiomega.site import selection
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -53,15 +55,23 @@ def _session_option(*declarations: str, **settings: Any) -> Callable[[Command], 
 
 EXISTING_FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
 
-site = _session_option(
-    "--site",
-    "site_file",
-    type=click.Path(path_type=Path),
-    default=SITE_FILE,
-    envvar="RPIOMEGA_SITE",
-    show_default=True,
-    help="The site file.",
+
+def _select_site(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
+    session = context.ensure_object(Session)
+    if value is not None:
+        session.site_file, session.site_option = selection.named(value), f" --site {shlex.quote(value)}"
+    elif parameter.name == "site":  # not for `new_site`
+        file, note = selection.default()
+        session.site_file, session.no_site = file or session.site_file, not file
+        if note and not context.resilient_parsing:
+            session.warn(note)
+
+
+_site_option = functools.partial(
+    click.option, "--site", metavar="SITE", envvar="RPIOMEGA_SITE", callback=_select_site, expose_value=False
 )
+site = _site_option(help="A site's name, folder or file; default: the current site.")
+new_site = _site_option("new_site", help="Write to this folder or file instead, and do not register the site.")
 dry_run = _session_option("--dry-run", is_flag=True, help="Show what would change; change nothing.")
 yes = _session_option("--yes", is_flag=True, help="Do not ask for confirmation.")
 as_json = _session_option("--json", "as_json", is_flag=True, help="Print JSON on standard output.")

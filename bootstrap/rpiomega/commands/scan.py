@@ -43,7 +43,7 @@ def scan(session: Session, networks: list[str], timeout: float, user: str | None
     """
     site = None
     try:
-        site = session.site if session.site_file.exists() else None
+        site = session.site if session.has_site_file else None
     except SiteError as error:
         session.warn("warning: ignoring the invalid site file:", *str(error).splitlines())
     users = site.users if site else None

@@ -19,10 +19,8 @@ from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings, SshError
-from rpiomega.site import Site, instances, load
+from rpiomega.site import Site, instances, load, selection
 from rpiomega.site.load import unknown_node
-
-SITE_FILE = Path("pillar/site.sls")
 
 
 @dataclasses.dataclass
@@ -32,6 +30,8 @@ class Session:
     `site`, `pool` and `log_folder` are created on first use. Assign `site` to work with a site that differs from the
     file.
 
+    :param site_option: `` --site SITE`` for the commands in hints; empty unless the user has named a site
+    :param no_site: no site is named or registered. `site_file` is then the place for a new one, and must not be read
     :param ssh_config: replaces the user's ssh_config
     :param log_dir: replaces the default `log_folder`
     :param jobs: maximum number of nodes that `run` works on in parallel
@@ -41,7 +41,9 @@ class Session:
     :param as_json: standard output is reserved for the result; messages and progress go to standard error
     """
 
-    site_file: Path = SITE_FILE
+    site_file: Path = Path(selection.FILE_NAME)
+    site_option: str = ""
+    no_site: bool = False
     ssh_config: Path | None = None
     log_dir: Path | None = None
     jobs: int = 16
@@ -70,13 +72,20 @@ class Session:
 
     @cached_property
     def site(self) -> Site:
-        """The validated site file, with the cloud nodes that are known to have an instance. Raises SiteError."""
+        """The validated site file, with the cloud nodes that are known to have an instance.
+
+        :raises SiteError: the file is missing or invalid
+        :raises BadInput: there is no site
+        """
+        if self.no_site:
+            hint = "create one with `rpiomega init` in a new folder, or select one: `rpiomega site add FOLDER`"
+            raise BadInput("there is no current site", f"{hint}, `rpiomega site use NAME`")
         return instances.located(load(self.site_file))
 
     @property
-    def site_option(self) -> str:
-        """`` --site FILE`` for the commands in hints; empty for the default site file."""
-        return "" if self.site_file == SITE_FILE else f" --site {self.site_file}"
+    def has_site_file(self) -> bool:
+        """Whether there is a site, and its file exists."""
+        return not self.no_site and self.site_file.exists()
 
     @property
     def user(self) -> str:

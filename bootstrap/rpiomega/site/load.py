@@ -39,10 +39,10 @@ def load(path: Path, files: bool = True) -> Site:
     try:
         text = path.read_bytes().decode("utf-8")
     except FileNotFoundError:
-        hint = "create it with `rpiomega init`, or select another file with --site FILE"
+        hint = "create it with `rpiomega init`, or select another site (`rpiomega site ls`)"
         raise SiteError(path, [Problem((), "no_site_file", "no such site file", hint)]) from None
     except OSError as error:
-        hint = "check its permissions, or select another file with --site FILE"
+        hint = "check its permissions, or select another site with --site"
         raise SiteError(path, [Problem((), "unreadable", f"cannot be read: {error.strerror}", hint)]) from None
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1

@@ -28,13 +28,13 @@ _INTRODUCTION = f"""\
 # The site file
 
 ```sh
-rpiomega init      # create pillar/site.sls
+rpiomega init      # create site.sls
 rpiomega check     # validate it after each edit
 ```
 
-`pillar/site.sls` describes your cluster. It is plain YAML without Jinja, with all settings under the key `rpiomega`.
-Only `cluster` and `nodes` are required. Git ignores the file. The master validates its copy whenever it renders the
-pillar, so an invalid file stops `state.apply` before any change.
+`site.sls` describes your cluster. It is plain YAML without Jinja, with all settings under the key `rpiomega`.
+Only `cluster` and `nodes` are required. The master validates its copy whenever it renders the pillar, so an invalid
+file stops `state.apply` before any change.
 
 The checkout has examples: `pillar/site.example.sls` with common settings, `examples/site-one-node.sls`,
 `examples/site-three-nodes.sls` and `examples/site-seven-mixed.sls`.

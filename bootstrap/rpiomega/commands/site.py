@@ -1,0 +1,71 @@
+"""`rpiomega site`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+from rich.table import Table
+
+from rpiomega.remote import report
+from rpiomega.site import load, selection
+from rpiomega.site.selection import RegisteredSites
+
+
+@click.group()
+def site() -> None:
+    """List the registered sites, and choose the current one.
+
+    A site is a folder with a site file, site.sls. A command uses the site of --site or $RPIOMEGA_SITE; otherwise the
+    registered site in whose folder it runs; otherwise the current site.
+    """
+
+
+@site.command()
+def ls() -> None:
+    """List the registered sites. An asterisk marks the current one."""
+    registered = RegisteredSites.read()
+    table = Table("NAME", "SITE FILE", box=None, pad_edge=False)
+    for name, file in registered.sites.items():
+        table.add_row(name + " *" * (name == registered.current), f"{file}{'' if file.exists() else ' (missing)'}")
+    report.console().print(table)
+
+
+@site.command()
+@click.argument("name")
+def use(name: str) -> None:
+    """Make a site the current one."""
+    registered = RegisteredSites.read()
+    file = registered.file(name)
+    registered.current = name
+    registered.write()
+    click.echo(f"{name} is now the current site: {file}")
+
+
+@site.command()
+@click.argument("path", type=click.Path(path_type=Path, exists=True), default=".")
+@click.option("--name", help="The site's name; default: the name of its cluster.")
+def add(path: Path, name: str | None) -> None:
+    """Register an existing site, and make it the current one.
+
+    PATH is the site's folder, such as a clone of your repository, or its site file. Default: the current folder.
+    """
+    if name and not selection.NAME.fullmatch(name):
+        raise click.BadParameter("use letters, digits and hyphens", param_hint="--name")
+    file = selection.file_at(path)
+    cluster = load(file, files=False).cluster  # a clone lacks the files that git ignores
+    selection.register(name or cluster, file, "choose another --name")
+    click.echo(f"{name or cluster} is now the current site: {file.absolute()}")
+
+
+@site.command()
+@click.argument("name")
+def rm(name: str) -> None:
+    """Unregister a site. Its folder and its cluster stay as they are."""
+    registered = RegisteredSites.read()
+    file = registered.file(name)
+    del registered.sites[name]
+    if registered.current == name:
+        registered.current = ""
+    registered.write()
+    click.echo(f"{name} is no longer registered; {file} is unchanged")

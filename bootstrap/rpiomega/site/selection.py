@@ -1,0 +1,113 @@
+"""The sites that are registered on this workstation, and the choice of one for a command.
+
+A site file names the hosts that get the owner's SSH login and secrets. A file is therefore used only if the owner has
+named or registered it, never because it is in the current folder.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from omega.core import files
+from rpiomega import paths
+from rpiomega.errors import BadInput
+
+FILE_NAME = "site.sls"
+NAME = re.compile(r"[\w-]*")  # any other value of --site is a path
+# The secrets that commands or the documentation put into the current folder.
+SECRET_FILES = ("rpiomega-kit-*", "kit.txt", "*.age", ".env", "/restored/")
+
+
+@dataclass
+class RegisteredSites:
+    """The content of sites.json: the absolute path of each site file by name, and the name of the current site."""
+
+    sites: dict[str, Path] = field(default_factory=dict)
+    current: str = ""
+
+    @classmethod
+    def read(cls) -> RegisteredSites:
+        """Return the registered sites. Raise BadInput if their file is damaged."""
+        path = paths.registered_sites()
+        try:
+            data = json.loads(path.read_bytes())
+            return cls({name: Path(file) for name, file in data["sites"].items()}, data["current"])
+        except FileNotFoundError:
+            return cls()
+        except (ValueError, KeyError, TypeError, AttributeError):
+            raise BadInput(f"{path} is damaged", "delete it, then run `rpiomega site add FOLDER`") from None
+
+    def write(self) -> None:
+        """Save the sites atomically."""
+        path = paths.registered_sites()
+        data = {"current": self.current, "sites": {name: str(file) for name, file in sorted(self.sites.items())}}
+        files.write(str(path.resolve()), json.dumps(data, indent=2) + "\n", 0o600)
+
+    def file(self, name: str) -> Path:
+        """Return the site file of a site. Raise BadInput if the name is not registered."""
+        if name not in self.sites:
+            known = f"the sites are {', '.join(self.sites)}" if self.sites else "no site is registered"
+            raise BadInput(f"there is no site {name}: {known}", f"register it with `rpiomega site add ./{name}`")
+        return self.sites[name]
+
+    def require_free(self, name: str, file: Path, hint: str) -> None:
+        """Raise BadInput with `hint` if the name belongs to another site file that still exists."""
+        other = self.sites.get(name)
+        if other and other != _absolute(file) and other.exists():
+            raise BadInput(f"site {name} is already registered: {other}", f"{hint}, or run `rpiomega site rm {name}`")
+
+
+def register(name: str, file: Path, hint: str) -> None:
+    """Register a site file under its only name, and make it the current site. Errors: see `require_free`."""
+    registered, file = RegisteredSites.read(), _absolute(file)
+    registered.require_free(name, file, hint)
+    others = {other: path for other, path in registered.sites.items() if path != file}
+    RegisteredSites(others | {name: file}, name).write()
+
+
+def named(value: str) -> Path:
+    """Return the site file for a value of --site: a registered name, a folder or a file. Raise BadInput."""
+    return RegisteredSites.read().file(value) if NAME.fullmatch(value) else file_at(Path(value))
+
+
+def file_at(path: Path) -> Path:
+    """Return the site file for the path of a site's folder or file, which need not exist."""
+    is_folder = path.is_dir() if path.exists() else not path.suffix
+    return path / FILE_NAME if is_folder else path
+
+
+def default() -> tuple[Path | None, str]:
+    """Return the site file for a command without --site, or None; and a note if another site is the current one.
+
+    The site in whose folder the command runs comes first, then the current site. The file pillar/site.sls in the
+    checkout of the running code counts as a site whose folder is the checkout, and is the last resort.
+    """
+    registered, here = RegisteredSites.read(), Path.cwd()
+    current = registered.sites.get(registered.current)
+    by_folder = {file.parent: file for file in [*registered.sites.values(), current] if file}
+    checkout, fallback = paths.checkout(), None
+    if checkout and (checkout / "pillar" / FILE_NAME).is_file():
+        fallback = by_folder.setdefault(checkout, checkout / "pillar" / FILE_NAME)
+    # A site in the home folder would otherwise hide the current site nearly everywhere.
+    folders = [here, *(parent for parent in here.parents if parent != Path.home().resolve())]
+    file = next((by_folder[folder] for folder in folders if folder in by_folder), current or fallback)
+    if current and file != current:
+        return file, f"note: using this folder's site, {file}, instead of the current site {registered.current}"
+    return file, ""
+
+
+def ignore_in_git(folder: Path, patterns: tuple[str, ...] = SECRET_FILES) -> None:
+    """Append the patterns that it lacks to the .gitignore of a folder."""
+    path = folder / ".gitignore"
+    text = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
+    if missing := [pattern for pattern in patterns if pattern not in text.splitlines()]:
+        with path.open("a", encoding="utf-8") as stream:
+            print(*([""] if text else []), "# Secrets of rpiomega", *missing, sep="\n", file=stream)
+
+
+def _absolute(file: Path) -> Path:
+    """Resolve the links in the folder only: the paths in a site file are relative to the folder of its name."""
+    return file.parent.resolve() / file.name
