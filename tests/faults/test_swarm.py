@@ -156,7 +156,7 @@ def test_f32_changing_one_setting_preserves_the_others(fault, cluster):
 
 
 def test_f29_locked_error_and_pending_states_are_distinguished(fault, cluster):
-    """Covers locked and error. Pending needs a join that never ends and is covered in tests/modules (f29)."""
+    """Covers locked and error. Pending needs a join that never ends and is covered in test_swarm_plan.py."""
     node, manager = cluster.workers[0], cluster.managers[-1]
     fault.touched.update([node, manager])
     certificate = "/var/lib/docker/swarm/certificates/swarm-node.crt"
@@ -234,7 +234,7 @@ def nameless(cluster):
 
 def test_g07_entries_of_incomplete_joins_are_removed(fault, cluster):
     manager = cluster.leading()
-    script = Path(__file__).parents[1] / "modules" / "ghost.py"
+    script = Path(__file__).with_name("ghost.py")
     cluster.put(manager, f"{FOLDER}/ghost.py", script.read_text())
     fault.begins("three certificates requested with the worker token and never fetched")
     ask = f"docker swarm join-token -q worker | {SALT_PYTHON} {FOLDER}/ghost.py {cluster.lab.node_address(manager)}"

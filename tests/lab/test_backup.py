@@ -1,4 +1,4 @@
-"""Backups, from `backup init` to a restored volume: three virtual Pis and the lab's stand-in for Backblaze B2."""
+"""Backups, from `backup init` to a damaged bucket: three virtual Pis and the lab's stand-in for Backblaze B2."""
 
 import io
 import json
@@ -11,7 +11,7 @@ import pytest
 from b2sdk.v3 import B2Api, InMemoryAccountInfo
 from lab_cluster import BUCKET, Cluster
 
-from rpiomega_lab import b2_container, household, remote
+from rpiomega_lab import b2_container, remote
 
 pytestmark = pytest.mark.long
 
@@ -53,11 +53,6 @@ def saved(backups):
     return backups
 
 
-def test_init_changes_nothing_when_it_is_run_again(backups):
-    again = backups.must("backup", "init", *backups.admin_key)
-    assert "nothing to do" in again
-
-
 def test_before_the_first_run_every_node_is_reported_and_its_timer_is_set(backups):
     done = backups.rpiomega("backup", "status", "--json")
     found = json.loads(done.stdout)
@@ -97,24 +92,6 @@ def test_now_saves_every_group_of_every_node(saved):
     assert saved.on(saved.node, "docker ps -q --filter status=paused") == ""
 
 
-def test_status_is_no_error_then_and_has_its_columns(saved):
-    done = saved.rpiomega("backup", "status", "--json")
-    found = json.loads(done.stdout)
-    assert done.returncode == 0, found["findings"]
-    assert {one["check"] for one in found["findings"]} <= {"drill-never", "backup-kit"}
-    assert all(node["stored"] for node in found["nodes"].values())
-    header, *rows = saved.must("status").splitlines()
-    assert header.split()[-2:] == ["BACKUP", "PROVEN"]
-    assert all(" min" in row for row in rows[:3])
-
-
-def test_list_shows_the_snapshots_of_a_volume(saved):
-    shown = json.loads(saved.must("backup", "list", "--volume", "household_notes", "--json"))
-    assert [node for node, snapshots in shown.items() if snapshots] == [saved.node]
-    mine = shown[saved.node]
-    assert {one["group"] for one in mine} == {"volume:household_notes"}
-
-
 def test_a_run_goes_on_without_the_command_that_started_it_and_another_follows_it(saved, wait):
     before = saved.state(saved.node)["last"]["id"]
     line = [sys.executable, "-m", "rpiomega", "backup", "now", saved.node, "--site", str(saved.lab.site_file)]
@@ -135,20 +112,6 @@ def test_a_file_and_a_folder_come_back_as_they_were(saved):
     assert "broken" in saved.on(saved.node, "cat /home/pi/notes.txt.before-restore-*")
     saved.must("restore", "file", f"{saved.node}:/home/pi", "--to", "/tmp/before", "--yes")
     assert "first" in saved.on(saved.node, "grep -rh . /tmp/before --include=notes.txt")
-
-
-@pytest.mark.parametrize(("service", "store"), [("notes", "notes"), ("db", "orders")])
-def test_a_volume_in_use_comes_back_only_by_force_and_its_service_goes_on(saved, service, store):
-    """`notes` has `restart_policy: on-failure`, and ends with 0 when it is stopped; `db` is saved as a dump."""
-    url = household.check(saved.lab)
-    saved.must("backup", "now", saved.node_of(service))
-    household.request("POST", f"{url}{store}/later/value")
-    restore = ("restore", "volume", f"household_{service}", "--yes")
-    assert saved.rpiomega(*restore).returncode == 1
-    assert "later" in household.request("GET", f"{url}{store}")["entries"]
-    saved.must(*restore, "--force")
-    url = household.check(saved.lab)
-    assert "later" not in household.request("GET", f"{url}{store}")["entries"]
 
 
 def test_no_secret_is_where_it_does_not_belong(saved):

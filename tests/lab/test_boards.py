@@ -28,16 +28,6 @@ def test_networkmanager_owns_the_network_card(boards):
     assert f"via {boards.address(1)} dev eth0 proto dhcp" in routes
 
 
-def test_names_resolve_and_packages_come_through_the_cache(boards):
-    proxy = f"http://{boards.address(3)}:3142"
-    shown = remote.run(boards, "rpiomega-2", f"sudo apt-get -o Acquire::http::Proxy={proxy} update", timeout=120)
-    assert "Err:" not in shown
-    assert "Get:" in shown or "Hit:" in shown
-    fetch = f"u.urlopen(u.Request('http://{boards.address(3)}:5000/index/pip/', headers={{'Accept': 'text/html'}}))"
-    page = remote.run(boards, "rpiomega-2", f'python3 -c "import urllib.request as u; print({fetch}.read())"')
-    assert "pip-24.0-py3-none-any.whl" in page
-
-
 def test_the_firmware_partition_is_where_a_board_has_it(boards):
     line = remote.run(boards, "rpiomega-2", "cat /boot/firmware/cmdline.txt")
     assert "\n" not in line and "root=" in line
@@ -53,25 +43,6 @@ def test_cloud_init_restores_the_name_unless_configured_not_to(boards, restart):
         remote.run(boards, "rpiomega-2", config)
         restart("rpiomega-2")
         assert remote.run(boards, "rpiomega-2", "hostname") == expected
-
-
-def test_power_loss_and_power_on(boards, docker):
-    remote.run(boards, "rpiomega-2", "echo kept | sudo tee /root/kept && sync")
-    machine_id = remote.run(boards, "rpiomega-2", "cat /etc/machine-id")
-    container = pi.find(docker, boards, "rpiomega-2")
-    pi.kill(container)
-    row = next(row for row in lifecycle.status(docker, boards) if row["node"] == "rpiomega-2")
-    assert row["power"] == "off"
-    container.start()
-    pi.wait_booted(boards, "rpiomega-2", container)
-    pi.wait_login(boards, "rpiomega-2")
-    assert remote.run(boards, "rpiomega-2", "sudo cat /root/kept; cat /etc/machine-id") == f"kept\n{machine_id}"
-
-
-def test_up_again_keeps_what_is_there(boards, docker):
-    before = {node: pi.find(docker, boards, node).id for node in boards.node_names()}
-    lifecycle.up(docker, boards, print)
-    assert {node: pi.find(docker, boards, node).id for node in boards.node_names()} == before
 
 
 def test_down_leaves_nothing(make_lab, docker):

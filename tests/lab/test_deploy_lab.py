@@ -1,15 +1,25 @@
-"""`rpiomega deploy` and `rm` on a cluster. The tests are the steps in the life of one stack, in their order."""
+"""`rpiomega deploy` and `rm` on a master and a worker, with backups. The tests are steps, in their order.
 
+First the life of one stack, then the Git hook of docs/how-to/ci.md, then built images (docs/how-to/build.md).
+"""
+
+import base64
 import os
+import re
+import shlex
 import signal
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 from lab_cluster import Cluster
 
+from omega.core import built_images
+from rpiomega.node.steps.registry import REPOSITORIES
 from rpiomega_lab import household, state
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.long
 PASSWORD = "b4ttery$st4ple"
 RECORD = "/etc/rpiomega/secrets/stacks/shop.json"
 COMPOSE = """\
@@ -77,92 +87,238 @@ class Shop(Cluster):
 
 
 @pytest.fixture(scope="module")
-def shop(make_lab):
+def cluster(make_lab):
     name = os.environ.get("RPIOMEGA_LAB")
-    return Shop(state.existing(name)) if name else Shop(make_lab("deploy", 2)).set_up()
+    return Shop(state.existing(name)) if name else Shop(make_lab("deploy", 2, b2=True)).set_up()
 
 
-def test_a_first_deployment_that_crashes_is_removed(shop):
-    done = shop.rpiomega("deploy", shop.project(CRASH), "--timeout", "3000", timeout=400)
+def test_a_first_deployment_that_crashes_is_removed(cluster):
+    done = cluster.rpiomega("deploy", cluster.project(CRASH), "--timeout", "3000", timeout=400)
     assert done.returncode == 1
     assert "no such table: orders" in done.stderr
-    assert shop.objects("service") + shop.objects("config") + shop.objects("secret") == []
-    shop.on(shop.master, f"test ! -e {RECORD}")
+    assert cluster.objects("service") + cluster.objects("config") + cluster.objects("secret") == []
+    cluster.on(cluster.master, f"test ! -e {RECORD}")
 
 
-def test_a_deployment_prints_a_url_that_answers(shop):
-    output = shop.must("deploy", shop.version("one"), "--profile", "extra")
-    assert f"http://{shop.lab.node_address(shop.web_node())}:8090" in output
-    assert shop.answer()["passwords"] == [PASSWORD] * 3
-    assert len(shop.objects("service")) == 2
-    assert shop.on(shop.master, f"stat -c %a {RECORD}").strip() == "600"
+def test_a_deployment_prints_a_url_that_answers(cluster):
+    output = cluster.must("deploy", cluster.version("one"), "--profile", "extra")
+    assert f"http://{cluster.lab.node_address(cluster.web_node())}:8090" in output
+    assert cluster.answer()["passwords"] == [PASSWORD] * 3
+    assert len(cluster.objects("service")) == 2
+    assert cluster.on(cluster.master, f"stat -c %a {RECORD}").strip() == "600"
 
 
-def test_a_dry_run_shows_the_diff_and_changes_nothing(shop):
-    before = shop.on(shop.master, f"sha256sum {RECORD}; docker config ls -q")
-    output = shop.must("deploy", shop.version("two"), "--dry-run")
+def test_a_dry_run_shows_the_diff_and_changes_nothing(cluster):
+    before = cluster.on(cluster.master, f"sha256sum {RECORD}; docker config ls -q")
+    output = cluster.must("deploy", cluster.version("two"), "--dry-run")
     assert {"~ service shop_web", "- service shop_extra"} <= set(output.splitlines())
-    assert shop.on(shop.master, f"sha256sum {RECORD}; docker config ls -q") == before
+    assert cluster.on(cluster.master, f"sha256sum {RECORD}; docker config ls -q") == before
 
 
-def test_an_update_prunes_services_and_old_configs(shop):
-    shop.on(shop.master, f"cp -p {RECORD} /root/old-record")
-    shop.must("deploy", shop.version("two"))
-    assert shop.answer()["history"][-2:] == ["one", "two"]
-    assert [len(shop.objects(kind)) for kind in ("service", "config", "secret")] == [1, 1, 1]
+def test_an_update_prunes_services_and_old_configs(cluster):
+    cluster.on(cluster.master, f"cp -p {RECORD} /root/old-record")
+    cluster.must("deploy", cluster.version("two"))
+    assert cluster.answer()["history"][-2:] == ["one", "two"]
+    assert [len(cluster.objects(kind)) for kind in ("service", "config", "secret")] == [1, 1, 1]
 
 
-def test_an_update_that_crashes_is_rolled_back(shop):
-    record = shop.on(shop.master, f"sha256sum {RECORD}")
-    done = shop.rpiomega("deploy", shop.project(CRASH))
-    assert done.returncode == 1
-    assert "no such table: orders" in done.stderr
-    assert shop.answer()["version"] == "two"
-    assert shop.on(shop.master, f"sha256sum {RECORD}") == record
-    assert len(shop.objects("config")) == 1
-
-
-def test_an_interrupted_update_is_rolled_back(shop):
-    command = shop.command("deploy", shop.version("three"))
+def test_an_interrupted_update_is_rolled_back(cluster):
+    command = cluster.command("deploy", cluster.version("three"))
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         next(line for line in process.stdout if line.startswith("waiting"))
         process.send_signal(signal.SIGINT)
-        assert process.wait(shop.lab.timeout(300)) == 130
-    shop.wait("the rollback", lambda: len(shop.objects("config")) == 1)
-    assert shop.answer()["version"] == "two"
+        assert process.wait(cluster.lab.timeout(300)) == 130
+    cluster.wait("the rollback", lambda: len(cluster.objects("config")) == 1)
+    assert cluster.answer()["version"] == "two"
 
 
-def apply_stack(shop):
+def apply_stack(cluster):
     """Run the stack's state on the master; return its result."""
-    (result,) = shop.salt(shop.master, "state.single", "swarm.stack", "name=shop").values()
+    (result,) = cluster.salt(cluster.master, "state.single", "swarm.stack", "name=shop").values()
     assert result["result"], result
     return result
 
 
-def test_an_outdated_record_does_not_undo_a_deployment(shop):
-    shop.on(shop.master, f"cp -p {RECORD} /root/new-record && cp -p /root/old-record {RECORD}")
+def test_an_outdated_record_does_not_undo_a_deployment(cluster):
+    cluster.on(cluster.master, f"cp -p {RECORD} /root/new-record && cp -p /root/old-record {RECORD}")
     try:
-        result = apply_stack(shop)
+        result = apply_stack(cluster)
     finally:
-        shop.on(shop.master, f"cp -p /root/new-record {RECORD}")
+        cluster.on(cluster.master, f"cp -p /root/new-record {RECORD}")
     assert (result["changes"], len(result["warnings"])) == ({}, 1)
 
 
-def test_an_apply_reverts_a_manual_change_without_showing_a_secret(shop):
-    shop.on(shop.master, "docker service update --detach --args 'sleep 1000' --env-rm PASSWORD shop_web")
-    assert "changed swarm.stack.shop" in shop.must("apply")
-    assert shop.answer()["passwords"] == [PASSWORD] * 3
-    assert apply_stack(shop)["changes"] == {}
+def test_an_apply_reverts_a_manual_change_without_showing_a_secret(cluster):
+    cluster.on(cluster.master, "docker service update --detach --args 'sleep 1000' --env-rm PASSWORD shop_web")
+    assert "changed swarm.stack.shop" in cluster.must("apply")
+    assert cluster.answer()["passwords"] == [PASSWORD] * 3
+    assert apply_stack(cluster)["changes"] == {}
     pattern = f"[{PASSWORD[0]}]{PASSWORD[1:7]}"  # does not match itself in sudo's log
     search = f"grep -rl '{pattern}' /var/cache/salt/master/jobs /var/log /run/rpiomega || true"
-    assert shop.on(shop.master, search) == ""
+    assert cluster.on(cluster.master, search) == ""
 
 
-def test_rm_keeps_the_data_and_names_its_node(shop):
-    node = shop.web_node()
-    output = shop.must("rm", "shop", "--yes")
+def test_rm_keeps_the_data_and_names_its_node(cluster):
+    node = cluster.web_node()
+    output = cluster.must("rm", "shop", "--yes")
     assert f"/srv/rpiomega-data/shop/data on {node}" in output
-    assert shop.objects("service") + shop.objects("config") + shop.objects("secret") == []
-    shop.on(shop.master, f"test ! -e {RECORD}")
-    shop.on(node, "test -s /srv/rpiomega-data/shop/data/versions")
-    assert shop.rpiomega("rm", "shop", "--yes").returncode == 1
+    assert cluster.objects("service") + cluster.objects("config") + cluster.objects("secret") == []
+    cluster.on(cluster.master, f"test ! -e {RECORD}")
+    cluster.on(node, "test -s /srv/rpiomega-data/shop/data/versions")
+    assert cluster.rpiomega("rm", "shop", "--yes").returncode == 1
+
+
+# -- the Git hook -------------------------------------------------------------------------------------------
+
+GUIDE = (Path(__file__).resolve().parents[2] / "docs/how-to/ci.md").read_text()
+HOOK_COMPOSE = "services: {web: {build: ., stop_grace_period: 1s, deploy: {endpoint_mode: dnsrr}}}\n"
+CONTAINER = "$(docker ps -q --filter label=com.docker.swarm.service.name=shop_web)"
+REQUEST = """
+import http.client, ssl, sys
+registry, method, path, login = sys.argv[1:]
+context = ssl.create_default_context(cafile=f"/etc/docker/certs.d/{registry}/rpiomega.crt")
+connection = http.client.HTTPSConnection(registry, context=context)
+connection.request(method, path, headers={"Authorization": f"Basic {login}"})
+print(connection.getresponse().status)
+"""
+
+
+class Repository:
+    """A working copy whose remote `home` has the guide's hook."""
+
+    def __init__(self, cluster, folder):
+        self.cluster, self.work, bare = cluster, folder / "work", folder / "shop.git"
+        self.work.mkdir()
+        self.git("init", "--bare", bare)
+        self.git("-C", bare, "config", "rpiomega.site", cluster.lab.site_file)
+        hook = bare / "hooks/pre-receive"
+        hook.write_text(re.search(r"```sh\n(#!/bin/sh\n.*?)```", GUIDE, re.DOTALL)[1])
+        hook.chmod(0o755)
+        self.git("init", "--initial-branch=main")
+        self.git("remote", "add", "home", bare)
+        (self.work / "Dockerfile").write_text(re.search(r"```dockerfile\n(.*?)```", GUIDE, re.DOTALL)[1])
+        (self.work / "compose.yaml").write_text(HOOK_COMPOSE)
+        (self.work / ".dockerignore").write_text("README\n")
+        (self.work / "app.py").write_text("import time\ntime.sleep(1e6)\n")
+        (self.work / "test.sh").write_text("! grep broken version\n")
+
+    def git(self, *arguments, check=True):
+        identity = ["-c", "user.name=Test", "-c", "user.email=test@example.org"]
+        environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+        timeout = self.cluster.lab.timeout(900)
+        command = ["git", *identity, *arguments]
+        return subprocess.run(command, cwd=self.work, env=environment, timeout=timeout, check=check).returncode
+
+    def push(self, name, text):
+        """Commit a file and push it; return whether the push was accepted."""
+        (self.work / name).write_text(text)
+        self.git("add", ".")
+        self.git("commit", "--message", text)
+        return self.git("push", "home", "main", check=False) == 0
+
+
+def test_each_push_is_tested_built_and_deployed(cluster, tmp_path):
+    repository = Repository(cluster, tmp_path)
+
+    def running():
+        """Return (container ID, version) of the app."""
+        script = f'for id in {CONTAINER}; do echo "$id"; docker exec "$id" cat /app/version; done'
+        return [word for node in cluster.names for word in cluster.on(node, script).split()]
+
+    assert repository.push("version", "one")
+    first = running()
+    assert first[1] == "one"
+
+    assert repository.push("README", "not in the image")
+    assert running() == first
+
+    assert not repository.push("version", "broken")
+    assert running() == first
+
+    for version in ("two", "three"):
+        assert repository.push("version", version)
+        assert running()[1] == version
+    assert len(cluster.on(cluster.master, f"ls {REPOSITORIES}/shop/web/_manifests/tags").split()) == 2
+    cluster.assert_converged()
+
+
+def test_the_pull_password_cannot_push(cluster):
+    address = cluster.lab.node_address(cluster.master)
+    password = cluster.on(cluster.master, f"cat {built_images.CONFIG}/pull.password")
+    login = base64.b64encode(f"pull:{password}".encode()).decode()
+
+    def status(access, method, path, login):
+        registry = f"{address}:{built_images.PORTS[access]}"
+        return int(cluster.on(cluster.names[-1], shlex.join(["python3", "-c", REQUEST, registry, method, path, login])))
+
+    assert status("pull", "GET", "/v2/", "") == 401
+    assert status("pull", "GET", "/v2/", login) == 200
+    assert status("pull", "POST", "/v2/shop/web/blobs/uploads/", login) == 405
+    assert status("push", "POST", "/v2/shop/web/blobs/uploads/", login) == 401
+
+
+# -- built images -------------------------------------------------------------------------------------------
+
+DOCKERFILE = """\
+FROM python:3-slim
+COPY version /version
+RUN ! grep broken /version
+CMD ["sleep", "infinity"]
+"""
+BUILD_COMPOSE = """\
+name: {stack}
+services:
+  web:
+    build: .
+    stop_grace_period: 1s
+    volumes: [data:/data]
+    deploy: {{endpoint_mode: dnsrr, placement: {{constraints: [node.role == {role}]}}}}
+volumes: {{data: {{}}}}
+"""
+ROLES = {"wiki": "worker", "notes": "manager"}
+
+
+def deploy(cluster, folder, stack, version):
+    (folder / "Dockerfile").write_text(DOCKERFILE)
+    (folder / "compose.yaml").write_text(BUILD_COMPOSE.format(stack=stack, role=ROLES[stack]))
+    (folder / "version").write_text(version)
+    return cluster.rpiomega("deploy", str(folder / "compose.yaml")).returncode
+
+
+def in_container(cluster, stack, command):
+    """Run a command in the stack's container, on the node that must have it."""
+    node = cluster.master if ROLES[stack] == "manager" else cluster.names[1]
+    container = f"$(docker ps -q --filter label=com.docker.swarm.service.name={stack}_web)"
+    return cluster.on(node, f"docker exec {container} {command}")
+
+
+def test_a_worker_runs_each_version_that_builds(cluster, tmp_path):
+    for version in ("one", "two"):
+        assert deploy(cluster, tmp_path, "wiki", version) == 0
+        assert in_container(cluster, "wiki", "cat /version") == version
+    container = in_container(cluster, "wiki", "hostname")
+    assert deploy(cluster, tmp_path, "wiki", "broken") == 1
+    assert in_container(cluster, "wiki", "hostname") == container
+
+
+def test_a_new_master_has_the_backed_up_images_and_names_the_stacks_without(cluster, restic, tmp_path):
+    assert deploy(cluster, tmp_path, "notes", "first") == 0
+    in_container(cluster, "notes", "cp /version /data/kept")
+    cluster.on(cluster.master, f"rm -r {REPOSITORIES}/notes")
+    cluster.must("backup", "now", cluster.master)
+    cluster.must("backup", "kit", "--out", cluster.kit)
+    cluster.new_cards(cluster.master)
+
+    done = cluster.rpiomega("replace", cluster.master, "--from", cluster.kit, *cluster.admin_key, "--yes")
+    assert done.returncode == 1
+    assert ("stack notes" in done.stderr, "stack wiki" in done.stderr) == (True, False)
+    assert "rpiomega deploy" in done.stderr
+
+    # The worker pulls with the login that Swarm has stored.
+    remove = "docker rm -f $(docker ps -aq -f name=wiki_web) && docker image prune -af --filter label=rpiomega.built"
+    assert "deleted" in cluster.on(cluster.names[1], remove).lower()
+    cluster.wait("the worker to pull the image", lambda: in_container(cluster, "wiki", "cat /version") == "two")
+
+    assert deploy(cluster, tmp_path, "notes", "second") == 0
+    assert in_container(cluster, "notes", "cat /data/kept /version") == "firstsecond"
+    cluster.assert_converged()

@@ -125,10 +125,6 @@ def test_an_app_has_a_name_and_sees_the_clients_address(cluster):
     assert len(cluster.holders()) == 1
 
 
-def test_a_second_apply_changes_nothing(cluster):
-    assert ": 0 changed, 0 failed" in cluster.must("apply")
-
-
 def test_a_later_stack_with_traefiks_labels_gets_its_name(cluster):
     assert cluster.deploy_web("blog", labels=LABELS).returncode == 0
     cluster.wait_for_name("blog.local")

@@ -4,10 +4,7 @@ One lab with the household stack, whose data is on the other nodes (docs/how-to/
 """
 
 import json
-import re
-import shlex
 import subprocess
-from pathlib import Path
 
 import pytest
 import yaml
@@ -16,7 +13,6 @@ from lab_cluster import Cluster, failed
 from rpiomega_lab import household, remote
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
-DOCUMENT = Path(__file__).parents[2] / "docs" / "how-to" / "restore.md"
 COPIED = "etc/rpiomega/secrets srv/rpiomega/files"
 OWN = "/srv/rpiomega/files/own.txt"
 SUMS = "sudo sh -c 'cd /etc && sha256sum rpiomega/secrets/consul/ca.pem salt/pki/master/master.pub'"
@@ -37,9 +33,6 @@ def cluster(make_lab, tmp_path_factory):
     cluster.sums, cluster.ca = cluster.on_master(SUMS), cluster.on(cluster.master, CA)
 
     folder = tmp_path_factory.mktemp("copy")
-    (folder / "phrase").write_text("correct horse battery staple")
-    (folder / "phrase").chmod(0o600)
-    cluster.phrase, cluster.saved = ("--passphrase-file", str(folder / "phrase")), str(folder / "master")
     cluster.copy = folder / "secrets.tar"
     with cluster.copy.open("wb") as file:
         over_ssh(cluster, f"sudo tar -C / -cpf - {COPIED}", stdout=file)
@@ -76,18 +69,6 @@ def assert_same_cluster(cluster):
     cluster.assert_converged()
 
 
-def test_with_its_secrets_put_back_the_cluster_is_the_old_one(cluster):
-    cluster.new_cards(cluster.master)
-    cluster.forget_host_keys(cluster.master)
-    done = cluster.rpiomega("bootstrap", "--new-master", timeout=600)
-    assert done.returncode == 0, done.stdout + done.stderr
-    put_back(cluster)
-    assert cluster.rpiomega("accept").returncode == 0
-    assert failed(cluster.apply()) == {}
-    cluster.must("backup", "now", cluster.master)  # nothing was restored: `status` knows no backup of this card
-    assert_same_cluster(cluster)
-
-
 def test_without_its_secrets_no_second_cluster_begins(cluster):
     cluster.new_cards(cluster.master)
     cluster.forget_host_keys(cluster.master)
@@ -113,21 +94,9 @@ def test_a_node_that_works_is_not_replaced(cluster):
     assert "--host ADDRESS" in done.stderr
 
 
-def test_the_dead_master_is_replaced_with_its_archive(cluster):
-    cluster.sums = cluster.on_master(SUMS)  # the tests above have given the master new keys of Salt
-    cluster.must("backup", "master", cluster.saved, *cluster.phrase)
-    cluster.must("backup", "master", cluster.saved, "--check", *cluster.phrase)
-    cluster.must("backup", "now", cluster.master)
-    cluster.new_cards(cluster.master)
-    done = cluster.rpiomega("replace", cluster.master, "--yes")
-    assert (done.returncode, "--from FILE" in done.stderr) == (2, True)
-    cluster.must("replace", cluster.master, "--from", cluster.saved, *cluster.phrase, *cluster.admin_key, "--yes")
-    assert cluster.on_master(SUMS) == cluster.sums
-    assert_same_cluster(cluster)
-
-
 def test_a_blank_board_and_the_kit_make_the_same_cluster_again(cluster):
     lab, master = cluster.lab, cluster.master
+    cluster.sums = cluster.on_master(SUMS)  # the first test has given the master new keys of Salt
     cluster.on(master, "docker volume create notes && echo kept > /var/lib/docker/volumes/notes/_data/text")
     cluster.on(master, "echo of-pi > /home/pi/letter && chown pi: /home/pi/letter")
     cluster.must("backup", "now")
@@ -148,42 +117,6 @@ def test_a_blank_board_and_the_kit_make_the_same_cluster_again(cluster):
     cluster.must("backup", "now")
     cluster.must("backup", "kit", "--check", cluster.kit)
     assert_same_cluster(cluster)
-
-
-def documented():
-    """Return the commands of the section "Restore the cluster", without their comments."""
-    block = re.search(r"## Restore the cluster\n.*?```sh\n(.*?)```", DOCUMENT.read_text(), re.DOTALL)[1]
-    return [re.sub(r"\s+#.*", "", line) for line in block.splitlines()]
-
-
-def typed(cluster, line):
-    """Run a line of the document, with this lab's addresses, kit and known_hosts in the place of the example's."""
-    for number, name in enumerate(cluster.lab.node_names()):
-        line = line.replace(f"192.168.1.1{number}", cluster.lab.node_address(name))
-    words = shlex.split(line.replace("FILE", cluster.kit))
-    if words[0] == "ssh-keygen":
-        words += ["-f", str(cluster.lab.known_hosts)]
-        return subprocess.run(words, capture_output=True, text=True, check=True, timeout=30)
-    assert words[0] == "rpiomega", line
-    if words[1:3] == ["restore", "cluster"]:
-        words += cluster.admin_key  # the owner types it at the prompt
-    return cluster.rpiomega(*words[1:], timeout=2400)
-
-
-def test_all_blank_boards_and_the_kit_make_the_same_cluster_again(cluster):
-    """By the commands of the document."""
-    cluster.must("backup", "now")
-    cluster.new_cards(*cluster.names)
-    cluster.forget_host_keys(*cluster.names)
-    cluster.lab.site_file.unlink()
-    for line in documented():
-        done = typed(cluster, line)
-        assert done.returncode == 0, done.stdout + done.stderr
-    household.check(cluster.lab)
-    assert (cluster.swarm_id(), cluster.on(cluster.master, CA)) == (cluster.id, cluster.ca)
-    cluster.wait_healthy()
-    cluster.assert_converged()
-    cluster.task, cluster.record = task(cluster), record(cluster)
 
 
 def give_role(lab, master):

@@ -1,14 +1,11 @@
-"""Maintenance, rebalance and `volume move` on one lab with the household stack, while clients ask other services."""
+"""Nodes go out of service: for a maintenance while clients ask their services, then for good with `reset`."""
 
 import json
-import os
-import signal
-import subprocess
 
 import pytest
-from lab_cluster import Cluster, failed
+from lab_cluster import Cluster
 
-from rpiomega_lab import archives, household, remote, smoke
+from rpiomega_lab import archives, engine, pi, remote, smoke
 
 pytestmark = pytest.mark.long
 CREATE = "sudo docker service create --quiet --detach --no-resolve-image --network life --stop-grace-period 1s"
@@ -20,34 +17,23 @@ while :; do
 done"""
 # `one` has a single task, and never on the master, where the clients are.
 REPLICAS = {"web": "3", "one": "1 --constraint node.hostname!={}"}
-# It counts on from what the volume has, and serves it. The first start makes files of all kinds.
-WRITE = """
-cd /www
-[ -e kept ] || {
-    mkdir -p new/sub && dd if=/dev/urandom of=new/random bs=1M count=40
-    dd if=/dev/zero of=new/sparse bs=1 seek=99M count=1
-    ln -s random new/link && ln new/random new/sub/hard && mkfifo new/pipe && echo x >new/sub/own
-    chown 999:998 new/sub/own new/sub && chmod 4750 new/sub/own && chown -h 7:7 new/link && mv new kept
-}
-echo $NODE >node
-httpd -p 8080 -h /www
-i=$(wc -l <log || echo 0)
-while :; do i=$((i+1)); echo $i >>log; usleep 50000; done
+# Prints rpiomega's files and units, Salt's keys and programs, and the cluster's host names.
+LEFTOVERS = r"""
+find /etc /opt /srv /usr/local /var/lib/rpiomega -xdev ! -type d -path '*rpiomega*' 2>/dev/null
+ls -d /etc/salt/pki /opt/saltstack /run/rpiomega-agent 2>/dev/null
+command -v salt-call dockerd
+grep -l '^# rpiomega' /etc/hosts
+systemctl list-units --no-legend --plain --state=active 'rpiomega-*' 'salt-*' 'docker*'
+true
 """
-BEAT = "while :; do cut -d. -f1 /proc/uptime >>/data/beat; usleep 200000; done"
-ASK_NODE = "while :; do wget -q -T 3 -O - http://site:8080/node || echo none; sleep 1; done"
-FILES = """
-find . -type d -printf '%p %U:%G %m %T@\\n' | sort
-find . ! -type d -printf '%p %y %U:%G %m %s %n %l %T@\\n' | sort
-find . -type f | sort | xargs sha256sum
-"""
-VOLUMES = "/var/lib/docker/volumes"
+# The static address is kept; `reset` lists it without its files.
+NETWORK = ("/etc/NetworkManager/", "/etc/netplan/", "/etc/systemd/network/")
 
 
 @pytest.fixture(scope="module")
 def cluster(make_lab):
     cluster = Cluster(make_lab("maintenance", 3)).set_up()
-    cluster.deploy()
+    cluster.wait_healthy()  # no node may leave until Consul has promoted all three servers
     smoke.load(cluster.lab)
     cluster.on_master("sudo docker network create --driver overlay life")
     return cluster
@@ -110,7 +96,6 @@ def test_a_node_goes_and_comes_back_while_a_service_is_asked(cluster, asked_serv
     seen = json.loads(rpiomega("maintenance", node, "--json"))
     assert seen["record"]["state"] == "drained", "an apply gave it back to service"
     rpiomega("maintenance", node, "--end")
-    household.check(lab)
     rpiomega("rebalance", "--dry-run")
     rpiomega("rebalance")
     assert json.loads(rpiomega("rebalance", "--json"))["moves"] == {}
@@ -134,78 +119,45 @@ def test_a_node_goes_and_comes_back_while_a_service_is_asked(cluster, asked_serv
     drained = {name: client.look() for name, client in asked.items()}
     print("docker node update --availability drain:", drained)
     assert drained["one"][2] > 2 * moved["one"][2]
-    household.check(lab)
 
 
-@pytest.fixture
-def writing_services(cluster):
-    """Two services that write to volumes of the second node, and a client of one of them on the master."""
-    master, old, _ = cluster.names
-    there = f"--endpoint-mode dnsrr --constraint node.hostname=={old}"
-    image = f"{archives.SMOKE} sh -c"
-    for command in (
-        f"{CREATE} --name site {there} --env 'NODE={{{{.Node.Hostname}}}}' --mount source=site,target=/www {image} "
-        f"{remote.quote(WRITE)}",
-        f"{CREATE} --name beat {there} --mount source=beat,target=/data {image} {remote.quote(BEAT)}",
-        f"{CREATE} --name client --endpoint-mode dnsrr --constraint node.hostname=={master} {image} "
-        f"{remote.quote(ASK_NODE)}",
-    ):
-        cluster.on_master(command)
+def on(docker, cluster, node, script):
+    return engine.run(pi.find(docker, cluster.lab, node), script)
 
 
-def test_a_volume_moves_while_others_go_on(cluster, writing_services, wait):
-    lab = cluster.lab
-    master, old, new = lab.node_names()
-    command = cluster.command("volume", "move", "site", "--to", new, "--yes")
-
-    def root(node, script):
-        return remote.run(lab, node, f"sudo sh -c {remote.quote(script)}", 300)
-
-    def counted(node):
-        """How far the service has counted, if it has left out nothing and written nothing twice."""
-        lines = root(node, f"cat {VOLUMES}/site/_data/log || true").split()
-        assert lines == [str(number) for number in range(1, len(lines) + 1)]
-        return len(lines)
-
-    def answered():
-        return root(master, "docker service logs --raw --tail 1 client").strip()
-
-    wait("the service to write", 180, lambda: counted(old) > 20)
-    wait("the client to be answered", 60, lambda: answered() == old)
-    beat = root(master, "docker service ps -q --no-trunc beat")
-
-    unbuffered = {**os.environ, "PYTHONUNBUFFERED": "1"}
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=unbuffered) as process:
-        for line in process.stdout:
-            print(line, end="")
-            if line.startswith("stopped site"):
-                process.send_signal(signal.SIGINT)
-        assert process.wait(120) == 130
-    wait("the service to answer after the interruption", 60, lambda: answered() in (old, new))
-
-    done = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
-    print(done.stdout, done.stderr)
-    assert done.returncode == 0, done.stderr
-    wait("the service to answer from the new node", 60, lambda: answered() == new)
-    had = len(root(old, f"cat {VOLUMES}/site.moved/_data/log").split())
-    wait("the service to go on there", 60, lambda: counted(new) > had)
-    before, after = (
-        root(node, f"cd {VOLUMES}/{name}/_data/kept\n{FILES}") for node, name in ((old, "site.moved"), (new, "site"))
-    )
-    assert before == after
-    assert "sparse" in after and int(root(new, f"du -k {VOLUMES}/site/_data/kept/sparse").split()[0]) < 1000
-
-    assert root(master, "docker service ps -q --no-trunc beat") == beat, "another service was restarted"
-    beats = [int(line) for line in root(old, f"cat {VOLUMES}/beat/_data/beat").split()]
-    assert max(later - one for one, later in zip(beats, beats[1:])) < 10, "another service was paused"
-    again = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
-    assert (again.returncode, "nothing to do" in again.stdout) == (0, True)
+def unlisted(docker, cluster, node, output):
+    """Return the leftovers on a board that the output of `reset` does not list."""
+    listed = [line.strip().partition(": ")[0] for line in output.splitlines() if line.startswith("  /")]
+    return [
+        line for line in on(docker, cluster, node, LEFTOVERS).splitlines() if not line.startswith((*listed, *NETWORK))
+    ]
 
 
-def test_the_volume_of_a_stacks_database_moves_and_an_apply_leaves_it_there(cluster):
-    new = cluster.others(cluster.node_of("db"))[-1]
-    cluster.must("volume", "move", "household_db", "--to", new, "--yes")
-    household.check(cluster.lab)
-    assert failed(cluster.apply("swarm")) == {}
-    assert cluster.node_of("db") == new
-    household.check(cluster.lab)
+def status(cluster):
+    return json.loads(cluster.rpiomega("status", "--json").stdout)
+
+
+def test_one_board_is_reset_and_keeps_its_volume(docker, cluster):
+    node, file = "rpiomega-3", "/var/lib/docker/volumes/db/_data/row"
+    on(docker, cluster, node, f"docker volume create db && echo precious > {file}")
+    assert "volumes: db" in cluster.must("reset", node, "--dry-run", timeout=600)
+    assert status(cluster)["swarm"]["voters"] == 3
+    output = cluster.must("reset", node, "--yes", timeout=900)
+    assert unlisted(docker, cluster, node, output) == []
+    assert on(docker, cluster, node, "command -v dockerd || true").strip() == ""
+    cluster.must("reset", node, "--yes", timeout=600)
+    assert cluster.on(node, f"cat {file}").strip() == "precious"  # over SSH: the owner is not locked out
+    assert status(cluster)["swarm"]["voters"] == 2
+
+
+def test_the_whole_cluster_is_reset_and_bootstrapped_again(docker, cluster):
+    on(docker, cluster, "rpiomega-2", "docker volume create scratch")
+    output = cluster.must("reset", "--all", "--yes", "--delete-data", timeout=1200)
+    for node in cluster.names:
+        if node != "rpiomega-3":  # the test above has reset it
+            assert unlisted(docker, cluster, node, output) == [], node
+    assert on(docker, cluster, "rpiomega-2", "ls /var/lib/docker/volumes 2>/dev/null || true").strip() == ""
+    cluster.must("reset", "--all", "--yes", timeout=600)
+    cluster.set_up()
+    assert status(cluster)["swarm"]["voters"] == 3
+    assert "db" in cluster.on("rpiomega-3", "docker volume ls --quiet").split()

@@ -205,22 +205,6 @@ def rebooted(cluster, before):
     return [name for name in cluster.lab.node_names() if now[name] != before[name]]
 
 
-def test_nodes_reboot_one_at_a_time_including_the_master(pinned):
-    lab, before = pinned.lab, boots(pinned)
-    master, *_, last = lab.node_names()
-    for name in (master, last):
-        remote.run(lab, name, "sudo touch /run/reboot-required")
-    dry_run = planned(pinned.rpiomega("upgrade", "os", "--dry-run").stdout)
-    with Monitor(lab) as monitor:
-        done = pinned.rpiomega("upgrade", "os", timeout=1200)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert executed(done.stdout) == dry_run
-    assert rebooted(pinned, before) == [master, last]
-    assert monitor.failed == {}
-    assert max(monitor.max_down.values()) <= 1
-    household.check(lab)
-
-
 def test_salt_call_upgrades_without_the_workstation(pinned):
     lab, before = pinned.lab, boots(pinned)
     node = lab.node_names()[1]

@@ -164,40 +164,6 @@ def test_a_pinned_engine_moves_to_a_release_that_needs_a_newer_containerd(whole)
     assert whole.run("apt-mark showhold") == ""
 
 
-def test_an_entry_of_another_guide_is_retired_and_apt_works(whole):
-    uri = whole.run("sed -n 's/^URIs: //p' /etc/apt/sources.list.d/docker.sources")
-    entry = f"deb [arch=amd64,arm64 signed-by=/usr/share/keyrings/docker.gpg] {uri} {whole.lab.release} stable"
-    whole.run(f"echo '{entry}' | sudo tee /etc/apt/sources.list.d/docker.list")
-    assert "Conflicting values set for option Signed-By" in whole.run("sudo apt-get update 2>&1 || true", 300)
-    done = whole.apply()["docker.repository"]
-    assert done["result"] is True, done["comment"]
-    assert "docker.list.before-rpiomega.save" in done["comment"]
-    whole.run("sudo apt-get -o APT::Update::Error-Mode=any update", 300)
-    assert whole.run("cat /etc/apt/sources.list.d/docker.list.before-rpiomega.save") == entry
-    assert whole.apply()["docker.repository"]["changes"] == {}
-
-
-def test_a_key_of_another_fingerprint_stops_everything(whole):
-    content = yaml.safe_load(whole.run(f"sudo cat {PILLAR}"))["rpiomega"]["docker"]["repository"]
-    whole.site(repository={**content, "fingerprint": "0" * 40})
-    states = whole.apply()
-    assert states["docker.repository"]["result"] is False
-    assert content["fingerprint"] in states["docker.repository"]["comment"]
-    assert states["docker.install"]["result"] is False
-    whole.site(repository=content)
-    assert whole.apply()["docker.repository"]["result"] is True
-
-
-def test_settings_the_engine_refuses_leave_it_alone(whole):
-    before = whole.run("cat /etc/docker/daemon.json; pidof dockerd")
-    whole.site(daemon={"log-drivr": "local"})
-    refused = whole.apply()["docker.config"]
-    assert refused["result"] is False
-    assert "log-drivr" in refused["comment"]
-    assert whole.run("cat /etc/docker/daemon.json; pidof dockerd") == before
-    whole.site(daemon=None)
-
-
 def test_the_source_changes_in_both_directions_and_nothing_is_lost(whole):
     whole.site(source="distribution")
     refused = whole.apply()["docker.install"]

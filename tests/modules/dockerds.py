@@ -186,13 +186,6 @@ class Daemon:
     def plug(self) -> None:
         self.run("ip", "link", "set", "eth0", "up")
 
-    def readdress(self, address: str) -> None:
-        """Give the node another address, as DHCP may; `address` stays what it was first."""
-        gateway = address.rpartition(".")[0] + ".1"
-        self.run("ip", "address", "flush", "dev", "eth0")
-        self.run("ip", "address", "add", f"{address}/24", "dev", "eth0")
-        self.run("ip", "route", "replace", "default", "via", gateway)
-
     def block(self, port: int, protocol: str = "tcp") -> None:
         """Drop incoming packets for a port."""
         self.run("iptables", "-I", "INPUT", "-p", protocol, "--dport", str(port), "-j", "DROP")
@@ -290,7 +283,6 @@ class Dockerds:
         """Reset the swarm state of every daemon, which is faster than creating new nodes."""
         for node in self.nodes.values():
             node.plug()
-            node.readdress(node.address)
             node.run("iptables", "-F", "INPUT")
             node.stop(signal.SIGKILL)
             shutil.rmtree(node.root / "data" / "swarm", ignore_errors=True)

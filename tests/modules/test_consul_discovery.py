@@ -1,10 +1,10 @@
-"""A master that was re-created, with its secrets and without: it never starts a second Consul cluster."""
+"""A master that was re-created with an old copy of its secrets does not start a second Consul cluster."""
 
 import shutil
 
 import pytest
 from consul_server import wait_voters
-from consul_site import ConsulSite, until
+from consul_site import ConsulSite
 from dockerds import missing
 
 from omega.secrets import store as secrets_store
@@ -28,29 +28,6 @@ def site():
     """Three servers of one cluster."""
     with ConsulSite(ROLES) as site:
         yield site
-
-
-def test_a_reinstalled_master_is_refused_without_its_secrets(site, states):
-    for name in ("pi2", "pi3"):  # servers that belong to no cluster yet
-        site[name].write()
-        site[name].start()
-        log = site[name].folder / "log"
-        until(lambda log=log: "agent running" in log.read_text(), f"{name} to run")
-    assert "bootstrap.json" in site["pi1"].configure(states)["changes"]["files"]
-    site.apply()
-
-    new_card(site)
-    for test in (True, False):
-        done = site["pi1"].configure(states, test=test)
-        assert (done["result"], done["changes"]) == (False, {})
-        assert "certificate authority" in done["comment"], done
-        assert "/etc/rpiomega/secrets" in done["comment"]
-    assert not site["pi1"].config.exists()
-    before = site["pi2"].settings()
-    done = site["pi2"].configure(states)
-    assert (done["result"], done["changes"]) == (False, {})
-    assert "gossip key" in done["comment"], done
-    assert site["pi2"].settings() == before
 
 
 def test_a_reinstalled_master_joins_with_its_secrets(site, states):

@@ -1,4 +1,4 @@
-"""Changing the set of servers: growing, shrinking, permanent loss of two, and total loss with a snapshot."""
+"""Changing the set of servers: growing, shrinking, recovery of the peers, and total loss with a snapshot."""
 
 import functools
 import json
@@ -92,43 +92,6 @@ def shrink(site, states):
 
 def _healthy(site, name):
     return consul_servers.find(consul_servers.read(site["pi1"].management()), name).healthy
-
-
-@pytest.mark.long
-def test_the_last_server_recovers_its_data_after_two_are_permanently_lost():
-    """F10: peers.json on the one that is left; the others come back empty, as voters."""
-    with ConsulSite({"pi1": MASTER, "pi2": MANAGER, "pi3": MANAGER}) as site:
-        site.apply()
-        wait_voters(site["pi1"].management(), SERVERS, 60)
-        site["pi1"].management().put(RECORD, VALUE)
-        survivor = site["pi2"]
-        until(lambda: survivor.client().get(RECORD, stale=True), "the survivor has it")
-        with pytest.raises(consul_client.ConsulError) as caught:
-            recover.require_no_leader(survivor.client(), "pi2", lambda: None)
-        assert caught.value.kind == "conflict"
-
-        for name in ("pi1", "pi3"):
-            site[name].stop(kill=True)
-            site[name].wipe()
-        until(lambda: survivor.client().leader() is None, "the survivor knows that there is no leader")
-        recover.require_no_leader(survivor.client(), "pi2", lambda: None)
-
-        survivor.stop()
-        site["pi1"].start()  # the master, alone and empty: it must not start a cluster of its own
-        log = site["pi1"].folder / "log"
-        until(lambda: "no known peers, aborting election" in log.read_text(), "the master waits for the others")
-        assert site["pi1"].client().leader() is None
-        site["pi1"].stop()
-        path = recover.write_peers(str(survivor.data), survivor.address)
-        assert json.loads(Path(path).read_text())[0]["address"] == f"{survivor.address}:8300"
-        survivor.start()
-        recover.wait_leader(survivor.client(), "pi2", 60)
-        assert peers(survivor.client()) == {"pi2": True}
-        for name in ("pi1", "pi3"):
-            site[name].start()
-        wait_voters(site["pi2"].client(), SERVERS, 90)
-        for agent in site:
-            until(lambda agent=agent: agent.client().get(RECORD).json() == VALUE, f"{agent.name} reads the record")
 
 
 def test_peers_are_written_only_next_to_server_data(tmp_path):

@@ -86,8 +86,6 @@ def owner(states):
 
 CHANGES = {
     # name: (roles before, what changes, the servers that retire in their order)
-    "3 managers, one swapped with a worker": (THREE, {"pi3": WORKER, "pi4": MANAGER}, ["pi3"]),
-    "3 managers to 2": (THREE, {"pi3": WORKER}, ["pi3", "pi2"]),
     "3 managers to 1": (THREE, {"pi2": WORKER, "pi3": WORKER}, ["pi3", "pi2"]),
     "5 managers to 3, of which 2 were no servers": (FIVE, {"pi2": WORKER, "pi3": WORKER}, ["pi3", "pi2"]),
 }

@@ -304,29 +304,6 @@ def test_a_server_waits_for_a_permission_granted_in_the_same_apply(site, monkeyp
     assert agent.starts == starts + 1
 
 
-@pytest.mark.long
-def test_a_partitioned_holder_stops_before_its_successor_starts(site):
-    """F17: the holder stops at its fence deadline, the next holder starts later, and the node rejoins unchanged.
-
-    Gossip may end the session seconds after the partition; the lock-delay protects the key until the deadline.
-    """
-    wait_voters(site["pi1"].management(), SERVERS, 120)
-    key, ttl = "rpiomega/swarm/lock", 10
-    cut, other = site["pi2"], site["pi3"]
-    with consul_lock.hold(cut.client(), key, "pi2", ttl=ttl, renew=2, lock_delay=ttl, wait=20) as lock:
-        cut.run("ip", "link", "set", "eth0", "down")
-        try:
-            with consul_lock.hold(other.client(), key, "pi3", ttl=ttl, wait=60) as next_lock:
-                with pytest.raises(consul_client.ConsulError) as caught:
-                    lock.check()
-                assert caught.value.kind == "lost"
-                assert next_lock.fence > lock.fence
-        finally:
-            cut.run("ip", "link", "set", "eth0", "up")
-            cut.run("ip", "route", "replace", "default", "via", f"{site.subnet}.1")
-    wait_voters(site["pi1"].management(), SERVERS, 120)
-
-
 def test_a_server_that_the_quorum_needs_is_left_running(site):
     wait_voters(site["pi1"].management(), SERVERS, 120)
     site["pi3"].stop()

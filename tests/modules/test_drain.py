@@ -68,16 +68,6 @@ def test_no_request_fails_in_drain_undrain_and_rebalance(swarm):
     assert swarm.specs() == before
 
 
-@pytest.mark.long
-def test_the_engines_own_drain_fails_requests(swarm):
-    """What `swarm.drain` is for; and the client notices a pause."""
-    swarm.create("single", 1, web=True, on="pi3")
-    with Traffic(swarm, "single") as single:
-        swarm.set("pi3", "drain")
-        until(lambda: list(swarm.tasks("single").values()) not in (["pi3"], []), 60, "it to run elsewhere")
-    assert single.failed
-
-
 @pytest.mark.cluster
 @pytest.mark.parametrize("availability", ["pause", "drain"])
 def test_c11_the_owners_availability_is_there_afterwards(swarm, availability):

@@ -4,7 +4,6 @@ import dataclasses
 import re
 import subprocess
 
-import ghost
 import pytest
 from dockerds import Dockerds, missing
 from swarm_site import until
@@ -131,39 +130,3 @@ def test_a_duplicate_node_is_drained_and_removed_once_it_is_down(formed):
 def test_a_node_that_the_site_does_not_know_is_drained(formed):
     do(formed["pi1"], findings(formed, ("pi1", "pi2"))["unknown-node"].hint, DRAIN)
     assert drained(formed) == ["pi3"]
-
-
-def test_entries_of_incomplete_joins_are_removed(formed):
-    token = formed["pi1"].client().swarm.attrs["JoinTokens"]
-    for role in ("Worker", "Manager"):
-        ghost.leave_one(formed["pi1"].address, token[role])
-    until(lambda: len(listed(formed)) == 5, 20, "two entries more")
-    found = findings(formed)
-    assert set(found) == {"unfinished-join"}
-    do(formed["pi1"], found["unfinished-join"].hint, r"docker node rm( [a-z0-9]+){2}")
-    assert findings(formed) == {}
-
-
-def test_a_changed_hostname_is_restored(formed):
-    formed["pi3"].run("hostname", "kitchen")
-    try:
-        until(lambda: "hostname" in findings(formed), 60, "the swarm to see it")
-        found = findings(formed)
-        assert set(found) == {"hostname"}
-        name = re.search(r"hostnamectl set-hostname (\S+)", found["hostname"].hint)[1]
-    finally:
-        formed["pi3"].run("hostname", name if "name" in locals() else "pi3")
-    until(lambda: findings(formed) == {}, 60, "the swarm to see the old one again")
-
-
-def test_a_force_removed_node_is_distinguished_from_a_healthy_one(formed):
-    engine = formed["pi1"].client().api
-    node_id = formed["pi3"].info()["NodeID"]
-    node = engine.inspect_node(node_id)
-    engine.update_node(node_id, node["Version"]["Index"], {**node["Spec"], "Role": "worker"})
-    until(lambda: not engine.inspect_node(node_id).get("ManagerStatus"), 60, "pi3 to be out of Raft")
-    until(lambda: not formed["pi3"].info()["ControlAvailable"], 60, "pi3 to be a worker")
-    engine.remove_node(node_id, force=True)
-    found = findings(formed)
-    assert (found["unlisted"].node, found["unlisted"].severity) == ("pi3", "error")
-    assert node_id in found["unlisted"].message

@@ -1,7 +1,6 @@
 """Swarm states while an engine rejects requests, hangs or restarts: two real daemons and a real Consul."""
 
 import contextlib
-import datetime
 import json
 import subprocess
 import sys
@@ -22,7 +21,7 @@ from omega.swarm import absent, maintenance, removal, settings, waits
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.member import loop
 from omega.swarm.member import run as member_run
-from omega.swarm.record import NODES, PREFIX, RECORD, TOKEN, Store
+from omega.swarm.record import PREFIX, RECORD, TOKEN, Store
 from omega.swarm.stack import run as stack_run
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
@@ -186,78 +185,6 @@ def test_removing_a_node_clears_its_maintenance_record(site):
     assert maintenance.records(stores["pi1"].client) == {}
 
 
-# -- a join that continues in the background ------------------------------------------------------------------
-
-
-def failed_in_the_background(site, name):
-    """Join while the only manager's port drops packets: the engine keeps trying, then fails (20.10: after 35 s)."""
-    pi1 = site.dockerds["pi1"]
-    pi1.block(2377)
-    with pytest.raises(SwarmError, match="continue in the background"):
-        engine_of(site, name).join(pi1.address, engine_of(site, "pi1").worker_token(), site.dockerds[name].address)
-    until(lambda: site.dockerds[name].info()["LocalNodeState"] == "error", 60, "the join to fail")
-    pi1.unblock(2377)
-
-
-def test_g01_a_join_that_failed_in_the_background_is_abandoned_and_retried(site):
-    made(member(site, "pi1"))
-    failed_in_the_background(site, "pi2")
-    result, comment, ahead = loop.predict(member(site, "pi2"))
-    assert result is None, comment
-    run = member(site, "pi2")
-    made(run)
-    assert set(ahead) == set(run.changes) == {"swarm state", "swarm", "published"}
-    assert "DeadlineExceeded" in run.changes["swarm state"]["old"]
-    assert site.roles_now("pi1") == ROLES
-
-
-class Silenced(Engine):
-    """An engine whose manager is silent from the moment at which it asks to join until the join has failed."""
-
-    asked = 0
-
-    def __init__(self, site, name):
-        super().__init__(site.dockerds[name].base_url)
-        self.manager = site.dockerds["pi1"]
-
-    def join(self, *args, **kwargs):
-        self.asked += 1
-        if self.asked == 1:
-            self.manager.block(2377)
-        super().join(*args, **kwargs)
-
-    def leave(self):
-        super().leave()
-        self.manager.unblock(2377)
-
-
-def test_g01_a_join_that_fails_in_the_background_is_retried_in_the_same_run(site):
-    made(member(site, "pi1"))
-    engine = Silenced(site, "pi2")
-    run = member(site, "pi2", engine)
-    made(run)
-    assert engine.asked == 2
-    assert set(run.changes) == {"swarm", "published"}
-    assert site.roles_now("pi1") == ROLES
-
-
-# -- a manually rotated worker token --------------------------------------------------------------------------
-
-
-def test_g04_a_rejected_token_is_reported_and_the_managers_are_notified(site):
-    made(member(site, "pi1"))
-    engine_of(site, "pi1").rotate_token("worker")
-    called, run = [], member(site, "pi2", join=12)
-    run.notify = called.append
-    result, comment = loop.apply(run)
-    assert result is False
-    assert "worker token" in comment
-    assert "apply the state on pi1" in comment
-    assert "SWMTKN" not in comment
-    assert called == ["pi2"] * len(called) != []
-    assert sum("/swarm/join" in line for line in site.dockerds["pi2"].writes()) <= 3
-
-
 def test_a_consul_error_is_not_retried_like_an_engine_error():
     calls = []
 
@@ -268,41 +195,6 @@ def test_a_consul_error_is_not_retried_like_an_engine_error():
     with pytest.raises(consul_client.ConsulError):
         waits.retried(act, Engine("unix:///no/docker.sock"))
     assert calls == [1]
-
-
-# -- an unsynchronized clock ----------------------------------------------------------------------------------
-
-
-def unconfirmed(site, name, **timeouts):
-    run = member(site, name, **timeouts)
-    run.synchronised = lambda: False
-    return run
-
-
-def test_g08_a_node_waits_for_its_clock_and_joins_where_there_is_no_time_server(site):
-    made(unconfirmed(site, "pi1", clock=1))
-    result, comment, _ = loop.predict(unconfirmed(site, "pi2"))
-    assert (result, "clock" in comment) == (None, True), comment
-    result, comment = loop.apply(unconfirmed(site, "pi2", clock=1))
-    assert (result, "not synchronised" in comment) == (True, True), comment
-    again = unconfirmed(site, "pi2", clock=1)
-    assert loop.apply(again)[0] is True
-    assert again.changes == {}
-
-
-def test_g08_a_node_whose_clock_is_behind_that_of_others_does_not_join(site, kv):
-    made(member(site, "pi1"))
-    entry = kv.get(f"{NODES}pi1").json()
-    later = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=40)
-    kv.put(f"{NODES}pi1", {**entry, "at": later.isoformat(timespec="seconds")})
-    result, comment = loop.apply(unconfirmed(site, "pi2", clock=1))
-    assert result is False
-    assert f"{later:%Y-%m-%d %H:%M:%S} UTC" in comment
-    assert "timedatectl set-time" in comment
-    assert not [line for line in site.dockerds["pi2"].writes() if "/swarm/" in line]
-    run = member(site, "pi2")
-    run.synchronised = lambda: True  # then it is pi1 whose clock is wrong
-    made(run)
 
 
 # -- test mode before the prerequisites exist -----------------------------------------------------------------

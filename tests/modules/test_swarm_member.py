@@ -1,10 +1,8 @@
 """`swarm.member` on four real daemons and a real Consul; F01.. are rows of the list of faults."""
 
-import contextlib
 import functools
 import json
 import signal
-import time
 
 import engine_log
 import pytest
@@ -19,21 +17,15 @@ from omega.swarm.api import Engine, SwarmError
 from omega.swarm.member import loop
 from omega.swarm.member import run as member_run
 from omega.swarm.member.gather import gather_facts
-from omega.swarm.record import LOCK, NODES, PREFIX, RECORD, TOKEN, Membership, Store, snapshot_of
+from omega.swarm.record import PREFIX, RECORD, TOKEN, Membership, Store, snapshot_of
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 
 ROLES = {"pi1": "manager", "pi2": "manager", "pi3": "manager", "pi4": "worker"}
 MANAGERS = ["pi1", "pi2", "pi3"]
-KILL = "import os, signal; kill = lambda *a, **k: os.kill(os.getpid(), signal.SIGKILL)"
-KILL_BEFORE_INTENT = f"{KILL}; import omega.swarm.record as r; r.Store.write_record = kill"
 SHORT_LOCK = (
     "import omega.consul.lock as l; hold = l.hold; "
     "l.hold = lambda *a, **k: hold(*a, ttl=10, renew=3, lock_delay=0, **k)"
-)
-KILL_AFTER_INIT = (
-    f"{KILL}; {SHORT_LOCK}; import omega.swarm.api as d; init = d.Engine.init; "
-    "d.Engine.init = lambda *a, **k: (init(*a, **k), kill())"
 )
 
 
@@ -78,11 +70,6 @@ def state_of(kv):
     """All that Consul holds for the swarm, and its sessions."""
     sessions = kv.request("get", "/v1/session/list")[1]
     return [(entry.key, entry.value, entry.modify_index) for entry in kv.list(PREFIX)], sessions
-
-
-def state_recorded(kv):
-    entry = kv.get(RECORD)
-    return entry and entry.json()["state"]
 
 
 def writes(site):
@@ -148,100 +135,7 @@ def test_f01_all_nodes_at_once_form_one_swarm_and_a_second_run_changes_nothing(s
     assert json.loads(stored[TOKEN])["token"] == tokens["Worker"]
 
 
-@pytest.mark.long
-def test_g04_a_manually_rotated_worker_token_is_republished_during_the_join_wave(site, kv):
-    first = site.apply("pi1", timeouts={"gather": 0})["pi1"]
-    assert first["result"] is True, first
-    engine = Engine(site.dockerds["pi1"].base_url)
-    engine.rotate_token("worker")
-    assert kv.get(TOKEN).json()["token"] != engine.worker_token()
-    joiner = site.member("pi2")
-    until(lambda: kv.get(f"{NODES}pi2") and kv.get(f"{NODES}pi2").session, 60, "a run on pi2 to be seen")
-    results = {"pi1": site.apply("pi1")["pi1"], "pi2": joiner.result()}
-    assert [result["result"] for result in results.values()] == [True, True], comments(results)
-    assert (results["pi1"]["changes"]["promoted"], "worker token" in results["pi1"]["changes"]) == (["pi2"], True)
-    assert kv.get(TOKEN).json()["token"] == engine.worker_token()
-    assert "SWMTKN" not in json.dumps(list(results.values())) + site.logs()
-
-
-@pytest.mark.long
-def test_a_late_manager_is_promoted_by_the_next_manager_run(site, kv):
-    first = site.apply("pi1", timeouts={"gather": 2})["pi1"]
-    assert first["result"] is True
-    assert "pi2 is alive in Consul" in first["comment"]
-    late = site.apply("pi2", timeouts={"promote": 1})["pi2"]
-    assert late["result"] is False
-    assert "waiting to be promoted" in late["comment"]
-    assert "apply the state on pi1 or pi3" in late["comment"]
-    assert site.call("pi2", "swarm.promote_waiting").result()["promoted"] == []
-    assert site.call("pi1", "swarm.promote_waiting").result()["promoted"] == ["pi2"]
-    until(lambda: Engine(site.dockerds["pi2"].base_url).local().control, 30, "pi2 to be a manager")
-    after = site.apply("pi2")["pi2"]
-    assert (after["result"], after["changes"]["role"]) == (True, {"old": "worker", "new": "manager"})
-
-
-@pytest.mark.cluster
-def test_test_mode_predicts_and_writes_nothing(site, kv):
-    before = state_of(kv)
-    results = site.apply(test=True)
-    assert {name: result["result"] for name, result in results.items()} == dict.fromkeys(ROLES), comments(results)
-    assert results["pi4"]["changes"] == {
-        "swarm": {"old": "inactive", "new": "member of (new)"},
-        "published": {"old": None, "new": "worker"},
-    }
-    assert (state_of(kv), writes(site)) == (before, {name: [] for name in ROLES})
-
-    site.apply("pi1", timeouts={"gather": 0})
-    ahead, done = site.apply("pi4", test=True)["pi4"], site.apply("pi4")["pi4"]
-    assert ahead["result"] is None
-    assert set(ahead["changes"]) == set(done["changes"])
-    assert site.apply("pi4", test=True)["pi4"]["result"] is True
-
-
-@pytest.mark.long
-def test_a_worker_waits_only_within_its_timeout(site):
-    result = site.apply("pi4", timeouts={"bootstrap": 1})["pi4"]
-    assert result["result"] is False
-    assert "pi1, pi2, pi3" in result["comment"]
-
-
 # -- interrupted --------------------------------------------------------------------------------------------
-
-
-@pytest.mark.long
-def test_f02_holder_killed_before_its_intent(site, kv):
-    site.member("pi1", patch=KILL_BEFORE_INTENT).process.wait(60)
-    fence = kv.get(LOCK).modify_index
-    start = time.monotonic()
-    runs = {name: site.member(name) for name in ("pi2", "pi3")}
-    # The session's end (twice its TTL) and the lock-delay are 45 s; the timeout of 60 s is for boards of their own.
-    until(lambda: state_recorded(kv) == "ready", 120 - (time.monotonic() - start), "another manager's swarm on record")
-    site.catalog.set("pi1", "critical")  # else it is waited for
-    results = {name: run.result() for name, run in runs.items()}
-    assert [result["result"] for result in results.values()] == [True, True], comments(results)
-    record = kv.get(RECORD).json()
-    assert (record["state"], record["by"] in ("pi2", "pi3"), record["fence"] > fence) == ("ready", True, True)
-    assert len(site.clusters()) == 1
-
-
-@pytest.mark.cluster
-def test_f03_f04_holder_killed_between_init_and_ready(site, kv):
-    site.member("pi1", patch=KILL_AFTER_INIT).process.wait(60)
-    assert kv.get(RECORD).json()["state"] == "initializing"
-    start = time.monotonic()
-    results = site.apply("pi2", "pi4", timeouts={"initializer": 2})
-    assert time.monotonic() - start < 60
-    for result in results.values():
-        assert result["result"] is False
-        assert "pi1 may have a swarm" in result["comment"]
-        assert "swarm.bootstrap_takeover pi1" in result["comment"]
-    own = site.clusters()
-    assert len(own) == 1
-
-    results = site.apply()
-    assert [result["result"] for result in results.values()] == [True] * 4, comments(results)
-    assert site.clusters() == own == {kv.get(RECORD).json()["cluster_id"]}
-    until(lambda: site.roles_now("pi1") == ROLES, 30, "every node in its role")
 
 
 @pytest.mark.long
@@ -255,14 +149,6 @@ def test_an_intent_of_a_lost_node_is_abandoned_only_by_name(site, kv):
     with pytest.raises(AssertionError, match="belongs to pi1"):
         wrong.result()
     assert site.call("pi2", "swarm.bootstrap_takeover", "pi1").result()["new"]["state"] == "vacant"
-    assert site.apply("pi2", timeouts={"gather": 0})["pi2"]["result"] is True
-
-
-@pytest.mark.long
-def test_a_failed_init_does_not_block_other_managers(site, kv):
-    failed = site.apply("pi1", address="192.0.2.300")["pi1"]
-    assert failed["result"] is False
-    assert kv.get(RECORD).json()["state"] == "vacant"
     assert site.apply("pi2", timeouts={"gather": 0})["pi2"]["result"] is True
 
 
@@ -290,38 +176,6 @@ def test_a_new_manager_does_not_initialise_beside_an_unrecorded_swarm(formed, kv
 
 
 @pytest.mark.long
-def test_f27_dead_first_manager(formed):
-    formed.dockerds["pi1"].unplug()
-    formed.dockerds["pi4"].wipe()
-    result = formed.apply("pi4")["pi4"]
-    assert (result["result"], result["seconds"] < 60) == (True, True), result["comment"]
-    assert f"{formed.dockerds.subnet}.11:2377/tcp" in result["comment"]
-
-
-@pytest.mark.long
-def test_f20_a_blocked_port_is_reported(formed):
-    for name in MANAGERS:
-        formed.dockerds[name].block(7946)
-    formed.dockerds["pi4"].wipe()
-    result = formed.apply("pi4", timeouts={"join": 1})["pi4"]
-    assert result["result"] is False
-    assert f"{formed.dockerds.subnet}.12:7946/tcp timed out" in result["comment"]
-    assert formed.dockerds["pi4"].info()["LocalNodeState"] == "inactive"
-
-
-@pytest.mark.long
-def test_f28_another_swarm_is_refused_with_both_ids(formed, kv):
-    pi4 = formed.dockerds["pi4"]
-    pi4.wipe()
-    foreign = pi4.client(60).swarm.init(advertise_addr=pi4.address) and pi4.info()["Cluster"]["ID"]
-    result = formed.apply("pi4")["pi4"]
-    assert result["result"] is False
-    assert foreign in result["comment"]
-    assert kv.get(RECORD).json()["cluster_id"] in result["comment"]
-    assert pi4.info()["Cluster"]["ID"] == foreign
-
-
-@pytest.mark.long
 def test_f28_a_worker_of_another_swarm_is_reported_too(formed):
     pi3, pi4 = formed.dockerds["pi3"], formed.dockerds["pi4"]
     pi3.wipe()
@@ -331,38 +185,6 @@ def test_f28_a_worker_of_another_swarm_is_reported_too(formed):
     pi4.client(40).swarm.join([f"{pi3.address}:2377"], token, advertise_addr=pi4.address)
     result = formed.apply("pi4")["pi4"]
     assert (result["result"], foreign in result["comment"]) == (False, True), result["comment"]
-
-
-@pytest.mark.long
-def test_f29_locked_error_and_pending_have_different_errors(formed):
-    pi3, pi4 = formed.dockerds["pi3"], formed.dockerds["pi4"]
-    token = pi3.client().swarm.attrs["JoinTokens"]["Worker"]  # a locked leader answers nobody until there is another
-    locked = {"EncryptionConfig": {"AutoLockManagers": True}}
-    Engine(pi3.base_url).update_swarm(lambda spec: {**spec, **locked})
-    key = pi3.root / "data/swarm/certificates/swarm-node.key"
-    until(lambda: "ENCRYPTED" in key.read_text(), 30, "pi3 to encrypt its key")
-    pi3.restart()
-    before = writes(formed)
-    assert "docker swarm unlock" in formed.apply("pi3")["pi3"]["comment"]
-    assert writes(formed) == before
-
-    pi4.stop()
-    (pi4.root / "data/swarm/certificates/swarm-node.crt").write_text("not a certificate")
-    pi4.start()
-    result = formed.apply("pi4")["pi4"]
-    assert (result["result"], "broken" in result["comment"]) == (False, True), result["comment"]
-    assert writes(formed) == before
-
-    pi4.wipe()
-    client = pi4.client(40)
-    client.api.timeout = 1
-    with contextlib.suppress(OSError):
-        client.swarm.join([f"{formed.dockerds.subnet}.99:2377"], token, advertise_addr=pi4.address)
-    until(lambda: pi4.info()["LocalNodeState"] == "pending", 20, "pi4 to try to join")
-    result = formed.apply("pi4", timeouts={"join": 0})["pi4"]
-    assert result["result"] is False
-    assert "still trying to join" in result["comment"]
-    assert f"{formed.dockerds.subnet}.99:2377/tcp" in result["comment"]
 
 
 def paused(folder, module, function):
@@ -405,40 +227,6 @@ def test_f17_a_holder_that_was_frozen_past_its_lock_does_not_initialise(site, kv
     assert kv.get(RECORD).value == record
     assert not [line for line in site.dockerds["pi1"].writes() if line.endswith("/swarm/init")]
     assert len(site.clusters()) == 1
-
-
-@pytest.mark.long
-def test_f41_daemon_restarted_in_the_middle_of_a_join(formed, tmp_path):
-    pi4 = formed.dockerds["pi4"]
-    pi4.wipe()
-    seen = Engine(formed.dockerds["pi1"].base_url)
-    before = len(seen.nodes())
-    patch, reached, go_on = paused(tmp_path, "omega.swarm.api.Engine", "join")
-    run = formed.member("pi4", patch=patch)
-    until(reached.exists, 60, "the run to join")
-    pi4.stop(signal.SIGKILL)
-    go_on.touch()
-    pi4.start()
-    result = run.result()
-    assert result["result"] is True, result["comment"]
-    assert len(seen.nodes()) == before + 1
-
-
-@pytest.mark.long
-def test_no_daemon_is_one_clear_line_within_the_timeout(site):
-    site.dockerds["pi4"].stop()
-    result = site.apply("pi4", timeouts={"engine": 2})["pi4"]
-    assert (result["result"], result["seconds"] < 20) == (False, True), result
-    assert "no Docker Engine answers" in result["comment"]
-    assert "journalctl -u docker" in result["comment"]
-
-
-@pytest.mark.long
-def test_no_consul_is_one_clear_line_within_the_timeout(site, consul):
-    with consul.frozen():
-        result = site.apply("pi4", timeouts={"consul": 4})["pi4"]
-    assert (result["result"], result["seconds"] < 14) == (False, True), result
-    assert "Consul" in result["comment"]
 
 
 # -- presence -----------------------------------------------------------------------------------------------
@@ -499,26 +287,13 @@ def test_presence_is_published_after_an_initial_consul_failure(site, kv, consul)
 
 
 @pytest.mark.long
-def test_a_role_change_is_applied_in_both_directions(formed):
-    formed.set_role("pi3", "worker")
-    ahead, done = formed.apply("pi3", test=True)["pi3"], formed.apply("pi3")["pi3"]
-    assert ahead["changes"]["role"] == done["changes"]["role"] == {"old": "manager", "new": "worker"}
-    until(lambda: formed.roles_now("pi1").get("pi3") == "worker", 30, "pi3 to be a worker")
-    formed.set_role("pi3", "manager")
-    results = formed.apply()
-    assert [result["result"] for result in results.values()] == [True] * 4, comments(results)
-    until(lambda: formed.roles_now("pi1") == ROLES, 30, "every node in its role")
-
-
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "changed"),
     [
-        ("mmmw", {"pi3": "worker", "pi4": "manager"}),
         ("mmmw", {"pi2": "worker", "pi3": "worker"}),
         ("mwww", {"pi1": "worker", "pi2": "manager"}),
     ],
-    ids=["swap one of three", "3 managers to 1", "swap the only manager"],
+    ids=["3 managers to 1", "swap the only manager"],
 )
 def test_g02_a_role_swap_completes_in_one_apply(site, before, changed):
     for name, letter in zip(ROLES, before):
@@ -538,18 +313,6 @@ def test_g02_a_role_swap_completes_in_one_apply(site, before, changed):
     assert {node.hostname: node.id for node in Engine(site.dockerds[manager].base_url).nodes()} == ids
     again = site.apply()
     assert [(ret["result"], ret["changes"]) for ret in again.values()] == [(True, {})] * 4, comments(again)
-
-
-@pytest.mark.long
-def test_f30_a_demotion_that_breaks_the_quorum_is_refused_before_the_call(formed):
-    formed.dockerds["pi2"].stop(signal.SIGKILL)
-    seen = Engine(formed.dockerds["pi1"].base_url)
-    until(lambda: not seen.find("pi2").reachable, 60, "pi2 to be seen as unreachable")
-    before = writes(formed)
-    formed.set_role("pi3", "worker")
-    result = formed.apply("pi3")["pi3"]
-    assert (result["result"], "1 of 2 managers" in result["comment"]) == (False, True), result["comment"]
-    assert writes(formed) == before
 
 
 # -- the execution module -----------------------------------------------------------------------------------

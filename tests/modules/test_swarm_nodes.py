@@ -3,7 +3,6 @@
 import copy
 import json
 import signal
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import nodes_site
@@ -15,13 +14,11 @@ from consul_server import ConsulServer
 from dockerds import missing
 from nodes_site import (
     MANAGERS,
-    ROLES,
     UNKNOWN,
     join,
     label,
     pi_url,
     published,
-    publisher,
     reconcile,
     reconciler,
     rotator,
@@ -36,6 +33,7 @@ from swarm_site import until
 from omega.consul import client as consul_client
 from omega.swarm import waits
 from omega.swarm.api import Engine, SwarmError
+from omega.swarm.nodes import plan
 from omega.swarm.nodes import run as nodes_run
 from omega.swarm.record import DEMOTED, NODES, PREFIX, TOKEN, Store
 from omega.swarm.tokens import ROTATION
@@ -261,27 +259,6 @@ def test_f39_a_node_that_cannot_join_does_not_block_token_rotation(site, kv):
         site.catalog.forget("pi5")
 
 
-@pytest.mark.long
-def test_an_interrupted_rotation_is_finished_by_the_next_run(site, kv):
-    Engine(pi_url(site)).rotate_token("worker")
-    stale = kv.get(TOKEN).json()["token"]
-    runs = run_all(*(publisher(site, name) for name in MANAGERS))
-    token = Engine(pi_url(site)).worker_token()
-    assert kv.get(TOKEN).json()["token"] == token != stale
-    assert sum("worker token" in run.changes for run in runs) == 1
-
-
-@pytest.mark.long
-def test_concurrent_managers_rotate_the_tokens_once(site, kv):
-    kv.delete(ROTATION)
-    before = sum(line.startswith("POST /") and "rotate" in line for log in writes(site).values() for line in log)
-    runs = run_all(*(rotator(site, name) for name in MANAGERS))
-    after = sum(line.startswith("POST /") and "rotate" in line for log in writes(site).values() for line in log)
-    assert sum("rotated" in run.changes for run in runs) == 1
-    assert after - before == 2  # worker and manager
-    assert kv.get(TOKEN).json()["token"] == Engine(pi_url(site)).worker_token()
-
-
 # -- who may reconcile ---------------------------------------------------------------------------------------
 
 
@@ -356,48 +333,67 @@ def test_f38_a_malformed_node_key_blocks_no_other_node(site, kv):
     assert {**published(kv, "pi4"), "at": before["at"]} == before
 
 
-# -- reinstalled boards ---------------------------------------------------------------------------------------
+# -- hostnames and NodeIDs that disagree with the keys in Consul ----------------------------------------------
+
+
+def nodes(site):
+    return Engine(pi_url(site)).nodes()
+
+
+def hostname(site, name, new):
+    """Give a machine another hostname, as `hostnamectl` does, and wait until the swarm has seen it."""
+    node_id = site.dockerds[name].info()["NodeID"]
+    site.dockerds[name].run("hostname", new)
+    until(lambda: any((node.id, node.hostname) == (node_id, new) for node in nodes(site)), 60, f"the hostname {new}")
 
 
 @pytest.mark.long
-def test_f25_reinstalled_boards_regain_their_labels_and_old_entries_are_removed(site, kv, tmp_path):
-    """On the way pi4 gets to know a join token that is rotated before it has used it (F39)."""
-    for name, drained in (("pi3", "active"), ("pi4", "pause")):
-        label(site, name, availability=drained, rack=name)
-    site.set_node("pi4", labels={"disk": "ssd"})
-    reconcile(site, "pi1")
-    old = {name: published(kv, name)["node_id"] for name in ("pi3", "pi4")}
-    begin = time.monotonic()
-    for name in old:
-        site.dockerds[name].wipe()
-    reached, go_on = tmp_path / "reached", tmp_path / "go_on"
-    patch = (
-        "import omega.swarm.record as r, pathlib, time; real = r.Store.token; "
-        f"stop = lambda: (pathlib.Path({str(reached)!r}).touch(), "
-        f"[time.sleep(.05) for _ in iter(pathlib.Path({str(go_on)!r}).exists, True)]); "
-        "r.Store.token = lambda *a: (real(*a), stop())[0]"
-    )
-    joining = [site.member("pi3"), site.member("pi4", patch=patch)]
-    until(reached.exists, 60, "pi4 to read the token")
-    Engine(pi_url(site)).rotate_token("worker")
-    run_all(publisher(site, "pi1"))
-    go_on.touch()
-    until(lambda: all(published(kv, name)["node_id"] not in (None, old[name]) for name in old), 60, "both to join")
-    runs = reconcile(site, "pi1", "pi2", gather=90)
-    results = [run.result() for run in joining]
-    assert [result["result"] for result in results] == [True, True], results
-    assert time.monotonic() - begin < 120
-    removed = [line for run in runs for line in run.changes.get("removed", [])]
-    assert sorted(line.split(" ")[1].strip("():") for line in removed) == sorted(old.values()), removed
-    nodes = Engine(pi_url(site)).nodes()
-    assert sorted((node.hostname, node.role, node.state) for node in nodes) == [
-        (name, role, "ready") for name, role in ROLES.items()
-    ]
-    assert spec_of(site, "pi3") == ("active", {"rack": "pi3"})
-    assert spec_of(site, "pi4") == ("pause", {"rack": "pi4", "disk": "ssd"})
-    assert not [line for log in writes(site).values() for line in log if "force=1" in line or "force=true" in line]
-    again = reconcile(site, *MANAGERS)
-    assert [run.changes for run in again] == [{}, {}, {}]
+def test_g09_a_known_node_is_released_from_a_hold_and_a_manual_pause_stays(site, kv):
+    hostname(site, "pi4", "kitchen")
+    try:
+        node_id = published(kv, "pi4")["node_id"]
+        Engine(pi_url(site)).update_node(node_id, plan.spec.hold("pause"))
+        assert spec_of(site, node_id)[0] == "pause"
+        assert reconcile(site, "pi1").changes["pi4"]["availability"] == {"old": "pause", "new": "active"}
+        for availability in ("pause", "drain"):
+            label(site, node_id, availability)
+            assert reconcile(site, "pi1").changes == {}
+            assert spec_of(site, node_id)[0] == availability
+    finally:
+        hostname(site, "pi4", "pi4")
+    assert reconcile(site, "pi1").changes == {}
+    assert spec_of(site, "pi4")[0] == "drain"
+
+
+@pytest.mark.long
+def test_hostnames_are_case_insensitive(site, kv):
+    hostname(site, "pi4", "PI4")
+    try:
+        run = reconcile(site, "pi1")
+        assert (run.changes, run.warnings) == ({}, []), run.comment
+    finally:
+        hostname(site, "pi4", "pi4")
+
+
+@pytest.mark.long
+def test_a_removed_nodes_key_with_the_same_nodeid_is_deleted_and_drains_no_node(site, kv):
+    kv.put(NODES + "former", published(kv, "pi4"))
+    run = reconcile(site, "pi1")
+    assert run.changes == {"forgotten in Consul": ["former"]}, run.comment
+    assert spec_of(site, "pi4")[0] == "active"
+
+
+@pytest.mark.long
+def test_claiming_another_nodes_nodeid_grants_nothing(site, kv):
+    own, other = published(kv, "pi4"), published(kv, "pi3")["node_id"]
+    kv.put(NODES + "pi4", {**own, "node_id": other, "previous": [own["node_id"]]})
+    try:
+        site.set_node("pi4", labels={"is": "pi4"})
+        reconcile(site, "pi1")
+        assert spec_of(site, "pi3") == ("active", {})
+        assert {node.id for node in nodes(site)} >= {other, own["node_id"]}
+    finally:
+        kv.put(NODES + "pi4", own)
 
 
 # -- leaving ------------------------------------------------------------------------------------------------

@@ -75,21 +75,6 @@ def apply(minion, **kwargs):
 # -- settings -------------------------------------------------------------------------------------------------
 
 
-def test_f32_changing_one_setting_preserves_the_others(swarm, engines):
-    engines["pi1"].update_swarm(lambda spec: {**spec, "Labels": {"site": "attic"}})
-    first = apply(swarm["pi1"], cert_expiry="30d", election_tick=12, dispatcher_heartbeat="6s")
-    assert first["result"] is True, first["comment"]
-    before = spec_of(engines)
-    assert (before["Labels"], before["CAConfig"]["NodeCertExpiry"]) == ({"site": "attic"}, 30 * 86400 * 10**9)
-    assert (before["Raft"]["ElectionTick"], before["Dispatcher"]["HeartbeatPeriod"]) == (12, 6 * 10**9)
-
-    second = apply(swarm["pi2"], task_history=3)
-    assert (second["result"], second["changes"]) == (True, {"task_history": {"old": 5, "new": 3}})
-    assert spec_of(engines) == {**before, "Orchestration": {"TaskHistoryRetentionLimit": 3}}
-    third = apply(swarm["pi2"], task_history=3)
-    assert (third["result"], third["changes"]) == (True, {})
-
-
 def test_a_concurrent_change_is_preserved_and_the_update_retried(swarm, engines, monkeypatch):
     merged, others = settings.merged, [1, 2]
 

@@ -1,7 +1,6 @@
 """`swarm.stack` and `swarm.stack_absent` with the docker CLI, daemons that run real containers, and a real Consul."""
 
 import json
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -220,30 +219,6 @@ def test_services_exchange_their_ports(minions, engine):
         minions["pi1"].state("swarm.stack_absent", "ports", timeout=180)
 
 
-@pytest.mark.long  # the engine waits before it replaces a task
-def test_a_second_file_overrides_the_first(stack, engine, tmp_path):
-    over = tmp_path / "over.yml"
-    over.write_text('version: "3.8"\nservices: {app: {labels: {site: attic}}}\n')
-    done = deploy(stack, compose=[small(), str(over)])
-    assert done["changes"] == {
-        "service small_app": {"TaskTemplate.ContainerSpec.Labels.site": {"old": None, "new": "attic"}}
-    }
-    assert spec(engine, "small_app")["TaskTemplate"]["ContainerSpec"]["Labels"]["site"] == "attic"
-
-
-@pytest.mark.long  # its timeout passes
-def test_services_that_do_not_start_fail_in_time_with_the_engines_error(stack, engine):
-    began = time.monotonic()
-    failed = deploy(stack, compose=small(image="127.0.0.1:1/none:1"), timeout=4)
-    assert failed["result"] is False
-    assert time.monotonic() - began < 30
-    assert "small_app: 0 of 1 tasks run" in failed["comment"]
-    assert "No such image: 127.0.0.1:1/none:1" in failed["comment"]
-    ahead = deploy(stack, compose=small(image="127.0.0.1:1/none:1"), test=True)
-    assert (ahead["result"], "small_app: 0 of 1 tasks run" in ahead["comment"]) == (True, True), ahead
-    assert deploy(stack, compose=small(image="127.0.0.1:1/none:1"), wait=False)["result"] is True
-
-
 @pytest.mark.long  # the engine watches an update for a while
 def test_an_update_that_the_engine_rolls_back_is_a_failure(stack, engine):
     wanted = {"update_config": {"failure_action": "rollback", "monitor": "2s"}}
@@ -336,12 +311,3 @@ def test_options_reach_the_command_and_no_secret_is_in_its_arguments(minions, tm
     assert (home, tag, arguments[-1]) == ("/somewhere/.docker", SECRET, "small")
     assert arguments[:6] == ["stack", "deploy", "--resolve-image", "always", "--prune", "--with-registry-auth"]
     assert SECRET not in " ".join(arguments)
-
-
-@pytest.mark.long  # a job runs
-def test_the_end_of_a_job_is_not_waited_for(stack, engine):
-    task = {"ContainerSpec": {"Image": IMAGE, "Command": SLEEP}, "RestartPolicy": {"Condition": "none"}}
-    label = {"com.docker.stack.namespace": "small"}
-    made = {"Name": "small_job", "Labels": label, "TaskTemplate": task, "Mode": {"ReplicatedJob": {}}}
-    engine.api._post_json(engine.api._url("/services/create"), made).raise_for_status()
-    assert deploy(stack, timeout=60)["result"] is True

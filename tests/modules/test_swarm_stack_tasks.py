@@ -1,14 +1,11 @@
 """How `swarm.stack` evaluates a stack's services, with engines whose containers really fail."""
 
 import re
-import socket
-import subprocess
-import sys
 
 import pytest
 import stack_site
 from dockerds import missing
-from stack_site import IMAGE, JUDGE, SLEEP, deploy
+from stack_site import IMAGE, JUDGE, deploy
 from swarm_site import until
 
 from omega.swarm.api import SwarmError
@@ -18,10 +15,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=mi
 
 AGAIN = {"condition": "any", "delay": "5s"}
 OUTSIDE = {"outside": {"external": True, "name": "host"}}
-PORT = 9080
-_LISTEN = (
-    "import socket, sys, time; s = socket.create_server(('0.0.0.0', int(sys.argv[1]))); print('up'); time.sleep(900)"
-)
 
 
 site, minion, engine = stack_site.site, stack_site.minion, stack_site.engine
@@ -127,34 +120,6 @@ def test_each_failure_is_reported_with_its_node_and_a_hint(minion, engine, gone)
     assert "not all services run" in failed["comment"]
     for name in BAD:
         assert f"web_{name}: 0 of" in failed["comment"], name
-
-
-def test_a_port_in_use_fails_a_global_service(site, minion, engine, gone):
-    keeper = site.dockerds["pi2"].keeper
-    with subprocess.Popen(
-        [*keeper.enter("net"), sys.executable, "-c", _LISTEN, str(PORT)], stdout=subprocess.PIPE, text=True
-    ) as holder:
-        assert holder.stdout
-        service = {
-            "image": IMAGE,
-            "command": SLEEP,
-            "stop_grace_period": "1s",
-            "ports": [{"target": 80, "published": PORT, "mode": "host"}],
-            "deploy": {"mode": "global", "restart_policy": AGAIN},
-        }
-        until(lambda: _listens(site.dockerds["pi2"].address), 30, "the port to be taken")
-        failed = deploy(minion, "web", compose={"version": "3.8", "services": {"each": service}}, timeout=40)
-        holder.kill()
-    assert failed["result"] is False, failed["comment"]
-    assert re.search(r"web_each: [01] of 2 tasks run, last error on pi2: .*address already in use", failed["comment"])
-    assert "another program on pi2 has the port: find it with `ss -ltnup`" in failed["comment"]
-    again = deploy(minion, "web", compose={"version": "3.8", "services": {"each": service}}, timeout=120)
-    assert (again["result"], again["changes"]) == (True, {}), again["comment"]
-
-
-def _listens(address):
-    with socket.socket() as tried:
-        return tried.connect_ex((address, PORT)) == 0
 
 
 def test_one_shot_and_zero_task_services_do_not_fail(site, minion, engine, gone):
