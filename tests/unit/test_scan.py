@@ -1,8 +1,11 @@
 """How scan parses packets and network interfaces; a full scan is in tests/lab/test_scan_boards.py."""
 
 import os
+import socket
 import struct
 import subprocess
+from ipaddress import IPv4Interface, IPv4Network
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -73,6 +76,41 @@ def test_a_truncated_packet_yields_the_preceding_records(tail, cut):
 )
 def test_board_detection(host, board):
     assert ScannedHost("192.168.1.7", **host).board is board
+
+
+def test_only_lan_interfaces_are_scanned_unless_a_network_is_given(monkeypatch):
+    devices = {"lo0": "127.0.0.1", "en0": "192.168.1.5", "en5": "169.254.3.4", "utun3": "100.64.0.7"}
+    entries = {
+        device: [
+            SimpleNamespace(family=socket.AF_INET6, address="fe80::1", netmask="ffff::"),
+            SimpleNamespace(family=socket.AF_INET, address=address, netmask="255.255.252.0"),
+        ]
+        for device, address in devices.items()
+    }
+    monkeypatch.setattr("psutil.net_if_addrs", lambda: entries)
+    assert hosts.interfaces([]) == [("en0", IPv4Interface("192.168.1.5/22"))]
+    assert hosts.interfaces(["100.64.0.0/24"]) == [("utun3", IPv4Interface("100.64.0.7/22"))]
+
+
+LINUX_ARP = """\
+IP address       HW type     Flags       HW address            Mask     Device
+192.168.1.7      0x1         0x2         00:1e:06:0a:bc:01     *        eth0
+192.168.1.8      0x1         0x0         b8:27:eb:00:00:08     *        eth0
+172.17.0.2       0x1         0x2         02:42:ac:11:00:02     *        docker0
+"""
+MACOS_ARP = """\
+? (192.168.1.7) at 0:1e:6:a:bc:1 on en0 ifscope [ethernet]
+? (192.168.1.8) at (incomplete) on en0 ifscope [ethernet]
+? (192.168.1.255) at ff:ff:ff:ff:ff:ff on en0 ifscope [ethernet]
+? (224.0.0.251) at 1:0:5e:0:0:fb on en0 ifscope permanent [ethernet]
+"""
+
+
+@pytest.mark.parametrize(("file", "output"), [(LINUX_ARP, ""), (None, MACOS_ARP)], ids=["Linux", "macOS"])
+def test_neighbours_are_the_resolved_hosts_of_the_network(monkeypatch, file, output):
+    monkeypatch.setattr(hosts.files, "read", lambda path: file)
+    monkeypatch.setattr(hosts.process, "run", lambda *_: hosts.process.Result(0, output))
+    assert hosts.neighbours([IPv4Network("192.168.1.0/24")]) == {"192.168.1.7": "00:1e:06:0a:bc:01"}
 
 
 def test_reverse_name():

@@ -10,6 +10,7 @@ from rich.table import Table
 
 from rpiomega.commands import options
 from rpiomega.errors import ChecksFailed
+from rpiomega.provision.scan.hosts import wsl_hint
 from rpiomega.provision.scan.run import ScannedHost, SshLogin
 from rpiomega.provision.scan.run import scan as scan_networks
 from rpiomega.remote import report
@@ -69,4 +70,5 @@ def _print_table(session: Session, shown: list[ScannedHost], total: int) -> None
         session.console.print(table)
     session.say(f"{report.count(len(shown), 'board')} among {total} hosts that answered")
     if not shown:
-        session.say("  next: check that the boards are on and in this network; `--all` lists every host")
+        hint = wsl_hint() or "check that the boards are on and in this network; `--all` lists every host"
+        session.say(f"  next: {hint}")

@@ -55,7 +55,7 @@ class Pool:
         if not shutil.which("ssh"):
             raise NodeError("the ssh command is missing on this machine", "install openssh-client")
         self.settings = settings
-        # Short, because a socket's path must fit in 108 bytes.
+        # Short, because a socket's path must fit in 104 bytes on macOS, whose $TMPDIR alone takes half of that.
         self.folder = tempfile.mkdtemp(prefix="rpo-", dir="/tmp")
         self.stop = threading.Event()
         self.known_hosts_lock = threading.Lock()

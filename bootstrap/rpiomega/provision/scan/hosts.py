@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import ipaddress
-import json
+import platform
 import re
 import socket
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+
+import psutil
+
+from omega.core import files, process
 
 # MAC address prefixes (OUIs) of board vendors, from standards-oui.ieee.org.
 VENDORS = {
@@ -23,7 +25,10 @@ VENDORS = {
     "00:1e:06": "ODROID",
 }
 # Container, virtual machine and VPN interfaces are scanned only if --network selects them.
-_VIRTUAL_INTERFACE = re.compile(r"^(lo|docker|br-|veth|virbr|vmnet|tun|tap|wg|zt|tailscale)")
+_VIRTUAL_INTERFACE = re.compile(r"^(lo|docker|br-|bridge1\d\d|veth|virbr|vmnet|u?tun|tap|wg|zt|tailscale)")
+LINUX_ARP_TABLE = "/proc/net/arp"
+# A resolved entry: "IP 0x1 FLAGS MAC" on Linux, where flags of 0x0 mean unresolved, and "? (IP) at MAC" on macOS.
+_ARP_ENTRY = re.compile(r"(\d+(?:\.\d+){3})(?: +0x1 +0x[1-9a-f]\w* +|\) at )((?:[0-9a-f]{1,2}:){5}[0-9a-f]{1,2}) ")
 MAX_ADDRESSES = 2048
 SSH_TIMEOUT = 3.0
 
@@ -36,15 +41,23 @@ def vendor(mac: str) -> str:
 def interfaces(networks: list[str]) -> list[tuple[str, ipaddress.IPv4Interface]]:
     """Return (device, address) for this machine's interfaces in `networks`; if it is empty, for all LAN interfaces."""
     result = []
-    for link in _ip("-4", "addr", "show"):
-        for entry in link.get("addr_info", []):
-            address = ipaddress.IPv4Interface(f"{entry['local']}/{entry['prefixlen']}")
+    for device, entries in psutil.net_if_addrs().items():
+        for entry in entries:
+            if entry.family != socket.AF_INET or not entry.netmask:
+                continue
+            address = ipaddress.IPv4Interface(f"{entry.address}/{entry.netmask}")
             selected = any(address.network.overlaps(ipaddress.ip_network(item, strict=False)) for item in networks)
-            if selected or (
-                not networks and not _VIRTUAL_INTERFACE.match(link["ifname"]) and entry.get("scope") == "global"
-            ):
-                result.append((link["ifname"], address))
+            is_lan = not (_VIRTUAL_INTERFACE.match(device) or address.is_link_local)
+            if selected if networks else is_lan:
+                result.append((device, address))
     return result
+
+
+def wsl_hint() -> str:
+    """Return what to do in WSL, whose default NAT hides the LAN from a scan; "" on other systems."""
+    if "microsoft" not in platform.release().lower():
+        return ""
+    return "in WSL, set networkingMode=mirrored in .wslconfig, or name the boards: `rpiomega init --host ADDRESS`"
 
 
 def fill_arp_table(networks: list[ipaddress.IPv4Network]) -> None:
@@ -64,23 +77,13 @@ def fill_arp_table(networks: list[ipaddress.IPv4Network]) -> None:
 
 def neighbours(networks: list[ipaddress.IPv4Network]) -> dict[str, str]:
     """Return IP address -> MAC address for the resolved ARP entries in `networks`."""
-    result = {}
-    for entry in _ip("-4", "neigh", "show"):
-        states = set(entry.get("state", []))
-        if "lladdr" not in entry or states & {"FAILED", "INCOMPLETE"}:
-            continue
-        address = ipaddress.ip_address(entry["dst"])
-        if any(address in network for network in networks):
-            result[str(address)] = entry["lladdr"]
-    return result
-
-
-def _ip(*arguments: str) -> list[dict[str, Any]]:
-    try:
-        process = subprocess.run(["ip", "-j", *arguments], capture_output=True, timeout=10, check=False)
-        return json.loads(process.stdout or b"[]")
-    except (OSError, ValueError, subprocess.TimeoutExpired):
-        return []
+    table = files.read(LINUX_ARP_TABLE) or process.run(["/usr/sbin/arp", "-an"], 10).stdout
+    # macOS omits leading zeros, and also lists the broadcast address.
+    return {
+        address: ":".join(octet.zfill(2) for octet in mac.split(":"))
+        for address, mac in _ARP_ENTRY.findall(table)
+        if mac != "ff:ff:ff:ff:ff:ff" and any(ipaddress.ip_address(address) in network for network in networks)
+    }
 
 
 def banners(addresses: list[str], port: int) -> dict[str, tuple[str, str]]:

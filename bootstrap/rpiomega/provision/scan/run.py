@@ -79,7 +79,7 @@ def scan(networks: list[str], timeout: float, login: SshLogin, site: Site | None
     interfaces = [address for _, address in hosts.interfaces(networks)]
     if not interfaces:
         cause = f"this machine has no address in {', '.join(networks)}" if networks else "no local network found"
-        raise NodeError(cause, "select a local network, such as --network 192.168.1.0/24", "scan")
+        raise NodeError(cause, hosts.wsl_hint() or "select a local network, such as --network 192.168.1.0/24", "scan")
     subnets = [interface.network for interface in interfaces]
     local = sorted({str(interface.ip) for interface in interfaces})
     arp = threading.Thread(target=hosts.fill_arp_table, args=(subnets,), daemon=True)
