@@ -11,20 +11,29 @@ from rpiomega.backup import kit, restic_program
 from rpiomega.errors import NodeError
 
 
-def test_a_restic_that_is_too_old_is_replaced_by_the_pinned_release(tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("system", "machine", "asset", "pins"),
+    [
+        ("Linux", "aarch64", "linux_arm64", restic_release.SHA256[restic_release.NEWEST_TESTED]),
+        ("Darwin", "arm64", "darwin_arm64", restic_release.DARWIN_SHA256),
+    ],
+)
+def test_an_old_restic_is_replaced_by_the_pinned_release(tmp_path, monkeypatch, system, machine, asset, pins):
+    monkeypatch.setattr("platform.system", lambda: system)
+    monkeypatch.setattr("platform.machine", lambda: machine)
     version = restic_release.NEWEST_TESTED
     (tmp_path / "restic").write_text("#!/bin/sh\necho restic 0.14.0\n")
     (tmp_path / "restic").chmod(0o755)
-    release = tmp_path / "release.bz2"
+    release = tmp_path / f"v{version}/restic_{version}_{asset}.bz2"
+    release.parent.mkdir()
     release.write_bytes(bz2.compress(f"#!/bin/sh\necho restic {version}\n".encode()))
-    monkeypatch.setattr(restic_release, "address", lambda *_: release.as_uri())
+    monkeypatch.setattr(restic_release, "RELEASES", tmp_path.as_uri())
     monkeypatch.setenv("PATH", str(tmp_path))  # without apt
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path / "cache"))
     monkeypatch.delenv("RPIOMEGA_RESTIC", raising=False)
     with pytest.raises(NodeError, match="SHA-256"):
         restic_program.path()
-    pins = dict.fromkeys(restic_release.SHA256[version], hashlib.sha256(release.read_bytes()).hexdigest())
-    monkeypatch.setitem(restic_release.SHA256, version, pins)
+    monkeypatch.setitem(pins, "arm64", hashlib.sha256(release.read_bytes()).hexdigest())
     program = restic_program.path()
     assert version in subprocess.check_output([program], text=True)
     release.unlink()

@@ -24,6 +24,11 @@ SHA256 = {
         "arm": "1edc5f67b0dd0d028586ab28c34b4da7522eabce933b3f6cd04f9ea184c2a502",
     },
 }
+# The same for a workstation with macOS, of the release NEWEST_TESTED.
+DARWIN_SHA256 = {
+    "amd64": "c38d579622cf602f665234c5a8c315030b6cf70656028fe6dc29a786b60e5f35",
+    "arm64": "7be0a144ccc377880f294204aa271d76e4b79554b42a751151d425ce6ebac143",
+}
 ARCHITECTURES = {"amd64": "amd64", "arm64": "arm64", "armhf": "arm", "armel": "arm"}  # {Debian's name: restic's name}
 READ_TIMEOUT = 60  # seconds
 MAX_SIZE = 64 << 20  # bytes that are read of a download; a longer file fails the checksum
@@ -33,9 +38,9 @@ class InstallError(Failure):
     """restic cannot be installed."""
 
 
-def address(version: str, architecture: str, mirror: str = "") -> str:
-    """Return the URL of a Linux release. `architecture` is restic's name for it; `mirror` replaces RELEASES."""
-    return f"{(mirror or RELEASES).rstrip('/')}/v{version}/restic_{version}_linux_{architecture}.bz2"
+def address(version: str, architecture: str, mirror: str = "", system: str = "linux") -> str:
+    """Return the URL of a release. `architecture` and `system` are restic's names; `mirror` replaces RELEASES."""
+    return f"{(mirror or RELEASES).rstrip('/')}/v{version}/restic_{version}_{system}_{architecture}.bz2"
 
 
 def parse_version(text: str) -> tuple[int, ...]:

@@ -20,7 +20,8 @@ from rpiomega.errors import NodeError
 DEBIAN_RELEASE = "trixie"  # the first release with a recent enough restic
 DEBIAN_MIRROR = "http://deb.debian.org/debian"
 APT_TIMEOUT = 600  # seconds
-_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm"}  # uname -m -> restic's name
+# uname -m -> restic's name
+_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "arm64": "arm64", "armv7l": "arm", "armv6l": "arm"}
 
 
 def debian_mirror() -> str:
@@ -31,10 +32,10 @@ def debian_mirror() -> str:
 def path(say: Callable[[str], object] = lambda line: None) -> str:
     """Return the path of a recent restic: $RPIOMEGA_RESTIC, restic on PATH, or a download.
 
-    The download is the pinned release, or Debian's package if the vendor's site is unreachable.
+    The download is the pinned release, or on Linux Debian's package if the vendor's site is unreachable.
 
     :param say: receives a line for the user before a download
-    :raises NodeError: no recent restic is installed, and both downloads failed
+    :raises NodeError: no recent restic is installed, and no download succeeded
     """
     if override := os.environ.get("RPIOMEGA_RESTIC"):
         if not _is_recent(override):
@@ -45,8 +46,8 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
         if program and _is_recent(program):
             return program
     say(f"this machine has no {REQUIREMENT}: downloading it to {cached}")
-    causes = []
-    for source in (_from_vendor, _from_debian):
+    causes, is_macos = [], platform.system() == "Darwin"
+    for source in (_from_vendor,) if is_macos else (_from_vendor, _from_debian):
         try:
             cached.parent.mkdir(parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=cached.parent) as folder:
@@ -55,6 +56,8 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
         except (Failure, OSError, subprocess.SubprocessError) as error:
             causes.append(error.message if isinstance(error, Failure) else str(error))
     hint = "install it (https://restic.net), or set RPIOMEGA_RESTIC or RPIOMEGA_DEBIAN_MIRROR"
+    if is_macos:
+        hint = "brew install restic"
     raise NodeError(f"this machine has no {REQUIREMENT}, and cannot download it: {'; '.join(causes)}", hint)
 
 
@@ -63,12 +66,12 @@ def _is_recent(program: str) -> bool:
 
 
 def _from_vendor(folder: Path) -> str:
-    architecture = _ARCHITECTURES.get(platform.machine())
-    if platform.system() != "Linux" or not architecture:
+    system, architecture = platform.system().lower(), _ARCHITECTURES.get(platform.machine(), "")
+    pins = {"linux": restic_release.SHA256[NEWEST_TESTED], "darwin": restic_release.DARWIN_SHA256}.get(system, {})
+    if architecture not in pins:
         raise Failure(f"no release is pinned for {platform.system()} on {platform.machine()}")
-    url = restic_release.address(NEWEST_TESTED, architecture)
-    sha256 = restic_release.SHA256[NEWEST_TESTED][architecture]
-    return restic_release.download(url, sha256, NEWEST_TESTED, str(folder))
+    url = restic_release.address(NEWEST_TESTED, architecture, system=system)
+    return restic_release.download(url, pins[architecture], NEWEST_TESTED, str(folder))
 
 
 def _from_debian(scratch: Path) -> str:
