@@ -38,13 +38,13 @@ def main(only: str, nodes: int | None, output: Path | None) -> None:
     if output:
         output.mkdir(parents=True, exist_ok=True)
         results_file, page = output / results_file.name, Path(shutil.copy(page, output))
+    results = json.loads(results_file.read_text()) if results_file.exists() else {}
+    run = max((data["run"] for data in results.values()), default=0) + 1
     failed = []
     for name in (name for name in SECTIONS if name in names):
-        data = run_section(name, nodes)
-        failed += [f"{name}: {measurement}" for measurement in data["failed"]]
-        results = json.loads(results_file.read_text()) if results_file.exists() else {}
-        results_file.write_text(json.dumps(results | {name: data}, indent=1) + "\n")
-    results = json.loads(results_file.read_text())
+        results[name] = {"run": run, **run_section(name, nodes)}
+        failed += [f"{name}: {measurement}" for measurement in results[name]["failed"]]
+        results_file.write_text(json.dumps(results, indent=1) + "\n")
     report.write(results, page)
     click.echo(f"\n{report.goals_table(results)}\n\nAll results: {page}")
     if failed:

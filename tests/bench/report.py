@@ -58,6 +58,7 @@ DASHBOARD = {
     "Loading the served page": "page",
 }
 REQUESTS = {"sent": "Sent", "failed": "Failed", "slowest": "Slowest, s"}
+RUN = {"run": "Run", "date": "Date", "commit": "Commit", "host": "Host", "version": "ansible-core"}
 COLUMNS = {
     "seconds": "Wall time, s",
     "master": "Master, CPU s",
@@ -72,13 +73,15 @@ def value(results: dict, section: str, name: str, key: str = "seconds") -> float
     return results.get(section, {}).get("times", {}).get(name, {}).get(key, MISSING)
 
 
-def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
-    """Return the goals: description, result, unit, comparison, limit."""
+def goals(results: dict) -> list[tuple[str, float | None, str, str, float]]:
+    """Return the goals: description, result, unit, comparison, limit. A ratio of two different runs is None."""
 
-    def ratio(first: tuple[str, str], second: tuple[str, str], key: str = "seconds") -> float:
-        return value(results, *first, key) / (value(results, *second, key) or MISSING)
+    def ratio(first: tuple[str, str], second: tuple[str, str], key: str = "seconds") -> float | None:
+        quotient = value(results, *first, key) / (value(results, *second, key) or MISSING)
+        # Another run may have had a faster machine, or other code.
+        return quotient if math.isnan(quotient) or results[first[0]]["run"] == results[second[0]]["run"] else None
 
-    def growth(key: str) -> float:
+    def growth(key: str) -> float | None:
         return ratio(("scale", "setup"), ("cluster", "setup"), key)
 
     salt_apply = ratio(("ansible", "apply"), ("cluster", "salt apply"))
@@ -142,8 +145,10 @@ def goals_table(results: dict) -> str:
     """Return the table of the goals."""
     rows = []
     for description, result, unit, comparison, limit in goals(results):
-        if math.isnan(result):
-            rows.append([description, "not measured", f"{comparison} {limit}", ""])
+        if result is None or math.isnan(result):
+            rows.append(
+                [description, "not measured" + (" in one run" if result is None else ""), f"{comparison} {limit}", ""]
+            )
         else:
             met = "yes" if COMPARISONS[comparison](result, limit) else "**no**"
             rows.append([description, f"{_number(result)} {unit}", f"{comparison} {limit}", met])
@@ -207,7 +212,7 @@ def markdown(results: dict) -> str:
     }
     ingress = {"MiB": apps["memory"] | {"Total": sum(apps["memory"].values())}} if "memory" in apps else {}
     runs = [
-        [f"`{name}`", data["date"], data["commit"], data["host"], data.get("version", ""), ", ".join(data["failed"])]
+        [f"`{name}`", *(str(data.get(key, "")) for key in RUN), ", ".join(data["failed"])]
         for name, data in results.items()
     ]
     parts = {
@@ -225,7 +230,7 @@ def markdown(results: dict) -> str:
             times(of("monitoring", DASHBOARD)),
             _columns("Memory, MB", results.get("monitoring", {}).get("memory", {})),
         ],
-        "Runs": [_table(["Section", "Date", "Commit", "Host", "ansible-core", "Failed"], runs)],
+        "Runs": [_table(["Section", *RUN.values(), "Failed"], runs)],
     }
     blocks = [[f"## {heading}", *filter(None, content)] for heading, content in parts.items() if any(content)]
     return "\n\n".join(text for block in blocks for text in block)

@@ -7,7 +7,7 @@ from tests.bench import report
 
 def section(**seconds):
     times = {name: dict.fromkeys(report.COLUMNS, number) for name, number in seconds.items()}
-    return {"date": "2026-01-01", "commit": "abc", "host": "2 cores", "failed": [], "times": times}
+    return {"run": 1, "date": "2026-01-01", "commit": "abc", "host": "2 cores", "failed": [], "times": times}
 
 
 def verdicts(results):
@@ -21,6 +21,13 @@ def test_goals_are_met_missed_or_not_measured():
         "slow": section(setup=899),
     }
     assert verdicts(results) == ["no", "yes", "no", "", "yes", *[""] * 15]
+
+
+def test_a_ratio_of_two_runs_has_no_verdict():
+    results = {"cluster": section(setup=100), "scale": section(setup=110)}
+    assert verdicts(results)[5:7] == ["yes", "yes"]
+    results["cluster"]["run"] = 2
+    assert set(verdicts(results)) == {""}
 
 
 def test_ps_has_half_a_second_extra_and_one_failed_request_misses_the_goal():
