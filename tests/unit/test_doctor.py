@@ -125,10 +125,10 @@ def test_a_master_with_1_gb_should_leave_monitoring_to_another_node(monitoring, 
     assert [finding.check for finding in evaluate(cluster, decoded(n1={**healthy(), "memory_mb": 905}))] == checks
 
 
-def test_a_small_master_that_is_a_worker_suggests_move_master():
-    (finding,) = evaluate(site(managers=0), decoded(n1={**healthy(), "memory_mb": 425}))
-    assert finding.check == "memory"
-    assert "rpiomega move-master" in finding.hint
+@pytest.mark.parametrize(("memory_mb", "small"), [(425, ["n1"]), (856, [])])
+def test_512_mb_is_enough_only_for_a_worker_and_1_gb_for_the_master(memory_mb, small):
+    facts = decoded(**{name: {**healthy(name), "memory_mb": memory_mb} for name in ("n1", "n2")})
+    assert [finding.node for finding in evaluate(site(managers=0), facts) if finding.check == "memory"] == small
 
 
 def test_a_finding_of_several_nodes_has_one_command_for_all():

@@ -2,11 +2,13 @@
 
 import dataclasses
 import getpass
+from unittest.mock import Mock
 
 import pytest
 import yaml
 from rich.console import Console
 
+from rpiomega.errors import Stopped
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.provision.preflight import refusals
@@ -172,3 +174,17 @@ def test_no_board_is_touched_if_the_file_is_refused(cluster, pool, tmp_path, tex
     assert "pi-3" in rows[node].error.message and "rpiomega remove pi-3" in rows[node].error.hint
     for name, row in rows.items():
         assert row.error.message.startswith("the site file is refused because of ") or "pi-3" in row.error.message, name
+
+
+@pytest.mark.parametrize(("memory_mb", "warned"), [(425, True), (905, False), (0, False)])
+def test_a_board_that_is_too_small_is_reported_before_its_first_step(tmp_path, capsys, memory_mb, warned):
+    (tmp_path / "site.sls").write_text(described())
+    with Session(tmp_path / "site.sls") as session:
+        run = Bootstrap(session)
+        run.preflight = Mock(memberships={"pi-1": Membership(start=[], memory_mb=memory_mb)})
+        run._first_steps = Mock(side_effect=Stopped)
+        row = Mock()
+        row.name = "pi-1"
+        with pytest.raises(Stopped):
+            run._steps(row, run.site.master)
+    assert (f"pi-1: {memory_mb} MB" in capsys.readouterr().err) is warned

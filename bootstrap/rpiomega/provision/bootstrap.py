@@ -21,7 +21,7 @@ from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import firewall, keys, prepare, salt_builds, static_address, upload
-from rpiomega.provision.preflight import Preflight, warn_about_pool
+from rpiomega.provision.preflight import Preflight, warn_about_memory, warn_about_pool
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Builders, Cache
 from rpiomega.provision.tunnel import TunnelSetup
@@ -117,6 +117,8 @@ class Bootstrap:
         if node.cloud and not (self.options.new_instances or (membership and membership.node)):
             raise NodeError("the set-up of this instance was interrupted", f"rpiomega cloud up {node.name}")
         is_master, static = node is self.site.master, self.site.network.manage and not node.is_remote
+        if membership:
+            warn_about_memory(self.session, row.name, membership)
         if is_master and membership:
             warn_about_pool(self.session, membership)
         outcomes = self._run_steps(remote, row, self._first_steps(node))

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from rpiomega.errors import NodeError, Stopped
+from rpiomega.health.doctor import system
 from rpiomega.node.mark import Mark
 from rpiomega.node.steps.membership import Membership, ReadMembership
 from rpiomega.provision import firewall
@@ -119,6 +120,13 @@ def warn_about_pool(session: Session, master: Membership) -> None:
     """Print the warnings about the swarm's address pool while it can still be changed: until the swarm exists."""
     if not master.swarm:
         session.warn(*(f"warning: {warning}" for warning in checks.pool_warnings(session.site)))
+
+
+def warn_about_memory(session: Session, name: str, board: Membership) -> None:
+    """Print `doctor`'s warnings if the board of the node `name` is too small for its roles."""
+    if board.memory_mb:
+        for finding in system.memory(session.site.nodes[name], board.memory_mb, session.site):
+            session.warn(f"warning: {name}: {finding.message}; {finding.hint}")
 
 
 def refusals(

@@ -21,8 +21,7 @@ def _node(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     name = node.name
     yield from system.memory_cgroup(name, facts)
     yield from system.userland(name, facts.boot)
-    yield from system.memory(node, facts.memory_mb)
-    yield from system.monitoring_memory(node, facts.memory_mb, site)
+    yield from system.memory(node, facts.memory_mb, site)
     yield from system.clock(name, facts)
     yield from system.software(name, facts)
     yield from system.master_settings(name, facts)

@@ -11,8 +11,9 @@ from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.site import Node, Site
 
 CLOCK_OFFSET_WARNING, CLOCK_OFFSET_ERROR = 5.0, 60.0  # seconds
-MANAGER_MEMORY_MB = 900
-MONITORING_MASTER_MEMORY_MB = 1500  # between the boards with 1 GB and 2 GB
+# A board reports less than its nominal size, about 900 MB for 1 GB, so the limits lie between the sizes that are sold.
+MANAGER_MEMORY_MB = 750
+MONITORING_MASTER_MEMORY_MB = 1500
 
 
 def memory_cgroup(node: str, facts: BoardFacts) -> Iterator[Finding]:
@@ -40,24 +41,18 @@ def userland(node: str, facts: BootFacts) -> Iterator[Finding]:
         yield Finding(node, "userland", "note", f"32-bit board ({facts.machine}): {impact}", hint)
 
 
-def memory(node: Node, total_mb: int) -> Iterator[Finding]:
-    """Check that a manager or the master has enough memory for Salt, Consul and Docker."""
-    if total_mb >= MANAGER_MEMORY_MB:
-        return
-    usage = "Salt, Consul and Docker use about 400 MB"
-    if "manager" in node.roles:
-        hint = f"give {node.name} the role worker in the site file, or use a larger board"
-        yield Finding(node.name, "memory", "warning", f"{total_mb} MB of memory is low for a manager: {usage}", hint)
-    elif "master" in node.roles:
-        hint = "use a larger board, or make another node the master: `rpiomega move-master`"
-        yield Finding(node.name, "memory", "warning", f"{total_mb} MB of memory is low for the master: {usage}", hint)
-
-
-def monitoring_memory(node: Node, total_mb: int, site: Site) -> Iterator[Finding]:
-    """Check that the master has enough memory to be the monitoring node too, if another node could be."""
-    is_both = node.name == site.monitoring_node == site.master.name
+def memory(node: Node, total_mb: int, site: Site) -> Iterator[Finding]:
+    """Check that a board has enough memory for its roles. The usage is that in docs/explanation/benchmarks.md."""
+    is_master = node.name == site.master.name
+    if total_mb < MANAGER_MEMORY_MB and (is_master or "manager" in node.roles):
+        role, usage = ("the master", 550) if is_master else ("a manager", 300)
+        message = f"{total_mb} MB of memory is low for {role}: Salt, Consul and Docker use about {usage} MB"
+        hint = "use a board with 1 GB or more" + ("" if is_master else f", or give {node.name} the role worker")
+        yield Finding(node.name, "memory", "warning", message, hint)
+    # The owner of a single board has no other node for monitoring.
+    is_both = is_master and node.name == site.monitoring_node
     if is_both and total_mb < MONITORING_MASTER_MEMORY_MB and len(site.home_nodes) > 1:
-        message = f"{total_mb} MB of memory is low for both the master and monitoring, which use about 700 MB"
+        message = f"{total_mb} MB of memory is low for both the master and monitoring, which use about 630 MB"
         hint = "set monitoring.node in the site file to another node, then run `rpiomega apply`"
         yield Finding(node.name, "monitoring-memory", "warning", message, hint)
 

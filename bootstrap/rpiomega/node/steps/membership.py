@@ -11,7 +11,7 @@ from omega.core import layout
 from omega.core.schema import Matches
 from rpiomega.node import mark, saltkeys
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import identity
+from rpiomega.node.doctor import identity, system
 from rpiomega.node.network import links
 from rpiomega.node.step import Step
 from rpiomega.node.steps.machineid import in_swarm
@@ -36,7 +36,8 @@ class Membership:
     its minion has stored; `master_finger`: fingerprint of its own key as a master; `site`: text of the site file that
     it serves as a master; `accepted`: the minions whose keys it has accepted; `architecture`: Debian's name, "" if
     unknown; `ssh`: client address, client port, server address and server port of the workstation's connection, [] if
-    unknown; `source`: the address from which it connects to `ReadMembership.peer`, "" if unknown.
+    unknown; `source`: the address from which it connects to `ReadMembership.peer`, "" if unknown; `memory_mb`: MiB, 0
+    if unknown.
 
     While the master moves to another node: `takeover`: {} unless this board becomes the master (``from``: the former
     one; ``stage``: begun, copied, done); `held`: only `rpiomega move-master` can start a Salt master there; `kept`: the
@@ -59,6 +60,7 @@ class Membership:
     architecture: str = ""
     ssh: list[Annotated[str, Matches(r"[\w.:%-]{1,64}")]] = field(default_factory=list)
     source: str = ""
+    memory_mb: int = 0
 
 
 def served_site(board: Board) -> str:
@@ -97,6 +99,7 @@ class ReadMembership(Step[Membership]):
             architecture=self.board.architecture(),
             ssh=links.ssh_connection(),
             source=links.source_address(self.peer) if self.peer else "",
+            memory_mb=system.memory_mb(),
         )
 
     def _start(self) -> list[str]:
