@@ -10,7 +10,7 @@ from rpiomega.provision import formula
 
 
 def text() -> str:
-    """Return the version, in a checkout with its commit: ``0.2.0 (commit 8ac603312f0e, with changes)``."""
+    """Return the version, in a checkout with its commit: ``0.1.0 (commit 8ac603312f0e, with changes)``."""
     package = Path(rpiomega.__file__).resolve().parent
     try:
         here = formula.find(package)

@@ -1,0 +1,21 @@
+name: make
+description: Runs a target as root, which installs what is missing; as another user, many tests are skipped.
+
+inputs:
+  target:
+    description: A target of the Makefile
+    required: true
+  tests:
+    description: The Makefile's TESTS, if not all
+
+runs:
+  using: composite
+  steps:
+    - shell: bash
+      env:
+        TARGET: ${{ inputs.target }}
+        TESTS: ${{ inputs.tests }}
+      run: |
+        # Git refuses a checkout of another user.
+        sudo git config --system --add safe.directory '*'
+        sudo make "$TARGET" ${TESTS:+"TESTS=$TESTS"}
