@@ -13,8 +13,7 @@ from omega.backup import catalog, history, restic, retention
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
 from omega.backup.errors import disk_errors
-from omega.consul import client as consul_client
-from omega.core import consul_agent, execution, layout
+from omega.core import execution, layout
 from omega.core.errors import Failure
 
 __virtualname__ = "backup"
@@ -48,24 +47,18 @@ def _consul_snapshot(folder):
         raise Failure(f"cannot take a Consul snapshot: {result.get('message')}", "see `consul members`")
 
 
-def _consul():
-    """Return a client for this node's Consul agent. It uses the agent's token, because a timer run has no pillar."""
-    return consul_client.from_salt(__opts__, __pillar__, token=consul_agent.own_token())
-
-
 @execution.errors_of_node
 def run(groups=None):
     """Back up this node. The timer ``rpiomega-backup`` calls this function.
 
-    Depending on a volume's mode, its containers are paused or its services are stopped while it is read. A failed group
-    does not stop the others. The exit code is 1 if ``ok`` is False.
+    Depending on a volume's mode, its containers are paused while it is read. A failed group does not stop the others.
+    The exit code is 1 if ``ok`` is False.
 
     :param groups: group names as shown by `plan`, as a list or comma-separated; by default, all groups
     :return: dict: ``id``, ``started`` and ``ended`` (Unix time), ``ok``, ``message``, ``hint``, ``groups`` and
         ``skipped``. Each group has ``name``, ``mode``, ``snapshot``, ``bytes_added``, ``bytes_total``, ``files``,
-        ``paused_seconds``, ``ok``, ``message`` and ``warnings``, plus ``stopped`` (service names) and
-        ``stopped_seconds`` if services were stopped. Each skipped item has ``name``, ``why`` and ``hint`` (empty if the
-        item was skipped deliberately).
+        ``paused_seconds``, ``ok``, ``message`` and ``warnings``. Each skipped item has ``name``, ``why`` and ``hint``
+        (empty if the item was skipped deliberately).
     :raises CommandExecutionError: backups are not configured; another backup, restore or drill is running
 
     CLI Example:
@@ -78,7 +71,7 @@ def run(groups=None):
     only = groups.split(",") if isinstance(groups, str) else groups or ()
     with disk_errors("backup"):
         dirs, settings, repository = _load_config()
-        report = backup_run.run(dirs, settings, repository, only, _consul_snapshot, consul=_consul)
+        report = backup_run.run(dirs, settings, repository, only, _consul_snapshot)
     if not report["ok"]:
         __context__["retcode"] = 1
     return report

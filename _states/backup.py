@@ -4,11 +4,9 @@ Secrets are read from the node's pillar and never appear in an SLS file, a retur
 ``test=True``.
 """
 
-import contextlib
 import os
 
 from omega.backup import config_files, install, repositories, restic
-from omega.backup.stopping import clients, managers
 from omega.core import apt, layout, pillar, restic_release
 from omega.core import files as core_files
 from omega.core.errors import Failure
@@ -112,9 +110,6 @@ def unconfigured(name=FOLDER):
         return ret
     if __opts__["test"]:
         return _pending(ret, f"would remove {len(ret['changes'])} files in {name}")
-    # Start any service that is stopped for a backup: the daemon that would do so is being removed.
-    with contextlib.suppress(clients.ApiError):  # not a manager, or Docker is not running
-        managers.restore_all(clients.SwarmClient(__opts__.get("swarm.docker_url") or clients.SOCKET))
     config_files.apply(name, {}, ret["changes"])
     return {**ret, "comment": f"removed {len(ret['changes'])} files in {name}; the repository stays in the bucket"}
 

@@ -8,7 +8,6 @@ backup.clean.units:
       {% for job in jobs %}
       - {{ job }}.timer
       {% endfor %}
-      - rpiomega-stopping.service
     - enable: False
 
 {#- A running oneshot unit is "activating", which service.dead takes for stopped. #}
@@ -31,7 +30,6 @@ backup.clean.files:
       - /etc/systemd/system/{{ job }}.timer
       - /etc/systemd/system/{{ job }}.service
       {% endfor %}
-      - /etc/systemd/system/rpiomega-stopping.service
       - /etc/rpiomega/backup
       - /var/lib/rpiomega/backup
       - /var/cache/rpiomega/restic

@@ -95,33 +95,6 @@ backup.repositories:
 {% endif %}
 {% endfor %}
 
-{#- Managers run the daemon that stops services for the backups of all nodes (mode `stop`). -#}
-{% if has_secrets and enabled and omega.swarm.enabled and 'manager' in roles %}
-rpiomega-stopping.service:
-  file.managed:
-    - name: /etc/systemd/system/rpiomega-stopping.service
-    - source: salt://backup/files/rpiomega-stopping.service
-    - template: jinja
-    - context: {{ {'modules': opts.extension_modules ~ '/utils'} | json }}
-    - mode: '0644'
-  service.running:
-    - enable: true
-    - watch:
-      - file: rpiomega-stopping.service
-    - require:
-      - backup: backup.files
-{% elif has_secrets and exists('/etc/systemd/system/rpiomega-stopping.service') %}
-rpiomega-stopping.service:
-  service.dead:
-    - enable: false
-    - require_in:
-      - backup: backup.files
-  file.absent:
-    - name: /etc/systemd/system/rpiomega-stopping.service
-    - require:
-      - service: rpiomega-stopping.service
-{% endif %}
-
 {% if has_secrets and not enabled %}
 backup.files:
   backup.unconfigured:

@@ -49,11 +49,7 @@ ENVELOPE = ("event", "step", "status", "id", "offset")
 ROLE_KEY = re.compile("master|manager|control|leader|server|voter", re.IGNORECASE)
 # The share of the values that a lie changes, by seed. Few changes get past the first validation more often.
 SHARES = (1.0, 0.2, 0.05)
-CONSUL_KEYS = (
-    "rpiomega/swarm/nodes/{}",
-    "rpiomega/swarm/stopping/asked/{}",
-    "rpiomega/swarm/stopping/asked/{}/request",
-)
+CONSUL_KEY = f"rpiomega/swarm/nodes/{socket.gethostname()}"  # the only key that a worker may write
 BUILD = FOLDER / "salt.tar.gz"
 # The master's files, as a worker would forge them.
 FORGED_FILES = {
@@ -161,14 +157,11 @@ def lie(kind, seed):
     settings = json.loads((FOLDER / "lie.json").read_text())
     (FOLDER / "lie.json").write_text(json.dumps({**settings, "kind": kind, "seed": int(seed)}))
     _forge_files(kind == "roles")  # otherwise `apply` and `bootstrap` would refuse this node before they hear any lie
-    for key, true in settings["keys"].items():
-        false = falsify(true or {"run": "1", "services": ["household_db"], "node": socket.gethostname()}, key)
-        with contextlib.suppress(OSError):  # the token has been revoked
-            if kind == "none" and true is None:
-                _consul("DELETE", key)
-            else:
-                _consul("PUT", key, json.dumps(false).encode())
-                _record("consul", true, false)
+    true = settings["membership"]
+    false = falsify(true, CONSUL_KEY)
+    with contextlib.suppress(OSError):  # the token has been revoked
+        _consul("PUT", CONSUL_KEY, json.dumps(false).encode())
+        _record("consul", true, false)
 
 
 def _consul(method, key, body=None):
@@ -188,9 +181,8 @@ def _consul(method, key, body=None):
 
 def install(master):
     """Take this node over."""
-    name = socket.gethostname()
-    keys = {key.format(name): _consul("GET", f"{key.format(name)}?raw") for key in CONSUL_KEYS}
-    _write(FOLDER / "lie.json", json.dumps({"kind": "none", "seed": 0, "master": master, "keys": keys}))
+    membership = _consul("GET", f"{CONSUL_KEY}?raw")
+    _write(FOLDER / "lie.json", json.dumps({"kind": "none", "seed": 0, "master": master, "membership": membership}))
     # The launcher finds this one first. Each SSH session, also those without the agent, prints escapes.
     wrapper = f'case "$*" in *rpiomega-agent*) set -- {__file__} agent "$@";; esac\nexec /usr/bin/python3 "$@"\n'
     _write("/usr/local/bin/python3", f"#!/bin/sh\n{wrapper}").chmod(0o755)

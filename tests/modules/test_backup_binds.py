@@ -189,15 +189,15 @@ def test_writes_through_mmap_are_saved_and_restored_although_the_mtime_stays(nod
     group, shm = f"volume:{volume.name}", node.path(volume) / "app.db-shm"
     shm.write_bytes(bytes(4096))
     container = node.container(volumes=[volume], stop_signal="KILL")
-    quiesced = save.consistency.quiesced
+    paused = save.quiesce.paused
     with open(shm, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
 
         def written_just_before(*arguments):
             mapped[0] += 1
-            return quiesced(*arguments)
+            return paused(*arguments)
 
         mapped[0] = 1
-        monkeypatch.setattr(save.consistency, "quiesced", written_just_before)
+        monkeypatch.setattr(save.quiesce, "paused", written_just_before)
         for warm_bytes in (0, 1 << 30):  # the parent: the upload before the pause, then the snapshot before
             monkeypatch.setattr(save, "PRECOPY_THRESHOLD", warm_bytes)
             snapshot = entry(node.run([group]), group)["snapshot"]

@@ -391,16 +391,6 @@ def test_an_unknown_group_is_refused_with_its_name(bare):
     assert "no such group: volume:typo" in bare.run(only=["volume:typo"])["message"]
 
 
-def test_without_consul_stop_mode_falls_back_to_pause_and_reports_the_cause(node):
-    volume = node.volume()
-    node.container(volumes=[volume], labels={"rpiomega.backup": "stop"})
-    saved = entry(node.run(), f"volume:{volume.name}")
-    assert saved["snapshot"]
-    assert not saved["ok"]
-    assert "Consul" in saved["message"]
-    assert saved["paused_seconds"] > 0
-
-
 # -- the module ---------------------------------------------------------------------------------------------
 
 

@@ -14,7 +14,6 @@ from backup_pillar import NODES, SECRETS, pillar_of
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 FILES = ROOT / "salt/backup/files"
 UNITS = ("rpiomega-backup", "rpiomega-backup-drill", "rpiomega-backup-forget")
-STOPPING = "rpiomega-stopping.service"  # on managers
 
 
 @pytest.fixture(scope="module")
@@ -49,12 +48,11 @@ def running(found):
 @pytest.mark.usefixtures("units_installed")
 def test_each_node_has_its_timers_and_the_master_the_retention_timer(render):
     master, worker = render("pi1"), render("pi2")
-    assert running(master) == {*(f"{unit}.timer" for unit in UNITS), STOPPING}
+    assert running(master) == {f"{unit}.timer" for unit in UNITS}
     assert running(worker) == {"rpiomega-backup.timer", "rpiomega-backup-drill.timer"}
     assert ("backup.repositories", "backup") in master
     assert ("backup.repositories", "backup") not in worker
     assert worker["rpiomega-backup-forget.timer", "service"]["fun"] == "dead"
-    assert worker[STOPPING, "service"]["fun"] == "dead"
     assert worker["backup.files", "backup"]["settings"]["keep"] == {"daily": 7, "weekly": 4, "monthly": 6}
     assert worker["backup.restic", "backup"]["version"] == "0.19.1"
 
@@ -64,8 +62,7 @@ def test_a_site_without_a_bucket_has_no_timer_no_unit_and_no_file(render):
     found = render("pi1", bucket="")
     assert running(found) == set()
     assert {name for (name, state), chunk in found.items() if chunk["fun"] == "absent"} == {
-        STOPPING,
-        *(f"{unit}.{kind}" for unit in UNITS for kind in ("timer", "service")),
+        f"{unit}.{kind}" for unit in UNITS for kind in ("timer", "service")
     }
     assert found["backup.files", "backup"]["fun"] == "unconfigured"
     assert ("backup.restic", "backup") not in found
@@ -123,7 +120,7 @@ def test_systemd_accepts_the_units(render, tmp_path):
             text = text.replace("{{ " + key + " }}", value)
         (tmp_path / name).write_text(text.replace("=salt-call ", f"={program} "))
         names.append(str(tmp_path / name))
-    assert len(names) == 7
+    assert len(names) == 6
     done = subprocess.run(["systemd-analyze", "verify", *names], capture_output=True, text=True, check=False)
     ours = [line for line in done.stderr.splitlines() if "rpiomega-" in line]
     assert ours == []

@@ -146,14 +146,13 @@ def test_a_removed_node_stops_backups_and_keeps_no_key(tmp_path):
     units, folder = tmp_path / "units", tmp_path / "etc"
     ours = [units / f"rpiomega-backup{part}" for part in (".timer", ".service", "-drill.timer", "-drill.service")]
     edited = units / "rpiomega-backup.timer.d/override.conf"
-    ours.append(units / "rpiomega-stopping.service")
     secrets = [folder / name for name in ("password", "aws", "maintenance/nodes/pi4/password")]
     owners = [units / "backup-of-mine.timer", folder / "notes"]
     for path in [*ours, *secrets, *owners, edited]:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("x")
     timers, services = ([f"rpiomega-backup-drill.{kind}", f"rpiomega-backup.{kind}"] for kind in ("timer", "service"))
-    assert node.backup_units(str(units)) == [*timers, *services, "rpiomega-stopping.service"]
+    assert node.backup_units(str(units)) == [*timers, *services]
     removed = node.leave_backup(str(units), str(folder))
     assert sorted(path for path in removed if path != str(folder)) == sorted(map(str, [*ours, edited.parent, *secrets]))
     assert sorted(path for path in tmp_path.rglob("*") if path.is_file()) == sorted(owners)

@@ -211,7 +211,7 @@ def test_saved_and_skipped_data_are_shown_with_reasons():
 
 
 def test_a_mistyped_label_is_a_warning_beside_the_size_of_what_was_saved(board):
-    said = "label rpiomega.backup=Pauze of service wiki is none of hot, pause, dump, stop, no: saved in mode pause"
+    said = "label rpiomega.backup=Pauze of service wiki is none of hot, pause, dump, no: saved in mode pause"
     last = {**GOOD, "groups": [{**GROUP, "name": "volume:wiki", "warnings": [said]}]}
     saved, warning = render.group_lines(last)
     assert (saved.startswith("volume:wiki (hot): 1.0 kB added"), warning) == (True, f"volume:wiki: warning: {said}")
@@ -227,13 +227,6 @@ def test_skipped_data_is_a_finding_unless_the_owner_chose_it(board):
     assert "backup-skipped" not in found(board)
     state(board, {**GOOD, "skipped": [chosen, {"name": "volume:/mnt/nas", "why": "on another machine", "hint": "x"}]})
     assert "/mnt/nas" in found(board)["backup-skipped"].message
-
-
-def test_service_downtime_is_shown():
-    group = {"name": "volume:db", "mode": "stop", "ok": True, "files": 1, "stopped": ["db"], "stopped_seconds": 12.34}
-    last = {**GOOD, "groups": [group]}
-    assert render.group_lines(last)[0] == "volume:db (stop): 0 B added, 0 B in 1 file, db stopped for 12.3 s"
-    assert render.summary("backup", last).endswith("0 B added of 0 B, db stopped for 12.3 s")
 
 
 def test_a_held_lock_means_running_and_probing_does_not_acquire_it(board):

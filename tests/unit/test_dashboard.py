@@ -135,7 +135,7 @@ def test_the_history_covers_what_prometheus_has_recorded(monkeypatch, recorded, 
         else:
             start, end, step = (int(query[key]) for key in ("start", "end", "step"))
             result = [{"metric": {"node": "pi-1"}, "values": [[start, "1.5"], [start + step, "NaN"], [end, "2"]]}]
-        return local_api.Response(200, None, "", {"data": {"result": result}})
+        return local_api.Response(200, "", {"data": {"result": result}})
 
     monkeypatch.setattr(local_api, "request", prometheus)
     history = ReadHistory({"Load": "node_load1"}, 86400, 96).result()

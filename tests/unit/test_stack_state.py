@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.backup.stopping import services as stopping
 from omega.core.dockerd import STACK_NAME
 from omega.services.volume import markers as moves
 from omega.swarm import maintenance
@@ -36,7 +35,6 @@ def spec(placement=None, mode=None, **template):
 
 HELD = {
     "maintenance": maintenance.add_constraint(maintenance.wait_constraint("n1")),
-    "backup": lambda one: stopping.stopped(one, stopping.Mark("pi3", 7, 2, 9.0)),
     "volume": moves.stop(moves.MoveMarker(("data",), 7, 2, 9.0)),
 }
 
@@ -143,8 +141,8 @@ def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_depl
     stack = StackDeployment(engine, SimpleNamespace(node="pi1"), "web", [], None, None)
     with pytest.raises(SwarmError, match="rpiomega maintenance pi3 --end"):
         stack._blocked_services()
-    engine.now["Spec"] = HELD["backup"](spec())
-    assert stack._blocked_services() == ["service web_db is stopped for a backup"]
+    engine.now["Spec"] = HELD["volume"](spec())
+    assert stack._blocked_services() == ["service web_db is stopped while its volume moves"]
 
 
 @pytest.mark.parametrize(

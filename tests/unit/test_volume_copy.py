@@ -290,7 +290,7 @@ def test_the_containers_that_still_use_a_volume_are_named_with_the_command_that_
 
 def test_a_volume_is_missing_too_where_the_swarms_leader_has_an_older_engine(monkeypatch):
     said = "rpc error: code = Unimplemented desc = unknown method ListVolumes for service docker.swarmkit.v1.Control"
-    monkeypatch.setattr(local_api, "request", lambda *_: local_api.Response(500, {}, "", {"message": said}))
+    monkeypatch.setattr(local_api, "request", lambda *_: local_api.Response(500, "", {"message": said}))
     assert local.inspect("books") is None
     said = "no space left"
     with pytest.raises(StepError, match="no space left"):

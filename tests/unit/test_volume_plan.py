@@ -101,7 +101,6 @@ def test_a_constraint_that_a_maintenance_has_left_is_taken_out():
         ("a", [], ["data", "more"], {}, "volume more would stay behind"),
         ("a", [], ["data"], {"Mode": {"Global": {}}}, "global"),
         ("a", ["node.labels.rpiomega.maintenance==id-a"], ["data"], {}, "in maintenance"),
-        ("a", [], ["data"], {"Labels": {"rpiomega.backup.stopped": "{}"}}, "stopped for a backup"),
     ],
 )
 def test_what_cannot_move_is_named(node, constraints, names, more, why):

@@ -37,10 +37,10 @@ KEPT = ".before-restore-"
 
 @dataclass(frozen=True)
 class BackupGroup:
-    """The content of one snapshot: the data that is saved while the same containers are stopped or paused."""
+    """The content of one snapshot: the data that is saved while the same containers are paused."""
 
     name: str
-    mode: str  # hot, pause, stop, dump
+    mode: str  # hot, pause, dump
     paths: tuple[str, ...] = ()
     volumes: tuple[Volume, ...] = ()
     exclude: tuple[str, ...] = ()

@@ -10,7 +10,7 @@ from omega.core.service_data import is_anonymous
 from omega.docker.containers import LABEL as MANAGED_LABEL
 
 LABEL = "rpiomega.backup"
-MODES = ("stop", "dump", "pause", "hot")  # in order of precedence, if the containers of a volume disagree
+MODES = ("dump", "pause", "hot")  # in order of precedence, if the containers of a volume disagree
 DEFAULT_MODE = "pause"
 
 
@@ -74,7 +74,7 @@ def _requested_mode(
     modes = [DEFAULT_MODE if request in invalid else request[0] for request in requested]
     chosen = next((mode for mode in (*MODES, "no") if mode in modes), DEFAULT_MODE)
     return chosen, tuple(
-        f"invalid label {LABEL}={ascii(value)[1:-1][:40]} on {source} (expected hot, pause, dump, stop or no): "
+        f"invalid label {LABEL}={ascii(value)[1:-1][:40]} on {source} (expected hot, pause, dump or no): "
         f"using mode {chosen}"
         for value, source in invalid
     )

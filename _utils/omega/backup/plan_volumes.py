@@ -158,7 +158,7 @@ def _add_volume_groups(ready: list[tuple[Volume, str, tuple[str, ...]]], users: 
     # Data below a bind mount gets its own snapshot if it has a different mode or is on a different disk.
     kinds = {volume_path(member): (mode, mount_point(volume_path(member), facts.mounts)) for member, mode, _ in ready}
     separate = {path: [sub for sub in paths_below(path, draft.separate) if kinds[sub] != kinds[path]] for path in kinds}
-    for mode in ("dump", "stop", "pause", "hot"):
+    for mode in ("dump", "pause", "hot"):
         for joined in _connected_volumes(
             [member for member, member_mode, _ in ready if member_mode == mode], {} if mode == "hot" else users
         ):

@@ -11,7 +11,7 @@ import contextlib
 import json
 import os
 import time
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -207,18 +207,6 @@ def _unpause(client: DockerClient, container: str) -> bool:
             if _container_status(client, container) == "paused":
                 raise
             return False  # another process unpaused or stopped it
-
-
-def detect_new_container(client: DockerClient, volumes: Iterable[str], since: float) -> str:
-    """Return a message if a container that uses one of `volumes` was created after the Unix time `since`, else ""."""
-    names = set(volumes)
-    with api_errors("cannot list containers", _HINT):
-        for info in client.api.containers(all=True):
-            used = {mount_name(mount) for mount in info.get("Mounts") or []}
-            if info["Created"] > since and used & names:
-                name = (info.get("Names") or [info["Id"][:12]])[0].lstrip("/")
-                return f"container {name} was started on the same volume during the backup"
-    return ""
 
 
 def _detect_writer(client: DockerClient, containers: Sequence[Container], volumes: Collection[str]) -> str:

@@ -28,8 +28,6 @@ from omega.docker import engine
 if TYPE_CHECKING:
     from docker import DockerClient
 
-    from omega.consul.client import Client
-
 CLOCK_TIMEOUT = 180  # seconds to wait for time synchronization; without a network, a board boots with a wrong clock
 # After one of these errors, the remaining groups would fail too.
 _FATAL_KINDS = frozenset(
@@ -48,7 +46,6 @@ def run(
     consul_snapshot: Callable[[str], Any] | None = None,
     synchronised: Callable[[], bool | None] = clock.synchronised,
     clock_timeout: float = CLOCK_TIMEOUT,
-    consul: Callable[[], Client] | None = None,
 ) -> dict[str, Any]:
     """Back up this node. Return the report, which is also stored as `last` in state.json.
 
@@ -56,7 +53,6 @@ def run(
     :param consul_snapshot: writes a Consul snapshot into the given directory
     :param synchronised: returns whether the clock is synchronized, or None if that is unknown
     :param clock_timeout: seconds to wait for the clock
-    :param consul: factory for a Consul client with this node's token, needed for mode `stop`
     :raises RestoreError: busy: a backup, restore or drill is already running; state.json is not changed
     """
     with run_lock(dirs, 0):
@@ -70,7 +66,7 @@ def run(
         repository = replace(repository, key=state.read(dirs.state_file).get("key") or "")
         try:
             _save_groups(
-                save.RunContext(run_id, settings, dirs, repository, progress, consul=consul),
+                save.RunContext(run_id, settings, dirs, repository, progress),
                 report,
                 only,
                 consul_snapshot,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, consistency, container_config, dump, manifest, raft, restic
+from omega.backup import catalog, container_config, dump, manifest, quiesce, raft, restic
 from omega.backup.errors import ResticError
 from omega.backup.facts import volume_path
 from omega.backup.groups import BackupGroup
@@ -20,8 +20,6 @@ from omega.core import files
 
 if TYPE_CHECKING:
     from docker import DockerClient
-
-    from omega.consul.client import Client
 
 # If more bytes than this have changed, they are uploaded before the pause (a pre-copy) to keep the pause short.
 PRECOPY_THRESHOLD = 8 * 1024 * 1024
@@ -41,7 +39,6 @@ class RunContext:
     progress: Progress
     client: DockerClient | None = None  # None without Docker
     consul_snapshot: Callable[[str], Any] | None = None  # writes a Consul snapshot into a directory
-    consul: Callable[[], Client] | None = None  # factory for a client with this node's token
     snapshots: tuple[dict[str, Any], ...] = ()  # existing snapshots, oldest first
 
 
@@ -69,25 +66,23 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
     context.progress.at("survey", item.name)
     extra = {"swarm": raft.prepare(context.client)} if item.name == "swarm" else None
     scan = manifest.scan(paths, catalog.time_of(parent) if parent else 0.0, item.exclude)
-    # The other modes continue below even without containers, to detect a container that starts during the backup.
+    # Mode `pause` continues below even without containers, to detect a container that starts during the backup.
     if item.mode == "hot" or context.client is None:
         _force_reread(item, catalog.time_of(parent) if parent else None)
         _write_manifest(context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra)
         problem = _exclude_problem(context, item, paths, scan["counts"])
         return _report_entry(item, _backup(context, item, paths, parent, scan["counts"]["bytes"]), problem)
     precopy, started = None, time.time()
-    if scan["changed"] > PRECOPY_THRESHOLD and (item.containers or item.mode == "stop"):
+    if scan["changed"] > PRECOPY_THRESHOLD and item.containers:
         context.progress.at("prepare", item.name, scan["counts"]["bytes"])
         precopy = _precopy(context, item, paths, parent)
     _force_reread(item, started if precopy else catalog.time_of(parent) if parent else None)
-    journal, node = context.dirs.pause_journal, context.settings.node
+    journal, volumes = context.dirs.pause_journal, [volume.name for volume in item.volumes]
     for attempts_left in reversed(range(LOCK_ATTEMPTS)):
         try:
-            with consistency.quiesced(
-                context.client, item, journal, context.run, node, context.consul, PAUSE_TIMEOUT
-            ) as quiesced:
+            with quiesce.paused(context.client, item.containers, journal, context.run, volumes) as paused:
                 _write_manifest(context, item, manifest.rehash(scan["sample"]), scan["counts"])
-                timeout = PAUSE_TIMEOUT if quiesced.containers or quiesced.services else None
+                timeout = PAUSE_TIMEOUT if paused.names else None
                 summary = _backup(context, item, paths, precopy or parent, scan["counts"]["bytes"], timeout)
             break
         except ResticError as error:
@@ -99,7 +94,7 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
         # Harmless if it fails: retention removes stale pre-copy snapshots.
         with contextlib.suppress(ResticError):
             restic.run(context.repository, ["forget", precopy["id"]], timeout=300)
-    entry = {**_report_entry(item, summary, quiesced.problem), **quiesced.report()}
+    entry = {**_report_entry(item, summary, paused.problem), "paused_seconds": paused.seconds}
     if precopy:
         entry["bytes_prepared"] = precopy["added"]  # uploaded before the pause
         entry["bytes_added"] += precopy["added"]

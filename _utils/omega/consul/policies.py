@@ -10,10 +10,6 @@ from omega.site import nodes as site_nodes
 PREFIX = "rpiomega/"
 SWARM = PREFIX + "swarm/"
 WORKER_TOKEN = SWARM + "worker-token"
-# A node requests under STOP that services be stopped for its backup, and the managers respond under STOPPED
-# (omega.backup.stopping).
-STOPPING = SWARM + "stopping/"
-STOP, STOPPED = STOPPING + "asked/", STOPPING + "answered/"
 RESTART_LOCK = PREFIX + "consul/restart"
 NODE = "rpiomega-node-"
 # Requests without a token, such as DNS queries, may read only nodes and services.
@@ -37,8 +33,8 @@ def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
     Return the ACL rules (HCL) of node `name`.
 
     Every node may register itself and its checks, hold its own sessions, read the cluster's keys, and write its
-    membership entry and its backup's stop requests. Only managers may write the swarm's keys, and only Consul's servers
-    the restart lock. Only the management token may change ACLs.
+    membership entry. Only managers may write the swarm's keys, and only Consul's servers the restart lock. Only the
+    management token may change ACLs.
 
     No node may write any service. That permission would let it overwrite any check of any node, including serfHealth,
     as a check of that service, and so invalidate that node's sessions (agent/consul/catalog_endpoint.go,
@@ -59,8 +55,6 @@ def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
         'session_prefix "" { policy = "read" }',
         f'key_prefix "{PREFIX}" {{ policy = "read" }}',
         f'key "{SWARM}nodes/{name}" {{ policy = "write" }}',
-        f'key "{STOP}{name}" {{ policy = "write" }}',
-        f'key "{STOP}{name}/request" {{ policy = "write" }}',
     ]
     if name not in site_nodes.nodes(site):
         lines.append(f'key "{WORKER_TOKEN}" {{ policy = "deny" }}')

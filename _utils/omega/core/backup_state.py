@@ -12,12 +12,10 @@ GroupOrCheck = Annotated[
         hint=str,
         warnings=list[str],
         volumes=list[str],
-        stopped=list[str],
         files=int,
         bytes_added=float,
         bytes_total=float,
         paused_seconds=float,
-        stopped_seconds=float,
     ),
 ]
 Skipped = Annotated[dict[str, Any], Keys({"name": str, "why": str}, hint=str, volumes=list[str])]

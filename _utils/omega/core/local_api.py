@@ -40,7 +40,6 @@ class Response:
     """An HTTP response. `data` is the decoded body, or None if the body is not JSON."""
 
     status: int
-    headers: http.client.HTTPMessage
     text: str
     data: Any
 
@@ -79,7 +78,7 @@ def request(address: str, method: str, path: str, timeout: float, body: Any = No
             raise
         except (OSError, http.client.HTTPException) as error:
             raise ConnectionError(str(error) or type(error).__name__) from error
-    return Response(response.status, response.headers, content.decode(errors="replace"), decode(content))
+    return Response(response.status, content.decode(errors="replace"), _decode(content))
 
 
 def _await_response(channel: socket.socket, timeout: float) -> None:
@@ -94,7 +93,7 @@ def _await_response(channel: socket.socket, timeout: float) -> None:
     raise TimeoutError("timed out")
 
 
-def decode(content: bytes) -> Any:
+def _decode(content: bytes) -> Any:
     """Return decoded JSON, or None if `content` is not JSON."""
     try:
         return json.loads(content)

@@ -16,7 +16,7 @@ from omega.core import files
 TOLERANCE = 0.1  # allowed relative difference in file count and total size
 FILE_COUNT_SLACK = 10  # a difference of up to this many files is always allowed
 MIN_MATCHING = 0.5  # fraction of the sample that must match in mode hot
-QUIESCED_MODES = frozenset({"pause", "stop", "dump"})
+QUIESCED_MODES = frozenset({"pause", "dump"})
 
 
 def with_manifest(manifest: dict[str, Any], root: str, paths: Sequence[str], complete: bool = True) -> list[str]:

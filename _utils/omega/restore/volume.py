@@ -428,10 +428,10 @@ def _restart_container(client: DockerClient, item: Container, name: str) -> None
     """Restart a container, honoring its stop timeout. A container that the user had paused is paused again."""
     if _TASK_LABEL in item.labels:
         # With `restart_policy: on-failure`, swarm does not replace a task that exits with 0, and a worker cannot update
-        # a service. So kill the task, unless it has other data to flush or its label asks for a clean stop.
+        # a service. So kill the task, unless it has other data to flush.
         mounts = client.api.inspect_container(item.id)["Mounts"]
         others = [mount for mount in mounts if mount["RW"] and mount["Type"] != "tmpfs" and mount_name(mount) != name]
-        if others or item.status != "running" or item.labels.get("rpiomega.backup") == "stop":
+        if others or item.status != "running":
             client.api.stop(item.id)
         else:
             client.api.kill(item.id)

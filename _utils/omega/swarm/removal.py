@@ -6,7 +6,6 @@ import functools
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from omega.consul.policies import STOP, STOPPED
 from omega.core import service_data
 from omega.swarm import maintenance, owner
 from omega.swarm.api import MANAGER, WORKER, Change, Engine, Node, SwarmError, demotion_problem
@@ -210,8 +209,6 @@ def _delete_keys(engine: Engine, store: Store, name: str) -> None:
     _end_maintenance(engine, store, name)
     store.client.delete(NODES + name)
     store.client.delete(UNLISTED + name)
-    for key in (STOP + name, f"{STOP}{name}/request", STOPPED + name):
-        store.client.delete(key)
     store.forget_demoted(name)
 
 

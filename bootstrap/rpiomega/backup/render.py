@@ -81,8 +81,7 @@ def summary(job: str, result: dict[str, Any]) -> str:
     added, total = size(_total(groups, "bytes_added")), size(_total(groups, "bytes_total"))
     paused = max((group.get("paused_seconds") or 0 for group in groups), default=0)
     pause = f", longest pause {paused:.1f} s" if paused else ""
-    downtime = "".join(map(_describe_downtime, groups))
-    return f"saved in {seconds:.0f} s: {_describe_count(groups, 'group')}, {added} added of {total}{pause}{downtime}"
+    return f"saved in {seconds:.0f} s: {_describe_count(groups, 'group')}, {added} added of {total}{pause}"
 
 
 def _node_status(backup: BackupState | None) -> dict[str, Any]:
@@ -119,12 +118,7 @@ def _describe_group(group: dict[str, Any]) -> str:
     added, total = size(group.get("bytes_added") or 0), size(group.get("bytes_total") or 0)
     files = count(group.get("files") or 0, "file")
     name = ", ".join([group["name"], *(group.get("volumes") or ())[1:]])  # a group is named after its first volume
-    return f"{name} ({group.get('mode', '')}): {added} added, {total} in {files}{pause}{_describe_downtime(group)}"
-
-
-def _describe_downtime(group: dict[str, Any]) -> str:
-    names = ", ".join(group.get("stopped") or [])
-    return f", {names} stopped for {group.get('stopped_seconds') or 0:.1f} s" if names else ""
+    return f"{name} ({group.get('mode', '')}): {added} added, {total} in {files}{pause}"
 
 
 def _describe_count(items: list[dict[str, Any]], noun: str) -> str:

@@ -69,8 +69,8 @@ class Backup(Section):
     volumes: dict[VolumeName, BackupMode] = Field(
         {},
         description="Backup mode per volume name or bind mount path: `hot` (copy while in use), `pause` (pause its "
-        "containers; the default), `stop` (scale its services to 0), `dump` (run the service's dump "
-        'command) or `"no"`. Overrides the label `rpiomega.backup`.',
+        "containers; the default), `dump` (run the service's dump command) "
+        'or `"no"`. Overrides the label `rpiomega.backup`.',
     )
     immutable: int = Field(
         0,

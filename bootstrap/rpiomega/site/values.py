@@ -244,9 +244,9 @@ VolumeName = _string(
     "use a name from `docker volume ls`, or a path without a trailing slash",
 )
 BackupMode = _string(
-    r"hot|pause|stop|dump|no",
+    r"hot|pause|dump|no",
     "a backup mode",
-    'use hot, pause, stop, dump or "no"',
+    'use hot, pause, dump or "no"',
 )
 # The components . and .. would alias other directories; restic does not expand wildcards in backup paths.
 SavedPath = _string(

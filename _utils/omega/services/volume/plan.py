@@ -10,7 +10,6 @@ from omega.core import constraints, service_data
 from omega.core.constraints import constraints_of
 from omega.core.dockerd import STACK_NAME
 from omega.core.service_data import VOLUME, Data
-from omega.docker import marks
 from omega.services import scheduler
 from omega.services.view import Service, SwarmView
 from omega.swarm import maintenance
@@ -133,8 +132,6 @@ def _stop_problem(service: Service, view: SwarmView, source: Node, on_target: bo
     drained = maintenance.node_ids(view.nodes.values())
     if any(maintenance.is_constraint_for(constraint, drained) for constraint in constraints_of(service.spec)):
         return "its node is in maintenance; run `rpiomega maintenance NODE --end` first"
-    if marks.BACKUP in (service.spec.get("Labels") or {}):
-        return "it is stopped for a backup; wait until the backup has finished"
     if service.update in UPDATING:
         return "it is being updated; wait until the update has finished"
     other_nodes = {task["NodeID"] for task in service.desired_tasks if task.get("NodeID")} - {source.id}

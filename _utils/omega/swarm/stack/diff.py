@@ -29,7 +29,7 @@ _SIGNIFICANT_ZERO = {"ContainerSpec": {"StopGracePeriod", "Init"}, "RestartPolic
 
 def hold_reason(spec: dict[str, Any]) -> str:
     """Return why rpiomega has temporarily scaled a service to 0; "" if it has not."""
-    return next((reason for label, reason in marks.WHY.items() if label in (spec.get("Labels") or {})), "")
+    return "is stopped while its volume moves" if marks.MOVE in (spec.get("Labels") or {}) else ""
 
 
 def _without_temporary_changes(spec: dict[str, Any], scaled: bool, in_maintenance: Collection[str]) -> dict[str, Any]:
@@ -41,7 +41,7 @@ def _without_temporary_changes(spec: dict[str, Any], scaled: bool, in_maintenanc
         if not maintenance.is_constraint_for(constraint, in_maintenance)
     ]
     result = maintenance.with_constraints(spec, kept) if kept != constraints_of(spec) else dict(spec)
-    result["Labels"] = {name: value for name, value in (spec.get("Labels") or {}).items() if name not in marks.WHY}
+    result["Labels"] = {name: value for name, value in (spec.get("Labels") or {}).items() if name != marks.MOVE}
     if scaled:
         result.pop("Mode", None)
     return result
@@ -125,7 +125,7 @@ def service_differences(
     :param networks: {name: ID} of the engine's networks
     :param in_maintenance: NodeIDs of the nodes in maintenance
     """
-    scaled = any(label in (current.get("Labels") or {}) for label in marks.WHY)
+    scaled = bool(hold_reason(current))
     old, new = (
         _compact(_with_defaults(_without_temporary_changes(spec, scaled, in_maintenance), networks))
         for spec in (current, sent)

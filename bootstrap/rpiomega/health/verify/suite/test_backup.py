@@ -56,9 +56,6 @@ def test_backup_timers_follow_the_configured_schedule(host, site, node):
         # testinfra's is_enabled raises for a unit that does not exist.
         enabled = host.run("systemctl is-enabled %s", timer.name).stdout.strip() == "enabled"
         assert enabled == active, f"rpiomega-{name}.timer is {'not ' if active else ''}enabled"
-    manager = "manager" in node["roles"]
-    running = host.service("rpiomega-stopping").is_running
-    assert running == manager, f"rpiomega-stopping.service is {'not ' if manager else ''}active"
     shown = host.check_output("systemctl show --property=TimersCalendar rpiomega-backup.timer")
     assert f"OnCalendar=*-*-* {site['backup']['schedule']}:00 " in shown, f"rpiomega-backup.timer has {shown}"
 
