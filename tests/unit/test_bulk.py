@@ -37,7 +37,7 @@ def test_a_non_utf8_line_is_logged_and_displayed(tmp_path, capsys):
     """Such as an old comment in /etc/hosts, beside which something changes."""
     bulk = Bulk(["a"], tmp_path, 1, report.console())
     bulk.rows["a"].event({**DONE, "diff": ["-# f\udcfcr die K\udcfcche"]})
-    report.write(sys.stdout, report.diffs(bulk))
+    report.write(sys.stdout, bulk.diffs())
     assert "K\\udcfcche" in capsys.readouterr().out
     assert "K\\udcfcche" in bulk.rows["a"].log_file.read_text()
 

@@ -17,7 +17,6 @@ from rpiomega.provision import keys, upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.preflight import Preflight, warn_about_pool
-from rpiomega.remote import report
 from rpiomega.remote.bulk import Log, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase, run_phases
@@ -69,7 +68,7 @@ def bootstrap_phase(session: Session, names: Sequence[str], **options: bool) -> 
     def run() -> None:
         bulk = session.bulk(names)
         Bootstrap(session, Options(**options)).run(bulk)
-        session.say(*report.notes(bulk))
+        session.say(*bulk.notes())
         bulk.check()
 
     return Phase("Bootstrap: hostname, address, boot flags, Salt", run)
@@ -166,7 +165,7 @@ class Apply:
 
     def _send(self) -> None:
         bulk = self.session.run([self.site.master.name], self._update_master, quiet=True)
-        self.session.say(*report.notes(bulk))
+        self.session.say(*bulk.notes())
         bulk.check()
 
     def _update_master(self, row: Row) -> None:

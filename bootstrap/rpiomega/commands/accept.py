@@ -21,7 +21,7 @@ def accept(session: Session, nodes: tuple[str, ...]) -> None:
     """
     bulk = session.bulk(session.select(nodes))
     keys = accept_keys(session, bulk)
-    session.say(*report.notes(bulk))
+    session.say(*bulk.notes())
     report.keys(session.console, keys)
     bulk.check()
     session.say(f"next: rpiomega apply{session.site_option}")

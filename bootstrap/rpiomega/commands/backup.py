@@ -66,7 +66,7 @@ def _run(session: Session, nodes: tuple[str, ...], job: str) -> None:
             session.say(f"{name}: {render.summary(job, result)}")
             if job == "backup":
                 session.say(*(f"  {line}" for line in render.group_lines(result, include_failed=False)))
-        session.say(*report.notes(bulk))
+        session.say(*bulk.notes())
     bulk.check()
 
 

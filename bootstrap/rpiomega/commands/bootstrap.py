@@ -56,8 +56,8 @@ def _print_event(event: dict[str, Any]) -> None:
 
 def _print_result(session: Session, run: Bootstrap, bulk: Bulk) -> None:
     if session.dry_run:
-        session.say(*report.diffs(bulk))
-    session.say(*report.notes(bulk))
+        session.say(*bulk.diffs())
+    session.say(*bulk.notes())
     report.keys(session.console, run.keys)
     if session.as_json:
         for key in run.keys:

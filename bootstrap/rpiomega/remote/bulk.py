@@ -207,6 +207,22 @@ class Bulk:
         """Return the rows of the nodes that failed, were stopped or never started."""
         return [row for row in self.rows.values() if row.state != "done"]
 
+    def notes(self) -> list[str]:
+        """Return one line for each distinct note, with the nodes that it applies to."""
+        nodes_by_note: dict[str, list[str]] = {}
+        for row in self.rows.values():
+            for note in row.notes:
+                nodes_by_note.setdefault(note, []).append(row.name)
+        return [f"note: {note} ({', '.join(names)})" for note, names in nodes_by_note.items()]
+
+    def diffs(self) -> list[str]:
+        """Return the lines of the unified diffs of all nodes."""
+        lines = []
+        for row in self.rows.values():
+            for step, diff in row.diffs.items():
+                lines += [f"--- {row.name}: {step}", *diff]
+        return lines
+
     def check(self) -> None:
         """Raise unless every node succeeded.
 

@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 
-from rpiomega.remote import report
 from rpiomega.remote.bulk import Log, Row
 from rpiomega.remote.session import Session
 
@@ -107,7 +106,7 @@ def _run(session: Session, phase: AnyPhase, heading: str) -> None:
             phase.run()
         else:
             bulk = session.run(_pending_nodes(phase), phase.run, all_at_once=True)
-            session.say(*report.notes(bulk))
+            session.say(*bulk.notes())
             bulk.check()
     except (Exception, KeyboardInterrupt) as error:
         log.write(f"{heading}: {type(error).__name__}: {error}")

@@ -10,16 +10,13 @@ import re
 import sys
 import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import Any, TextIO
 
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from omega.core import rfc3339
-
-if TYPE_CHECKING:
-    from rpiomega.remote.bulk import Bulk
 
 MAX_LINE = 4000  # characters
 
@@ -65,24 +62,6 @@ def keys(out: Console, minion_keys: list[Any]) -> None:
         for fingerprint in key.on_master.values() or ["none"]:
             table.add_row("", "", fingerprint)
     out.print(table)
-
-
-def notes(bulk: Bulk) -> list[str]:
-    """Return one line for each distinct note, with the nodes that it applies to."""
-    nodes_by_note: dict[str, list[str]] = {}
-    for row in bulk.rows.values():
-        for note in row.notes:
-            nodes_by_note.setdefault(note, []).append(row.name)
-    return [f"note: {note} ({', '.join(names)})" for note, names in nodes_by_note.items()]
-
-
-def diffs(bulk: Bulk) -> list[str]:
-    """Return the lines of the unified diffs of all nodes."""
-    lines = []
-    for row in bulk.rows.values():
-        for step, diff in row.diffs.items():
-            lines += [f"--- {row.name}: {step}", *diff]
-    return lines
 
 
 def age(seconds: float) -> str:

@@ -310,7 +310,7 @@ class MasterMove:
     def _bootstrap(self, names: list[str], standby: bool = False) -> None:
         bulk = self.session.bulk(names)
         Bootstrap(self.session, Options(standby=standby)).run(bulk)
-        self.session.say(*report.notes(bulk))
+        self.session.say(*bulk.notes())
         bulk.check()
 
     def _run_as_root(self, name: str, script: str) -> None:
