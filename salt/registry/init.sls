@@ -10,20 +10,6 @@ include:
   - registry.server
   {% endif %}
 
-{% if 'master' not in roles and salt['file.file_exists'](registry.unit) %}
-{#- This node is a former master. Its images are kept until `rpiomega reset`. #}
-registry.server.stopped:
-  service.dead:
-    - names: [rpiomega-registry@pull, rpiomega-registry@push]
-    - enable: False
-
-registry.server.removed:
-  file.absent:
-    - names: [{{ registry.unit }}, {{ registry.config }}]
-    - require:
-      - service: registry.server.stopped
-{% endif %}
-
 {#- Docker reads these files for each request, and trusts the CA only for this address and port. #}
 {% for access, port in registry.ports.items() %}
 registry.ca.{{ access }}:

@@ -67,7 +67,6 @@ COMMANDS = {
     f"restore node {HOSTILE} --yes": TEXT + TYPES,
     "restore cluster --from {lab}/kit.txt --dry-run": ROLES,
     f"replace {HOSTILE} --dry-run": EACH_KIND,
-    f"move-master {MASTER} --yes": ROLES,
     f"reset {HOSTILE} --dry-run": EACH_KIND,
     "reset --all --dry-run": TEXT,
     f"shutdown {HOSTILE} --dry-run": EACH_KIND,

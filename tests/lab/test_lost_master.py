@@ -1,20 +1,20 @@
-"""The master's card is lost, in one way after the other, and the same cluster goes on; at last the master moves.
+"""The master's card is lost, in one way after the other, and the same cluster goes on; at last it is replaced alive.
 
 One lab with the household stack, whose data is on the other nodes (docs/how-to/restore.md).
 """
 
 import json
+import re
+import shlex
 import subprocess
 
 import pytest
-import yaml
 from lab_cluster import Cluster, failed
 
 from rpiomega_lab import household, remote
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
 COPIED = "etc/rpiomega/secrets srv/rpiomega/files"
-OWN = "/srv/rpiomega/files/own.txt"
 SUMS = "sudo sh -c 'cd /etc && sha256sum rpiomega/secrets/consul/ca.pem salt/pki/master/master.pub'"
 CA = "cd /etc/rpiomega/secrets/consul && sha256sum ca.pem ca-key.pem gossip.key management.token"
 
@@ -119,52 +119,34 @@ def test_a_blank_board_and_the_kit_make_the_same_cluster_again(cluster):
     assert_same_cluster(cluster)
 
 
-def give_role(lab, master):
-    """Move the word `master` in the site file, as its owner does."""
-    content = yaml.safe_load(lab.site_file.read_text())
-    for name, node in content["rpiomega"]["nodes"].items():
-        node["roles"] = ["master", "manager"] if name == master else ["manager"]
-    lab.site_file.write_text(yaml.safe_dump(content, sort_keys=False))
+def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster):
+    """By the commands that the refusal names, which are those of the document. The service writes its last line while it stops."""
+    master, archive = cluster.master, cluster.saved + "-retired"
+    image = cluster.on(master, "docker service inspect -f '{{.Spec.TaskTemplate.ContainerSpec.Image}}' household_db")
+    script = "trap 'echo last >> /data/log; exit' INT TERM; echo started >> /data/log; sleep 86400 & wait"
+    options = f"--name writer --constraint node.hostname=={master} --mount source=log,target=/data --entrypoint sh"
+    cluster.on(master, f"docker service create --quiet {options} {image} -c {shlex.quote(script)}", timeout=300)
+    replace = ("replace", master, "--from", archive, *cluster.phrase, *cluster.admin_key, "--yes")
+    cluster.must("backup", "master", archive, *cluster.phrase)
+    done = cluster.rpiomega(*replace)
+    assert done.returncode == 1, done.stderr
+    commands = [text.split() for text in re.findall(r"rpiomega ([^;\n]+)", done.stderr.replace("FILE", archive))]
+    assert [words[0] for words in commands] == ["maintenance", "backup", "backup", "reset", "shutdown"], done.stderr
 
+    answers = {"reset": ["--yes"], "shutdown": ["--yes"]}
+    for words in commands:
+        if words[0] == "shutdown":
+            assert cluster.on(master, "ls -d /etc/salt/pki /etc/rpiomega/secrets/consul 2>/dev/null || true") == ""
+        cluster.must(*words, *(cluster.phrase if archive in words else answers.get(words[0], [])))
+    cluster.new_cards(master)
+    cluster.must(*replace, timeout=2400)
 
-def masters(lab):
-    """The nodes on which a Salt master runs."""
-    states = remote.run_everywhere(lab, "systemctl is-active salt-master || true")
-    return [name for name, state in states.items() if state.strip() == "active"]
-
-
-def test_the_master_moves_also_after_the_workstation_died(cluster):
-    lab = cluster.lab
-    old, new, _ = lab.node_names()
-    cluster.on(old, f"echo mine > {OWN}")
-    done = cluster.rpiomega("move-master", new, "--yes")
-    assert (done.returncode, f"give that role to {new}" in done.stderr) == (2, True), done.stderr
-    give_role(lab, new)
-    done = cluster.rpiomega("bootstrap", timeout=600)
-    assert (done.returncode, f"`rpiomega move-master {new}`" in done.stderr) == (1, True), done.stderr
-    assert "[2/7]" in cluster.must("move-master", new, "--dry-run")
-    assert masters(lab) == [old]
-
-    command = cluster.command("move-master", new, "--yes")
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        for line in process.stdout:
-            print(line, end="")
-            if line.startswith("[2/7]"):
-                process.kill()
-    assert len(masters(lab)) <= 1
-    cluster.must("move-master", new, "--yes")
-    cluster.master = new
-    left = set(cluster.on(old, "ls /etc/rpiomega/backup").split())
-    assert left == {"aws", "password", "repositories.json", "repository", "settings.json"}
-    cluster.must("backup", "init", *cluster.admin_key)
+    log = "cat /var/lib/docker/volumes/log/_data/log"
+    cluster.wait("the service to start again", lambda: cluster.on(master, log).count("started") > 1)
+    assert cluster.on(master, log).split()[:3] == ["started", "last", "started"]
+    assert cluster.on_master(SUMS) == cluster.sums
     cluster.must("backup", "now")
-
-    assert_same_cluster(cluster)
-    assert masters(lab) == [new]
-    assert remote.run(lab, new, SUMS) == cluster.sums
-    assert remote.run(lab, new, f"sudo cat {OWN}").strip() == "mine"
-    left = "sudo sh -c 'ls -d /etc/salt/pki/master /etc/rpiomega/secrets/consul /root/rpiomega-master-until-*'"
-    assert remote.run(lab, old, f"{left} 2>/dev/null || true").strip() == "", "no private key of a master is left"
-    assert "nothing to do" in cluster.must("move-master", new, "--yes")
-    for command in (["check"], ["upgrade", "--dry-run"], ["verify"]):
-        cluster.must(*command)
+    cluster.wait_healthy()
+    assert cluster.swarm_id() == cluster.id
+    household.check(cluster.lab)
+    cluster.assert_converged()

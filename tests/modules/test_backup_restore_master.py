@@ -221,14 +221,14 @@ def test_secrets_of_another_bucket_are_refused(lost):
 
 
 def test_a_newer_master_backup_in_the_repository_of_a_worker_is_ignored(lost, tmp_path):
-    """The worker knows even the recovery phrase, as a former master does."""
+    """The worker knows even the recovery phrase."""
     site_file = lost.board.root / "srv/rpiomega/pillar/site.sls"
     site_file.write_text(backup_master.text(lost.service, names=("pi2", "pi1")))
     forged = lost.save(node="pi2", into="pi2")
     site_file.write_text(lost.site)
     try:
         assert master_archive.load(Session(tmp_path / "site.sls"), lost.kit).site.master.name == "pi1"
-        # A kit from before `move-master`: the owner's site file names the new master.
+        # The owner's site file takes precedence over the kit.
         (tmp_path / "site.sls").write_text(backup_master.text(lost.service, names=("pi2", "pi1")))
         assert master_archive.load(Session(tmp_path / "site.sls"), lost.kit).site.master.name == "pi2"
     finally:

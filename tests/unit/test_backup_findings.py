@@ -136,7 +136,7 @@ def test_overdue_retention_is_a_finding_for_the_master(board):
     one = found(board, "m", retention=retention)["backup-forget"]
     assert "w: snapshot 1f is of 2031" in one.message
     assert one.hint == "set the clock"
-    assert "backup-forget" not in found(board, "w", retention=retention), "a former master keeps its file"
+    assert "backup-forget" not in found(board, "w", retention=retention), "only the master removes snapshots"
 
 
 def test_a_running_first_backup_is_not_an_error(board):

@@ -88,7 +88,7 @@ def test_selection_puts_the_master_first_and_refuses_ambiguous_patterns(session)
 
 
 def test_the_session_closes_its_connections(session, tmp_path):
-    with session.fork() as other:
-        folder = tmp_path / other.pool.folder
+    with session:
+        folder = tmp_path / session.pool.folder
         assert folder.exists()
     assert not folder.exists()

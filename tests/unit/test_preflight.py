@@ -110,10 +110,10 @@ def test_a_worker_cannot_have_an_unchanged_site_file_refused(lie):
     assert "master role" not in found["pi-2"].error.hint
 
 
-def test_moved_master_role_suggests_move_master():
+def test_moved_master_role_does_not_suggest_a_new_master():
     loaded, found = site(described(master="pi-2")), boards(pi_2={"master": PLACES["pi-1"]})
     ((error, _),) = refusals(loaded, {"pi-2": found["pi-2"]}).values()
-    assert "another master" in error.message and "rpiomega move-master pi-2" in error.hint
+    assert "another master" in error.message and "rpiomega replace" in error.hint
     assert "--new-master" not in error.hint
 
 

@@ -4,6 +4,7 @@ import contextlib
 import fcntl
 import json
 import types
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -93,6 +94,17 @@ def test_only_a_recent_marker_for_this_node_resumes_a_replacement(marker):
 )
 def test_a_board_that_is_not_blank_is_refused(membership, kind):
     assert refusal(**membership).kind == kind
+
+
+def test_a_running_master_is_refused_with_the_documented_commands():
+    backed_up = site(backup={"bucket": "pi-backups"})
+    with pytest.raises(Refused) as caught:
+        board.require_blank(backed_up, "m", Membership(start=[], node="m", cluster="omega"))
+    document = (Path(__file__).parents[2] / "docs/how-to/restore.md").read_text()
+    block = document.partition("### Replace a running master")[2].split("```")[1]
+    block = block.replace("rpiomega-master", "m").replace("master.tar.age", "FILE")
+    commands = [line.partition("#")[0].strip() for line in block.splitlines()[1:]]
+    assert (caught.value.kind, caught.value.hint.rpartition(": ")[2].split("; ")) == ("alive", commands)
 
 
 def test_the_new_boards_own_address_is_checked_and_stays_out_of_the_site():

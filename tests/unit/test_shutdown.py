@@ -58,7 +58,7 @@ def test_without_a_terminal_no_node_is_contacted(site_file, arguments, monkeypat
 
 def test_the_master_cannot_be_removed(site_file):
     done = CliRunner().invoke(cli.main, ["remove", "--site", str(site_file), "m"])
-    assert (done.exit_code, "rpiomega move-master NODE" in done.output) == (2, True)
+    assert (done.exit_code, "rpiomega replace m" in done.output) == (2, True)
 
 
 class Board:

@@ -90,18 +90,6 @@ def test_arguments_arrive_unchanged_also_through_sudo(sshd, pool, word):
     assert done.stdout.decode() == f"{word}|end|"
 
 
-def test_pipe_to_streams_between_machines(sshd, pool, tmp_path):
-    sshd.start()
-    one = other = pool(sshd.settings()).remote([HERE])
-    one.connect(0)
-    one.pipe_to("head -c 3000000 /dev/zero", other, f"cat > {tmp_path}/there")
-    assert (tmp_path / "there").stat().st_size == 3000000
-    with pytest.raises(SshError, match="no such thing"):
-        one.pipe_to("echo no such thing >&2; false", other, "cat")
-    with pytest.raises(SshError, match="No room"):
-        one.pipe_to("head -c 3000000 /dev/zero", other, "echo No room >&2; false")
-
-
 def test_a_board_that_still_boots_is_waited_for(sshd, pool):
     said = []
 

@@ -423,11 +423,11 @@ def test_a_stopped_minion_and_a_failed_agent_are_reported(site, facts):
     assert set(findings) == {("m", "salt-master"), ("w", "salt-minion"), ("w", "consul")}
 
 
-def test_a_master_role_moved_in_the_site_file_suggests_move_master(site, facts):
+def test_a_master_role_moved_in_the_site_file_is_to_be_given_back(site, facts):
     facts["m"]["services"]["salt-master"] = False
     facts["a"]["services"]["salt-master"] = True
     _, findings = evaluate_facts(site, facts)
-    assert findings["m", "salt-master"].hint.startswith("rpiomega move-master m")
+    assert findings["m", "salt-master"].hint.startswith("give the role master back to a")
 
 
 def test_unreachable_nodes_cause_no_further_findings(site):

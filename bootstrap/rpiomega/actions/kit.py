@@ -49,7 +49,7 @@ def check(session: Session, kit: dict[str, Any]) -> None:
     """Open every repository with the kit alone, then record the check on the master if it is reachable.
 
     :raises ChecksFailed: a repository did not open
-    :raises Refused: ``stale``: the master has moved, or has a newer key, phrase or list of nodes
+    :raises Refused: ``stale``: the master has a newer key, phrase or list of nodes
     """
     repositories, failed = Repositories(kit, restic_program.path(session.say)), False
     session.say(f"opening {len(kit['nodes'])} repositories with {repositories.restic}")

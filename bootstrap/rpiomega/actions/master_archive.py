@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 from rpiomega.backup import restic_program, site_files
@@ -82,11 +81,6 @@ def load(session: Session, source: Source, passphrase_file: Path | None = None, 
     newest = snapshot.find(repositories, site.master.name if site else source["master"], at)
     archive = snapshot.read(repositories, newest)
     session.say(f"{newest}: {archive.describe()}")
-    if not site and (at or time.time()) - newest.time > archive.site.backup.max_age * 3600:
-        session.warn(
-            f"warning: this backup is old. If the master has moved from {newest.node} since the kit was written, use a "
-            "newer kit; or name the new master in the kit's line `master:`, and delete the line `check:`"
-        )
 
     def read_copy(key: str, name: str) -> bytes:
         if key.startswith(site_files.CONSUL_IMAGE):  # too large for an archive

@@ -66,7 +66,7 @@ def reset(session: Session, request: ResetRequest) -> None:
     action = Reset(session, request)
     master = session.site.master.name
     if master in request.names and not (action.whole_cluster or request.force):
-        hint = "run `rpiomega move-master NODE` first, or `rpiomega reset --all`; add --force if the others are lost"
+        hint = "run `rpiomega reset --all`; add --force if the others are lost, or if you are replacing the master"
         raise Refused("master", f"{master} is the master of the other nodes", hint)
     if not run_phases(session, action.phases(), confirm=True):
         return

@@ -122,7 +122,7 @@ def list_(session: Session, nodes: tuple[str, ...], volume: str) -> None:
 def init(session: Session, admin_key: Callable[..., AdminKey], **flags: bool) -> None:
     """Create the bucket and its keys at Backblaze B2, and copy the keys to the master.
 
-    Also revokes the keys of removed nodes, and the keys that a replaced board or a former manager or master knows. The
+    Also revokes the keys of removed nodes, and the keys that a replaced board or a former manager knows. The
     command is idempotent. Run it again after an interruption, and after adding a node to the site file.
     """
     session.require_backups()

@@ -59,7 +59,6 @@ SECTIONS = {
         "cloud": "Add AWS and Google Cloud instances as workers, and delete them.",
         "replace": "Replace a dead node with a blank board.",
         "remove": "Remove a node from the cluster.",
-        "move-master": "Move the Salt master to another node.",
         "reset": "Remove rpiomega from a node or from the whole cluster.",
         "shutdown": "Power off the cluster or some of its nodes.",
     },

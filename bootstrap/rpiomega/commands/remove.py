@@ -60,7 +60,7 @@ def _validate(session: Session, name: str, compromised: bool) -> None:
     if not re.fullmatch(Name.__metadata__[0].func.pattern, name):
         raise BadInput(f"{name} is not a valid node name", "`rpiomega status` lists the nodes")
     if name == session.site.master.name:
-        hint = "first run `rpiomega move-master NODE`; if its card died, see docs/how-to/restore.md"
+        hint = f"the role stays with its node; to change the board: rpiomega replace {name} --from FILE"
         if compromised:
             hint = f"connect a blank board, and run `rpiomega replace {name} --from FILE --compromised`; see {GUIDE}"
         raise BadInput(f"{name} is the master", hint)

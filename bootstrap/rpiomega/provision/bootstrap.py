@@ -46,7 +46,6 @@ class Options:
     new_master: bool = False
     renew_identity: bool = False
     reboot: bool = False
-    standby: bool = False  # install the master, the only node of the run, and do not start it
     new_instances: bool = False  # blank cloud nodes are expected: `rpiomega cloud up` has authenticated them
 
 
@@ -139,8 +138,6 @@ class Bootstrap:
         inventory = outcomes[ReadInventory].result
         if is_master:
             fingerprint = self._install_master(remote, row, inventory)
-            if self.options.standby:
-                return
             self.master_fingerprint.set_result(fingerprint)
         else:
             self._run_steps(remote, row, self._salt(remote, row, inventory.salt, is_master=False))
@@ -152,13 +149,10 @@ class Bootstrap:
             self.fingerprints[row.name] = self._run_steps(remote, row, [minion])[Minion].result
 
     def _install_master(self, remote: Remote, row: Row, inventory: Inventory) -> str:
-        """Install Salt, the formula and the site file, and start the master; return its fingerprint, "" in standby."""
+        """Install Salt, the formula and the site file, and start the master; return its fingerprint."""
         # Salt comes first: other nodes wait for its build, and the user of its packages must read the site file.
         steps = self._salt(remote, row, inventory.salt, is_master=True)
         steps += upload.content_steps(self.session, remote, row, inventory)
-        if self.options.standby:
-            self._run_steps(remote, row, steps)
-            return ""
         return self._run_steps(remote, row, [*steps, upload.master_step(self.site, inventory)])[Master].result
 
     def _prepare(self, node: Node, name: str, identity: Identity) -> str:

@@ -30,6 +30,7 @@ from rpiomega.site.document import settings
 # Seconds that the other nodes wait for an unreachable board. They always wait for the master.
 PROBE_TIMEOUT = 20.0
 STEP = "site"
+MOVED_ROLE_HINT = "give the role master back to its node; `rpiomega replace` moves that node to another board"
 
 
 class Conflict(NamedTuple):
@@ -148,9 +149,7 @@ def refusals(
     for name, data in found.items():
         if name in unchanged and data.site and not new_master:
             cause = f"{name} claims to be a Salt master, but {site.master.name} is the master of this cluster"
-            hint = (
-                "finish an interrupted `rpiomega move-master`; otherwise the node may be compromised: docs/security.md"
-            )
+            hint = "the node may be compromised: docs/security.md"
             refuse(name, cause, hint, site_wide=False)
         for cause, hint in _served(site, name, data, new_master, set(leaving)):
             refuse(name, cause, hint)
@@ -167,8 +166,7 @@ def refusals(
             cause = f"this minion belongs to another master (key {data.cached_master}, ours is {ours})"
             hint = "to move it to this master, run the bootstrap with --new-master"
             if not fingerprint and _moved(site, data):
-                new = site.master.name
-                hint = f"`rpiomega move-master {new}` makes {new} the master; else give that role to the old one again"
+                hint = MOVED_ROLE_HINT
             refuse(name, cause, hint, site_wide=name == site.master.name)
         for cause, hint in firewall.conflicts(site, name, data):
             refuse(name, cause, hint, site_wide=name == site.master.name)
@@ -208,8 +206,7 @@ def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: 
         return
     if name != site.master.name:
         if not new_master:
-            hint = f"run `rpiomega move-master {site.master.name}`, unless {name} has never been the master"
-            hint += " (then it may be compromised: docs/security.md)"
+            hint = f"{MOVED_ROLE_HINT}. If {name} has never been the master, it may be compromised: docs/security.md"
             yield f"{name} is the master of this cluster, but the site file gives that role to {site.master.name}", hint
         return
     for removed, entry in nodes.items() if isinstance(nodes, dict) else ():

@@ -59,15 +59,6 @@ class Session:
         if "pool" in vars(self):
             self.pool.close()
 
-    def fork(self) -> Session:
-        """Return a session with the same options and site, and its own connections.
-
-        An interrupted session opens no more connections, so a rollback needs a fork.
-        """
-        other = dataclasses.replace(self)
-        other.site = self.site
-        return other
-
     # -- the site ------------------------------------------------------------------------------------------
 
     @cached_property

@@ -335,19 +335,6 @@ class Remote:
         with target.open("wb") as stream:
             self._copied(self._start(self.argv(shell("sh", "-c", script))), source, timeout, stream)
 
-    def pipe_to(self, script: str, other: Remote, into: str, timeout: float = 1800) -> None:
-        """Run `script` on this board and pipe its output into the script `into` on `other`.
-
-        The data goes through the workstation, and is not stored there.
-        """
-        source = self._start(self.argv(shell("sh", "-c", script)))
-        sink = other._start(other.argv(shell("sh", "-c", into)), stdin=source.stdout)
-        assert source.stdout
-        source.stdout.close()  # only `sink` reads it now: if that ends, so does `source`
-        source.stdout = None
-        other._copied(sink, f"the data from {self.at}", timeout)
-        self._copied(source, f"the data for {other.at}", timeout)
-
     def _copied(
         self, process: subprocess.Popen[bytes], name: str, timeout: float, target: IO[bytes] | None = None
     ) -> None:

@@ -22,7 +22,7 @@ _IMAGE = re.compile(rf"(?P<registry>[\d.]+:{PORT})/(?P<repository>[^:]+):(?P<tag
 
 
 def with_current_registry(compose: dict[str, Any], site: dict[str, Any]) -> dict[str, Any]:
-    """Return a Compose file whose built images have the master's address, which `move-master` changes."""
+    """Return a Compose file whose built images have the master's current address."""
     compose, master = copy.deepcopy(compose), site_nodes.master(site)
     for service, image in _images(compose):
         if master:

@@ -56,7 +56,7 @@ def probe(session: Session, name: str) -> NewBoard:
     """
     site, pool = session.site, session.pool
     file = Path(pool.folder, "new-board")
-    with Pool(dataclasses.replace(pool.settings, known_hosts=file), pool.warn) as untrusted:
+    with Pool(dataclasses.replace(pool.settings, known_hosts=file)) as untrusted:
         remote = reach.board(untrusted, site, site.nodes[name], any_mark=True)
         try:
             remote.connect(session.wait)
@@ -95,9 +95,21 @@ def require_blank(site: Site, name: str, membership: Membership) -> None:
         return
     if Mark(membership.node, membership.cluster, membership.master).of(site, name):
         hint = f"switch it off and connect the new board, or add --host ADDRESS; to repair it: rpiomega doctor {name}"
+        if name == site.master.name:
+            unsaved = "" if site.backup.bucket else "the site has no backups, so move its data to other nodes, then "
+            hint = f"{unsaved}retire it with these commands, and take its card out: {'; '.join(retirement(site))}"
         raise Refused("alive", f"{name} is still running", hint)
     hint = "write a new system to its card, or give the address of the blank board with --host"
     raise Refused("not_blank", f"the new board is not blank: it is {use}", hint)
+
+
+def retirement(site: Site) -> list[str]:
+    """Return the commands that stop a running master's services, save its data and secrets, and switch it off."""
+    name = site.master.name
+    commands = [f"rpiomega maintenance {name} --stop"] if site.swarm.enabled else []
+    if site.backup.bucket:
+        commands.append(f"rpiomega backup now {name}")
+    return [*commands, "rpiomega backup master FILE", f"rpiomega reset {name} --force", f"rpiomega shutdown {name}"]
 
 
 def _current_use(membership: Membership) -> str:

@@ -109,7 +109,8 @@ def _validate(site: Site, request: ReplaceRequest) -> None:
     if problem := unknown_node(site, [name]):
         raise BadInput(problem)
     if name == site.master.name and not has_source:
-        hint = "add --from FILE, with its archive or the recovery kit; if you have neither, see docs/how-to/restore.md"
+        hint = "add --from FILE: the recovery kit, or the archive that `rpiomega backup master FILE` saves while the "
+        hint += "master runs; if you have neither, see docs/how-to/restore.md"
         raise BadInput(f"{name} is the master", hint)
     if name != site.master.name and has_source:
         raise BadInput(f"{name} is not the master", "omit --from")

@@ -20,12 +20,6 @@ READ_ATTEMPTS = 3
 TAR_FILE_CHANGED = 1  # exit code of GNU tar if a file changed while it was read (tar(1), RETURN VALUE)
 
 
-def select_existing(*paths: str) -> str:
-    """Return shell commands that set ``"$@"`` to the paths that exist, as arguments for ``tar -c``."""
-    existing = f'set --; for path in {shell(*paths)}; do [ ! -e "$path" ] || set -- "$@" "$path"; done'
-    return f"{existing}; [ $# != 0 ] || set -- --files-from=/dev/null"  # tar refuses an empty list
-
-
 def read(remote: Remote, site: Site) -> MasterArchive:
     """Return the archive of a site's running master. Nothing is written to a disk.
 
@@ -35,7 +29,9 @@ def read(remote: Remote, site: Site) -> MasterArchive:
     name, created = site.master.name, time.time()
     large_files = f"find {layout.STACK_FILES} -type f -size +{MAX_STACK_FILE}c 2>/dev/null"
     tar = 'tar --anchored --no-wildcards --exclude-from=- --hard-dereference -cf - "$@"'
-    script = f"{select_existing(*FOLDERS)}; {large_files} | {tar}"
+    existing = f'set --; for path in {shell(*FOLDERS)}; do [ ! -e "$path" ] || set -- "$@" "$path"; done'
+    or_nothing = "[ $# != 0 ] || set -- --files-from=/dev/null"  # tar refuses an empty list
+    script = f"{existing}; {or_nothing}; {large_files} | {tar}"
     for _ in range(READ_ATTEMPTS):
         process = remote.run(remote.as_root(script), timeout=READ_TIMEOUT)
         if process.returncode != TAR_FILE_CHANGED:

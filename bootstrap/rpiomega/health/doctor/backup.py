@@ -46,7 +46,7 @@ def check(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]
     yield from _skipped(name, facts)
     yield from _last_drill(name, facts, site)
     yield from _recovery_kit(name, facts)
-    if name == site.master.name:  # a former master still has the result of its last run
+    if name == site.master.name:
         yield from _retention(name, facts)
         yield from _exposed_keys(name, facts)
 

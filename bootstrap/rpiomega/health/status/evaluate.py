@@ -293,7 +293,7 @@ def _salt_services(cluster: ClusterView, name: str) -> Iterator[Finding]:
         running_on = next((node for node, facts in cluster.facts.items() if facts.services.get(unit)), "")
         if unit == "salt-master" and running_on and not cluster.facts[name].site:
             message = f"the site file makes this node the master, but salt-master runs on {running_on}"
-            hint = f"rpiomega move-master {name}, or give the role master back to {running_on}"
+            hint = f"give the role master back to {running_on}; `rpiomega replace` moves that node to another board"
         yield Finding(name, unit, "error", message, hint)
 
 

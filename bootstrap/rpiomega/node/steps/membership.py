@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import os
 from dataclasses import dataclass, field
-from typing import Annotated, Any
+from typing import Annotated
 
 from omega.core import layout
 from omega.core.schema import Matches
@@ -17,14 +16,6 @@ from rpiomega.node.step import Step
 from rpiomega.node.steps.machineid import in_swarm
 
 ACCEPTED = "/etc/salt/pki/master/minions"
-# `rpiomega move-master` writes these files and removes them at its end: TAKEOVER on the new master, HELD on both nodes,
-# so that a Salt master runs only where that command starts it.
-TAKEOVER = "/etc/rpiomega/takeover.json"
-HELD = "/etc/systemd/system/salt-master.service.d/rpiomega-move.conf"
-# On the old master, from the start of a move to its end: the name of the new master.
-SUCCESSOR = "/etc/rpiomega/successor"
-# Folder with the files of a former master, until the new one works.
-KEPT = "/root/rpiomega-master-until-{}"
 
 
 @dataclass(frozen=True)
@@ -38,10 +29,6 @@ class Membership:
     unknown; `ssh`: client address, client port, server address and server port of the workstation's connection, [] if
     unknown; `source`: the address from which it connects to `ReadMembership.peer`, "" if unknown; `memory_mb`: MiB, 0
     if unknown.
-
-    While the master moves to another node: `takeover`: {} unless this board becomes the master (``from``: the former
-    one; ``stage``: begun, copied, done); `held`: only `rpiomega move-master` can start a Salt master there; `kept`: the
-    board still has the files of a former master, set aside; `successor`: the node that this master hands over to.
     """
 
     start: list[str]
@@ -53,10 +40,6 @@ class Membership:
     master_finger: str = ""
     site: str = ""
     accepted: list[str] = field(default_factory=list)
-    takeover: dict[str, Any] = field(default_factory=dict)
-    held: bool = False
-    kept: bool = False
-    successor: str = ""
     architecture: str = ""
     ssh: list[Annotated[str, Matches(r"[\w.:%-]{1,64}")]] = field(default_factory=list)
     source: str = ""
@@ -91,10 +74,6 @@ class ReadMembership(Step[Membership]):
             cached_master=saltkeys.fingerprint(self.board.read(saltkeys.CACHED_MASTER)),
             master_finger=saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)),
             site=served_site(self.board),
-            takeover=_mapping(self.board.read(TAKEOVER)),
-            held=self.board.exists(HELD),
-            kept=bool(self.board.glob(KEPT.format("*"))),
-            successor=(self.board.read(SUCCESSOR) or "").strip(),
             accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
             architecture=self.board.architecture(),
             ssh=links.ssh_connection(),
@@ -108,11 +87,3 @@ class ReadMembership(Step[Membership]):
         addresses = sorted(item["address"] for item in identity.addresses(self.board))
         boot = (self.board.read("/proc/sys/kernel/random/boot_id") or "").strip()
         return [boot, process[19] if len(process) > 19 else "", *addresses]
-
-
-def _mapping(text: str | None) -> dict[str, Any]:
-    try:
-        found = json.loads(text or "{}")
-    except ValueError:
-        found = None
-    return found if isinstance(found, dict) else {"stage": "begun"}  # damaged by a power cut

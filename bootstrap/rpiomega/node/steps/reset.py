@@ -33,7 +33,6 @@ DATA = {
     f"{layout.SECRETS}/b2": "B2 application keys",
     layout.CONSUL_SNAPSHOTS: "Consul snapshots",
     "/var/lib/rpiomega/prometheus": "the history of the metrics",
-    "/root/rpiomega-master-until-*": "secrets of a former master",
     "/root/rpiomega-before-restore-*": "files that a restore has replaced",
 }
 # The directories that the daemons create in their roots. A root may be a disk that has other files, too.

@@ -1,1 +1,0 @@
-"""`rpiomega move-master`: another node of the cluster becomes the Salt master, with the same key and secrets."""
