@@ -120,7 +120,7 @@ def test_a_blank_board_and_the_kit_make_the_same_cluster_again(cluster):
 
 
 def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster):
-    """By the commands that the refusal names, which are those of the document. The service writes its last line while it stops."""
+    """By the commands that the refusal names. The service writes its last line while it stops."""
     master, archive = cluster.master, cluster.saved + "-retired"
     image = cluster.on(master, "docker service inspect -f '{{.Spec.TaskTemplate.ContainerSpec.Image}}' household_db")
     script = "trap 'echo last >> /data/log; exit' INT TERM; echo started >> /data/log; sleep 86400 & wait"
@@ -130,7 +130,7 @@ def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster
     cluster.must("backup", "master", archive, *cluster.phrase)
     done = cluster.rpiomega(*replace)
     assert done.returncode == 1, done.stderr
-    commands = [text.split() for text in re.findall(r"rpiomega ([^;\n]+)", done.stderr.replace("FILE", archive))]
+    commands = [text.split() for text in re.findall(r"rpiomega ([^&\n]+)", done.stderr.replace("FILE", archive))]
     assert [words[0] for words in commands] == ["maintenance", "backup", "backup", "reset", "shutdown"], done.stderr
 
     answers = {"reset": ["--yes"], "shutdown": ["--yes"]}

@@ -104,7 +104,7 @@ def test_a_running_master_is_refused_with_the_documented_commands():
     block = document.partition("### Replace a running master")[2].split("```")[1]
     block = block.replace("rpiomega-master", "m").replace("master.tar.age", "FILE")
     commands = [line.partition("#")[0].strip() for line in block.splitlines()[1:]]
-    assert (caught.value.kind, caught.value.hint.rpartition(": ")[2].split("; ")) == ("alive", commands)
+    assert (caught.value.kind, caught.value.hint.rpartition(": ")[2].split(" && ")) == ("alive", commands)
 
 
 def test_the_new_boards_own_address_is_checked_and_stays_out_of_the_site():
