@@ -98,7 +98,7 @@ def new_swarm(at=None, dry_run=False, force=False):
     engine, store, managers = _swarm_context()
     store.client = _management_client()
     options = RestoreOptions(at, bool(dry_run), bool(force))
-    stacks = salt_pillar.stack_names(__pillar__)
+    stacks = salt_pillar.stack_records(__pillar__)
     return recovery_swarm.discard(
         restic.node_repository(), engine, store, managers, stacks, options, settings.BackupDirs()
     )

@@ -34,7 +34,7 @@ def deploy_stack(name, record, test=False):
     :param test: only return the changes
     :return: dict: changes (as for the state `swarm.stack`), warnings, and unless `test` services ({service: {nodes,
         hosts, ports}}). After a failure: error, logs ({service: lines}), and outcome (of the rollback)
-    :raises CommandExecutionError: the site file has this stack; the engine or Consul is unreachable
+    :raises CommandExecutionError: the engine or Consul is unreachable
 
     CLI Example:
 

@@ -159,7 +159,7 @@ def end_maintenance():
         restart_abandoned(engine, store)
         if engine.local().control:
             pinning.confirm(engine, store, pinning.Peers.of_minion(globals(), store))
-            for stack in sorted({*salt_pillar.stack_names(__pillar__), *deployed.names(store)}):
+            for stack in sorted({*salt_pillar.stack_records(__pillar__), *deployed.names(store)}):
                 restart_stopped(engine, stack, SERVER_LIFETIME)
     finally:  # a service that cannot be restarted must not keep a node in maintenance
         ended = swarm_maintenance.end_due(engine, store)
@@ -184,7 +184,7 @@ def _needs_reconciling(engine, store):
 
 def _volume_move(volumes, source, target):
     names = [str(name) for name in (volumes if isinstance(volumes, list) else [volumes])]
-    return VolumeMove(_engine(), _store(), names, source, target, salt_pillar.stack_names(__pillar__))
+    return VolumeMove(_engine(), _store(), names, source, target, salt_pillar.stack_records(__pillar__))
 
 
 @execution.errors_of_node

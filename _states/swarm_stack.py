@@ -107,7 +107,7 @@ def stack_absent(name, timeout=300):
 def _refuse_deployed(name):
     """Raise SwarmError if `rpiomega deploy` owns a stack."""
     if name in salt_pillar.stack_records(__pillar__):
-        hint = f"remove it from `swarm.stacks` and apply; to hand it to the site file, then run `rpiomega rm {name}`"
+        hint = f"use another name in the SLS file, or first run `rpiomega rm {name}`"
         raise SwarmError("refused", f"stack {name} belongs to `rpiomega deploy`", hint)
 
 

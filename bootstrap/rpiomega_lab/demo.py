@@ -78,9 +78,8 @@ def run_cloud(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
         entries = cloud_nodes()
         sitefile.update(lab, {"nodes": entries})
         _rpiomega(lab, "cloud up", 3000, log)
-    with phases.phase("rpiomega apply (deploys examples/everywhere)"):
-        everywhere.add(lab)
-        _rpiomega(lab, "apply", APPLY_TIMEOUT, log)
+    with phases.phase("rpiomega deploy examples/everywhere/compose.yml"):
+        _rpiomega(lab, shlex.join(["deploy", str(everywhere.COMPOSE_FILE)]), APPLY_TIMEOUT, log)
     names = [*lab.node_names(), *entries]
     with phases.phase("Send requests over the overlay network"):
         for node in names:

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Collection
 from pathlib import Path
 
 from omega.core.polling import NotYet, until
-from rpiomega_lab import engine, sitefile
+from rpiomega_lab import engine
 from rpiomega_lab.cloud import instances
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
 STACK = "everywhere"
 SERVICE = f"{STACK}_web"
-EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / STACK
+COMPOSE_FILE = Path(__file__).resolve().parents[2] / "examples" / STACK / "compose.yml"
 # Runs in a task, and prints the response of each task that is reachable.
 _REQUESTS = """
 import contextlib, socket, urllib.request
@@ -22,12 +21,6 @@ for address in socket.gethostbyname_ex("web")[2]:
     with contextlib.suppress(OSError):
         print(urllib.request.urlopen(f"http://{address}:8000/", timeout=5).read().decode())
 """
-
-
-def add(lab: Lab) -> None:
-    """Add the stack to the lab's site file, and copy its compose file. `rpiomega apply` then deploys the stack."""
-    shutil.copytree(EXAMPLE, lab.site_file.parent / "files" / STACK, dirs_exist_ok=True)
-    sitefile.update(lab, {"swarm": {"stacks": {STACK: {"compose": f"{STACK}/compose.yml"}}}})
 
 
 def task(lab: Lab, node: str) -> str:

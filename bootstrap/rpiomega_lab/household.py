@@ -12,7 +12,7 @@ from typing import Any
 import yaml
 
 from omega.core.polling import PAUSE, NotYet, until
-from rpiomega_lab import ingress, remote, sitefile
+from rpiomega_lab import ingress, remote
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
@@ -30,24 +30,10 @@ class _RequestFailed(LabError):
     """An HTTP request has failed."""
 
 
-def add(lab: Lab, manager: str | None = None) -> None:
-    """Add the stack to the lab's site file, copy its files beside the site file, and create its secret in the swarm.
-
-    The swarm must exist. `rpiomega apply` then deploys the stack.
-
-    :param manager: the node that creates the secret, if the master is not a manager
-    """
-    compose, *overrides = [f"{STACK}/{path.name}" for path in prepare(lab, manager)]
-    stack: dict[str, Any] = {"compose": compose}
-    if overrides:
-        stack["overrides"] = overrides
-    sitefile.update(lab, {"swarm": {"stacks": {STACK: stack}}})
-
-
 def prepare(lab: Lab, manager: str | None = None) -> list[Path]:
     """Copy the stack's files beside the site file, and create its secret; return the files for `rpiomega deploy`.
 
-    :param manager: as for `add`
+    :param manager: the node that creates the secret, if the master is not a manager
     """
     master, folder = lab.node_names()[0], lab.site_file.parent / "files" / STACK
     files = {name: (EXAMPLE / name).read_text() for name in ("compose.yml", "app.py")}

@@ -1,10 +1,8 @@
 # One task on each node, at home and in the cloud. Each answers HTTP with its node's name, on an overlay network.
 #
-#   on the workstation: cp -r examples/everywhere pillar/files/    (after mkdir -p pillar/files)
-#   in the site file:   swarm: {stacks: {everywhere: {compose: everywhere/compose.yml}}}
-#   then:               rpiomega apply; in any task, the name `web` resolves to all tasks, which listen on port 8000
-version: "3.8"
-
+#   rpiomega deploy examples/everywhere/compose.yml
+#
+# In any task, the name `web` resolves to all tasks, which listen on port 8000.
 services:
   web:
     image: python:3-slim

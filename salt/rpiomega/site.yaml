@@ -99,7 +99,6 @@ site:
       election_tick: null
       dispatcher_heartbeat: null
       cert_expiry: null
-    stacks: {}
     labels: merge
   ingress:
     address: ''

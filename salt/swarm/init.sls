@@ -87,25 +87,8 @@ swarm.maintenance:
   schedule.absent:
     - name: rpiomega-maintenance
 {%- endif %}
-{% for name, stack in swarm.stacks.items() if 'manager' in roles %}
-swarm.stack.{{ name }}:
-  {% if stack.get('state') == 'absent' %}
-  swarm.stack_absent:
-    - name: {{ name | json }}
-    - timeout: {{ stack.get('timeout', 300) }}
-  {% else %}
-  swarm.stack:
-    - name: {{ name | json }}
-    - compose: {{ ([stack.compose] + stack.get('overrides', [])) | json }}
-    {%- for key in ['env', 'prune', 'resolve_image', 'with_registry_auth', 'wait', 'timeout'] if key in stack %}
-    - {{ key }}: {{ stack[key] | json }}
-    {%- endfor %}
-  {% endif %}
-    - require:
-      - swarm: swarm.cluster
-{% endfor %}
 {#- The stacks of `rpiomega deploy`. Their records contain secrets, so the state reads them from the pillar itself. #}
-{% for name in pillar.get('rpiomega_secrets', {}).get('stacks', {}) if 'manager' in roles and name not in swarm.stacks %}
+{% for name in pillar.get('rpiomega_secrets', {}).get('stacks', {}) if 'manager' in roles %}
 swarm.stack.{{ name }}:
   swarm.stack:
     - name: {{ name | json }}

@@ -44,8 +44,7 @@ def cloud(meter: Meter, section: Section) -> None:
     sitefile.update(lab, {"nodes": {name: entry}})
     section.record("cloud up", meter.measure(lambda: meter.rpiomega("cloud", "up", **environment)))
     section.data["tunnel"] = results = {"idle memory": _memory(meter)}
-    everywhere.add(lab)
-    meter.rpiomega("apply", **environment)
+    meter.rpiomega("deploy", str(everywhere.COMPOSE_FILE), **environment)
     everyone = [*lab.node_names(), name]
     everywhere.check(lab, meter.master, everyone)
 

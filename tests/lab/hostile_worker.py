@@ -58,7 +58,6 @@ FORGED_FILES = {
     "/etc/salt/pki/master/master.pem": "forged\n",
     "/etc/salt/pki/master/master.pub": "forged\n",
     f"/etc/rpiomega/secrets/{MARKER}": "forged\n",
-    f"/srv/rpiomega/files/{MARKER}": "forged\n",
     "/srv/rpiomega/pillar/site.sls": (
         "rpiomega:\n  cluster: hostile\n  nodes: {NAME: {address: 192.0.2.1, roles: [master, manager]}}\n"
         f"  formula: {{remote: 'https://example.org/{MARKER}.git'}}\n"

@@ -108,11 +108,9 @@ class Cluster:
         return self
 
     def deploy(self, manager=None):
-        """Deploy the household stack and check it; return the output of `rpiomega apply`."""
-        household.add(self.lab, manager)
-        output = self.must("apply")
+        """Deploy the household stack and check it. `manager`: as for `household.prepare`."""
+        self.must("deploy", *map(str, household.prepare(self.lab, manager)))
         household.check(self.lab)
-        return output
 
     def running(self, service, nodes=None):
         """Return those of `nodes`, by default of all, whose own engine runs a service of the household stack."""

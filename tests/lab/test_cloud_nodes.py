@@ -103,8 +103,7 @@ def test_b8_an_interrupted_run_is_resumed_with_the_same_instances(cluster, docke
 
 
 def test_b1_only_the_service_that_asks_runs_remotely_and_home_has_no_open_port(cluster, docker):
-    everywhere.add(cluster.lab)
-    cluster.must("apply")
+    cluster.must("deploy", str(everywhere.COMPOSE_FILE))
     for node in (cluster.master, *CLOUD):
         everywhere.check(cluster.lab, node, [*cluster.names, *CLOUD])
     cluster.on(cluster.master, f"docker service update --force --quiet {household.STACK}_web", timeout=300)

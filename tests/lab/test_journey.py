@@ -168,8 +168,8 @@ def test_ps_logs_exec_and_ssh(cluster):
 def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
     """test_cloud_nodes.py has the second provider, a VPS, and the faults."""
     name, entry = next(iter(demo.cloud_nodes().items()))
+    cluster.must("deploy", str(everywhere.COMPOSE_FILE))
     cluster.edit_site(nodes={name: entry})
-    everywhere.add(cluster.lab)
     cluster.must("cloud", "up")
     everywhere.check(cluster.lab, name, [*cluster.names, name])
     assert cluster.on(name, f"docker ps -aq --filter name={household.STACK}") == ""

@@ -14,14 +14,14 @@ from lab_cluster import Cluster, failed
 from rpiomega_lab import household, remote
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
-COPIED = "etc/rpiomega/secrets srv/rpiomega/files"
+COPIED = "etc/rpiomega/secrets"
 SUMS = "sudo sh -c 'cd /etc && sha256sum rpiomega/secrets/consul/ca.pem salt/pki/master/master.pub'"
 CA = "cd /etc/rpiomega/secrets/consul && sha256sum ca.pem ca-key.pem gossip.key management.token"
 
 
 @pytest.fixture(scope="module")
 def cluster(make_lab, tmp_path_factory):
-    """Three managers with backups and the household stack, and a copy of the master's secrets and files."""
+    """Three managers with backups and the household stack, and a copy of the master's secrets."""
     cluster = Cluster(make_lab("lostmaster", 3, b2=True)).set_up()
     cluster.on(cluster.master, f"docker node update --availability pause {cluster.master}")
     cluster.deploy()

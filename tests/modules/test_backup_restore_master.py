@@ -21,7 +21,7 @@ from omega.backup import restic
 from omega.restore import fetch
 from rpiomega.actions import master_archive
 from rpiomega.backup import kit as kits
-from rpiomega.backup.archive import content, live, snapshot
+from rpiomega.backup.archive import live, snapshot
 from rpiomega.backup.repositories import Repositories
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
@@ -48,8 +48,6 @@ FILES = {
     "etc/rpiomega/secrets/consul/ca.key": "key of tests 9b12",
     "srv/rpiomega/formula/salt/top.sls": "of the formula",
     "srv/rpiomega/served/consul.tar": "an image that the bootstrap brings",
-    "srv/rpiomega/files/web/compose.yml": "services of the owner's",
-    "srv/rpiomega/files/film": "large" * (1 << 18),
 }
 
 
@@ -165,7 +163,6 @@ def test_a_blank_board_gets_secrets_keys_and_site_file_with_the_kit_alone(lost):
         brought = not name.startswith(("srv/rpiomega/formula", "srv/rpiomega/served")) and name not in (
             "etc/salt/master.d/rpiomega.conf",
             "etc/salt/master",
-            "srv/rpiomega/files/film",
         )
         assert lost.there(name).exists() == brought, name
         if brought:
@@ -294,13 +291,6 @@ def test_a_new_checkout_gets_the_site_file_and_the_files_that_it_names(lost, tmp
     (tmp_path / "certs/ca.pem").unlink()  # as in a checkout that has the site file, but not its files
     master_archive.load(Session(site_file), lost.kit)
     assert load(site_file) == restored
-
-
-def test_compose_files_come_back_from_a_folder_that_is_too_large(lost, monkeypatch):
-    monkeypatch.setattr(content, "MAX_SIZE", 1 << 20)
-    lost.write(lost.read())
-    name = "srv/rpiomega/files/web/compose.yml"
-    assert (lost.there(name).read_text(), lost.there("srv/rpiomega/files/film").exists()) == (FILES[name], False)
 
 
 def test_a_restore_reads_without_a_lock_at_the_storage_cap(lost, tmp_path):

@@ -96,6 +96,6 @@ def test_clean_reverts_the_files_and_services_of_the_other_states(functions, cle
 
 
 def test_clean_keeps_the_owners_data(clean):
-    data = ["/var/lib/docker/volumes", "/etc/docker/daemon.json", "/etc/rpiomega/secrets/backup", "/srv/rpiomega/files"]
+    data = ["/var/lib/docker/volumes", "/etc/docker/daemon.json", "/etc/rpiomega/secrets/backup", "/srv/rpiomega-data"]
     removed = tuple(f"{path}/" for path in names(clean, "file.absent"))
     assert [path for path in data if f"{path}/".startswith(removed)] == []

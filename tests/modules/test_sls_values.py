@@ -14,7 +14,6 @@ SITE = {
     "users": {"admin": "no"},
     "cache": {"images": True, "image": "1:30"},
     "consul": {"image": "1:30"},
-    "swarm": {"stacks": {"123": {"compose": "web.yml"}, "null": {"compose": "web.yml", "state": "absent"}}},
 }
 
 
@@ -26,7 +25,8 @@ def arguments(tmp_path_factory):
     grains = {"id": "pi1", "virtual": "physical"}
     opts.update(id="pi1", file_client="local", file_roots={"base": [str(ROOT / "salt")]}, grains=grains)
     opts.update(root_dir=root, cachedir=f"{root}/cache")
-    opts.update(pillar={"rpiomega": SITE, "rpiomega_secrets": {"b2": {"key_id": "a", "key": "b"}}})
+    secrets = {"b2": {"key_id": "a", "key": "b"}, "stacks": {"123": "record", "null": "record"}}
+    opts.update(pillar={"rpiomega": SITE, "rpiomega_secrets": secrets})
     renderers = salt.loader.render(opts, salt.loader.minion_mods(opts, utils=salt.loader.utils(opts)))
 
     def rendered(sls, name):

@@ -16,16 +16,6 @@ NODES = {
     "pi2": {"address": "192.0.2.2", "roles": ["worker"]},
 }
 EVERY_SETTING = {"task_history": 3, "election_tick": 20, "dispatcher_heartbeat": "9s", "cert_expiry": "30d"}
-STACK = {
-    "compose": "web/compose.yml",
-    "overrides": ["web/more.yml"],
-    "env": {"A": "1"},
-    "prune": True,
-    "resolve_image": "never",
-    "with_registry_auth": True,
-    "wait": False,
-    "timeout": 9,
-}
 
 
 @pytest.fixture(scope="module")
@@ -91,21 +81,12 @@ def test_every_site_setting_maps_to_a_state_argument(render, states):
     schema = yaml.safe_load((ROOT / "salt" / "rpiomega" / "site.yaml").read_text())["site"]["swarm"]
     assert set(EVERY_SETTING) == set(schema["spec"])
     fixed = {"default_addr_pool": ["10.1.0.0/16"]}
-    made = render("pi1", spec=EVERY_SETTING, stacks={"web": STACK, "old": {"compose": "x", "state": "absent"}}, **fixed)
+    made = render("pi1", spec=EVERY_SETTING, **fixed)
     for name, function in (("swarm.member", "member"), ("swarm.cluster", "cluster")):
         given = made[name][1]
         assert fixed.items() <= given.items()
         assert set(given) - {"require"} <= set(inspect.signature(states[f"swarm.{function}"]).parameters)
     assert EVERY_SETTING.items() <= made["swarm.cluster"][1].items()
-    function, given = made["swarm.stack.web"]
-    assert function == "swarm.stack"
-    files = ["web/compose.yml", "web/more.yml"]
-    kept = {key: value for key, value in STACK.items() if key != "overrides"}
-    assert {**kept, "compose": files}.items() <= given.items()
-    assert set(given) - {"require"} <= set(inspect.signature(states["swarm.stack"]).parameters)
-    assert made["swarm.stack.old"][0] == "swarm.stack_absent"
-    worker = render("pi2", stacks={"web": STACK})
-    assert "swarm.stack.web" not in worker
 
 
 def test_every_function_and_state_is_documented(states, load_modules):

@@ -144,9 +144,8 @@ networks: {{host: {{external: true}}}}
 
 
 @pytest.mark.cluster
-def test_the_label_of_a_stacks_volume_moves_with_it(moving, monkeypatch):
+def test_the_label_of_a_stacks_volume_moves_with_it(moving):
     swarm, label = moving.swarm, "rpiomega.volume.shop_data"
-    monkeypatch.setitem(swarm.site.pillar["rpiomega"], "swarm", {"stacks": {"shop": {"compose": "shop.yml"}}})
     text = COMPOSE.format(image=services_site.IMAGE, constraint="node.role == manager")
     (swarm.site.root / "pi1" / "states" / "shop.yml").write_text(text)
 
@@ -162,17 +161,18 @@ def test_the_label_of_a_stacks_volume_moves_with_it(moving, monkeypatch):
 
 
 @pytest.mark.cluster
-def test_a_stack_of_the_site_moves_once_its_file_names_no_node(moving, monkeypatch):
+def test_a_deployed_stack_moves_once_its_file_names_no_node(moving, monkeypatch):
     swarm = moving.swarm
     file = swarm.site.root / "pi1" / "states" / "db.yml"
-    monkeypatch.setitem(swarm.site.pillar["rpiomega"], "swarm", {"stacks": {"web": {"compose": "db.yml"}}})
 
     def deploy(test=False):
         return swarm.minion.state("swarm.stack", "web", test, compose="db.yml", resolve_image="never")
 
     file.write_text(COMPOSE.format(image=services_site.IMAGE, constraint="node.hostname == pi2"))
     assert deploy()["result"] is True
-    plan = swarm.minion.call("swarm.volume_plan", ["web_data"], "pi2", "pi3")
+    with monkeypatch.context() as patch:  # the state would refuse a stack that has a record
+        patch.setitem(swarm.site.pillar, "rpiomega_secrets", {"stacks": {"web": "record"}})
+        plan = swarm.minion.call("swarm.volume_plan", ["web_data"], "pi2", "pi3")
     assert list(plan["refused"]) == ["web_db"]
     file.write_text(COMPOSE.format(image=services_site.IMAGE, constraint="node.role == manager"))
     assert (deploy()["result"], list(swarm.tasks("web_db").values())) == (True, ["pi2"])

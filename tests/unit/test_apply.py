@@ -1,6 +1,5 @@
 """`rpiomega apply` and `rpiomega up` against nodes that answer from a table."""
 
-import base64
 import json
 from types import SimpleNamespace
 
@@ -9,18 +8,15 @@ import yaml
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.core import layout
 from rpiomega.actions import apply, states
 from rpiomega.commands import cli
-from rpiomega.errors import BadInput, CallError, NodeError, Refused
-from rpiomega.node.board import Board
+from rpiomega.errors import CallError, NodeError, Refused
 from rpiomega.node.steps.formula import Formula
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
 from rpiomega.node.steps.keys import WaitForMinions
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.membership import Membership, ReadMembership
-from rpiomega.node.steps.stack_files import StackFiles
-from rpiomega.provision import formula, upload
+from rpiomega.provision import formula
 from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome
 from rpiomega.remote.phases import Phase
@@ -32,7 +28,6 @@ NODES = {
     "pi3": {"address": "10.0.0.3"},
 }
 COMMIT = "c" * 40
-STACK = {"stacks": {"web": {"compose": "web/compose.yml"}}}
 
 
 def site_text(**sections):
@@ -53,7 +48,6 @@ class Cluster:
         answers = {
             ReadMembership: self._membership,
             ReadInventory: Inventory(SaltKind("onedir", "", ""), [], COMMIT, "aa"),
-            StackFiles: lambda node, step: list(step.contents),
             Master: "aa",
             WaitForMinions: [],
             "state.apply": state("docker"),
@@ -71,11 +65,6 @@ class Cluster:
 
     def edit(self, **sections):
         self.site_file.write_text(site_text(**sections))
-
-    def write(self, name, text):
-        path = self.folder / "files" / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text)
 
     def session(self, **options):
         return Session(self.site_file, log_dir=self.folder, **options)
@@ -97,12 +86,9 @@ def cluster(tmp_path, monkeypatch):
 
 
 def test_the_master_gets_the_edit_before_the_named_nodes_apply_it(cluster):
-    cluster.edit(swarm=STACK)
-    for name in ("web/compose.yml", "web/app.conf", "web/.env", ".git/config"):
-        cluster.write(name, "content")
+    cluster.edit(swarm={"spec": {"task_history": 3}})
     assert list(cluster.apply("pi2")) == ["pi2"]
-    files, site, master, (function, _) = cluster.node.sent[-4:]
-    assert sorted(files.contents) == ["web/app.conf", "web/compose.yml"]
+    site, master, (function, _) = cluster.node.sent[-3:]
     assert (site.site, master.managers, function) == (cluster.site_file.read_text(), ["pi1"], "state.apply")
 
 
@@ -153,15 +139,13 @@ def test_a_site_file_that_drops_a_member_is_not_sent(cluster):
 
 def test_a_dry_run_predicts_the_edited_site_and_names_what_it_omits(cluster, capsys):
     cluster.served = site_text(packages={"extra": ["sl"]})
-    cluster.edit(swarm=STACK)
-    cluster.write("web/compose.yml", "content")
+    cluster.edit(swarm={"spec": {"task_history": 3}})
     cluster.apply("pi1", dry_run=True)
     (call,) = cluster.calls()
     assert all(cluster.node.dry_runs)
-    assert (call["test"], call["exclude"]) == (True, [{"id": "swarm.stack.web"}])
+    assert call["test"] is True
     assert call["pillar"] == yaml.safe_load(cluster.site_file.read_text())
-    output = capsys.readouterr().out
-    assert "packages.extra" in output and "web/compose.yml" in output
+    assert "packages.extra" in capsys.readouterr().out
 
 
 def test_up_includes_the_master(cluster, monkeypatch):
@@ -213,23 +197,6 @@ def test_unchanged_states_are_only_in_the_log_and_passwords_are_nowhere(cluster,
     assert (done.exit_code, done.output.count("leaky")) == (exit_code, 1)
     assert json.dumps("unchanged") in log and "unchanged " not in done.output
     assert "hunter2" not in done.output + log
-
-
-def test_an_unrelated_folder_is_not_sent_and_a_large_file_is_refused(cluster):
-    cluster.write("film", "x" * (upload.MAX_STACK_FILE_SIZE + 1))
-    cluster.edit(swarm=STACK)
-    assert upload.stack_files(cluster.session()) == {}
-    cluster.write("web/compose.yml", "content")
-    with pytest.raises(BadInput):
-        upload.stack_files(cluster.session())
-
-
-def test_stack_files_are_written_once(tmp_path):
-    step = StackFiles({"web/logo": base64.b64encode(b"\xff").decode()}).on(Board(str(tmp_path)))
-    assert step.result() == ["web/logo"]
-    step.apply()
-    assert not step.check()
-    assert (tmp_path / layout.STACK_FILES.lstrip("/") / "web/logo").read_bytes() == b"\xff"
 
 
 def test_a_failed_command_is_reported_with_its_error_output():

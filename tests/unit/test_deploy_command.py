@@ -19,7 +19,6 @@ rpiomega:
   nodes:
     m: {address: 192.168.1.10, roles: [master, worker]}
     a: {address: 192.168.1.11, roles: [manager]}
-  swarm: {stacks: {blog: {compose: blog.yml}}}
 """
 PORT = {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"}
 DEPLOYED = {
@@ -34,9 +33,7 @@ REMOVED = {"removed": ["service shop_web"], "kept": {"volume shop_db": ["a"]}}
 @pytest.fixture
 def run(tmp_path, monkeypatch):
     """run(*arguments, answer, commit) returns the result, with `calls` and `saved` as lists of (node, request)."""
-    (tmp_path / "files").mkdir()
-    for name in ("compose.yaml", "files/blog.yml"):
-        (tmp_path / name).write_text("name: shop\nservices: {web: {image: nginx, environment: [KEY=hunter2]}}")
+    (tmp_path / "compose.yaml").write_text("name: shop\nservices: {web: {image: nginx, environment: [KEY=hunter2]}}")
     (tmp_path / "site.sls").write_text(SITE)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
@@ -85,8 +82,6 @@ def test_a_dry_run_only_tests(run, command, answer):
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [
-        ("deploy --name blog", 1),
-        ("rm blog --yes", 1),
         ("deploy --name rpiomega-ingress", 1),
         ("rm rpiomega-ingress --yes", 1),
         ("rm shop", 2),

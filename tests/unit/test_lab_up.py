@@ -90,7 +90,7 @@ def test_up_keeps_the_owners_edits_of_the_site_file(tmp_path, monkeypatch):
     lab.save()
     sitefile.write(lab, {"image": "consul:1"})
     site = yaml.safe_load(lab.site_file.read_text())["rpiomega"]
-    site |= {"backup": {"bucket": "mine"}, "swarm": {"stacks": {"web": {"compose": "web.yml"}}}}
+    site |= {"backup": {"bucket": "mine"}, "swarm": {"spec": {"task_history": 3}}}
     site["nodes"]["rpiomega-2"]["roles"] = ["worker"]
     del site["nodes"]["rpiomega-3"]
     text = "# my comment\n" + yaml.safe_dump({"rpiomega": site})

@@ -42,7 +42,6 @@ FILES = {
     "etc/rpiomega/secrets/consul/ca-key.pem": "key of the authority",
     "etc/rpiomega/secrets/consul/gossip.key": "gossip",
     "srv/rpiomega/pillar/site.sls": SITE,
-    "srv/rpiomega/files/web/compose.yml": "services: {}",
 }
 
 

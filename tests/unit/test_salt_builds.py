@@ -13,6 +13,7 @@ from rich.console import Console
 from rpiomega.errors import NodeError
 from rpiomega.node.salt_pip import Packed
 from rpiomega.node.steps.clock import Clock
+from rpiomega.node.steps.formula import Formula
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
 from rpiomega.node.steps.machineid import Identity, ReadIdentity
 from rpiomega.node.steps.master import Master
@@ -70,7 +71,7 @@ class Board:
 def bootstrap(tmp_path, monkeypatch):
     """Return a function that bootstraps blank boards, and returns node -> the builder of its Salt, or its error."""
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path / "cache"))
-    monkeypatch.setattr(upload, "content_steps", lambda *_: [])
+    monkeypatch.setattr(upload, "formula_step", lambda *_: Formula("main", ""))
     answers = {
         ReadIdentity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
         ReadInventory: lambda node, _: Inventory(SaltKind("pip", node.remote.platform, ""), [], "", ""),

@@ -20,8 +20,6 @@ URL_KEYS = [
     "consul: {image: %s}",
     "b2: {endpoint: %s}",
     "formula: {remote: %s}",
-    "swarm: {stacks: {web: {compose: web.yml, env: {HTTP_PROXY: %s}}}}",
-    "swarm: {stacks: {web: {compose: %s}}}",
     "sources: {apt_proxy: %s}",
     "sources: {pip_index: %s}",
     "cache: {images: true, upstream: %s}",
@@ -131,10 +129,7 @@ def test_urls_without_credentials(tmp_path, url):
 
 
 def test_values_that_are_not_passwords_stay_allowed(tmp_path):
-    lines = (
-        "  docker: {daemon: {proxies: {http-proxy: 'http://proxy:3128', no-proxy: 'a,b@c'}, dns: [], a: 1}}\n"
-        "  swarm: {stacks: {web: {compose: web.yml, env: {MAIL: 'smtp://me@h:25', TO: 'a:b@c', U: 'http://h:8/a@b'}}}}\n"
-    )
+    lines = "  docker: {daemon: {proxies: {http-proxy: 'http://proxy:3128', no-proxy: 'a,b@c'}, dns: [], a: 1}}\n"
     assert verdicts(tmp_path, lines) == ("", "")
 
 

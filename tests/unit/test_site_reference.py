@@ -108,7 +108,7 @@ def test_both_sides_choose_the_same_consul_servers(tmp_path, managers, master):
         (("network", "prefix"), 64, "network.prefix", "range"),
         (("network",), None, "network", "type"),
         (("packages", "extra"), "vim", "packages.extra", "type"),
-        (("swarm", "stacks"), {"web": {"compose": "web.yml", "typ": 1}}, "swarm.stacks.web.typ", "unknown_key"),
+        (("nodes", "pi2", "docker"), {"typ": 1}, "nodes.pi2.docker.typ", "unknown_key"),
     ],
 )
 def test_the_master_reports_key_and_kind(keys, value, path, kind):

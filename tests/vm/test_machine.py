@@ -131,20 +131,18 @@ def test_the_arm64_worker_joins(cluster, figures):
 
 
 def test_the_arm64_worker_runs_a_task(cluster, figures):
-    household.add(cluster.lab)
+    files = household.prepare(cluster.lab)
     cluster.on(PLACEMENT["sensors"], "mkdir -p /srv/household/sensors")  # its own constraint leaves this to the owner
-    folder = cluster.lab.folder / "files"
+    folder = cluster.lab.folder
     placement = {
         service: {"deploy": {"placement": {"constraints": [f"node.hostname == {node}"]}}}
         for service, node in PLACEMENT.items()
     }
-    (folder / "placement.yml").write_text(yaml.safe_dump({"version": "3.8", "services": placement}))
-    (folder / "web.yml").write_text(yaml.safe_dump({"version": "3.8", "services": {"web": WEB}}))
-    stack = yaml.safe_load(cluster.lab.site_file.read_text())["rpiomega"]["swarm"]["stacks"][household.STACK]
-    overrides = sorted({*stack.get("overrides", []), "placement.yml"})
-    cluster.edit_site(swarm={"stacks": {household.STACK: {"overrides": overrides}, "web": {"compose": "web.yml"}}})
-    with figures.timed("apply with the stacks"):
-        cluster.must("apply")
+    (folder / "placement.yml").write_text(yaml.safe_dump({"services": placement}))
+    (folder / "web.yml").write_text(yaml.safe_dump({"name": "web", "services": {"web": WEB}}))
+    with figures.timed("deploy the stacks"):
+        cluster.must("deploy", *map(str, files), str(folder / "placement.yml"))
+        cluster.must("deploy", str(folder / "web.yml"))
     household.check(cluster.lab)
     assert cluster.on(MACHINE, "docker exec $(docker ps -qf name=household_notes) uname -m") == "aarch64"
 

@@ -7,7 +7,6 @@ LOCAL_CA = "local-ca"  # in SECRETS: cert.pem and key.pem of the CA for .local n
 FORMULA = "/srv/rpiomega/formula"
 PILLAR = "/srv/rpiomega/pillar"
 SITE_FILE = f"{PILLAR}/site.sls"
-STACK_FILES = "/srv/rpiomega/files"  # the owner's compose files, and the files that they refer to
 MASTER_CONFIG = "/etc/salt/master.d/rpiomega.conf"
 CONSUL_SNAPSHOTS = "/var/lib/rpiomega/consul-snapshots"
 UPGRADE_LOCK = "/run/rpiomega/upgrade/lock"

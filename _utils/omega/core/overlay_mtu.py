@@ -53,7 +53,7 @@ class OversizedNetwork:
         if not self.is_ingress:
             remove += f" and `docker network rm {self.name}`"
         if self.is_ingress or self.stack:
-            return f"{remove}, then run `rpiomega apply` and re-create any service that is not in the site file"
+            return f"{remove}, then run `rpiomega apply` and re-create any service that you started by hand"
         create = f"docker network create --driver overlay --opt {OPTION}={self.required} {self.name}"
         return f"{remove}, then `{create}` with its other options, then deploy the services again"
 

@@ -21,11 +21,6 @@ def stack_records(pillar: Mapping[str, Any] | None) -> dict[str, str]:
     return secrets(pillar).get("stacks") or {}
 
 
-def stack_names(pillar: Mapping[str, Any] | None) -> set[str]:
-    """Return the names of the stacks that the states deploy: those of the site file, and of `rpiomega deploy`."""
-    return {*((site(pillar).get("swarm") or {}).get("stacks") or {}), *stack_records(pillar)}
-
-
 def management_token(pillar: Mapping[str, Any] | None) -> str | None:
     """Return Consul's management token, which only the site's master has; None elsewhere."""
     return secrets(pillar).get("management_token")

@@ -106,7 +106,7 @@ def _data_loss(service: Service, only_here: bool) -> str:
     """Describe the data that a service loses if its tasks on a node stop; "" if it loses none."""
     anonymous = [item for item in service.data if item.kind == ANONYMOUS and len(service.desired_tasks) == 1]
     if anonymous and not service.is_job:
-        hint = f"deploy it as a stack of the site file to keep the volume, or label it `{LABEL}={DISPOSABLE}`"
+        hint = f"deploy it with `rpiomega deploy` to keep the volume, or label it `{LABEL}={DISPOSABLE}`"
         return f"its next task would get an empty {', '.join(map(str, anonymous))} ({hint})"
     if service.data and only_here and not service.has_placement:
         return f"it has no `Placement`, so it would start elsewhere without {', '.join(map(str, service.data))}"

@@ -9,10 +9,8 @@ from typing import Any
 from rpiomega.actions import states
 from rpiomega.errors import Refused, about_node
 from rpiomega.health.finding import up_hint
-from rpiomega.node.steps.formula import Formula
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.membership import Membership
-from rpiomega.node.steps.stack_files import StackFiles
 from rpiomega.provision import keys, upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
@@ -130,7 +128,6 @@ class Apply:
         self.results: dict[str, states.StateRun] = {}
         self._preflight = Preflight(self.site, session.pool, session.wait)
         self._served: dict[str, Any] = {}  # the master's site file before this run
-        self._unsent_files: list[str] = []  # in a dry run: the stack files that differ on the master
         self._unsent_formula = False
 
     def phases(self) -> list[Phase]:
@@ -171,17 +168,10 @@ class Apply:
     def _update_master(self, row: Row) -> None:
         session, master = self.session, self._connect(row)
         inventory = master.step(upload.inventory_step(session), dry_run=True)
-        steps = [
-            *upload.content_steps(session, master.remote, row, inventory),
-            upload.master_step(self.site, inventory),
-        ]
-        outcomes = master.steps(steps, session.dry_run)
+        formula = upload.formula_step(session, master.remote, row, inventory)
+        outcomes = master.steps([formula, upload.master_step(self.site, inventory)], session.dry_run)
         if session.dry_run:
-            for step in steps:
-                if isinstance(step, StackFiles):
-                    self._unsent_files = outcomes[StackFiles].result
-                elif isinstance(step, Formula):
-                    self._unsent_formula = step.commit not in ("", inventory.formula)
+            self._unsent_formula = formula.commit not in ("", inventory.formula)
         elif outcomes[Master].status == "changed":
             # The master has restarted. The managers' peer calls need the minions' connections.
             row.start("waiting for the minions to reconnect")
@@ -196,20 +186,12 @@ class Apply:
     def _predict(self) -> None:
         """Run the highstate in test mode, with the edited site file merged over the master's pillar."""
         edited = _local_settings(self.session)
-        stacks = [
-            name for name, paths in upload.compose_files(self.site).items() if set(paths) & set(self._unsent_files)
-        ]
-        # These states would read an outdated or missing Compose file from the master.
-        exclude = [{"id": f"swarm.stack.{name}"} for name in stacks]
-        self.results = states.apply_highstate(
-            self.session, self.names, self._connect, test=True, pillar={TOP: edited}, exclude=exclude
-        )
+        self.results = states.apply_highstate(self.session, self.names, self._connect, test=True, pillar={TOP: edited})
         edited_keys = flatten(edited)
         omitted = {
             # Salt's pillar override can add and change keys, but cannot remove them.
             "removed keys": [key for key in flatten(self._served) if key not in edited_keys],
             "new secrets for": changed_keys(self._served, edited, SECRET_KEYS),
-            "changed stack files": self._unsent_files,
             "the new revision of": ["the formula"] if self._unsent_formula else [],
         }
         self.session.say(*(f"not predicted: {what} {', '.join(items)}" for what, items in omitted.items() if items))

@@ -32,7 +32,7 @@ def deploy(session: Session, project: Project, timeout: int, with_registry_auth:
     :param timeout: seconds to wait for the services
     :param with_registry_auth: send the manager's registry credentials to the nodes
     :raises BadInput: Swarm cannot run the project
-    :raises Refused: ``site_stack``; ``not_deployed``: the manager refused the stack, or has rolled it back; or as
+    :raises Refused: ``reserved_name``; ``not_deployed``: the manager refused the stack, or has rolled it back; or as
         `Builds.run`
     """
     name, started = project.name, time.monotonic()
@@ -73,7 +73,7 @@ def remove(session: Session, name: str, timeout: int) -> None:
     """Remove a stack after a confirmation, and print where its data stays.
 
     :param timeout: seconds to wait for the tasks to stop
-    :raises Refused: ``site_stack``
+    :raises Refused: ``reserved_name``
     :raises CallError: ``not_found``: there is no such stack
     """
     if not stack_record.NAME.fullmatch(name):
@@ -97,10 +97,7 @@ def _require_own_stack(session: Session, name: str) -> None:
     session.require_swarm()
     if name == INGRESS_STACK:
         hint = f"use another name; the section `ingress` of {session.site_file} controls this stack"
-        raise Refused("site_stack", f"the stack name {name} is reserved for the ingress", hint)
-    if name in session.site.swarm.stacks:
-        hint = "change it there and run `rpiomega apply`; or remove its entry and apply, which leaves it running"
-        raise Refused("site_stack", f"stack {name} belongs to `swarm.stacks` in {session.site_file}", hint)
+        raise Refused("reserved_name", f"the stack name {name} is reserved for the ingress", hint)
 
 
 def _connect(session: Session, commit: SaveStack) -> tuple[str, Node]:

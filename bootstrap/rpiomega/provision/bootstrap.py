@@ -152,7 +152,7 @@ class Bootstrap:
         """Install Salt, the formula and the site file, and start the master; return its fingerprint."""
         # Salt comes first: other nodes wait for its build, and the user of its packages must read the site file.
         steps = self._salt(remote, row, inventory.salt, is_master=True)
-        steps += upload.content_steps(self.session, remote, row, inventory)
+        steps.append(upload.formula_step(self.session, remote, row, inventory))
         return self._run_steps(remote, row, [*steps, upload.master_step(self.site, inventory)])[Master].result
 
     def _prepare(self, node: Node, name: str, identity: Identity) -> str:

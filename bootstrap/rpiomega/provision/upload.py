@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import base64
 import functools
 import tempfile
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from omega.core import files as core_files
 from omega.core import image_archive
-from rpiomega.errors import BadInput, NodeError
+from rpiomega.errors import NodeError
 from rpiomega.node.salt_onedir import Repository
-from rpiomega.node.step import Step
 from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltSpec, ServedFile
 from rpiomega.node.steps.master import Master
-from rpiomega.node.steps.stack_files import StackFiles
 from rpiomega.provision import formula, static_address
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.session import Session
@@ -25,8 +21,6 @@ from rpiomega.remote.ssh import Remote
 from rpiomega.site import Site
 
 INCOMING = "/srv/rpiomega/incoming"
-STACK_FOLDER = "files"  # beside the site file
-MAX_STACK_FILE_SIZE = 1 << 20  # bytes; a master cannot be restored with larger files
 
 
 def salt_spec(site: Site) -> SaltSpec:
@@ -43,46 +37,6 @@ def inventory_step(session: Session) -> ReadInventory:
 def master_step(site: Site, inventory: Inventory) -> Master:
     """Return the step that configures the Salt master, including the managers' peer permissions."""
     return Master(inventory.salt.kind, [node.name for node in site.managers])
-
-
-def content_steps(session: Session, remote: Remote, row: Row, inventory: Inventory) -> list[Step[Any]]:
-    """Upload the large files that the master lacks, unless this is a dry run; return the steps that install everything.
-
-    :param inventory: the result of `inventory_step` on the master
-    """
-    files = stack_files(session)
-    steps: list[Step[Any]] = [StackFiles(files)] if files else []
-    return [*steps, _formula_step(session, remote, row, inventory)]
-
-
-def compose_files(site: Site) -> dict[str, list[str]]:
-    """Return stack -> its Compose files, relative to the master's folder of stack files."""
-    return {
-        name: [path.removeprefix("salt://") for path in (stack.compose, *stack.overrides)]
-        for name, stack in site.swarm.stacks.items()
-    }
-
-
-def stack_files(session: Session) -> dict[str, str]:
-    """Return relative path -> base64 content for the files in STACK_FOLDER; {} unless it has a stack's Compose file.
-
-    The entire folder is sent, because only the Docker CLI knows which files a Compose file references. Hidden files,
-    such as `.env` and `.git`, are excluded: every node can read what the master serves.
-
-    :raises BadInput: a file is larger than MAX_STACK_FILE_SIZE
-    """
-    folder = session.site_file.parent / STACK_FOLDER
-    if not any((folder / path).is_file() for paths in compose_files(session.site).values() for path in paths):
-        return {}
-    files = {}
-    for path in sorted(folder.rglob("*")):
-        relative = path.relative_to(folder)
-        if not path.is_file() or any(part.startswith(".") for part in relative.parts):
-            continue
-        if path.stat().st_size > MAX_STACK_FILE_SIZE:
-            raise BadInput(f"{path} is larger than 1 MiB", f"move it out of {folder}, into an image or a volume")
-        files[relative.as_posix()] = base64.b64encode(path.read_bytes()).decode()
-    return files
 
 
 def served_files(session: Session) -> dict[Path, ServedFile]:
@@ -128,7 +82,11 @@ def _backup_copies(session: Session) -> dict[str, str]:
     return {key: text for key, text in texts.items() if text}
 
 
-def _formula_step(session: Session, remote: Remote, row: Row, inventory: Inventory) -> Formula:
+def formula_step(session: Session, remote: Remote, row: Row, inventory: Inventory) -> Formula:
+    """Upload the large files that the master lacks, unless this is a dry run; return the step that installs everything.
+
+    :param inventory: the result of `inventory_step` on the master
+    """
     source, files = session.site.formula, []
     for path, file in served_files(session).items():
         if file.name in inventory.files and not session.dry_run:

@@ -41,7 +41,5 @@ class Cache(Section):
 
     packages: bool = Field(False, description="Cache Debian packages (apt-cacher-ng, port 3142).")
     images: bool = Field(False, description="Cache Docker Hub images (pull-through registry, port 5000).")
-    image: Image | None = Field(
-        None, description="Run the cache from this image; none: Debian's docker-registry."
-    )
+    image: Image | None = Field(None, description="Run the cache from this image; none: Debian's docker-registry.")
     upstream: Mirror = Field("https://registry-1.docker.io", description="Upstream registry.")

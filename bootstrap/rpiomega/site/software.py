@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Discriminator, Field, Tag
 
-from rpiomega.site.swarm import Stacks, SwarmSpec, SwarmTimeouts
+from rpiomega.site.swarm import SwarmSpec, SwarmTimeouts
 from rpiomega.site.values import (
     AccountFile,
     Architecture,
@@ -204,7 +204,6 @@ class Swarm(Section):
         "10.0.x.x.",
     )
     spec: SwarmSpec = SwarmSpec()
-    stacks: Stacks = Field({}, description="Stacks to deploy.")
     labels: Literal["merge", "replace"] = Field(
         "merge",
         description="`merge`: keep node labels that were set by hand; `replace`: remove them.",

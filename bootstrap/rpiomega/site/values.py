@@ -146,9 +146,6 @@ Mirror = _string(
 )
 # Every node can read the pillar, and every Docker user can read the labels and environment of services.
 _NO_PASSWORD = r"(?![\s\S]*://[^\s/@:]*:[^\s/@]*@)[\s\S]*"
-NoPassword = _string(
-    _NO_PASSWORD, "a string without URL passwords", "use a Docker secret (docs/how-to/stacks.md)", sensitive=True
-)
 DaemonValue = Annotated[
     Any,
     AfterValidator(
@@ -215,14 +212,6 @@ Region = _string(r"|[a-z]+(-[a-z]+)+-\d+", "an AWS region", "example: eu-central
 Zone = _string(r"|[a-z]+-[a-z]+\d+-[a-z0-9]+", "a Google Cloud zone", "add a letter to the region: europe-west3-a")
 InstanceType = _string(r"[a-z][a-z0-9.-]{1,62}", "an instance type", "examples: t4g.small, c4a-standard-1")
 Lifetime = _string(r"forever|[1-9]\d{0,4}[mhd]", "a lifetime", "examples: 90m, 8h, 7d, forever")
-SaltFile = _string(
-    r"(salt://)?[A-Za-z0-9_][\w.-]*(/[A-Za-z0-9_][\w.-]*)*",
-    "a relative file path",
-    "use a path relative to the folder `files` beside the site file",
-)
-# Characters: docs.docker.com/reference/cli/docker/stack/deploy. The name prefixes the services' DNS names, so it is
-# limited to the 63 characters of a DNS label.
-StackName = _string(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?", "a stack name", "use lowercase letters, digits, - and _")
 Subnet = _string(rf"({_BYTE}\.){{3}}{_BYTE}/([89]|1\d|2\d)", "a subnet in CIDR notation", "example: 10.20.0.0/16")
 SourceNetwork = _string(
     rf"({_BYTE}\.){{3}}{_BYTE}(/(3[0-2]|[12]?\d))?|[0-9A-Fa-f]*:[0-9A-Fa-f:]+(/(12[0-8]|1[01]\d|[1-9]?\d))?",

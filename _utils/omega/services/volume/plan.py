@@ -157,6 +157,6 @@ def _compose_conflict(current: Iterable[str], source: dict[str, Any]) -> str:
     """Describe a constraint by which the next apply would move a stack's service back to `source`; "" if none does."""
     for constraint in current:
         if constraints.names(constraint, source):
-            hint = "remove it from the Compose file and run `rpiomega apply`, which keeps the service with its data"
+            hint = "remove it from the Compose file and run `rpiomega deploy`, which keeps the service with its data"
             return f"it has the constraint `{constraint}`; {hint}"
     return ""

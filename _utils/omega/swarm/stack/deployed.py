@@ -163,7 +163,6 @@ class Transaction(StackOperation):
     One run of `swarm.deploy_stack` or `swarm.remove_stack`, which document the results.
 
     :param read_records: returns {stack: record as text} from a newly rendered pillar
-    :raises SwarmError: "site_stack" if the site file has a stack of this name
     """
 
     def __init__(
@@ -177,9 +176,6 @@ class Transaction(StackOperation):
     ) -> None:
         super().__init__(engine, store, name, timeout, site)
         self._site, self._read_records = site, read_records
-        if name in ((site.get("swarm") or {}).get("stacks") or {}):
-            hint = "remove it from `swarm.stacks`, and run `rpiomega apply` first"
-            raise SwarmError("site_stack", f"stack {name} belongs to the master's site file", hint)
 
     def deploy(self, text: str, previous: str | None, placement: Callable[[], Placement], test: bool) -> dict[str, Any]:
         """

@@ -86,10 +86,7 @@ class Files:
         os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
         fetched = self._fetch(source + environment, path)
         if not fetched:
-            raise SwarmError(
-                "refused",
-                f"{source} ({role}): the master has no such file; put it into files/ beside the site file (not hidden)",
-            )
+            raise SwarmError("refused", f"{source} ({role}): the master has no such file; add it to the file roots")
         if os.path.realpath(fetched) != path:  # masterless Salt before 3007 returns the source path
             shutil.copyfile(fetched, path)
         return path

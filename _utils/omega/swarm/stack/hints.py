@@ -60,10 +60,10 @@ _TASK = (
     ),
     (
         "No such image|manifest unknown|pull access denied|repository does not exist",
-        "check that `docker pull` works on {node}; a private registry needs `with_registry_auth`",
+        "check that `docker pull` works on {node}; a private registry needs `--with-registry-auth`",
     ),
     ("no matching manifest|exec format error|unsupported platform", "use an image for the architecture of the nodes"),
-    ("toomanyrequests|rate limit", "log in to the registry and set `with_registry_auth`, or apply again later"),
+    ("toomanyrequests|rate limit", "log in to the registry and add `--with-registry-auth`, or try again later"),
     (
         r"bind source path does not exist: (\S+)",
         "create {0} on {node} and on each other node that may run it, or set a placement constraint",

@@ -23,7 +23,7 @@ from rpiomega.site import Site, SiteError, load
 SALT = "/etc/salt"
 PKI = f"{SALT}/pki"
 # The rest of /etc/salt comes from Salt's packages.
-FOLDERS = (layout.SECRETS, PKI, f"{SALT}/master.d", f"{SALT}/minion.d", layout.PILLAR, layout.STACK_FILES)
+FOLDERS = (layout.SECRETS, PKI, f"{SALT}/master.d", f"{SALT}/minion.d", layout.PILLAR)
 
 SITE_FILE = f"{layout.PILLAR}/site.sls"
 PRIVATE_KEY = f"{SALT}/pki/master/master.pem"
@@ -39,9 +39,6 @@ CONSUL_MARKER = (
 MANIFEST = "/rpiomega-master.json"
 VERSION = 1
 MAX_SIZE = 32 << 20  # bytes, of all files
-# Bytes. Larger files in layout.STACK_FILES are left out; a swarm's configs must be smaller anyway
-# (omega.swarm.stack.check).
-MAX_STACK_FILE = 1 << 20
 DAMAGED_HINT = "use another copy of the archive, or another backup"
 
 
@@ -166,8 +163,6 @@ def read_tar(data: bytes, origin: str) -> list[MasterFile]:
                     files.append(MasterFile(path, "folder", member.mode & 0o7777, *owner))
                 elif member.issym():
                     files.append(MasterFile(path, "link", target=member.linkname))
-                elif within(path, layout.STACK_FILES) and member.size > min(MAX_STACK_FILE, remaining):
-                    continue
                 elif member.isreg() and (stream := tar.extractfile(member)):
                     remaining -= member.size
                     if remaining < 0:

@@ -7,7 +7,7 @@ import time
 from omega.core import layout
 from omega.core.process import last_line
 from rpiomega.backup.archive import content
-from rpiomega.backup.archive.content import CONSUL_CA, FOLDERS, MAX_STACK_FILE, MasterArchive
+from rpiomega.backup.archive.content import CONSUL_CA, FOLDERS, MasterArchive
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
 from rpiomega.remote.node import Node
@@ -27,11 +27,9 @@ def read(remote: Remote, site: Site) -> MasterArchive:
     :raises NodeError: the files cannot be read
     """
     name, created = site.master.name, time.time()
-    large_files = f"find {layout.STACK_FILES} -type f -size +{MAX_STACK_FILE}c 2>/dev/null"
-    tar = 'tar --anchored --no-wildcards --exclude-from=- --hard-dereference -cf - "$@"'
     existing = f'set --; for path in {shell(*FOLDERS)}; do [ ! -e "$path" ] || set -- "$@" "$path"; done'
     or_nothing = "[ $# != 0 ] || set -- --files-from=/dev/null"  # tar refuses an empty list
-    script = f"{existing}; {or_nothing}; {large_files} | {tar}"
+    script = f'{existing}; {or_nothing}; tar --hard-dereference -cf - "$@"'
     for _ in range(READ_ATTEMPTS):
         process = remote.run(remote.as_root(script), timeout=READ_TIMEOUT)
         if process.returncode != TAR_FILE_CHANGED:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import posixpath
 import time
@@ -22,7 +21,6 @@ RECOVERY_PHRASE = f"{layout.SECRETS}/backup/recovery"
 # `restic dump` omits the folder itself. The mode and owner of layout.SECRETS are needed, so its parent is dumped.
 DUMPED_FOLDERS = (posixpath.dirname(layout.SECRETS), SALT, layout.PILLAR)
 MAX_CLOCK_SKEW = 86400  # seconds that a snapshot may be ahead of this machine's clock
-MAX_SINGLE_FILES = 100  # each costs a run of restic
 OTHER_BACKUP = "choose an older backup with `rpiomega restore cluster --at`, or use a master archive"
 
 
@@ -73,7 +71,6 @@ def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
     manifest = _parse_json(manifest_text, "the manifest", origin)
     _expect(manifest, {"cluster": kit["cluster"], "node": snapshot.node, "group": "salt"}, "the manifest", origin)
     files = [item for folder in DUMPED_FOLDERS for item in _read_folder(repositories, snapshot, folder)]
-    files += _read_stack_files(repositories, snapshot)
     archive = content.create(files, snapshot.time, origin)
     # The node may have written this snapshot as a worker, but only a master knows the recovery phrase.
     if archive.read(RECOVERY_PHRASE).decode(errors="replace").lower().split() != kit["recovery"].split():
@@ -96,22 +93,6 @@ def read_file(repositories: Repositories, snapshot: Snapshot, path: str) -> byte
 
 def _read_folder(repositories: Repositories, snapshot: Snapshot, folder: str) -> list[MasterFile]:
     return content.read_tar(repositories.dump_folder(snapshot.node, snapshot.id, folder), str(snapshot))
-
-
-def _read_stack_files(repositories: Repositories, snapshot: Snapshot) -> list[MasterFile]:
-    """
-    Return the files in layout.STACK_FILES. If the folder is too large, return its smallest files, compose files first.
-    """
-    entries = repositories.list_files(snapshot.node, snapshot.id, layout.STACK_FILES)
-    if sum(entry.get("size") or 0 for entry in entries) <= content.MAX_SIZE:
-        return _read_folder(repositories, snapshot, layout.STACK_FILES) if entries else []
-    files = [MasterFile(entry["path"], "folder", entry["mode"] & 0o777) for entry in entries if entry["type"] == "dir"]
-    small = [entry for entry in entries if entry["type"] == "file" and entry.get("size", 0) <= content.MAX_STACK_FILE]
-    small.sort(key=lambda entry: (not entry["path"].endswith((".yml", ".yaml")), entry.get("size", 0)))
-    for entry in small[:MAX_SINGLE_FILES]:
-        data = repositories.dump(snapshot.node, snapshot.id, entry["path"])
-        files.append(MasterFile(entry["path"], "file", entry["mode"] & 0o777, content=base64.b64encode(data).decode()))
-    return files
 
 
 def _parse_json(text: bytes, name: str, origin: str) -> dict[str, Any]:

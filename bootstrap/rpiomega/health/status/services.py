@@ -108,15 +108,10 @@ def _unpinned_data(cluster: ClusterView, name: str, service: Service) -> Iterato
     if not (local_data and service.movable):
         return
     nodes = cluster.nodes_of(service)
-    if cluster.site.swarm.stacks.get(service.stack):
-        hint = apply_hint()
-    else:
-        node = nodes[0].name if len(nodes) == 1 else "NODE"
-        labels = " ".join(f"--label-add {data.label}={HERE}" for data in local_data)
-        constraints = " ".join(f"--constraint-add {data.constraint}" for data in local_data)
-        hint = (
-            f"on a manager: docker node update {labels} {node} && docker service update --detach {constraints} {name}"
-        )
+    node = nodes[0].name if len(nodes) == 1 else "NODE"
+    labels = " ".join(f"--label-add {data.label}={HERE}" for data in local_data)
+    constraints = " ".join(f"--constraint-add {data.constraint}" for data in local_data)
+    hint = f"on a manager: docker node update {labels} {node} && docker service update --detach {constraints} {name}"
     message = f"{name} is not pinned to its data ({', '.join(map(str, local_data))}) and may restart without it"
     yield Finding(nodes[0].name if nodes else cluster.reporting_manager, "unpinned-data", "warning", message, hint)
 
@@ -160,7 +155,7 @@ def _anonymous_volumes(cluster: ClusterView) -> Iterator[Finding]:
     for service, (node, paths) in sorted(writers.items()):
         message = f"{service} loses its data in {', '.join(sorted({*paths}))} when it restarts (anonymous volume)"
         hint = (
-            f"to keep the data, list `{paths[0]}` under its `volumes:` in a stack of the site file; "
+            f"to keep the data, list `{paths[0]}` under its `volumes:` and run `rpiomega deploy`; "
             f"if it is disposable, add `{LABEL}: {DISPOSABLE}:{paths[0]}` to its `labels:`"
         )
         yield Finding(node, "anonymous-volume", "warning", message, hint)

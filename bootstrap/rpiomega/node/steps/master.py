@@ -38,7 +38,6 @@ file_roots:
   base:
     - /srv/rpiomega/formula/salt
     - /srv/rpiomega/served
-    - /srv/rpiomega/files
     - {archives}
 # The site's pillar comes first, so that the formula cannot override it.
 pillar_roots:

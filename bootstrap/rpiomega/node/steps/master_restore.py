@@ -16,7 +16,7 @@ from rpiomega.node import files
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
-ALLOWED_FOLDERS = (layout.SECRETS, "/etc/salt", layout.PILLAR, layout.STACK_FILES)
+ALLOWED_FOLDERS = (layout.SECRETS, "/etc/salt", layout.PILLAR)
 REPLACED_FILES = "/root/rpiomega-before-restore-{}"
 UNITS = ("salt-master.service", "salt-minion.service")
 

@@ -27,7 +27,6 @@ DOCKER_HINT = "repair Docker (`journalctl -u docker`) or uninstall it"
 
 # Pattern -> description of the owner's data outside Docker.
 DATA = {
-    layout.STACK_FILES: "compose files of the stacks",
     f"{layout.SECRETS}/backup": "keys and passwords of the backups",
     f"{layout.SECRETS}/stacks": "the stacks of `rpiomega deploy`",
     f"{layout.SECRETS}/b2": "B2 application keys",
