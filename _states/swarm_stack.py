@@ -40,7 +40,7 @@ def stack(
     failure. New overlay networks get the tunnel's MTU.
 
     If the site has an ingress, a service with `x-ingress` or Traefik's labels joins its network; see
-    docs/how-to/ingress.md.
+    `rpiomega help ingress`.
 
     :param name: the stack's name: lower-case letters, digits, - and _
     :param compose: a compose file, or a list in which later files override earlier ones. Each is a path on the manager,

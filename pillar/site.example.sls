@@ -1,7 +1,7 @@
 #!yaml
 # Example site file. `rpiomega init` generates your own; or copy this one to site.sls, and run `rpiomega site add`.
 # It is plain YAML without Jinja. Only `cluster` and `nodes` are required. Apart from these and `network`, all values
-# below are the defaults. Reference: docs/reference/site.md. Validate with `rpiomega check`.
+# below are the defaults. Reference: `rpiomega help site`. Validate with `rpiomega check`.
 rpiomega:
   cluster: omega
 
@@ -49,7 +49,7 @@ rpiomega:
     image: hashicorp/consul:1.22.7
     archive: ""
 
-  # The Backblaze B2 command on every node; credentials: docs/reference/states.md
+  # The Backblaze B2 command on every node; credentials: `rpiomega help states`
   b2:
     enabled: true
 
@@ -64,7 +64,7 @@ rpiomega:
   swarm:
     enabled: true
 
-  # The cluster's ports accept only the nodes. To restrict other ports: docs/how-to/firewall.md
+  # The cluster's ports accept only the nodes. To restrict other ports: `rpiomega help firewall`
   firewall:
     enabled: true
 

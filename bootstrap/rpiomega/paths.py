@@ -26,3 +26,6 @@ def checkout() -> Path | None:
     """Return the top folder of the checkout that this code runs from; None for an installed package."""
     parent = Path(__file__).resolve().parents[1]
     return parent.parent if parent.name == "bootstrap" else None
+
+
+DOCS = (checkout() or Path(__file__).parent) / "docs"  # setup.py copies the pages into the wheel

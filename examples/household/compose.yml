@@ -1,5 +1,5 @@
 # What a household runs, written as people write it: nothing here says on which node a service runs.
-# The lab deploys this stack, and its tests check that no acknowledged write is lost (docs/reference/lab.md).
+# The lab deploys this stack, and its tests check that no acknowledged write is lost (`rpiomega help lab`).
 #
 #   on a manager:       openssl rand -hex 16 | sudo docker secret create household_db_password -
 #   on the workstation: rpiomega deploy examples/household/compose.yml

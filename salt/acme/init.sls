@@ -29,7 +29,7 @@ acme.credentials:
     {%- if not is_private %}
     - comment: >-
         {{ credentials }} on {{ grains['id'] }} is missing, or accessible to other users;
-        create it with mode 0600 (docs/how-to/ingress.md)
+        create it with mode 0600 (`rpiomega help ingress`)
     {%- endif %}
 
 acme.script:

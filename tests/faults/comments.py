@@ -12,7 +12,7 @@ OWN = {path.stem for path in (results.ROOT / "_states").glob("*.py")}
 SUBJECT = re.compile(r"https?://|(^|[ (`])/\w|\d+\.\d+\.\d+\.\d+")
 STEPS = "apply bring check correct free give install let open recover reboot remove rename restart restore retire run"
 STEPS += " see set start unlock wait"
-STEP = re.compile(rf"`[^`]+`|docs/\w+|\b({STEPS.replace(' ', '|')})\b")
+STEP = re.compile(rf"`[^`]+`|\b({STEPS.replace(' ', '|')})\b")
 
 
 def unclear(key: str, comment: str, names: list[str]) -> str:

@@ -75,6 +75,7 @@ EVICT = f"remove {HOSTILE} --compromised --yes --admin-key-file {{lab}}/b2-admin
 EXEMPT = {
     "init": "contacts boards only with --scan, as `scan` does",
     "site": "contacts no node",
+    "help": "contacts no node",
     "firstboot": "contacts no node",
     "check": "contacts no node",
     "roster": "contacts no node",

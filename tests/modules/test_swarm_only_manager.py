@@ -85,7 +85,7 @@ def test_f34_the_only_manager_renews_its_certificate_with_the_clock_set_before_e
     cluster_id = site.consul.client().get(RECORD).json()["cluster_id"]
     redate(site, authority, now() - 91 * DAY, now() - HOUR)
     until(lambda: pi1.info()["LocalNodeState"] == "error", 60, "the engine to say what it makes of it")
-    for allowed, words in ((False, "rejoin=True"), (True, "Certificate of the only manager")):
+    for allowed, words in ((False, "rejoin=True"), (True, "certificate-of-the-only-manager")):
         result = site.apply("pi1", rejoin=allowed)["pi1"]
         assert (result["result"], result["changes"]) == (False, {})
         assert "expired at" in result["comment"]

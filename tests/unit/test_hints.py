@@ -15,6 +15,7 @@ from pathlib import Path
 import click
 import pytest
 
+from rpiomega import manual
 from rpiomega.commands.cli import main
 from rpiomega_lab.command import lab
 
@@ -105,6 +106,31 @@ def test_rpiomegas_own_commands():
         ]
     fails(problems)
     assert seen > 50
+
+
+@functools.cache
+def templates():
+    """Return (file, text) of the SLS files, templates and examples, without Jinja's comments."""
+    found = [*(ROOT / "salt").rglob("*"), *(ROOT / "bootstrap/rpiomega").rglob("*.html"), *ROOT.glob("pillar/*.sls")]
+    files = [path for path in found if path.is_file() and path.suffix != ".pyc"]
+    return [(path.relative_to(ROOT), re.sub(r"(?s)\{#.*?#\}", "", path.read_text(errors="replace"))) for path in files]
+
+
+def test_each_named_topic_and_section_exists():
+    pattern = r"rpiomega help ([a-z][\w-]*)(?: ([a-z][\w-]*))?"
+    pages = [(topic, manual.page(topic)) for topic in manual.topics()]  # their links have become commands
+    named = {(path, *words) for path, text in all_texts() + templates() + pages for words in re.findall(pattern, text)}
+    known = {topic: {"", *manual.sections(topic)} for topic in manual.topics()}
+    fails([(path, f"{topic} {section}") for path, topic, section in named if section not in known.get(topic, ())])
+    assert len(named) > 50
+    assert len(known) == len(list((ROOT / "docs").rglob("*.md"))) - 1, "two pages have the same name"
+
+
+def test_no_message_names_a_page_in_a_checkout():
+    # The documentation links to its pages, and reference.py writes one.
+    messages = [(path, text) for path, text in all_texts() if path.suffix == ".py" and path.name != "reference.py"]
+    pattern = r"(?<![\w/])(?:docs/\S*|README\.md)"
+    fails([(path, page) for path, text in messages + templates() for page in re.findall(pattern, text)])
 
 
 @pytest.fixture(scope="module")

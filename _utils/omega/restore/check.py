@@ -224,7 +224,7 @@ def _validate_sqlite(path: str, name: str) -> None:
     except sqlite3.DatabaseError as error:
         result = "ok" if _MISSING_EXTENSION.match(str(error)) else str(error)
     if result != "ok":
-        hint = "back up the volume in mode pause or dump; see docs/how-to/backup.md"
+        hint = "back up the volume in mode pause or dump; see `rpiomega help backup`"
         raise RestoreError("damaged", f"the SQLite database is damaged: {' '.join(result.split())[:200]}", hint, name)
 
 

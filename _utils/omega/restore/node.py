@@ -270,7 +270,7 @@ class NodeRestore:
                     continue
                 if name == consul_agent.VOLUME:  # the agent replicates current data from the other servers
                     self._not_restored(
-                        f"volume {name}", "Consul replicates its data from the other servers", "docs/how-to/restore.md"
+                        f"volume {name}", "Consul replicates its data from the other servers", "`rpiomega help restore`"
                     )
                     continue
                 hint = f"rpiomega restore volume {name} --node {self.node}"
@@ -305,8 +305,8 @@ class NodeRestore:
 
     def _list_unrestored(self, groups: dict[str, dict[str, Any]], snapshots: list[dict[str, Any]]) -> None:
         not_restored = {
-            "swarm": ("replicated by the other managers", "docs/how-to/troubleshooting.md, Quorum lost"),
-            "consul": ("replicated by the other Consul servers", "docs/how-to/restore.md, Restore a Consul snapshot"),
+            "swarm": ("replicated by the other managers", "`rpiomega help troubleshooting quorum-lost`"),
+            "consul": ("replicated by the other Consul servers", "`rpiomega help restore restore-a-consul-snapshot`"),
             "salt": ("restored with the master", "rpiomega replace NODE --from FILE"),
         }
         for group, (cause, hint) in not_restored.items():

@@ -35,7 +35,7 @@ def _read_file(directory: pathlib.Path, name: str, receiver: str, pattern: str, 
         raise Failure(f"the {receiver} secret in the site file is not a file name", f"name a file in {directory}")
     path = directory / name
     subject = f"the {receiver} secret {path} on the master"
-    hint = f"write {expected} to it, with mode 0600 and the owner of {directory.parent} (docs/how-to/monitoring.md)"
+    hint = f"write {expected} to it, with mode 0600 and the owner of {directory.parent} (`rpiomega help monitoring`)"
     try:
         mode, secret = path.stat().st_mode, path.read_text(encoding="utf-8", errors="replace").strip()
     except OSError as error:

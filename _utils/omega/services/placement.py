@@ -159,7 +159,7 @@ def check_constraints(spec: Spec, view: SwarmView) -> None:
         nodes = last_nodes(service, data) & view.nodes.keys()
         if len(nodes) == 1 and not all(constraints.meets(item, view.raw_nodes[min(nodes)]) for item in added):
             cause = f"a new constraint excludes {_hostnames(nodes, view)}, which has its {data}"
-            hint = f"move the data (docs/how-to/maintenance.md), or start empty: `docker service rm {service.name}`"
+            hint = f"move the data (`rpiomega help maintenance`), or start empty: `docker service rm {service.name}`"
             raise SwarmError("refused", cause, hint, f"service {service.name}")
 
 
@@ -225,7 +225,7 @@ def locate(group: ServiceGroup, view: SwarmView, survey: Survey) -> str:
             raise SwarmError("refused", f"{item} is on {_hostnames(nodes, view)}", hint)
         if not nodes and (services := _pinned_services(item, view)):
             names = " ".join(services)
-            hint = f"restore it (docs/how-to/restore.md), or start empty: `docker service rm {names}`, then apply"
+            hint = f"restore it (`rpiomega help restore`), or start empty: `docker service rm {names}`, then apply"
             raise SwarmError("refused", f"{item} of service {', '.join(services)} is no longer on any node", hint)
     locations = {item: min(nodes) for item, nodes in candidates.items() if nodes}
     if len(set(locations.values())) > 1:

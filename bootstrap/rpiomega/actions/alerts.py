@@ -21,7 +21,7 @@ def send_test_alert(session: Session) -> list[str]:
     site = session.site
     configured = site.monitoring.receivers
     if not configured:
-        raise BadInput(f"{session.site_file} has no receiver in monitoring.alerts", "see docs/how-to/monitoring.md")
+        raise BadInput(f"{session.site_file} has no receiver in monitoring.alerts", "see `rpiomega help monitoring`")
     with about_node(site.monitoring_node):
         node = session.node(site.monitoring_node)
         states.apply_states(node, ["alerts"])

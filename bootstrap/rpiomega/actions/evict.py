@@ -27,7 +27,7 @@ from rpiomega.site import Site, SiteError, instances
 from rpiomega.site.document import TOP, comment_out
 from rpiomega.site.load import parse
 
-GUIDE = "docs/how-to/stolen-board.md"
+GUIDE = "`rpiomega help stolen-board`"
 
 
 def evict(

@@ -28,7 +28,7 @@ from rpiomega.site.document import TOP, Document, settings
 
 QUORUM_HINT = "`rpiomega status` shows both quorums"
 TWO_MANAGERS = (
-    "two managers tolerate no failure: give a third node that role, or keep only one (docs/how-to/nodes.md); with "
+    "two managers tolerate no failure: give a third node that role, or keep only one (`rpiomega help nodes`); with "
     "fewer than three, the next command fails until you confirm that the second Consul server retires"
 )
 MOVE_DATA_HINT = "run `rpiomega volume move VOLUME --to NODE` or remove these services, then run the same command again"

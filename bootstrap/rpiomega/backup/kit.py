@@ -52,7 +52,7 @@ To restore the cluster you need this page, and a Linux machine with git and Pyth
 {install}
     cd rpiomega && python3 -m venv .venv && .venv/bin/pip install -e . && . .venv/bin/activate
 2. Type the lines from `cluster` to `check` above into a file, kit.txt, in a new folder.
-3. Prepare blank boards as in README.md (your SSH key, sudo without a password), at the addresses of the lost nodes.
+3. Prepare blank boards (`rpiomega help boards`) with your SSH key, at the addresses of the lost nodes.
 4. Restore, in the folder of kit.txt. The site file and its files come from the backup; restic is downloaded.
     rpiomega restore cluster --from kit.txt --dry-run    # shows what would be restored
     rpiomega restore cluster --from kit.txt    # all boards are lost
@@ -67,7 +67,7 @@ As a last resort, restore by hand on any machine with restic 0.17 or newer (http
     restic --no-lock restore latest --tag group=volume:NAME --target ./restored    # a volume's files, or its dump
     restic --no-lock restore latest --tag group=salt --target ./restored           # the master's secrets and site file
 
-If an attacker deleted or overwrote backups, download an earlier state (docs/how-to/restore.md):
+If an attacker deleted or overwrote backups, download an earlier state (`rpiomega help restore`):
     rpiomega backup past {master} --kit kit.txt --at '2026-05-01 03:00' --into ./repository
 """
 

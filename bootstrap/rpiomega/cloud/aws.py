@@ -62,7 +62,7 @@ ERROR_CODES = {
 HINTS = common.HINTS | {
     "no_credentials": "run `aws configure`, or set AWS_PROFILE",
     "credentials": "renew the credentials with `aws configure` or `aws sso login`",
-    "denied": "grant the permissions that docs/how-to/cloud.md lists",
+    "denied": "grant the permissions that `rpiomega help cloud` lists",
     "location": "correct `region` in the site file, or enable the region for the account",
     "type": "choose a `type` that `aws ec2 describe-instance-type-offerings` lists for the region",
     "network": "run `aws ec2 create-default-vpc` for the region",

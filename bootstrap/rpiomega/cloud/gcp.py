@@ -58,7 +58,7 @@ ERROR_PATTERNS = {
 HINTS = common.HINTS | {
     "no_credentials": "run `gcloud auth application-default login` and `gcloud config set project PROJECT`",
     "credentials": "run `gcloud auth application-default login`, or renew the key in GOOGLE_APPLICATION_CREDENTIALS",
-    "denied": "enable Compute Engine and billing in the project, and grant the roles that docs/how-to/cloud.md lists",
+    "denied": "enable Compute Engine and billing in the project, and grant the roles that `rpiomega help cloud` lists",
     "location": "choose a `zone` that `gcloud compute zones list` shows",
     "type": "choose a `type` that `gcloud compute machine-types list` shows for the zone",
     "network": "run `gcloud compute networks create default`",

@@ -190,7 +190,7 @@ def master(session: Session, file: Path, passphrase_file: Path | None, check: bo
 
 
 @backup.command()
-@click.argument("node")
+@click.argument("node", type=options.NODE)
 @click.option("--at", type=options.Moment(), required=True, help="2026-11-28 (end of the day), or '2026-11-28 14:30'.")
 @click.option("--into", required=True, type=click.Path(path_type=Path, file_okay=False), help="Folder for the copy.")
 @click.option("--kit", type=options.Kit(), help="Use a recovery kit instead of the master's keys.")

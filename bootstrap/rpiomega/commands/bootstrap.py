@@ -23,7 +23,7 @@ from rpiomega.remote.session import Session
 @options.dry_run
 @options.as_json
 @click.option("--new-master", is_flag=True, help="Let minions of another master switch to this site's master.")
-@click.option("--limit", multiple=True, metavar="NODE", help="Only this node or shell pattern. The same as NODE.")
+@click.option("--limit", multiple=True, type=options.NODE, help="Only this node or shell pattern. The same as NODE.")
 @click.option("--renew-identity", is_flag=True, help="Renew the identity of a cloned card, even on a swarm member.")
 @click.option("--reboot", is_flag=True, help="Reboot the boards that need it, and wait for them.")
 @options.pass_session

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any, NoReturn
 
 import click
+from click.shell_completion import CompletionItem
 
 from omega.core.errors import Failure
 from rpiomega.errors import BadInput, ChecksFailed, NodesFailed, Stopped
@@ -62,7 +63,8 @@ SECTIONS = {
         "reset": "Remove rpiomega from a node or from the whole cluster.",
         "shutdown": "Power off the cluster or some of its nodes.",
     },
-    "Try it without a board": {
+    "Learn": {
+        "help": "Read the documentation.",
         "lab": "Run virtual Pis on this machine.",
     },
 }
@@ -73,6 +75,7 @@ LOCATIONS = {
     "exec": "rpiomega.commands.services:execute",
     "ssh": "rpiomega.commands.services:ssh",
     "rm": "rpiomega.commands.deploy:rm",
+    "help": "rpiomega.commands.help:show_help",
     "lab": "rpiomega_lab.command:lab",
 }
 
@@ -160,6 +163,12 @@ class Commands(click.Group):
             stopped = Stopped()
             stopped.__notes__ = getattr(interrupt, "__notes__", [])
             raise stopped from None
+
+    def shell_complete(self, context: click.Context, incomplete: str) -> list[CompletionItem]:
+        """Complete a command or an option. click's own method would import every command."""
+        summaries = [item for section in SECTIONS.values() for item in section.items()]
+        names = [CompletionItem(name, help=summary) for name, summary in summaries if name.startswith(incomplete)]
+        return names + click.Command.shell_complete(self, context, incomplete)
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the commands section by section."""

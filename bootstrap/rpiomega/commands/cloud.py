@@ -42,7 +42,7 @@ def up(session: Session, nodes: tuple[str, ...]) -> None:
 def _select(session: Session, patterns: tuple[str, ...]) -> list[str]:
     known = list(session.site.cloud_nodes)
     if not known:
-        raise BadInput(f"{session.site_file} has no cloud node", "see docs/how-to/cloud.md")
+        raise BadInput(f"{session.site_file} has no cloud node", "see `rpiomega help cloud`")
     for pattern in patterns:
         if not fnmatch.filter(known, pattern):
             raise BadInput(f"{pattern} is not a cloud node", f"the cloud nodes are {', '.join(known)}")
@@ -71,7 +71,7 @@ def list_(session: Session) -> None:
 
 
 @cloud.command()
-@click.argument("name", metavar="[NODE]", default="")
+@click.argument("name", metavar="[NODE]", default="", type=options.NODE)
 @options.connection(wait=10)
 @options.dry_run
 @options.yes

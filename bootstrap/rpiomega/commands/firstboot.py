@@ -13,7 +13,7 @@ from rpiomega.remote.session import Session, require_board
 
 
 @click.command()
-@click.argument("node")
+@click.argument("node", type=options.NODE)
 @options.site
 @click.option("-o", "--output", type=click.Path(path_type=Path, file_okay=False), required=True,
               help="Folder to write to; may be the card's mounted boot partition.")  # fmt: skip
@@ -27,7 +27,7 @@ def firstboot(session: Session, node: str, output: Path, release: str, key: Path
 
     With these files on its boot partition, a blank board starts with the user, SSH key, hostname and address of NODE.
     """
-    require_board(session.site, node, "it has no SD card: see docs/how-to/cloud.md")
+    require_board(session.site, node, "it has no SD card: see `rpiomega help cloud`")
     node = session.select_one(node)
     with about_node(node):
         setup = settings.for_node(session.site, session.site.nodes[node], session.site_file.parent, key)

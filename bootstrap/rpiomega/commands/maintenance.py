@@ -22,7 +22,7 @@ def _duration(_context: click.Context, _parameter: click.Parameter, value: str) 
 
 
 @click.command()
-@click.argument("node")
+@click.argument("node", type=options.NODE)
 @options.connection()
 @options.dry_run
 @options.as_json

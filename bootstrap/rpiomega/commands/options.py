@@ -11,6 +11,7 @@ The options store their values in the session in click's context, so a command t
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import resource
@@ -22,6 +23,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import click
+from click.shell_completion import CompletionItem
 
 from omega.core.errors import Failure
 from rpiomega.remote.session import Session
@@ -53,6 +55,18 @@ def _session_option(*declarations: str, **settings: Any) -> Callable[[Command], 
     return click.option(*declarations, callback=_store, expose_value=False, **settings)
 
 
+class _NodeName(click.types.StringParamType):
+    name = "node"
+
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
+        """Complete the name of a node. Without a valid site, offer nothing."""
+        with contextlib.suppress(Failure):
+            names = ctx.ensure_object(Session).site.all_nodes
+            return [CompletionItem(name) for name in names if name.startswith(incomplete)]
+        return []
+
+
+NODE = _NodeName()
 EXISTING_FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
 
 
@@ -67,8 +81,25 @@ def _select_site(context: click.Context, parameter: click.Parameter, value: str 
             session.warn(note)
 
 
+def site_names(_context: click.Context, _parameter: click.Parameter, typed: str) -> list[str]:
+    """Complete the name of a registered site."""
+    with contextlib.suppress(Failure):
+        return [name for name in selection.RegisteredSites.read().sites if name.startswith(typed)]
+    return []
+
+
+def _sites(context: click.Context, parameter: click.Parameter, typed: str) -> list[str] | list[CompletionItem]:
+    return site_names(context, parameter, typed) or [CompletionItem(typed, type="file")]
+
+
 _site_option = functools.partial(
-    click.option, "--site", metavar="SITE", envvar="RPIOMEGA_SITE", callback=_select_site, expose_value=False
+    click.option,
+    "--site",
+    metavar="SITE",
+    envvar="RPIOMEGA_SITE",
+    callback=_select_site,
+    expose_value=False,
+    shell_complete=_sites,
 )
 site = _site_option(help="A site's name, folder or file; default: the current site.")
 new_site = _site_option("new_site", help="Write to this folder or file instead, and do not register the site.")
@@ -78,7 +109,7 @@ as_json = _session_option("--json", "as_json", is_flag=True, help="Print JSON on
 passphrase_file = click.option(
     "--passphrase-file", type=EXISTING_FILE, help="A file with the master archive's passphrase; default: prompt."
 )
-nodes = click.argument("nodes", nargs=-1, metavar="[NODE]...")
+nodes = click.argument("nodes", nargs=-1, metavar="[NODE]...", type=NODE)
 
 
 def connection(wait: float = Session.wait) -> Callable[[Command], Command]:

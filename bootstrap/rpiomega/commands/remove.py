@@ -19,7 +19,7 @@ from rpiomega.site.values import Name
 
 
 @click.command()
-@click.argument("name", metavar="NODE")
+@click.argument("name", metavar="NODE", type=options.NODE)
 @options.connection()
 @options.dry_run
 @options.yes

@@ -13,7 +13,7 @@ from rpiomega.remote.session import Session
 
 
 @click.command()
-@click.argument("name", metavar="NODE")
+@click.argument("name", metavar="NODE", type=options.NODE)
 @options.connection()
 @options.dry_run
 @options.yes

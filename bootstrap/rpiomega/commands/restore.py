@@ -52,7 +52,7 @@ def file(session: Session, source: str, at: float, to: str) -> None:
 @options.yes
 @options.as_json
 @options.at
-@click.option("--node", default="", metavar="NODE", help="The volume's node; default: the node that backs it up.")
+@click.option("--node", default="", type=options.NODE, help="The volume's node; default: the node that backs it up.")
 @click.option("--force", is_flag=True, help="Restore even while containers use the volume or its database is running.")
 @options.pass_session
 def volume(session: Session, name: str, at: float, node: str, force: bool) -> None:
@@ -67,7 +67,7 @@ def volume(session: Session, name: str, at: float, node: str, force: bool) -> No
 
 
 @restore.command()
-@click.argument("name", metavar="NODE")
+@click.argument("name", metavar="NODE", type=options.NODE)
 @options.connection()
 @options.dry_run
 @options.yes

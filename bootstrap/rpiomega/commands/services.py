@@ -88,7 +88,7 @@ def logs(session: Session, service: str, follow: bool, tail: int | None, since: 
 @click.command("exec")
 @click.argument("service")
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
-@click.option("--node", metavar="NODE", help="Use the task on this node; default: preferably one at home.")
+@click.option("--node", type=options.NODE, help="Use the task on this node; default: preferably one at home.")
 @click.option("--user", "-u", metavar="USER[:GROUP]", help="The user in the container.")
 @options.connection(wait=WAIT)
 @options.pass_session
@@ -103,7 +103,7 @@ def execute(session: Session, service: str, command: tuple[str, ...], node: str 
 
 
 @click.command()
-@click.argument("node")
+@click.argument("node", type=options.NODE)
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @options.connection(wait=WAIT)
 @options.pass_session

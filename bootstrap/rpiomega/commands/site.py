@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 from rich.table import Table
 
+from rpiomega.commands import options
 from rpiomega.remote import report
 from rpiomega.site import load, selection
 from rpiomega.site.selection import RegisteredSites
@@ -32,7 +33,7 @@ def ls() -> None:
 
 
 @site.command()
-@click.argument("name")
+@click.argument("name", shell_complete=options.site_names)
 def use(name: str) -> None:
     """Make a site the current one."""
     registered = RegisteredSites.read()
@@ -59,7 +60,7 @@ def add(path: Path, name: str | None) -> None:
 
 
 @site.command()
-@click.argument("name")
+@click.argument("name", shell_complete=options.site_names)
 def rm(name: str) -> None:
     """Unregister a site. Its folder and its cluster stay as they are."""
     registered = RegisteredSites.read()

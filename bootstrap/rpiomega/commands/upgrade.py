@@ -15,7 +15,7 @@ COMPONENTS = ("docker", "consul", "b2", "os", "all")
 @click.argument("component", type=click.Choice(COMPONENTS), default="all")
 @options.connection()
 @options.dry_run
-@click.option("--skip", metavar="NODE", multiple=True, help="A node to skip, such as a broken one.")
+@click.option("--skip", type=options.NODE, multiple=True, help="A node to skip, such as a broken one.")
 @click.option("--no-reboot", is_flag=True, help="Do not reboot nodes, even if an update requires it.")
 @click.option("--no-backup", is_flag=True, help="Do not require a recent backup of each node.")
 @options.pass_session

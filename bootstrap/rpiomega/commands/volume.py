@@ -23,8 +23,8 @@ def volume() -> None:
 
 @volume.command()
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
-@click.option("--to", "target", required=True, metavar="NODE", help="The target node.")
-@click.option("--from", "source", default="", metavar="NODE", help="The source node, if several have the volume.")
+@click.option("--to", "target", required=True, type=options.NODE, help="The target node.")
+@click.option("--from", "source", default="", type=options.NODE, help="The source node, if several have the volume.")
 @options.connection()
 @options.dry_run
 @options.yes

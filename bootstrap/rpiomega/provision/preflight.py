@@ -149,7 +149,7 @@ def refusals(
     for name, data in found.items():
         if name in unchanged and data.site and not new_master:
             cause = f"{name} claims to be a Salt master, but {site.master.name} is the master of this cluster"
-            hint = "the node may be compromised: docs/security.md"
+            hint = "the node may be compromised: `rpiomega help security`"
             refuse(name, cause, hint, site_wide=False)
         for cause, hint in _served(site, name, data, new_master, set(leaving)):
             refuse(name, cause, hint)
@@ -206,7 +206,7 @@ def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: 
         return
     if name != site.master.name:
         if not new_master:
-            hint = f"{MOVED_ROLE_HINT}. If {name} has never been the master, it may be compromised: docs/security.md"
+            hint = f"{MOVED_ROLE_HINT}. If {name} was never the master, it may be compromised: `rpiomega help security`"
             yield f"{name} is the master of this cluster, but the site file gives that role to {site.master.name}", hint
         return
     for removed, entry in nodes.items() if isinstance(nodes, dict) else ():

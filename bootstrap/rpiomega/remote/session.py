@@ -109,13 +109,13 @@ class Session:
         selected = self.select(patterns)
         names = [name for name in selected if name in self.site.backed_up]
         if not names:
-            raise BadInput(f"cloud nodes have no backups: {', '.join(selected)}", "see docs/how-to/cloud.md")
+            raise BadInput(f"cloud nodes have no backups: {', '.join(selected)}", "see `rpiomega help cloud`")
         return names
 
     def require_backups(self) -> None:
         """Raise BadInput unless the site has a backup bucket."""
         if not self.site.backup.bucket:
-            raise BadInput(f"{self.site_file} has no backups: backup.bucket is empty", "see docs/how-to/backup.md")
+            raise BadInput(f"{self.site_file} has no backups: backup.bucket is empty", "see `rpiomega help backup`")
 
     def require_swarm(self) -> None:
         """Raise BadInput unless the site runs a swarm."""

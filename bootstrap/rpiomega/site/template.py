@@ -12,7 +12,7 @@ MANAGERS = 3  # the smallest number that tolerates a failure
 
 _TEMPLATE = """\
 #!yaml
-# Your cluster. All keys: docs/reference/site.md. After each edit, run `rpiomega check`.
+# Your cluster. All keys: `rpiomega help site`. After each edit, run `rpiomega check`.
 rpiomega:
   cluster: {cluster}
 

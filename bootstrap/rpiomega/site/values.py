@@ -111,7 +111,7 @@ Remote = _string(
     r"(?!-)(?!.*(?i:https?)://[^/]*@)(?!.*://[^/@\[\]]*:(?!\d*(?:/|$)))(?!.*://[^/@]*%3[aA][^/@]*@)"
     r"(?![^/@:]+:[^/@:]+@[^/@:]+[:/].*[^/]).*",
     "a git remote without credentials",
-    "give root on the master a deploy key or a credential helper (docs/how-to/upgrade.md)",
+    "give root on the master a deploy key or a credential helper (`rpiomega help upgrade`)",
     sensitive=True,
 )
 Signer = _string(
@@ -172,20 +172,20 @@ _SECRET_FILE = r"[A-Za-z0-9_][A-Za-z0-9._-]*"  # in a directory of the master's 
 AccountFile = _string(
     _SECRET_FILE,
     "a file name",
-    "name a file in the master's /etc/rpiomega/secrets/b2; never put the key itself here (docs/reference/states.md)",
+    "name a file in the master's /etc/rpiomega/secrets/b2; never put the key itself here (`rpiomega help states`)",
     sensitive=True,
 )
 AcmeFile = _string(
     f"|{_SECRET_FILE}",
     "a file name",
-    "name a file in the master's /etc/rpiomega/secrets/acme; never put the token itself here (docs/how-to/ingress.md)",
+    "name a file in the master's /etc/rpiomega/secrets/acme; never put the token itself here (`rpiomega help ingress`)",
     sensitive=True,
 )
 MonitoringFile = _string(
     f"|{_SECRET_FILE}",
     "a file name",
     "name a file in the master's /etc/rpiomega/secrets/monitoring; never put the URL, password or token itself here "
-    "(docs/how-to/monitoring.md)",
+    "(`rpiomega help monitoring`)",
     sensitive=True,
 )
 AcmeServer = _string(

@@ -149,7 +149,7 @@ def _data_left_behind(service: Service, volumes: Collection[str]) -> str:
     if not left:
         return ""
     only_volumes = all(item.kind == VOLUME for item in left)
-    hint = "move its volumes together" if only_volumes else "see docs/how-to/maintenance.md, Move a bind mount"
+    hint = "move its volumes together" if only_volumes else "see `rpiomega help maintenance move-a-bind-mount`"
     return f"its {', '.join(map(str, left))} would stay behind; {hint}"
 
 

@@ -26,7 +26,6 @@ from omega.swarm.member.facts import MemberFacts, MemberStep
 from omega.swarm.record import READY
 
 DEMOTION = "demotion"  # value of Membership.request
-MANUAL = "docs/how-to/troubleshooting.md"
 
 
 # -- broken -------------------------------------------------------------------------------------------------
@@ -105,7 +104,8 @@ def expired(facts: MemberFacts) -> MemberStep:
         return MemberStep(
             "refuse",
             f"{text}: if the clock is correct, let the node leave and rejoin the swarm: "
-            f"`sudo salt {facts.node} state.single swarm.member name=swarm rejoin=True` ({MANUAL})",
+            f"`sudo salt {facts.node} state.single swarm.member name=swarm rejoin=True` "
+            "(`rpiomega help troubleshooting`)",
         )
     return _rejoin_refusal(facts, text) or MemberStep("rejoin", f"leave and rejoin swarm {local.cluster_id}: {text}")
 
@@ -124,13 +124,16 @@ def _rejoin_problem(facts: MemberFacts) -> str:
     closed = [problem for problem in (facts.reachability or {}).values() if problem]
     others = len(facts.reachability or {})
     if others == len(closed):
-        why = "; ".join(closed) or f"it is the only manager: see {MANUAL}, Certificate of the only manager"
+        why = (
+            "; ".join(closed)
+            or "it is the only manager: see `rpiomega help troubleshooting certificate-of-the-only-manager`"
+        )
         return f"the node does not leave, because no other manager is reachable ({why})"
     reachable = others - len(closed)
     if local.certified == MANAGER and not quorum.has_quorum(reachable, others + 1):
         return (
             f"the node does not leave, because the remaining {reachable} of {others + 1} managers are no quorum "
-            f"({'; '.join(closed) or 'a swarm of two managers needs both'}); see {MANUAL}"
+            f"({'; '.join(closed) or 'a swarm of two managers needs both'}); see `rpiomega help troubleshooting`"
         )
     return ""
 
@@ -225,7 +228,8 @@ def with_old_address(facts: MemberFacts) -> MemberStep:
         return MemberStep(
             "refuse",
             f"{text}: an advertise address cannot be changed; let the node leave and rejoin: `sudo salt {facts.node} "
-            f"state.single swarm.member name=swarm readdress=True` ({MANUAL}), or restore the address {local.address}",
+            "state.single swarm.member name=swarm readdress=True` (`rpiomega help troubleshooting`), "
+            f"or restore the address {local.address}",
         )
     demoted = facts.demoted.get(facts.node, "") == local.node_id != ""
     # Once its manager component has exited with an error, the engine lets the node leave without force.
@@ -253,7 +257,7 @@ def _readdress_problem(facts: MemberFacts) -> str:
     if _manages(local) and len(local.managers) < 2 and local.state != "error":
         return (
             f"the only manager cannot rejoin: restore the address {local.address}, or see "
-            f"{MANUAL}, Address of the only manager"
+            "`rpiomega help troubleshooting address-of-the-only-manager`"
         )
     if not _is_working_manager(local):
         return ""
@@ -284,7 +288,7 @@ def without_leader(facts: MemberFacts) -> MemberStep:
         return MemberStep("settle", f"waiting for the swarm to elect a leader; {count} ({facts.local.error})")
     text = f"{describe(facts.local)}; {count}"
     if closed:
-        text += f": {'; '.join(closed)}; if they are permanently lost, see {MANUAL}, Quorum lost"
+        text += f": {'; '.join(closed)}; if they are permanently lost, see `rpiomega help troubleshooting quorum-lost`"
     return MemberStep("refuse", text)
 
 

@@ -105,12 +105,12 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
 
 def _validate(site: Site, request: ReplaceRequest) -> None:
     name, has_source = request.name, request.source is not None
-    require_board(site, name, "remove it and add it again: see docs/how-to/cloud.md")
+    require_board(site, name, "remove it and add it again: see `rpiomega help cloud`")
     if problem := unknown_node(site, [name]):
         raise BadInput(problem)
     if name == site.master.name and not has_source:
         hint = "add --from FILE: the recovery kit, or the archive that `rpiomega backup master FILE` saves while the "
-        hint += "master runs; if you have neither, see docs/how-to/restore.md"
+        hint += "master runs; if you have neither, see `rpiomega help restore`"
         raise BadInput(f"{name} is the master", hint)
     if name != site.master.name and has_source:
         raise BadInput(f"{name} is not the master", "omit --from")

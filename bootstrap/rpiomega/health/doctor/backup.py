@@ -67,7 +67,7 @@ def backup_hint(result: dict[str, Any]) -> str:
 def drill_hint(name: str, result: dict[str, Any]) -> str:
     """Return the hints of a drill's failed checks; by default, to repeat the backup and the drill."""
     repeat = f"rpiomega backup now {name}, then rpiomega backup drill {name}"
-    repeat += "; if it fails again: docs/how-to/backup.md, When a drill fails"
+    repeat += "; if it fails again: `rpiomega help backup when-a-drill-fails`"
     hints = (item.get("hint") or repeat for item in result.get("checks") or [] if not item.get("ok"))
     return steps(hints, "rpiomega backup status --json") or repeat
 
@@ -115,7 +115,7 @@ def _last_backup(name: str, facts: BackupState, site: Site) -> Iterator[Finding]
 
 
 def _mode_warnings(name: str, facts: BackupState) -> Iterator[Finding]:
-    hint = f"correct its backup mode (docs/how-to/backup.md) or start the service; then rpiomega backup now {name}"
+    hint = f"correct its backup mode (`rpiomega help backup`) or start the service; then rpiomega backup now {name}"
     for group in (facts.state.get("last") or {}).get("groups") or []:
         for warning in group.get("warnings") or []:
             yield Finding(name, "backup-mode", "warning", f"{group['name']} may be inconsistent: {warning}", hint)

@@ -329,7 +329,7 @@ def _swarm_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
 def _readdress_hint(cluster: ClusterView, name: str, swarm: Swarm) -> str:
     managers = [node for node in cluster.swarm_nodes if node.manager]
     if swarm.manager and len(managers) < 2:
-        return f"write {swarm.address} into the site file, or see docs/how-to/troubleshooting.md"
+        return f"write {swarm.address} into the site file, or see `rpiomega help troubleshooting`"
     rejoin = f"sudo salt '{name}' state.single swarm.member name=swarm readdress=True"
     return f"rpiomega bootstrap {name}, then on the master: {rejoin}"
 

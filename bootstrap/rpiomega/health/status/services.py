@@ -51,7 +51,7 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
             continue
         holder = _holder(cluster, data)
         if holder is None:
-            return manager, f"no node has its {data}", f"restore it (docs/how-to/restore.md), then {apply_hint()}"
+            return manager, f"no node has its {data}", f"restore it (`rpiomega help restore`), then {apply_hint()}"
         node = holder.name
         if holder.state != "ready" and cluster.may_be_lost(node):
             hint = f"switch {node} on; if the board is lost: rpiomega replace {node}"
@@ -68,7 +68,7 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
         and remote
         and not any(n.name in remote and n.state == "ready" for n in cluster.swarm_nodes)
     ):
-        return remote[0], "it runs only on remote nodes, and none is ready", "see docs/how-to/cloud.md"
+        return remote[0], "it runs only on remote nodes, and none is ready", "see `rpiomega help cloud`"
     if service.error == ENDED:
         cause = f"{service.error}, and its restart_policy does not restart it"
         return manager, cause, f"on {manager}: sudo docker service update --detach --force {name}"
@@ -81,7 +81,7 @@ def _other_copy_hint(cluster: ClusterView, data: Data, holder: str) -> str:
         if node != holder and (copies := {data.source, f"{data.source}.moved"} & {*facts.volumes}):
             return (
                 f"`rpiomega restore volume {data.source} --node {holder}`; if {holder} has no backup of it, {node} has "
-                f"the volume {min(copies)}: docs/how-to/maintenance.md, A node died after a move"
+                f"the volume {min(copies)}: `rpiomega help maintenance a-node-died-after-a-move`"
             )
     return ""
 
@@ -141,7 +141,7 @@ def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
                 f"it is in use on {' and '.join(sorted(in_use))}"
             )
             hint = (
-                f"compare the copies (docs/how-to/stacks.md); to delete this one, on {extra[0]}: "
+                f"compare the copies (`rpiomega help stacks`); to delete this one, on {extra[0]}: "
                 f"docker ps -aq --filter volume={volume} | xargs -r docker rm; docker volume rm {volume}"
             )
             yield Finding(extra[0], "volume-copies", "error", message, hint)

@@ -89,7 +89,7 @@ def over_ssh(site_file: Path, node: Node, remote: Remote, only: str = "") -> lis
     process, rows = _pytest(arguments + (["-k", only] if only else []), remote.pool.environment())
     if process.returncode not in COMPLETED:
         raise NodeError(
-            f"the checks did not run: {_last_line(process)}", "run them by hand: docs/reference/verify.md", "verify"
+            f"the checks did not run: {_last_line(process)}", "run them by hand: `rpiomega help verify`", "verify"
         )
     return rows
 
