@@ -3,11 +3,10 @@
 {#- The secrets come from the ext_pillar. A run without it (salt-ssh) leaves the backup setup unchanged. -#}
 {% set has_secrets = 'rpiomega_secrets' in pillar %}
 {% set enabled = omega.backup.bucket != '' %}
-{% set prunes = enabled and 'master' in roles %}
 {% set timers = {
     'rpiomega-backup': enabled,
     'rpiomega-backup-drill': enabled and omega.backup.drill.every != 'off',
-    'rpiomega-backup-forget': prunes} %}
+    'rpiomega-backup-forget': enabled and 'master' in roles} %}
 {#- The backup runs daily, the drill 3 hours later on Sundays or on the first of the month, and pruning 4 hours later on
     Saturdays. The defaults avoid 02:00 to 03:00, which is skipped when daylight saving time begins. -#}
 {% set hour, minute = omega.backup.schedule.split(':') %}
@@ -19,29 +18,8 @@
     'rpiomega-backup-drill': drill_day ~ ' ' ~ drill_hour ~ ':' ~ minute ~ ':00',
     'rpiomega-backup-forget': 'Sat *-*-* ' ~ forget_hour ~ ':' ~ minute ~ ':00'} %}
 
-{% if has_secrets and enabled %}
-backup.restic:
-  backup.restic_installed:
-    - version: {{ omega.backup.restic.version | json }}
-    - sha256: {{ omega.backup.restic.sha256 | json }}
-    - mirror: {{ omega.backup.restic.mirror | json }}
-
-{# The state reads the secrets from the pillar, so they never appear in the rendered SLS. -#}
-backup.files:
-  backup.configured:
-    - name: /etc/rpiomega/backup
-    - settings: {{ omega.backup | json }}
-    - require:
-      - backup: backup.restic
-{% endif %}
-
-{% if has_secrets and prunes %}
-backup.repositories:
-  backup.repositories_present:
-    - name: /etc/rpiomega/backup
-    - require:
-      - backup: backup.files
-{% endif %}
+include:
+  - backup.config
 
 {#- Units are removed only if they exist. An `onlyif` would make Salt load every state module in search of
     `service.mod_run_check`, which takes minutes on a slow board. -#}
@@ -94,9 +72,3 @@ backup.repositories:
       - service: {{ unit }}.timer
 {% endif %}
 {% endfor %}
-
-{% if has_secrets and not enabled %}
-backup.files:
-  backup.unconfigured:
-    - name: /etc/rpiomega/backup
-{% endif %}

@@ -11,6 +11,8 @@ import pytest
 import salt.loader
 from backup_pillar import NODES, SECRETS, pillar_of
 
+from rpiomega.actions.recovery import RESTORE_STATES
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 FILES = ROOT / "salt/backup/files"
 UNITS = ("rpiomega-backup", "rpiomega-backup-drill", "rpiomega-backup-forget")
@@ -22,11 +24,11 @@ def render(tmp_path_factory):
     opts = formula_minion.options(tmp_path_factory.mktemp("minion"))
     grains = salt.loader.grains(opts)
 
-    def render(node="pi1", secrets=True, **backup):
+    def render(node="pi1", secrets=True, sls="backup", **backup):
         pillar = {"rpiomega": {"cluster": "omega", "nodes": NODES, "backup": {"bucket": "omega-backup", **backup}}}
         pillar.update({"rpiomega_secrets": pillar_of(node, "/store")["rpiomega_secrets"]} if secrets else {})
         here = {**opts, "id": node, "pillar": pillar, "grains": {**grains, "id": node}}
-        low = salt.loader.minion_mods(here, utils=salt.loader.utils(here))["state.show_low_sls"]("backup")
+        low = salt.loader.minion_mods(here, utils=salt.loader.utils(here))["state.show_low_sls"](sls)
         assert all(isinstance(chunk, dict) for chunk in low), low
         assert not [key for key, secret in SECRETS.items() if secret in json.dumps(low)]
         return {(chunk["__id__"], chunk["state"]): chunk for chunk in low}
@@ -66,6 +68,11 @@ def test_a_site_without_a_bucket_has_no_timer_no_unit_and_no_file(render):
     }
     assert found["backup.files", "backup"]["fun"] == "unconfigured"
     assert ("backup.restic", "backup") not in found
+
+
+def test_a_board_that_waits_for_its_restore_gets_credentials_but_no_unit(render):
+    (sls,) = [name for name in RESTORE_STATES if name.startswith("backup")]
+    assert [name for name, _ in render("pi1", sls=sls)] == ["backup.restic", "backup.files", "backup.repositories"]
 
 
 def test_a_site_that_never_had_backups_has_no_state_for_units(render):

@@ -26,7 +26,8 @@ from rpiomega.remote.phases import run_phases
 from rpiomega.remote.session import Session
 from rpiomega.site import Site
 
-PREPARE, CONSUL = "rpiomega.modules,docker,firewall,backup", "rpiomega.modules,docker,firewall,backup,consul"
+PREPARE = "rpiomega.modules,docker,firewall,backup.config"
+CONSUL = f"{PREPARE},consul"
 
 
 class Cluster:

@@ -23,8 +23,8 @@ from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import NodePhase, Phase
 from rpiomega.remote.session import Session
 
-# The states that a node needs before its data can be restored. They do not join the swarm.
-RESTORE_STATES = ["docker", "firewall", "backup"]
+# The states that a node needs before its data can be restored. They neither join the swarm nor schedule backups.
+RESTORE_STATES = ["docker", "firewall", "backup.config"]
 # The restore of a node's data lists these as skipped; other phases or other nodes restore them.
 RESTORED_ELSEWHERE = ("swarm", "consul", "salt", f"volume {consul_agent.VOLUME}")
 SERVICES_TIMEOUT = 240.0
