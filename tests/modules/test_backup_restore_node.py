@@ -1,6 +1,7 @@
 """Restoring a node on a new board: saved data is restored, and skipped paths are listed."""
 
 import os
+import pathlib
 import shutil
 import subprocess
 import types
@@ -10,6 +11,7 @@ import pytest
 from backup_repository import picture, restore_fails
 from dockerds import missing
 
+from omega.backup import restic
 from omega.backup.errors import RestoreError
 from omega.core import mounts
 from omega.restore import file as restore_file
@@ -309,3 +311,20 @@ def test_a_home_restored_alone_keeps_the_current_authorized_keys(bare, what):
     assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
     assert str(login) in done.actions[-1]
     assert "matches" in restore_file.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs).actions[0]
+
+
+def test_the_exclusive_lock_of_the_dead_board_does_not_block_the_restore(bare, tmp_path, monkeypatch):
+    homes(bare)
+    assert bare.run()["ok"]
+    repository, locks = bare.repository, pathlib.Path(bare.repository.url, "locks")
+    fifo = tmp_path / "password"
+    os.mkfifo(fifo)  # restic reads the new password while it holds the lock
+    command = [repository.program, "-r", repository.url, "-p", repository.password_file, "--no-cache", "key", "passwd"]
+    with subprocess.Popen([*command, "--new-password-file", fifo]) as process, fifo.open("w"):
+        process.kill()
+        process.wait()
+    assert list(locks.iterdir())
+    new_card(bare)
+    monkeypatch.setattr(restic, "_OPTIONS", ("--json",))  # do not wait for the lock
+    restored(bare)
+    assert (bare.home / "pi/notes").read_text() == "old notes"

@@ -130,6 +130,8 @@ class NodeRestore:
         if self.client:
             with api_errors("cannot read Docker's data root"):
                 self._destinations = Destinations(self._destinations.named, self.client.info()["DockerRootDir"])
+        if not self.options.dry_run:
+            self._unlock()
         snapshots = history.snapshots(self.repository)
         first = state.read(self.dirs.state_file).get("first")
         try:
@@ -166,6 +168,14 @@ class NodeRestore:
             state.record_restore(self.dirs.state_file, name, self.report["time"], failed)
         self.report["seconds"] = round(time.monotonic() - start, 1)
         return self.report
+
+    def _unlock(self) -> None:
+        """Remove stale locks. If the old board died during a drill or a prune, its lock would block every read."""
+        try:
+            restic.unlock(self.repository)
+        except ResticError as error:
+            if error.kind not in ("no_repository", "wrong_password", "denied"):  # `history` may find another way
+                raise
 
     def _is_selected(self, *names: str) -> bool:
         """Return whether an item is to be restored, given its alternative names."""
