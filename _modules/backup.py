@@ -115,7 +115,7 @@ def plan():
 
 @execution.errors_of_node
 def list_(volume=""):
-    """Return the snapshots in this node's repository and in those of its earlier boards, oldest first.
+    """Return the snapshots in this node's repository and in the retired ones that it may read, oldest first.
 
     :param volume: return only the snapshots that contain this volume or bind mount
     :return: list of dicts: ``id``, ``time`` (Unix time), ``group``, ``mode``, ``run``, ``paths``

@@ -59,6 +59,7 @@ COMMANDS = {
     f"backup drill {HOSTILE}": TEXT,
     "backup status": ALL,
     f"backup list {HOSTILE}": EACH_KIND,
+    f"backup delete {HOSTILE} --dry-run": TEXT,
     "backup kit --out {tmp}/kit.txt": ROLES,
     "backup master {tmp}/master.age --passphrase-file {lab}/passphrase": ROLES,
     f"backup past {HOSTILE} --at {{now}} --into {{tmp}}/past": TEXT,

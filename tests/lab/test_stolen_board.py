@@ -87,6 +87,10 @@ def test_a_worker_that_keeps_running(cluster):
     cluster.new_cards(WORKER)
     follow(cluster, "Restore the data on a new board", "--at", before_the_theft)
     assert "planted" not in cluster.on(WORKER, "ls /home/pi")
+    assert cluster.on(WORKER, "cat /etc/rpiomega/backup/repository").strip().endswith(f"/hosts/{WORKER}/2")
+    assert f"backup delete {WORKER}" in cluster.must("backup", "list")
+    cluster.must("backup", "delete", WORKER, "--yes", *cluster.admin_key)
+    assert "backup delete" not in cluster.must("backup", "list")
     assert_healthy(cluster)
 
 

@@ -2,9 +2,6 @@
 
 import dataclasses
 import json
-import os
-import pathlib
-import re
 import subprocess
 from types import SimpleNamespace
 
@@ -15,13 +12,15 @@ import restic_repository
 from backup_master import client, init, refusal
 from click.testing import CliRunner
 
-from omega.backup import config_files, history, repositories, restic
+from omega.backup import config_files, history, repositories, restic, state
 from omega.backup.settings import BackupDirs
 from omega.core import layout
 from omega.restore import file as restore_file
 from omega.restore.common import RestoreOptions
 from omega.secrets.store import Store
 from rpiomega.actions import backup as backups
+from rpiomega.actions import kit as kit_actions
+from rpiomega.actions import retired_repositories
 from rpiomega.actions.backup_access import KeyRevocation, lend_access
 from rpiomega.actions.remove import Removal
 from rpiomega.backup import kit
@@ -90,6 +89,29 @@ class Cluster:
         for phase in keys.phases(**options):
             phase.run()
         return keys
+
+    def evict(self, node, admin_key):
+        """Run the phase of `remove --compromised`; the user then puts the node back into the site file."""
+        site = self.session.site
+        self.session.site = backup_master.site(self.service, names=[name for name in site.nodes if name != node])
+        self.revoke(node, admin_key)
+        self.session.site = site
+
+    def record_backup(self, repository, ok=True, failed=()):
+        """Write the state file of a node that has backed up. All nodes share the master's board."""
+        path = f"{self.board.root}{backup_facts.STATE}"
+        state.record_restore(path, "a1", 1000, list(failed))
+        state.record_start(path, "b2", repository.url)
+        state.record_result(path, {"ended": 2000, "ok": ok, "groups": []})
+
+    def delete(self, node, force=False):
+        self.session.yes = True
+        retired_repositories.delete(self.session, node, lambda: self.admin_key, force)
+
+    def versions(self, prefix):
+        """Return the names of all file versions and hide markers below a prefix."""
+        listed = client(self.service, *self.board.key("reader")).list_object_versions(Bucket=BUCKET, Prefix=prefix)
+        return [item["Key"] for item in (*listed.get("Versions", ()), *listed.get("DeleteMarkers", ()))]
 
     def read(self, repository, at=None):
         """Return the text that a restore of /data gives."""
@@ -182,13 +204,23 @@ def test_a_former_master_keeps_no_secret_and_init_revokes_all_keys_that_it_knew(
     assert cluster.secrets("pi2")["repository"] == other["repository"]
 
 
-def test_a_new_board_gets_a_new_key_and_repository_and_restores_from_the_old(cluster):
-    old, old_secrets, old_kit = first_backup(cluster, "pi2"), cluster.secrets("pi2"), cluster.kit()
+def test_a_new_board_gets_a_new_key_and_continues_the_repository(cluster):
+    old, old_secrets = first_backup(cluster, "pi2"), cluster.secrets("pi2")
     other_key = cluster.board.key("nodes/pi1/key")
     cluster.revoke("pi2", cluster.admin_key).require_complete("replaced")
     assert cluster.is_refused(old_secrets, "hosts/pi2/")
     assert (cluster.exposed_keys(), cluster.board.key("nodes/pi1/key")) == ([], other_key)
     new = cluster.configure("pi2", "new")
+    assert (new.url, len(restic.snapshots(new))) == (old.url, 1)
+    assert retired_repositories.sizes(cluster.session) == {}
+
+
+def test_the_new_board_of_an_evicted_node_gets_a_new_repository_and_restores_from_the_old(cluster):
+    old, old_kit = first_backup(cluster, "pi2"), cluster.kit()
+    cluster.evict("pi2", cluster.admin_key)
+    cluster.revoke("pi2", cluster.admin_key).require_complete("replaced")
+    new = cluster.configure("pi2", "new")
+    assert new.url == f"{old.url}/2"
     assert cluster.read(new) == "old"  # before the master has created the new repository
     cluster.create_repository("pi2")
     cluster.back_up(new, "new", "2026-01-03")
@@ -205,7 +237,6 @@ def test_without_the_admin_key_the_old_key_is_reported_until_init_revokes_it(clu
     with pytest.raises(Refused) as caught:
         cluster.revoke("pi2", admin_key).require_complete("replaced")
     assert (caught.value.kind, "rpiomega backup init" in caught.value.hint) == ("key_not_revoked", True)
-    assert cluster.secrets("pi2")["password"] != old["password"]
     assert cluster.exposed_keys() == ["nodes/pi2/key"]
     applied = []
     monkeypatch.setattr(backups, "apply_states", lambda _node, names: applied.extend(names))
@@ -216,7 +247,7 @@ def test_without_the_admin_key_the_old_key_is_reported_until_init_revokes_it(clu
 
 def test_snapshots_that_the_old_board_adds_later_are_ignored(cluster):
     old = first_backup(cluster, "pi2")
-    cluster.revoke("pi2", None)
+    cluster.evict("pi2", None)
     cluster.create_repository("pi2")
     new = cluster.configure("pi2", "new")
     cluster.back_up(new, "new", "2026-01-03")
@@ -225,7 +256,7 @@ def test_snapshots_that_the_old_board_adds_later_are_ignored(cluster):
     assert cluster.read_with_kit(cluster.kit(), "pi2") == ["old", "new"]
 
 
-def test_a_resumed_replacement_keeps_the_new_key_and_repository(cluster):
+def test_a_resumed_replacement_keeps_the_new_key(cluster):
     cluster.revoke("pi2", cluster.admin_key)
     before = cluster.secrets("pi2")
     cluster.revoke("pi2", None, resumed=lambda _name: True).require_complete("replaced")
@@ -261,21 +292,31 @@ def test_a_removed_node_loses_its_key_and_the_kit_still_opens_its_repository(clu
 def test_a_master_from_an_older_backup_restores_the_newest_data_without_the_admin_key(cluster):
     first_backup(cluster, "pi2")
     saved = {path: path.read_bytes() for path in cluster.board.folder.rglob("*") if path.is_file()}
+    cluster.evict("pi2", cluster.admin_key)
     cluster.revoke("pi2", cluster.admin_key)
     cluster.create_repository("pi2")
     second = cluster.configure("pi2", "second")
     cluster.back_up(second, "second", "2026-01-02")
     for path, content in saved.items():
         path.write_bytes(content)
-    cluster.revoke("pi2", None)
+    cluster.revoke("pi2", None, restored_master=True)
     third = cluster.configure("pi2", "third")
-    assert third.url == f"{second.url}/3"
+    assert third.url == second.url
     with pytest.raises(restic.ResticError) as caught:
         history.snapshots(third)
     assert caught.value.kind == "denied"
     with lend_access(cluster.session, ROW, denied=True):
         assert cluster.read(third) == "second"
     assert not (cluster.board.root / "run/rpiomega/backup-loan").exists()
+
+
+def test_a_master_from_an_older_backup_reports_the_keys_that_were_replaced_since(cluster):
+    saved = cluster.board.folder / "nodes/pi2/key"
+    content = saved.read_bytes()
+    cluster.revoke("pi2", cluster.admin_key)
+    saved.write_bytes(content)
+    assert cluster.revoke("pi1", cluster.admin_key, restored_master=True).problem
+    assert cluster.exposed_keys() == ["nodes/pi2/key"]
 
 
 def test_the_new_board_of_a_demoted_manager_is_lent_the_old_repository(cluster):
@@ -294,20 +335,50 @@ def test_the_new_board_of_a_demoted_manager_is_lent_the_old_repository(cluster):
     assert caught.value.kind == "no_repository"
 
 
-def test_the_documented_command_empties_an_old_repository_and_keeps_the_new(cluster, tmp_path):
-    first_backup(cluster, "pi2")
-    cluster.revoke("pi2", None)
+def test_delete_frees_a_retired_repository_once_the_current_one_has_a_complete_backup(cluster):
+    def refusal_kind():
+        with pytest.raises(Refused) as caught:
+            cluster.delete("pi2")
+        return caught.value.kind
+
+    cluster.record_backup(first_backup(cluster, "pi2"))
+    assert refusal_kind() == "not_retired"
+    cluster.evict("pi2", None)
     cluster.create_repository("pi2")
     new = cluster.configure("pi2", "new")
     cluster.back_up(new, "new", "2026-01-03")
-    master = cluster.configure("pi1", "master")
-    document = (pathlib.Path(__file__).parents[2] / "docs/how-to/backup.md").read_text()
-    script = re.search(r"### Delete an old repository.*?sudo -i\n(.*?)```", document, re.DOTALL)[1]
-    script = script.replace(layout.BACKUP_CONFIG, master.folder).replace("rpiomega-2", "pi2")
-    script = script.replace("restic ", f"{master.program} ")
-    environment = {"PATH": os.defpath, "HOME": str(tmp_path)}
-    subprocess.run(["sh", "-ec", script], env=environment, check=True, capture_output=True, timeout=120)
-    assert cluster.read_with_kit(cluster.kit(), "pi2") == ["new"]
+    assert refusal_kind() == "last_backup"
+    for problem in ({"ok": False}, {"failed": ["volume db"]}):
+        cluster.record_backup(new, **problem)
+        assert refusal_kind() == "last_backup"
+    cluster.record_backup(new)
+    current, cluster.session.dry_run = cluster.versions("hosts/pi2/2/"), True
+    cluster.delete("pi2")
+    assert list(retired_repositories.sizes(cluster.session)) == ["pi2"]
+    cluster.session.dry_run = False
+    cluster.delete("pi2")
+    assert cluster.versions("hosts/pi2/") == current
+    assert retired_repositories.sizes(cluster.session) == {}
+    assert (cluster.read(new), cluster.read_with_kit(cluster.kit(), "pi2")) == ("new", ["new"])
+
+
+def test_delete_needs_force_for_a_removed_node_and_leaves_locked_files_to_the_lifecycle_rule(cluster):
+    cluster.create_repository("pi1")
+    cluster.create_repository("pi2")
+    init(cluster.service, cluster.board, change_bucket=True, immutable=30)
+    cluster.back_up(cluster.configure("pi2", "old"), "locked", "2026-01-01")
+    cluster.session.site = backup_master.site(cluster.service, names=("pi1",))
+    cluster.revoke("pi2", cluster.admin_key)
+    with pytest.raises(Refused) as caught:
+        cluster.delete("pi2")
+    assert caught.value.kind == "last_backup"
+    cluster.delete("pi2", force=True)
+    assert "hosts/pi2/config" not in cluster.versions("hosts/pi2/")
+    assert list(retired_repositories.sizes(cluster.session)) == ["pi2"]
+    cluster.service.control("clock", offset=31 * 86400)
+    cluster.service.control("lifecycle")
+    assert retired_repositories.sizes(cluster.session) == {}
+    kit_actions.check(cluster.session, cluster.kit())
 
 
 def test_a_stolen_master_is_reported_until_init_has_replaced_the_recovery_phrase(cluster):

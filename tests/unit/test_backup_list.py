@@ -1,10 +1,13 @@
 """`rpiomega backup list` when a node does not respond."""
 
+from types import SimpleNamespace
+
 import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
 from rpiomega.commands import cli
+from rpiomega.node.steps.backup_secrets import BackupSecrets
 from rpiomega.remote import reach
 from rpiomega.remote.ssh_errors import SshError
 
@@ -32,7 +35,7 @@ class Board:
 @pytest.mark.parametrize("names", [["a"], []])
 def test_an_offline_node_is_not_reported_as_having_no_snapshots(tmp_path, monkeypatch, names):
     monkeypatch.setattr(reach, "board", lambda pool, site, node, log: Board(node.name))
-    FakeNode({"backup.list": []}).install(monkeypatch)
+    FakeNode({"backup.list": [], BackupSecrets: SimpleNamespace(generations={})}).install(monkeypatch)
     (tmp_path / "site.sls").write_text(SITE)
     options = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path / "logs")]
     done = CliRunner().invoke(cli.main, ["backup", "list", *names, *options])

@@ -9,6 +9,7 @@ standard output, so that the credentials appear in neither the arguments nor the
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import logging
 import os
@@ -16,14 +17,16 @@ import pwd
 import re
 import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from types import ModuleType
 
-    from b2sdk.v3 import AbstractAccountInfo, B2Api, Bucket, BucketRetentionSetting
+    from b2sdk.v3 import AbstractAccountInfo, B2Api, Bucket, BucketRetentionSetting, FileVersion
 
 CONNECT_TIMEOUT, READ_TIMEOUT = 10, 60
+DELETE_THREADS = 8  # B2 deletes one file version per request
 KINDS = (  # (kind, class names in b2sdk.v3.exception); the first match wins
     ("denied", ("InvalidAuthToken",)),
     ("not_allowed", ("Unauthorized", "RestrictedBucket", "NotAllowedByAppKeyError", "AccessDenied")),
@@ -236,6 +239,41 @@ def _has_files(sdk: ModuleType, api: B2Api, name: str, prefix: str) -> bool:
     return any(_find(sdk, api, name).ls(prefix, latest_only=False, recursive=True, fetch_count=1))
 
 
+def _versions(bucket: Bucket, prefix: str, exclude: str) -> list[FileVersion]:
+    """Return the file versions below `prefix` but not below `exclude`: by name, and for each name the newest first."""
+    versions = (version for version, _ in bucket.ls(prefix, latest_only=False, recursive=True))
+    return [version for version in versions if not version.file_name.startswith(exclude)]
+
+
+def _stored_bytes(sdk: ModuleType, api: B2Api, name: str, prefix: str, exclude: str) -> int:
+    """Return the size of all file versions below `prefix` but not below `exclude`, hidden files included."""
+    return sum(version.size or 0 for version in _versions(_find(sdk, api, name), prefix, exclude))
+
+
+def _delete_files(sdk: ModuleType, api: B2Api, name: str, prefix: str, exclude: str) -> int:
+    """
+    Permanently delete all file versions below `prefix` but not below `exclude`. Return the bytes that remain.
+
+    A version under object lock cannot be deleted. It is hidden instead, so that a lifecycle rule deletes it later.
+    """
+    bucket = _find(sdk, api, name)
+
+    def delete(versions: list[FileVersion]) -> int:
+        while versions:  # oldest first: deleting a hide marker would reveal the version below it
+            try:
+                bucket.delete_file_version(versions[-1].id_, versions[-1].file_name)
+            except sdk.exception.AccessDenied:
+                if versions[0].action == "upload":
+                    bucket.hide_file(versions[0].file_name)
+                break
+            versions.pop()
+        return sum(version.size or 0 for version in versions)
+
+    by_name = itertools.groupby(_versions(bucket, prefix, exclude), lambda version: version.file_name)
+    with ThreadPoolExecutor(DELETE_THREADS) as pool:
+        return sum(pool.map(delete, [list(versions) for _, versions in by_name]))
+
+
 def _fetch_at(sdk: ModuleType, api: B2Api, name: str, prefix: str, at: float, folder: str) -> dict[str, int]:
     """
     Download the files below `prefix` as they were at Unix time `at`.
@@ -303,6 +341,8 @@ CALLS: dict[str, Callable[..., Any]] = {
     "create_bucket": _create_bucket,
     "update_bucket": _update_bucket,
     "has_files": _has_files,
+    "stored_bytes": _stored_bytes,
+    "delete_files": _delete_files,
     "fetch_at": _fetch_at,
     "keys": _keys,
     "create_key": _create_key,

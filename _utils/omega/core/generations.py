@@ -2,7 +2,8 @@
 The generations of each node's backup repository, and their record in the master's secrets.
 
 Whoever has opened a restic repository knows its master key, which cannot be changed (restic#2409). A node therefore
-starts a new repository, its next generation, when it gets a new board or loses a role.
+starts a new repository, its next generation, when it leaves the cluster, is compromised or loses a role. The
+earlier generations are retired. An ordinary new board continues the repository, with a new B2 key.
 
 Each generation is a folder inside the previous generation: ``hosts/pi2``, ``hosts/pi2/2``, ``hosts/pi2/2/3``. restic
 ignores that folder. A B2 key is restricted to one prefix, so it covers one generation and all later generations. A new

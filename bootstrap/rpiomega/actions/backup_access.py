@@ -30,8 +30,9 @@ OLD_MASTER_NOTE = (
 class KeyRevocation:
     """Revokes the B2 keys of boards that leave the cluster. Run `phases`, and call `require_complete` at the end.
 
-    Each node starts a new repository, whose password the old board never had. A node that is in the site file also gets
-    a new key. Without the admin key, the master records the old key as exposed, until `rpiomega backup init` runs.
+    A node that is in the site file gets a new key, and keeps its repository. The repository of any other node, or of a
+    stolen master, is retired. Without the admin key, the master records the old key as exposed, until
+    `rpiomega backup init` runs.
 
     :param names: the nodes
     :param admin_key: returns the admin key, or None if the user does not have it at hand
@@ -48,11 +49,13 @@ class KeyRevocation:
         """Return the phase; none for a site without backups. It needs no Salt, and does not fail if B2 does.
 
         :param resumed: returns whether an earlier run has already set up a node's new board
-        :param restored_master: the master's secrets come from a backup, so any node may have a newer repository
+        :param restored_master: the master's secrets come from a backup, so any node may have a newer key or repository
         """
         if not self.session.site.backup.bucket:
             return []
-        title = "Revoke the old B2 key, and retire its backup repository"
+        title = "Revoke the old B2 key"
+        if any(map(self._retires, self.names)):
+            title += ", and retire its backup repository"
         return [Phase(title, lambda: self._run(resumed, restored_master))]
 
     def rotate_all(self) -> None:
@@ -74,6 +77,9 @@ class KeyRevocation:
             hint = f"rpiomega backup init{self.session.site_option}"
             raise Refused("key_not_revoked", f"{outcome}, but {self.problem}", hint)
 
+    def _retires(self, name: str) -> bool:
+        return self.stolen_master or name not in self.session.site.nodes
+
     def _run(self, resumed: Callable[[str], bool], restored_master: bool) -> None:
         session, master = self.session, self.session.master()
         stored = master.step(BackupSecrets(), dry_run=True)
@@ -81,27 +87,29 @@ class KeyRevocation:
         names = [name for name in names if name in session.site.nodes or stored.keys.get(key_path(name)) != DELETED]
         if not names:
             return
-        known = self._discover(stored, session.site.backed_up if restored_master else names)
-        # A node with a newer repository than recorded also has a newer key, which the restored master does not know.
+        old_boards = [name for name in names if not resumed(name)]
+        retired = list(filter(self._retires, old_boards))
+        known = self._discover(stored, session.site.backed_up if restored_master else retired)
         changed = {name: number for name, number in known.items() if number > stored.generations.get(name, 1)}
-        changed |= {name: known[name] + 1 for name in names if not resumed(name)}
-        exposed = dict.fromkeys(map(key_path, changed), EXPOSED)
+        changed |= {name: known[name] + 1 for name in retired}
+        # A node with a newer repository than recorded also has a newer key, which the restored master does not know.
+        exposed = dict.fromkeys(map(key_path, [*old_boards, *changed]), EXPOSED)
         if self.stolen_master:
             # The keys stay valid for now: the kit's key is needed to resume the replacement.
             master.step(BackupSecrets(generations=changed, keys={**exposed, "recovery": EXPOSED}))
             self.problem = "the stolen master's B2 keys and recovery phrase would open the next backups"
             return
         stored = master.step(BackupSecrets(generations=changed, keys=exposed))
-        if outdated := [name for name in changed if name not in names]:
-            self.problem = f"the restored master has an outdated B2 key of {', '.join(outdated)}"
         pending = [name for name in names if stored.keys.get(key_path(name)) == EXPOSED]
-        if pending and (cause := self._revoke(pending)):
+        if pending and (cause := self._revoke(pending, restored_master)):
             self.problem = f"the old B2 key of {', '.join(pending)} is not revoked: {cause}"
             session.say(f"{self.problem}; continuing")
 
     def _discover(self, stored: BackupSecretsResult, names: list[str]) -> dict[str, int]:
         """Return node -> its newest generation, according to the master or the bucket."""
         known = {name: stored.generations.get(name, 1) for name in names}
+        if not names:
+            return known
         try:
             kit = kits.read_from_master(self.session.master().remote, self.session.site.master.name)
             return {name: newest_generation(kit_account(kit), kit["bucket"], name, known[name]) for name in names}
@@ -109,17 +117,22 @@ class KeyRevocation:
             self.session.warn(f"warning: cannot check for repositories that the master does not know: {error.message}")
             return known
 
-    def _revoke(self, names: list[str]) -> str:
+    def _revoke(self, names: list[str], restored_master: bool) -> str:
         """Replace or delete the keys of nodes at B2. Return the cause of a failure; empty on success."""
         session = self.session
         admin_key = self.admin_key()
         if admin_key is None:
             return "that needs the admin key"
         account = Account(*admin_key, endpoint=session.site.b2.endpoint)
+        setup = BackupSetup(session.site, account, session.master(), session.say)
         try:
-            BackupSetup(session.site, account, session.master(), session.say).revoke(names)
+            setup.revoke(names)
+            outdated = setup.nodes_with_deleted_keys() if restored_master else []
         except Failure as error:
             return error.message
+        if outdated:  # they were replaced after the master was saved
+            session.master().step(BackupSecrets(keys=dict.fromkeys(map(key_path, outdated), EXPOSED)))
+            self.problem = f"the restored master has an outdated B2 key of {', '.join(outdated)}"
         return ""
 
 

@@ -130,7 +130,10 @@ class Eviction:
         if len(site.managers) == 2:
             steps.append("two managers tolerate no failure: give a third node that role")
         backup = "backup now" if site.backup.bucket else "backup master FILE"
-        return [*steps, f"rpiomega {backup}   # older copies of the master contain the revoked secrets"]
+        steps.append(f"rpiomega {backup}   # older copies of the master contain the revoked secrets")
+        if site.backup.bucket:
+            steps.append(f"rpiomega backup delete {self.name}   # later, when you no longer need its retired backups")
+        return steps
 
     def require_complete(self) -> None:
         """Print the `problems` and raise ChecksFailed, if there are any."""

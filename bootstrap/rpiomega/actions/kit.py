@@ -57,6 +57,9 @@ def check(session: Session, kit: dict[str, Any]) -> None:
         try:
             session.say(f"{node}: opens, {report.count(len(repositories.snapshots(node)), 'snapshot')}")
         except RepositoryError as error:
+            if error.kind == "no_repository" and node not in session.site.backed_up:  # see `rpiomega backup delete`
+                session.say(f"{node}: has left the cluster, and has no repository")
+                continue
             session.warn(f"{error.subject}: {error.message}", f"  next: {error.hint}")
             failed = True
     if failed:

@@ -136,7 +136,7 @@ def phases(
         result.append(NodePhase("Check the boards", nodes, check_board, read_only=True))
     result += [
         NodePhase("Restore the master's secrets and keys", [salt_master], restore_secrets),
-        *keys.phases(lambda name: name in resumed),
+        *keys.phases(lambda name: name in resumed, restored_master=True),
         bootstrap_phase(session, nodes, reboot=True),
         accept_phase(session, nodes),
     ]

@@ -122,6 +122,14 @@ class BackupSetup:
         stored = self.master.step(BackupSecrets(), dry_run=True)
         self._reconcile_keys(self._require_same_bucket(stored.bucket), stored, set(map(key_path, names)))
 
+    def nodes_with_deleted_keys(self) -> list[str]:
+        """Return the nodes whose key on the master no longer exists at B2. Raise B2Error."""
+        stored = self.master.step(BackupSecrets(), dry_run=True).present
+        valid = {key["key_id"] for key in self.account.call("keys", "application keys")}
+        return [
+            name for name in self.site.backed_up if key_path(name) in stored and stored[key_path(name)] not in valid
+        ]
+
     def _report(self, change: str) -> None:
         self._changed = True
         self.say(f"would {change}" if self.dry_run else change)

@@ -61,7 +61,7 @@ To restore the cluster you need this page, and a Linux machine with git and Pyth
 As a last resort, restore by hand on any machine with restic 0.17 or newer (https://restic.net):
     export AWS_ACCESS_KEY_ID='{key_id}'  AWS_SECRET_ACCESS_KEY='(the key above)'  AWS_DEFAULT_REGION={region}
     export RESTIC_REPOSITORY=s3:{endpoint}/{bucket}/hosts/{master}     # each node has its own repository
-    (after each new board or lost role, a node continues in a subfolder: hosts/{master}/2, hosts/{master}/2/3, ...)
+    (after a theft or a lost role, a node continues in a subfolder: hosts/{master}/2, hosts/{master}/2/3, ...)
     restic --no-lock snapshots                                # the password is the recovery phrase above
     restic --no-lock restore latest --tag group=files --target ./restored
     restic --no-lock restore latest --tag group=volume:NAME --target ./restored    # a volume's files, or its dump

@@ -10,9 +10,10 @@ from typing import Any
 
 import click
 
+from omega.core.errors import Failure
 from rpiomega.actions import backup as backups
 from rpiomega.actions import kit as kits
-from rpiomega.actions import master_archive
+from rpiomega.actions import master_archive, retired_repositories
 from rpiomega.backup import render
 from rpiomega.backup.account import AdminKey
 from rpiomega.commands import options
@@ -97,18 +98,56 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
 @click.option("--volume", default="", metavar="NAME", help="Only snapshots that contain this volume.")
 @options.pass_session
 def list_(session: Session, nodes: tuple[str, ...], volume: str) -> None:
-    """List the snapshots of all nodes, or of those named, oldest first."""
-    snapshots, bulk = backups.list_snapshots(session, session.select_backed_up(nodes), volume)
+    """List the snapshots of all nodes, or of those named, oldest first; then the retired repositories."""
+    names = session.select_backed_up(nodes)
+    snapshots, bulk = backups.list_snapshots(session, names, volume)
     if session.as_json:
         options.print_json(snapshots)
     else:
         render.print_snapshots(session.console, snapshots)
+        _print_retired(session, names if nodes else [])
     if bulk.errors:
         session.warn(
             f"not listed: the snapshots of {', '.join(bulk.errors)}. Each node lists its own repository; "
             "to recover a lost node: rpiomega replace NODE"
         )
     bulk.check()
+
+
+def _print_retired(session: Session, names: list[str]) -> None:
+    try:
+        for name, stored in retired_repositories.sizes(session, names).items():
+            command = f"rpiomega backup delete {name}{session.site_option}"
+            session.say(f"{name}: retired repositories take {report.size(stored)}; to delete them: {command}")
+    except Failure as error:
+        session.warn(f"warning: cannot list the retired repositories: {error.message}")
+
+
+@backup.command()
+@click.argument("node")
+@options.connection()
+@options.dry_run
+@options.yes
+@options.admin_key
+@click.option("--force", is_flag=True, help="Even if they have the last complete backup of NODE.")
+@options.pass_session
+def delete(session: Session, node: str, admin_key: Callable[..., AdminKey], force: bool) -> None:
+    """Permanently delete the retired repositories of NODE, and free their storage.
+
+    A repository is retired when its node is removed, is compromised or loses a role; `rpiomega backup list` names these
+    nodes. The current repository is never deleted. Files under object lock are hidden, and B2 deletes them later.
+    """
+    session.require_backups()
+    retired_repositories.delete(session, node, lambda: _require_admin_key(admin_key), force)
+
+
+def _require_admin_key(admin_key: Callable[..., AdminKey]) -> AdminKey:
+    try:
+        return admin_key(required=True)
+    except click.Abort:
+        if sys.stdin.isatty():
+            raise
+        raise BadInput("cannot ask for the admin key without a terminal", "add --admin-key-file FILE") from None
 
 
 @backup.command()
@@ -126,13 +165,7 @@ def init(session: Session, admin_key: Callable[..., AdminKey], **flags: bool) ->
     command is idempotent. Run it again after an interruption, and after adding a node to the site file.
     """
     session.require_backups()
-    try:
-        key = admin_key(required=True)
-    except click.Abort:
-        if sys.stdin.isatty():
-            raise
-        raise BadInput("cannot ask for the admin key without a terminal", "add --admin-key-file FILE") from None
-    commands = backups.init(session, key, **flags)
+    commands = backups.init(session, _require_admin_key(admin_key), **flags)
     if commands is None:
         session.say("the bucket, its keys and the master's files match the site file: nothing to do")
     elif commands:

@@ -32,7 +32,7 @@ def replace(session: Session, **request: Any) -> None:
     and the new board on; leave the site file unchanged. Run the command again to resume after an interruption.
     If the master still runs, the command refuses, and lists the commands that retire it without losing data.
 
-    With backups, the new board gets a new repository and a new B2 key. Without the admin key, the old key stays valid
+    With backups, the node keeps its repository and gets a new B2 key. Without the admin key, the old key stays valid
     until you run `rpiomega backup init`, and the exit code is 1.
     """
     if replace_node(session, ReplaceRequest(**request)):

@@ -1,0 +1,87 @@
+"""Lists and deletes the repositories that no node backs up to any more; see `omega.core.generations`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from omega.core import generations
+from rpiomega.backup import kit as kits
+from rpiomega.backup.account import Account, AdminKey, kit_account
+from rpiomega.errors import NodeError, Refused
+from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.backup_secrets import BackupSecrets
+from rpiomega.remote.report import size
+from rpiomega.remote.session import Session
+
+
+def sizes(session: Session, names: Collection[str] = ()) -> dict[str, int]:
+    """Return node -> the bytes that B2 stores for its retired repositories, for the nodes that have any.
+
+    :param names: empty: all nodes, including those that have left the cluster
+    :raises Failure: the master or B2 is unreachable
+    """
+    master = session.master()
+    recorded = master.step(BackupSecrets(), dry_run=True).generations
+    current = {name: number for name, number in recorded.items() if number > 1 and (name in names or not names)}
+    if not current:
+        return {}
+    kit = kits.read_from_master(master.remote, session.site.master.name)
+    stored = {name: _call(kit_account(kit), "stored_bytes", kit["bucket"], name, current[name]) for name in current}
+    return {name: amount for name, amount in stored.items() if amount}
+
+
+def delete(session: Session, name: str, admin_key: Callable[[], AdminKey], force: bool = False) -> None:
+    """Delete all file versions of a node's retired repositories, after a confirmation. A second run resumes.
+
+    :param force: even if they have the node's last complete backup
+    :raises Refused: ``not_retired``: the node has no retired repository; ``last_backup``: see `force`
+    :raises B2Error: a request failed
+    """
+    session.require_confirmable()
+    stored = session.master().step(BackupSecrets(), dry_run=True)
+    total = sizes(session, [name]).get(name)
+    if not total:
+        cause = f"{name} has no retired repository, and a current repository cannot be deleted"
+        raise Refused("not_retired", cause, "`rpiomega backup list` ends with the retired repositories")
+    current, bucket = stored.generations[name], stored.bucket["bucket"]
+    if not force:
+        _require_newer_backup(session, name, generations.url(stored.bucket, name, current))
+    retired = ", ".join(generations.prefix(name, number) for number in range(1, current))
+    session.say(f"{name}: permanently delete the retired repositories in bucket {bucket} ({size(total)}): {retired}")
+    if name in session.site.backed_up:
+        session.say(f"{name}: keep the current repository {generations.prefix(name, current)}")
+    if not session.confirm():
+        return
+    locked = _call(Account(*admin_key(), endpoint=session.site.b2.endpoint), "delete_files", bucket, name, current)
+    session.say(f"{name}: {size(total - locked)} deleted")
+    if locked:
+        days = session.site.backup.hidden_days
+        session.say(f"{name}: {size(locked)} under object lock could only be hidden; B2 deletes that in {days} days")
+
+
+def _require_newer_backup(session: Session, name: str, url: str) -> None:
+    """Raise Refused (``last_backup``) unless a node has all its data, and has backed it up to the repository `url`."""
+    hint = f"rpiomega backup now {name}"
+    if name not in session.site.backed_up:
+        reason, hint = "it has left the cluster", f"restore its data with `rpiomega replace {name}`"
+    else:
+        try:
+            state = session.node(name).step(ReadBackupState(), dry_run=True).state
+        except NodeError as error:
+            raise Refused(
+                "last_backup", f"cannot ask {name} for its last backup: {error.message}", error.hint
+            ) from None
+        if failed := (state.get("restored") or {}).get("failed"):
+            reason, hint = f"its restore left out {', '.join(failed)}", f"rpiomega restore node {name}"
+        elif state.get("repository") == url and any(run["ok"] for run in state.get("history") or ()):
+            return
+        else:
+            reason = "its current repository has no complete backup"
+    cause = f"the retired repositories may have the only backup of {name}: {reason}"
+    raise Refused("last_backup", cause, f"{hint}; to delete them anyway, add --force")
+
+
+def _call(account: Account, operation: str, bucket: str, node: str, current: int) -> int:
+    """Call an operation on all generations before `current`. The current generation is a folder inside them."""
+    prefix, exclude = generations.prefix(node), generations.prefix(node, current)
+    return int(account.call(operation, f"bucket {bucket}", name=bucket, prefix=prefix, exclude=exclude))
