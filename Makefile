@@ -131,7 +131,7 @@ compile = .venv-lock/bin/uv pip compile --quiet --upgrade
 lock:
 	@sh bootstrap/workstation.sh lock
 	for input in $(filter-out %/onedir.in,$(wildcard $(locks)/*.in)); do \
-	  $(compile) $$input -o $${input%.in}.txt || exit 1; done
+	  $(compile) --python-version 3.9 $$input -o $${input%.in}.txt || exit 1; done
 	$(compile) --no-deps --python-version 3.10 $(locks)/onedir.in -o $(locks)/onedir.txt
 
 clean:

@@ -1,3 +1,11 @@
 """Bootstrap, laboratory and checks of an rpiomega cluster; everything here runs on the workstation but `node`."""
 
+import os
+import sys
+
 __version__ = "0.1.0"
+
+# A wheel has `omega` inside the formula, where Salt finds it too. An editable install provides it as a package.
+_UTILS = os.path.join(os.path.dirname(__file__), "formula", "_utils")
+if os.path.isdir(_UTILS):
+    sys.path.insert(0, _UTILS)

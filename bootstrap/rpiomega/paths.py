@@ -5,6 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+_PACKAGE = Path(__file__).parent
+# The folder with salt/, _modules/ and so on: the copy in the wheel (see setup.py), or the root of the source tree.
+FORMULA = _PACKAGE / "formula" if (_PACKAGE / "formula").is_dir() else _PACKAGE.resolve().parents[1]
+
 
 def cache() -> Path:
     """Return the folder for builds and downloads: $RPIOMEGA_CACHE, or rpiomega in the user's cache folder."""

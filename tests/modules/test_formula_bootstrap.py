@@ -1,18 +1,18 @@
 """The bootstrap creates the formula's tree and pushes commits to it; the state then manages the same tree."""
 
-import pathlib
 import shutil
 import subprocess
-import sys
 
 import pytest
 from test_formula_followed import FILES, NODES, Remote, head
 
 from omega.core import layout
+from rpiomega import __version__, revision
+from rpiomega.node import formula_tree
+from rpiomega.node.board import Board
+from rpiomega.provision import formula
 
 pytestmark = pytest.mark.cluster
-
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "bootstrap"))
 
 
 @pytest.fixture
@@ -33,8 +33,7 @@ def person(tmp_path, srv):
 @pytest.fixture
 def bootstrap(srv, person, tmp_path, monkeypatch):
     """Run the bootstrap's real step for what the workstation's checkout holds."""
-    from rpiomega.node import formula_tree, service
-    from rpiomega.node.board import Board
+    from rpiomega.node import service
     from rpiomega.node.steps import formula as step
 
     for module in (formula_tree, step):
@@ -138,6 +137,17 @@ def test_a_bootstrap_may_bring_a_history_that_was_rewritten_on_the_workstation(b
     amended = bootstrap()
     assert head(srv / "formula") == amended
     assert follow()["changes"] == {}
+
+
+def test_a_master_moves_from_a_checkout_to_a_package_and_on_to_a_remote(bootstrap, follow, person, srv, tmp_path):
+    cloned, package = bootstrap(), tmp_path / "package"
+    shutil.copytree(person.clone, package, ignore=shutil.ignore_patterns(".git", "_modules", "_states", "_utils"))
+    own = formula.find(package)
+    bootstrap(commit=own.commit, bundle=str(own.bundle(tmp_path, "main")))
+    status = (formula_tree.version(Board()), formula_tree.committed_digest(str(srv / "formula")))
+    assert status == (__version__, revision.digest(package))
+    person.git("push", "-q", "--force", str(srv / "formula.git"), "main")
+    assert follow()["changes"] == {str(srv / "formula"): {"old": own.commit, "new": cloned}}
 
 
 def test_a_checkout_cloned_by_hand_is_kept_beside_the_link(bootstrap, follow, person, srv):

@@ -2,6 +2,7 @@
 
 import json
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import yaml
@@ -10,8 +11,9 @@ from fake_node import FakeNode
 
 from rpiomega.actions import apply, states
 from rpiomega.commands import cli
-from rpiomega.errors import CallError, NodeError, Refused
+from rpiomega.errors import CallError, NodeError, NodesFailed, Refused
 from rpiomega.node.steps.formula import Formula
+from rpiomega.node.steps.hostname import Hostname
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
 from rpiomega.node.steps.keys import WaitForMinions
 from rpiomega.node.steps.master import Master
@@ -43,7 +45,7 @@ class Cluster:
 
     def __init__(self, folder, monkeypatch):
         self.folder, self.site_file, self.served = folder, folder / "site.sls", site_text()
-        self.has_swarm = False
+        self.has_swarm, self.version = False, ""
         self.edit()
         answers = {
             ReadMembership: self._membership,
@@ -53,7 +55,7 @@ class Cluster:
             "state.apply": state("docker"),
         }
         self.node = FakeNode(answers).install(monkeypatch)
-        monkeypatch.setattr(formula, "find", lambda start: SimpleNamespace(commit=COMMIT, dirty=False))
+        monkeypatch.setattr(formula, "find", lambda: SimpleNamespace(commit=COMMIT, dirty=False))
         monkeypatch.setattr(
             reach, "board", lambda pool, site, node, *_, **__: SimpleNamespace(name=node.name, connect=lambda wait: "")
         )
@@ -61,7 +63,8 @@ class Cluster:
     def _membership(self, node, _step):
         name = node.remote.name
         served = self.served if name == "pi1" else ""
-        return Membership([name], name, "home", swarm=self.has_swarm, site=served, accepted=list(NODES))
+        facts = {"swarm": self.has_swarm, "site": served, "accepted": list(NODES), "formula_version": self.version}
+        return Membership([name], name, "home", **facts)
 
     def edit(self, **sections):
         self.site_file.write_text(site_text(**sections))
@@ -202,3 +205,23 @@ def test_unchanged_states_are_only_in_the_log_and_passwords_are_nowhere(cluster,
 def test_a_failed_command_is_reported_with_its_error_output():
     failed = {"__id__": "acme", "result": False, "comment": 'Command "renew" run', "changes": {"stderr": "no token"}}
     assert states.parse({"cmd_|-acme": failed}).failures == [states.Entry("acme", "no token")]
+
+
+def test_a_newer_formula_is_replaced_only_on_request(cluster):
+    cluster.version = "99.0"
+    with pytest.raises(Refused) as refused:
+        cluster.apply()
+    with cluster.session() as session, pytest.raises(NodesFailed) as failed:
+        apply.up(session, list(NODES), reboot=True)
+    assert {error.kind for error in (refused.value, *failed.value.errors.values())} == {"downgrade"}
+    assert not cluster.steps((Hostname, Formula))
+    with cluster.session() as session:
+        apply.apply(session, list(NODES), downgrade=True)
+    assert cluster.steps(Formula)
+
+
+def test_up_contacts_no_board_if_the_formula_cannot_be_packed(cluster, monkeypatch):
+    monkeypatch.setattr(formula, "find", Mock(side_effect=NodeError("no git")))
+    with cluster.session() as session, pytest.raises(NodeError, match="no git"):
+        apply.up(session, list(NODES), reboot=True)
+    assert not cluster.node.sent

@@ -111,12 +111,6 @@ def test_help_imports_no_subcommand_and_no_large_library():
     assert not {"pydantic", "rich", "b2sdk", "yaml", "rpiomega_lab"}.intersection(modules)
 
 
-def test_lab_without_its_extra_names_the_extra(monkeypatch):
-    monkeypatch.setitem(cli.LOCATIONS, "lab", "not_installed.command:lab")
-    result = CliRunner().invoke(cli.main, ["lab", "up"])
-    assert (result.exit_code, "rpiomega[lab]" in result.stderr) == (1, True)
-
-
 @pytest.mark.parametrize(
     ("error", "code", "mentions"),
     [

@@ -39,7 +39,7 @@ def fetched(tmp_path, found):
 
 
 def test_head_arrives_on_the_requested_branch_with_its_history(tmp_path, checkout):
-    found = formula.find(checkout / "salt")
+    found = formula.find(checkout)
     bare = fetched(tmp_path, found)
     assert git(bare, "rev-parse", "main") == found.commit == git(checkout, "rev-parse", "HEAD")
     assert git(bare, "show", "main:salt/top.sls") == "two"
@@ -86,7 +86,7 @@ def test_the_users_repository_is_only_read(tmp_path, checkout):
 
 
 def test_a_directory_without_a_formula_is_rejected_with_a_hint(tmp_path):
-    with pytest.raises(NodeError, match=r"no checkout of the formula at .*formula\.remote"):
+    with pytest.raises(NodeError, match="salt/top.sls"):
         formula.find(tmp_path)
 
 

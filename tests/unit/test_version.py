@@ -1,12 +1,12 @@
 """`rpiomega --version`: the version, and the commit of the checkout that the package is a part of."""
 
-import pathlib
 import subprocess
 
 import pytest
 from click.testing import CliRunner
 
 import rpiomega
+from rpiomega import paths
 from rpiomega.commands import cli
 
 
@@ -32,10 +32,10 @@ def checkout(tmp_path):
 
 @pytest.fixture
 def shown(monkeypatch):
-    """Return what `rpiomega --version` prints if the package is in that directory."""
+    """Return what `rpiomega --version` prints if the formula is in that directory."""
 
     def shown(folder):
-        monkeypatch.setattr(rpiomega, "__file__", str(pathlib.Path(folder) / "__init__.py"))
+        monkeypatch.setattr(paths, "FORMULA", folder)
         done = CliRunner().invoke(cli.main, ["--version"])
         assert done.exit_code == 0
         return done.output.strip()
@@ -48,19 +48,19 @@ PLAIN = f"rpiomega {rpiomega.__version__}"
 
 def test_a_checkout_shows_its_commit_and_whether_files_were_changed(checkout, shown):
     commit = git(checkout, "rev-parse", "HEAD")[:12]
-    assert shown(checkout / "bootstrap/rpiomega") == f"{PLAIN} (commit {commit})"
+    assert shown(checkout) == f"{PLAIN} (commit {commit})"
     (checkout / "salt/top.sls").write_text("base: {}\n")
-    assert shown(checkout / "bootstrap/rpiomega") == f"{PLAIN} (commit {commit}, with changes)"
+    assert shown(checkout) == f"{PLAIN} (commit {commit}, with changes)"
 
 
 def test_a_shallow_clone_shows_the_commit_that_is_checked_out(checkout, shown, tmp_path):
     git(tmp_path, "clone", "--quiet", "--depth", "1", checkout.as_uri(), "shallow")
     commit = git(checkout, "rev-parse", "HEAD")[:12]
-    assert shown(tmp_path / "shallow/bootstrap/rpiomega") == f"{PLAIN} (commit {commit})"
+    assert shown(tmp_path / "shallow") == f"{PLAIN} (commit {commit})"
 
 
 def test_a_package_installed_in_a_checkouts_environment_shows_no_commit(checkout, shown):
-    folder = checkout / ".venv/lib/rpiomega"
+    folder = checkout / ".venv/lib/rpiomega/formula"
     folder.mkdir(parents=True)
     assert shown(folder) == PLAIN
 
@@ -68,4 +68,4 @@ def test_a_package_installed_in_a_checkouts_environment_shows_no_commit(checkout
 def test_a_package_without_a_repository_or_without_git_shows_no_commit(checkout, shown, tmp_path, monkeypatch):
     assert shown(tmp_path) == PLAIN
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert shown(checkout / "bootstrap/rpiomega") == PLAIN
+    assert shown(checkout) == PLAIN

@@ -1,19 +1,21 @@
 """The package as `pip install` installs it: in a separate environment, without a checkout."""
 
 import json
-import pathlib
 import shutil
 import socket
 import subprocess
-import sys
-import sysconfig
+import zipfile
 
 import commands
+import installed
 import pytest
 import yaml
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-PACKED = ("setup.py", "setup.cfg", "pyproject.toml", "README.md", "LICENSE", "bootstrap", "_utils", "salt")
+from rpiomega import __version__, revision
+from rpiomega.node import formula_tree
+from rpiomega.remote import agent
+
+ROOT = installed.ROOT
 OWN = socket.gethostname()
 
 
@@ -22,26 +24,26 @@ def run(*command, **more):
     return subprocess.run(words, capture_output=True, text=True, check=True, timeout=commands.TIMEOUT, **more).stdout
 
 
+@pytest.fixture(autouse=True)
+def _no_checkout(monkeypatch):
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+
+
 @pytest.fixture(scope="module")
-def python(tmp_path_factory):
-    """Python of an environment with the wheel; what it depends on is this environment's, this checkout is not there."""
+def rpiomega(tmp_path_factory):
+    """The installed command. Its environment is inside a git repository that looks like a checkout."""
     folder = tmp_path_factory.mktemp("wheel")
-    source, wheels, venv = folder / "source", folder / "wheels", folder / "venv"
-    source.mkdir()
-    for name in PACKED:
-        copy = shutil.copytree if (ROOT / name).is_dir() else shutil.copy2
-        copy(ROOT / name, source / name, **({"symlinks": True} if copy is shutil.copytree else {}))
-    run(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", wheels, source)
-    shutil.rmtree(source)
-    run(sys.executable, "-m", "venv", "--without-pip", venv)
-    python = venv / "bin/python"
-    (wheel,) = wheels.iterdir()
-    run(sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--no-deps", "--no-index", wheel)
-    # A path in a .pth file, unlike `site-packages` itself, does not bring its own .pth files: not the editable install.
-    paths = {key: sysconfig.get_path(key) for key in ("purelib", "platlib")}
-    own = run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip()
-    pathlib.Path(own, "dependencies.pth").write_text("\n".join(dict.fromkeys(paths.values())))
-    return python
+    shutil.copytree(ROOT / "salt/repo", folder / "salt")
+    (folder / "salt/top.sls").touch()
+    git = ["git", "-C", folder, "-c", "user.name=t", "-c", "user.email=t@example.org"]
+    for arguments in (["init"], ["add", "."], ["commit", "-m", "t"]):
+        run(*git, *arguments)
+    return installed.install(folder)
+
+
+@pytest.fixture(scope="module")
+def python(rpiomega):
+    return rpiomega.with_name("python")
 
 
 @pytest.fixture
@@ -53,24 +55,61 @@ def folder(tmp_path):
     return tmp_path
 
 
-def test_every_module_is_packed(python, folder):
-    """Every module and data file of the checkout is at the same path in the package."""
-    for name, root in (
-        ("rpiomega", ROOT / "bootstrap"),
-        ("rpiomega_lab", ROOT / "bootstrap"),
-        ("omega", ROOT / "_utils"),
-    ):
-        packed = pathlib.Path(run(python, "-c", f"import {name}; print({name}.__path__[0])", cwd=folder).strip())
-        assert ROOT not in packed.parents
-        own = {path.relative_to(root / name) for path in (root / name).rglob("*") if path.is_file()}
-        missing = {path for path in own if path.suffix != ".pyc" and not (packed / path).is_file()}
-        assert missing == set()
+def test_the_wheel_has_one_package_with_all_its_files_the_formula_and_the_manual(rpiomega):
+    (wheel,) = (rpiomega.parents[2] / "wheels").iterdir()
+    packed = {name for name in zipfile.ZipFile(wheel).namelist() if ".dist-info/" not in name}
+    package = [path for path in (ROOT / "bootstrap/rpiomega").rglob("*") if path.is_file() and path.suffix != ".pyc"]
+    formula = {name for name, _ in revision.files(ROOT)} - {formula_tree.VERSION_FILE}
+    assert packed == {
+        *(str(path.relative_to(ROOT / "bootstrap")) for path in package),
+        *(f"rpiomega/formula/{name}" for name in formula),
+        *(f"rpiomega/{page.relative_to(ROOT)}" for page in ROOT.glob("docs/**/*.md")),
+    }
 
 
-def test_an_installed_rpiomega_lists_the_same_checks_as_a_checkout(python, folder):
-    assert "--only" in run(python, "-m", "rpiomega", "verify", "--help", cwd=folder)
-    listed = run(python, "-m", "rpiomega", "verify", "--list", cwd=folder)
-    assert listed.strip() in (ROOT / "docs/reference/verify.md").read_text()
+def test_the_master_gets_the_packaged_formula_as_a_reproducible_commit(python, tmp_path, monkeypatch):
+    program = "import pathlib; from rpiomega import revision; from rpiomega.provision import formula; "
+    program += "own = formula.find(); own.bundle(pathlib.Path.cwd(), 'main'); print(own.commit, revision.digest())"
+    commit, digest = run(python, "-c", program, cwd=tmp_path).split()
+    master = tmp_path / "master"
+    run("git", "clone", "--branch", "main", tmp_path / "formula.bundle", master)
+    assert run("git", "-C", master, "rev-parse", "HEAD").strip() == commit
+    assert formula_tree.committed_digest(str(master)) == digest == revision.digest(master)
+    assert dict(revision.files(master)) == dict(revision.files(ROOT))
+    links = [
+        {path.name: path.readlink() for path in root.glob("salt/*") if path.is_symlink()} for root in (master, ROOT)
+    ]
+    assert links[0] == links[1]
+    assert run("git", "-C", master, "check-ignore", "_pillar/__pycache__/rpiomega.pyc")
+
+    home = tmp_path / "home"  # of another user, whose git would drop and convert files
+    (home / ".config/git").mkdir(parents=True)
+    (home / ".config/git/ignore").write_text("*.txt\n")
+    (home / ".gitconfig").write_text("[i18n]\ncommitEncoding = latin1\n")
+    monkeypatch.setenv("HOME", str(home))
+    assert run(python, "-c", program, cwd=home).split() == [commit, digest]
+
+
+def test_a_repository_around_the_package_is_not_taken_for_its_checkout(rpiomega, python, tmp_path):
+    assert run(rpiomega, "--version").split() == ["rpiomega", __version__]
+    program = "from rpiomega.backup import kit; print(kit.install_instructions())"
+    assert "git" not in run(python, "-c", program, cwd=tmp_path)
+
+
+def test_every_command_can_be_imported_and_the_agent_is_that_of_the_checkout(python, tmp_path):
+    program = "from rpiomega.commands import cli; from rpiomega.remote import agent; "
+    program += "dict(cli.main.commands); print(agent._digest())"
+    assert run(python, "-c", program, cwd=tmp_path).strip() == agent._digest()
+
+
+def test_the_lab_is_refused_with_a_hint(rpiomega):
+    with pytest.raises(subprocess.CalledProcessError) as refused:
+        run(rpiomega, "lab", "up", "--nodes", "1")
+    assert (refused.value.returncode, "make demo" in refused.value.stderr) == (1, True)
+
+
+def test_an_installed_rpiomega_lists_the_same_checks_as_a_checkout(rpiomega, folder):
+    assert run(rpiomega, "verify", "--list", cwd=folder).strip() in (ROOT / "docs/reference/verify.md").read_text()
 
 
 def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python, folder):
@@ -95,8 +134,3 @@ def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python,
     assert {row["node"] for row in rows.values()} == {OWN}
     assert rows["the_hostname_is_correct"]["result"] == "ok"
     assert not [row for row in rows.values() if "Error" in row["message"]]
-
-
-def test_an_installed_rpiomega_has_the_lock_files(python, tmp_path):
-    program = "from rpiomega.site import locks; print(locks.salt_version('3008'), len(locks.read('salt-3008')))"
-    assert run(python, "-c", program, cwd=tmp_path) == run(sys.executable, "-c", program)

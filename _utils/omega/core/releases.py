@@ -28,6 +28,8 @@ REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 # Always fetch into a pack, which git syncs to disk. Loose objects may be empty after a power failure (git-config(1),
 # core.fsync), and every later fetch would then fail.
 PACKED = ("-c", "fetch.unpackLimit=1")
+# The author of a commit without history, which the workstation creates from an installed package or a shallow clone.
+SNAPSHOT_AUTHOR = "rpiomega@localhost"
 STALE_LOCK_AGE = 3600.0  # seconds; an older lock file belongs to a killed git process
 FETCH_TIMEOUT = 600
 LOCK_TIMEOUT = 60

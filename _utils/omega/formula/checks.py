@@ -8,7 +8,7 @@ import sys
 
 from omega.core import git, process
 from omega.core.git import FormulaError
-from omega.core.releases import Releases
+from omega.core.releases import SNAPSHOT_AUTHOR, Releases
 
 RENDER_TIMEOUT = 3600  # seconds; nodes are rendered in sequence, and 60 take about 15 minutes on a Pi 3
 MAX_LISTED = 3
@@ -32,6 +32,8 @@ def history(releases: Releases, commit: str, rev: str, allow_rewrite: bool) -> N
     if releases.has_local_commits():
         cause = f"{releases.tree} is at {active[:12]}, which the remote does not have"
         raise FormulaError(cause, "push that commit to the remote, or reset the checkout")
+    if git.query(releases.tree, "show", "--no-patch", "--format=%ae%P") == SNAPSHOT_AUTHOR:
+        return  # no remote descends from a snapshot
     # Changing the branch or tag in the site file is deliberate; a force-push may not be.
     if releases.followed_rev() == rev and not allow_rewrite:
         cause = f"{rev} was rewritten: {commit[:12]} is not a descendant of the active commit {active[:12]}"

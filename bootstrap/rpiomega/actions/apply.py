@@ -6,6 +6,7 @@ import fnmatch
 from collections.abc import Sequence
 from typing import Any
 
+from rpiomega import revision
 from rpiomega.actions import states
 from rpiomega.errors import Refused, about_node
 from rpiomega.health.finding import up_hint
@@ -30,15 +31,16 @@ BOOTSTRAP_KEYS = (
 SECRET_KEYS = ("nodes.*.roles", "b2.*", "backup.bucket", "ingress.address", "monitoring.*")
 
 
-def apply(session: Session, names: Sequence[str]) -> dict[str, states.StateRun]:
+def apply(session: Session, names: Sequence[str], downgrade: bool = False) -> dict[str, states.StateRun]:
     """Send the site to the master and apply the highstate; return node -> result, which may contain failures.
 
     A dry run changes neither the master nor the nodes' configuration, and prints what its prediction omits.
 
-    :raises Refused: ``needs_bootstrap``, see `require_bootstrapped`
+    :param downgrade: send the formula even if the master has a newer one
+    :raises Refused: ``needs_bootstrap``, see `require_bootstrapped`; ``downgrade``
     :raises NodeError: the preflight refused the site file, or the master is unreachable
     """
-    run = Apply(session, names)
+    run = Apply(session, names, downgrade)
     run_phases(session, run.phases())
     return run.results
 
@@ -123,8 +125,9 @@ def _local_settings(session: Session) -> dict[str, Any]:
 class Apply:
     """The phases of one apply. `results`: node -> result, after the last phase."""
 
-    def __init__(self, session: Session, names: Sequence[str]):
+    def __init__(self, session: Session, names: Sequence[str], downgrade: bool = False):
         self.session, self.site, self.names = session, session.site, list(names)
+        self._downgrade = downgrade
         self.results: dict[str, states.StateRun] = {}
         self._preflight = Preflight(self.site, session.pool, session.wait)
         self._served: dict[str, Any] = {}  # the master's site file before this run
@@ -150,6 +153,8 @@ class Apply:
             self._preflight.passed(master)
         membership = self._preflight.memberships[master]
         require_bootstrapped(self.session, self.names, membership)
+        if not (self._downgrade or self.site.formula.remote):
+            revision.refuse_downgrade(membership.formula_version)
         warn_about_pool(self.session, membership)
         self._served = settings(membership.site)
         for name in self.site.cloud_nodes:

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Any
 
+from rpiomega import paths
 from rpiomega.actions import states
 from rpiomega.actions.remove import Removal, RemovalRequest, site_entry
 from rpiomega.errors import NodeError, Refused
@@ -29,7 +29,7 @@ from rpiomega.node.steps.reset import (
     StageStates,
 )
 from rpiomega.node.steps.sources import Sources
-from rpiomega.provision import formula, preflight
+from rpiomega.provision import preflight
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
 from rpiomega.remote.session import Session
@@ -78,13 +78,10 @@ def reset(session: Session, request: ResetRequest) -> None:
 
 
 def state_files() -> dict[str, str]:
-    """Return path -> content of the SLS files in this checkout, with the files that they import."""
-    try:
-        root = formula.find(Path(__file__).parent).root / "salt"
-    except NodeError as error:
-        raise NodeError(error.message, "reset needs the formula: install rpiomega from its git checkout") from None
-    paths = [path for path in sorted(root.glob("*/*")) if path.suffix in (".sls", ".jinja", ".yaml")]
-    return {str(path.relative_to(root)): path.read_text(encoding="utf-8") for path in paths}
+    """Return path -> content of the formula's SLS files, with the files that they import."""
+    root = paths.FORMULA / "salt"
+    files = [path for path in sorted(root.glob("*/*")) if path.suffix in (".sls", ".jinja", ".yaml")]
+    return {str(path.relative_to(root)): path.read_text(encoding="utf-8") for path in files}
 
 
 class Reset:

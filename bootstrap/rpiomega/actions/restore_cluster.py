@@ -22,7 +22,7 @@ from rpiomega.backup.repositories import Repositories
 from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
-from rpiomega.provision import preflight
+from rpiomega.provision import preflight, upload
 from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, run_phases
@@ -78,6 +78,8 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
         session.say(*(f"{name}: {_describe_backup(repositories, name, request.at)}" for name in session.site.nodes))
     if session.site.backup.bucket and session.site.swarm.enabled and not request.new_swarm:
         require_former_manager(session.site, archive.site)
+    if not session.dry_run:
+        upload.check_workstation(session)
     keys = KeyRevocation(session, session.select(), request.admin_key)
     completed = run_phases(
         session, phases(recovery, keys, files_for_new_boards(archive), request.new_swarm, request.force)

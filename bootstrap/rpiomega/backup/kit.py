@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import io
 import json
 import re
@@ -14,13 +13,14 @@ from typing import Any
 import segno
 
 from omega.core import generations
-from omega.core.git import GitFailed, run
+from omega.core.git import query
 from omega.core.process import last_line
-from rpiomega import __version__
+from rpiomega import __version__, paths
 from rpiomega.backup import phrase
 from rpiomega.errors import Refused
 from rpiomega.node import backup_kit
 from rpiomega.remote.ssh import Remote
+from rpiomega.revision import is_checkout
 
 Kit = dict[str, Any]  # the keys are backup_kit.FIELDS; `nodes` is a list, all other values are strings
 
@@ -50,7 +50,7 @@ Test the kit now, and after each change of keys, nodes or the master:
 To restore the cluster you need this page, and a Linux machine with git and Python 3.11 or newer.
 1. Install rpiomega:
 {install}
-    cd rpiomega && python3 -m venv .venv && .venv/bin/pip install -e . && . .venv/bin/activate
+    cd rpiomega && python3 -m venv .venv && .venv/bin/pip install . && . .venv/bin/activate
 2. Type the lines from `cluster` to `check` above into a file, kit.txt, in a new folder.
 3. Prepare blank boards (`rpiomega help boards`) with your SSH key, at the addresses of the lost nodes.
 4. Restore, in the folder of kit.txt. The site file and its files come from the backup; restic is downloaded.
@@ -108,16 +108,20 @@ def aws_credentials(kit: Kit) -> str:
     return f"[default]\naws_access_key_id = {kit['key_id']}\naws_secret_access_key = {kit['key']}\n"
 
 
-def install_instructions(remote: str = "", branch: str = "", checkout: Path = Path(__file__).parent) -> str:
+def install_instructions(remote: str = "", branch: str = "", checkout: Path = paths.FORMULA) -> str:
     """Return the lines of the page that say how to get rpiomega. URLs in them have no credentials.
 
     :param remote: the site's `formula.remote`, with its `branch`; empty: the remote and the commit of `checkout`
     """
+    has_git = is_checkout(checkout)
+    if not (has_git or remote):
+        return (
+            f"    Get the source of rpiomega {__version__} or newer, as the folder rpiomega.\n"
+            "    Keep a copy of it with this page."
+        )
 
     def git(*arguments: str) -> str:
-        with contextlib.suppress(GitFailed):
-            return run(str(checkout), *arguments, timeout=60)
-        return ""
+        return query(str(checkout), *arguments) if has_git else ""
 
     commit, names = git("rev-parse", "HEAD"), git("remote").split()
     url = remote or (git("remote", "get-url", "origin" if "origin" in names else names[0]) if names else "")

@@ -117,4 +117,5 @@ def load(provider: str, cluster: str, sleep: Callable[[float], object]) -> Drive
         return importlib.import_module(f"rpiomega.cloud.{provider}").connect(cluster, sleep)
     except ModuleNotFoundError as error:
         cause = f"the provider {provider} needs the package `{error.name}`"
-        raise CloudError("no_sdk", cause, f"in the checkout: pip install -e '.[{provider}]'") from None
+        hint = f"install rpiomega again with its extra, for example: uv tool install --reinstall '.[{provider}]'"
+        raise CloudError("no_sdk", cause, hint) from None

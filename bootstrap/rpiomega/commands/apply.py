@@ -17,8 +17,9 @@ from rpiomega.remote.session import Session
 @options.nodes
 @options.connection(wait=10)
 @options.dry_run
+@click.option("--downgrade", is_flag=True, help="Send this version's formula even if the cluster runs a newer one.")
 @options.pass_session
-def apply(session: Session, nodes: tuple[str, ...]) -> None:
+def apply(session: Session, nodes: tuple[str, ...], downgrade: bool) -> None:
     """Apply the site file to the cluster.
 
     Checks the site file, sends it to the master with the formula and the folder files/ beside it, and applies the Salt
@@ -26,7 +27,7 @@ def apply(session: Session, nodes: tuple[str, ...]) -> None:
     """
     started = time.monotonic()
     inventory.refresh(session)
-    states.print_result(session, action.apply(session, session.select(nodes)), started)
+    states.print_result(session, action.apply(session, session.select(nodes), downgrade), started)
 
 
 @click.command()

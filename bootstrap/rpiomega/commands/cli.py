@@ -80,6 +80,16 @@ LOCATIONS = {
 }
 
 
+@click.command("lab", context_settings={"ignore_unknown_options": True, "allow_extra_args": True})
+def _no_lab() -> None:
+    """Run virtual Pis on this machine.
+
+    Works only in a checkout: the installed package does not contain the lab.
+    """
+    hint = "in a checkout of rpiomega, run `make demo`; then use .venv/bin/rpiomega lab"
+    raise Failure("the installed package does not contain the lab", hint)
+
+
 class LazyCommands(UserDict[str, Any]):
     """The subcommands by name. A subcommand's module is imported when the subcommand is looked up."""
 
@@ -90,9 +100,9 @@ class LazyCommands(UserDict[str, Any]):
         try:
             return pkgutil.resolve_name(LOCATIONS.get(name, f"rpiomega.commands.{function}:{function}"))
         except ModuleNotFoundError as error:
-            if name != "lab":
+            if error.name != "rpiomega_lab":
                 raise
-            raise Failure(f"rpiomega lab needs the package `{error.name}`", "pip install 'rpiomega[lab]'") from None
+            return _no_lab
 
 
 def exit_code(error: BaseException) -> int:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import importlib.util
-
 import click
 
 from rpiomega.commands import options
-from rpiomega.errors import BadInput, ChecksFailed, NodeError, Stopped
+from rpiomega.errors import ChecksFailed, NodeError, Stopped
 from rpiomega.health.verify import checks
 from rpiomega.health.verify import report as render
 from rpiomega.health.verify.run import run_checks
@@ -28,8 +26,6 @@ def verify(session: Session, nodes: tuple[str, ...], only: str, verbose: bool, a
     Tests what the bootstrap and the states set up, on all nodes or on those named. Changes nothing. Exits with 1 if a
     check fails.
     """
-    if importlib.util.find_spec("testinfra") is None:
-        raise BadInput("testinfra is not installed", "pip install 'rpiomega[verify]'")
     if as_list:
         click.echo(render.table(checks.listed()))
         return

@@ -1,10 +1,22 @@
-"""The formula's bare repository on the master."""
+"""The formula on the master: its bare repository, and the version and content of its checkout."""
 
 from __future__ import annotations
 
+import hashlib
+import json
+import re
+from typing import Annotated
+
+from omega.core import git, layout
+from omega.core.schema import Matches
 from rpiomega.node.board import Board
 
 BARE = "/srv/rpiomega/formula.git"
+VERSION_FILE = "bootstrap/rpiomega/__init__.py"
+# What the master needs of the source tree. setup.py puts the same into the wheel.
+PATHS = ("salt", "_modules", "_states", "_pillar", "_utils", "pillar/top.sls", VERSION_FILE)
+VERSION = r"[\w.+!-]{0,64}"
+Version = Annotated[str, Matches(VERSION)]
 
 
 def commit(board: Board, branch: str) -> str:
@@ -13,3 +25,23 @@ def commit(board: Board, branch: str) -> str:
         return ""
     result = board.shell.run(["git", "--git-dir", BARE, "rev-parse", "--verify", "--quiet", f"refs/heads/{branch}"])
     return "" if result.code else result.output.strip()
+
+
+def version(board: Board) -> str:
+    """Return the version of rpiomega that the board's formula belongs to, "" if it has no formula."""
+    found = re.search(rf'(?m)^__version__ = "({VERSION})"', board.read(f"{layout.FORMULA}/{VERSION_FILE}") or "")
+    return found[1] if found else ""
+
+
+def digest(blobs: dict[str, str]) -> str:
+    """Return an ID of a formula's content, the same for a checkout and its package; "" if there are no files.
+
+    :param blobs: path -> git's ID of the file, for the regular files in PATHS
+    """
+    return hashlib.sha256(json.dumps(blobs, sort_keys=True).encode()).hexdigest() if blobs else ""
+
+
+def committed_digest(checkout: str) -> str:
+    """Return the `digest` of a checkout's last commit, "" if git cannot read it."""
+    listing = git.query(checkout, "ls-tree", "-r", "-z", "HEAD", "--", *PATHS)
+    return digest({path: blob for blob, path in re.findall(r"100\d{3} blob (\w+)\t([^\0]+)", listing)})

@@ -8,6 +8,7 @@ from concurrent.futures import TimeoutError as FutureTimeout
 from dataclasses import dataclass, replace
 from typing import Any
 
+from rpiomega import revision
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.step import Step
 from rpiomega.node.steps.clock import Clock
@@ -72,6 +73,7 @@ class Bootstrap:
     def run(self, bulk: Bulk) -> bool:
         """Bootstrap the nodes of `bulk`; return False if interrupted. Each row has its node's result."""
         master = self.site.master.name
+        upload.check_workstation(self.session)
         if master not in bulk.rows:
             threading.Thread(target=self._read_master_fingerprint, daemon=True).start()
         self.identities.ask(
@@ -113,6 +115,8 @@ class Bootstrap:
         membership = self.preflight.memberships.get(row.name)
         if membership and membership.architecture and not membership.swarm:  # a member has its image already
             upload.check_consul_archive(self.session, membership.architecture)
+        if (master := self.preflight.memberships.get(self.site.master.name)) and not self.site.formula.remote:
+            revision.refuse_downgrade(master.formula_version)
         if node.cloud and not (self.options.new_instances or (membership and membership.node)):
             raise NodeError("the set-up of this instance was interrupted", f"rpiomega cloud up {node.name}")
         is_master, static = node is self.site.master, self.site.network.manage and not node.is_remote

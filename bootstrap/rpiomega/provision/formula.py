@@ -1,4 +1,4 @@
-"""Packs the workstation's checkout of the formula into a git bundle for the master."""
+"""The workstation's formula, from a checkout or an installed package, as a git bundle for the master."""
 
 from __future__ import annotations
 
@@ -6,83 +6,101 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
+import rpiomega
 from omega.core.git import GitFailed, run
+from omega.core.releases import SNAPSHOT_AUTHOR
+from rpiomega import paths
 from rpiomega.errors import NodeError
+from rpiomega.revision import files, is_checkout
+
+LINKS = ("_modules", "_states", "_utils")  # salt/NAME -> ../NAME, so that the master serves them to its minions
 
 
 @dataclass(frozen=True)
 class Formula:
-    """A checkout's HEAD. `commit`: the ID that the master receives; `dirty`: there are uncommitted changes."""
+    """The formula in the folder `root`.
+
+    :param commit: the ID that the master receives: a checkout's HEAD, or that of the snapshot
+    :param dirty: the checkout has uncommitted changes
+    :param snapshot: there is no complete history, so the master receives a commit without parents
+    """
 
     root: Path
     commit: str
     dirty: bool
-    shallow: bool
+    snapshot: bool
 
     def bundle(self, folder: Path, branch: str) -> Path:
-        """Write HEAD as `branch` into a git bundle in `folder`; return its path. The repository is only read."""
+        """Write the commit as `branch` into a git bundle in `folder`; return its path. `root` is only read."""
         bare, target = _scratch_repository(self.root, folder), folder / "formula.bundle"
-        commit = _orphan_commit(self.root, bare) if self.shallow else self.commit
+        commit = _snapshot(self.root, bare) if self.snapshot else self.commit
         _git(bare, "update-ref", f"refs/heads/{branch}", commit)
         _git(bare, "bundle", "create", "--quiet", str(target), f"refs/heads/{branch}")
         return target
 
 
-def find(start: Path) -> Formula:
-    """Return the formula whose checkout contains `start` (a folder). Raise NodeError if there is none."""
-    hint = "install rpiomega with `pip install -e .` in its git checkout, or set formula.remote in the site file"
-    try:
-        root = Path(_git(start, "rev-parse", "--show-toplevel"))
-        commit = head(root)
+def find(root: Path = paths.FORMULA) -> Formula:
+    """Return the formula in the folder `root`. Raise NodeError if it is incomplete, or if git is missing or fails."""
+    if not (root / "salt" / "top.sls").is_file():
+        raise NodeError(f"the formula is missing: {root} has no salt/top.sls", "install rpiomega again", "formula")
+    dirty = False
+    if is_checkout(root):
         dirty = bool(_git(root, "status", "--porcelain", "--untracked-files=no"))
         shallow = _git(root, "rev-parse", "--is-shallow-repository") == "true"
         # A partial clone (`git clone --filter`) lacks the objects of older commits.
-        shallow = shallow or ".promisor=true" in _git(root, "config", "--list")
-        if shallow:
-            with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
-                commit = _orphan_commit(root, _scratch_repository(root, Path(folder)))
-    except NodeError as error:
-        own = error.hint if "safe.directory" in error.hint else hint
-        raise NodeError(f"no checkout of the formula at {start}: {error.message}", own, "formula") from None
-    if not (root / "salt" / "top.sls").is_file():
-        raise NodeError(f"{root} has no salt/top.sls", hint, "formula")
-    return Formula(root, commit, dirty, shallow)
-
-
-def head(root: Path) -> str:
-    """Return the commit checked out at `root`. For a shallow clone it differs from `Formula.commit`."""
-    return _git(root, "rev-parse", "HEAD")
+        if not shallow and ".promisor=true" not in _git(root, "config", "--list"):
+            return Formula(root, _git(root, "rev-parse", "HEAD"), dirty, snapshot=False)
+    with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
+        return Formula(root, _snapshot(root, _scratch_repository(root, Path(folder))), dirty, snapshot=True)
 
 
 def _scratch_repository(root: Path, folder: Path) -> Path:
-    """Create a bare repository in `folder` that borrows the objects of `root`, so that `root` is not modified."""
+    """Create a bare repository in `folder`. It borrows a checkout's objects, so that the checkout is not modified."""
     bare = folder / "formula.git"
-    _git(folder, "init", "--quiet", "--bare", str(bare))
-    objects = (root / _git(root, "rev-parse", "--git-path", "objects")).resolve()
-    (bare / "objects" / "info" / "alternates").write_text(f"{objects}\n", encoding="utf-8")
+    _git(folder, "init", "--quiet", "--bare", str(bare), environment=_without_settings(folder))
+    if is_checkout(root):
+        objects = (root / _git(root, "rev-parse", "--git-path", "objects")).resolve()
+        (bare / "objects" / "info" / "alternates").write_text(f"{objects}\n", encoding="utf-8")
     return bare
 
 
-def _orphan_commit(root: Path, bare: Path) -> str:
-    """Create a commit of HEAD's files without parents; return its ID.
+def _snapshot(root: Path, bare: Path) -> str:
+    """Create a commit of the formula without parents; return its ID.
 
-    A clone that lacks a part of the history cannot be fetched from. The same HEAD gives the same commit, so that a
-    second run sees that nothing has changed.
+    The same files give the same commit on every machine, so that a second run sees that nothing has changed.
     """
-    when = _git(root, "show", "-s", "--format=%ct +0000", "HEAD")
-    tree = _git(root, "rev-parse", "HEAD^{tree}")
-    message = f"Formula as of {head(root)}"
-    who = {"NAME": "rpiomega", "EMAIL": "rpiomega@localhost", "DATE": when}
+    if is_checkout(root):
+        commit, tree, seconds = _git(root, "log", "-1", "--no-show-signature", "--format=%H %T %ct").split()
+        message = f"Formula as of {commit}"
+    else:
+        tree, seconds, message = _write_tree(root, bare), "0", f"Formula of rpiomega {rpiomega.__version__}"
+    who = {"NAME": "rpiomega", "EMAIL": SNAPSHOT_AUTHOR, "DATE": f"@{seconds} +0000"}
     names = {f"GIT_{role}_{key}": value for role in ("AUTHOR", "COMMITTER") for key, value in who.items()}
-    return _git(bare, "commit-tree", tree, "-m", message, environment=names)
+    return _git(bare, "commit-tree", tree, "-m", message, environment=_without_settings(bare) | names)
+
+
+def _write_tree(root: Path, bare: Path) -> str:
+    """Store the files of a formula that is not a checkout in the repository `bare`; return the ID of their tree."""
+    tree = bare.with_name("tree")
+    # Salt compiles the modules in the master's checkout, and untracked files there block an update.
+    for name, content in (*files(root), (".gitignore", b"__pycache__/\n")):
+        (tree / name).parent.mkdir(parents=True, exist_ok=True)
+        (tree / name).write_bytes(content)
+    for name in LINKS:
+        (tree / "salt" / name).symlink_to(f"../{name}")
+    environment = _without_settings(bare) | {"GIT_DIR": str(bare), "GIT_WORK_TREE": str(tree)}
+    _git(tree, "add", "--all", environment=environment)
+    return _git(tree, "write-tree", environment=environment)
+
+
+def _without_settings(folder: Path) -> dict[str, str]:
+    """Return an environment without the user's git settings, which could ignore or convert files."""
+    return {"HOME": str(folder), "XDG_CONFIG_HOME": str(folder), "GIT_CONFIG_NOSYSTEM": "1"}
 
 
 def _git(folder: Path, *arguments: str, environment: dict[str, str] | None = None) -> str:
     try:
         return run(str(folder), *arguments, timeout=120, environment=environment)
     except GitFailed as error:
-        raise NodeError(
-            f"`git {arguments[0]}`: {error}",
-            error.hint or "run that command in the checkout to see the error",
-            "formula",
-        ) from None
+        cause = f"the formula cannot be packed: `git {arguments[0]}` in {folder}: {error}"
+        raise NodeError(cause, error.hint or "check that folder, and the free space of its disk", "formula") from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import shutil
 import tempfile
 from dataclasses import replace
 from pathlib import Path
@@ -26,6 +27,18 @@ INCOMING = "/srv/rpiomega/incoming"
 def salt_spec(site: Site) -> SaltSpec:
     """Return the Salt release and source that the site selects."""
     return SaltSpec(site.salt.version, site.salt.source, Repository(**site.salt.repository.model_dump()))
+
+
+def check_workstation(session: Session) -> None:
+    """Raise NodeError if this machine lacks a program or a file that a bootstrap needs. Contacts no board.
+
+    `Pool` looks for ssh, and loading the site file for the other files that it names.
+    """
+    if not shutil.which("ssh-keygen"):
+        raise NodeError("the ssh-keygen command is missing on this machine", "install openssh-client")
+    _backup_copies(session)
+    if not session.site.formula.remote:
+        formula.find()
 
 
 def inventory_step(session: Session) -> ReadInventory:
@@ -99,12 +112,12 @@ def formula_step(session: Session, remote: Remote, row: Row, inventory: Inventor
     step = Formula(source.branch, text, source.remote, signers, files=files, named=_backup_copies(session))
     if source.remote:
         return step
-    checkout = formula.find(Path(__file__).parent)
-    if checkout.dirty:
+    own = formula.find()
+    if own.dirty:
         row.notes.append("the formula has uncommitted changes: the master gets the last commit")
-    step = replace(step, commit=checkout.commit)
-    if inventory.formula != checkout.commit and not session.dry_run:
+    step = replace(step, commit=own.commit)
+    if inventory.formula != own.commit and not session.dry_run:
         step = replace(step, bundle=f"{INCOMING}/formula.bundle")
         with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
-            remote.upload(checkout.bundle(Path(folder), source.branch), step.bundle)
+            remote.upload(own.bundle(Path(folder), source.branch), step.bundle)
     return step

@@ -1,23 +1,17 @@
-"""The version of this checkout."""
+"""The version of this installation."""
 
 from __future__ import annotations
 
-from pathlib import Path
-
-import rpiomega
-from rpiomega.errors import NodeError
-from rpiomega.provision import formula
+from omega.core.git import query
+from rpiomega import __version__, paths
+from rpiomega.revision import is_checkout
 
 
 def text() -> str:
     """Return the version, in a checkout with its commit: ``0.1.0 (commit 8ac603312f0e, with changes)``."""
-    package = Path(rpiomega.__file__).resolve().parent
-    try:
-        here = formula.find(package)
-        commit = formula.head(here.root)
-    except (NodeError, OSError):
-        return rpiomega.__version__
-    # An installed package can be in the virtual environment of a checkout that has another commit.
-    if here.root.resolve() / "bootstrap" / "rpiomega" != package:
-        return rpiomega.__version__
-    return f"{rpiomega.__version__} (commit {commit[:12]}{', with changes' if here.dirty else ''})"
+    root = str(paths.FORMULA)
+    commit = query(root, "rev-parse", "HEAD") if is_checkout(paths.FORMULA) else ""
+    if not commit:
+        return __version__
+    dirty = query(root, "status", "--porcelain", "--untracked-files=no")
+    return f"{__version__} (commit {commit[:12]}{', with changes' if dirty else ''})"

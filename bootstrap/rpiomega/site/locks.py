@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
-# A link to salt/rpiomega/locks; a wheel has copies.
-FOLDER = Path(__file__).parent / "requirements"
+from rpiomega import paths
+
+FOLDER = paths.FORMULA / "salt" / "rpiomega" / "locks"
 
 
 def read(name: str) -> str:

@@ -26,6 +26,7 @@ from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.eviction import BlockNode, ReadEviction
 from rpiomega.node.steps.keys import DeleteKey
 from rpiomega.node.steps.master_restore import MasterFile
+from rpiomega.provision import upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.keys import unresponsive_minions
 from rpiomega.remote import reach, report
@@ -81,6 +82,8 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
         return False
     _validate(session.site, request)
     session.site = board.with_host(session.site, request.name, request.host)
+    if not session.dry_run:
+        upload.check_workstation(session)
     replacement = Replacement(session, request, files)
     with run_lock(session, "replace", request.name):
         if not run_phases(session, replacement.phases(), confirm=True):

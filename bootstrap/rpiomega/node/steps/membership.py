@@ -8,7 +8,7 @@ from typing import Annotated
 
 from omega.core import layout
 from omega.core.schema import Matches
-from rpiomega.node import mark, saltkeys
+from rpiomega.node import formula_tree, mark, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity, system
 from rpiomega.node.network import links
@@ -28,7 +28,7 @@ class Membership:
     it serves as a master; `accepted`: the minions whose keys it has accepted; `architecture`: Debian's name, "" if
     unknown; `ssh`: client address, client port, server address and server port of the workstation's connection, [] if
     unknown; `source`: the address from which it connects to `ReadMembership.peer`, "" if unknown; `memory_mb`: MiB, 0
-    if unknown.
+    if unknown; `formula_version`: the version of rpiomega whose formula it has as a master.
     """
 
     start: list[str]
@@ -44,6 +44,7 @@ class Membership:
     ssh: list[Annotated[str, Matches(r"[\w.:%-]{1,64}")]] = field(default_factory=list)
     source: str = ""
     memory_mb: int = 0
+    formula_version: formula_tree.Version = ""
 
 
 def served_site(board: Board) -> str:
@@ -75,6 +76,7 @@ class ReadMembership(Step[Membership]):
             master_finger=saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)),
             site=served_site(self.board),
             accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
+            formula_version=formula_tree.version(self.board),
             architecture=self.board.architecture(),
             ssh=links.ssh_connection(),
             source=links.source_address(self.peer) if self.peer else "",

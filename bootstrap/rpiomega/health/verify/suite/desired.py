@@ -4,8 +4,9 @@ import pathlib
 
 import yaml
 
-# Links into salt/rpiomega; a wheel has copies.
-HERE = pathlib.Path(__file__).parent
+from rpiomega import paths
+
+DEFAULTS = paths.FORMULA / "salt" / "rpiomega"
 
 
 def merge(base, override):
@@ -16,9 +17,9 @@ def merge(base, override):
 
 def read_site(path):
     """Return the merged settings (`omega` in map.jinja), with the defaults filled in for each node."""
-    defaults = yaml.safe_load((HERE / "site.yaml").read_text())
+    defaults = yaml.safe_load((DEFAULTS / "site.yaml").read_text())
     site_file = yaml.safe_load(pathlib.Path(path).read_text())["rpiomega"]
-    formula = yaml.safe_load((HERE / "defaults.yaml").read_text())
+    formula = yaml.safe_load((DEFAULTS / "defaults.yaml").read_text())
     merged = merge(merge(defaults["site"], formula), site_file)
     merged["nodes"] = {name: merge(defaults["node"], entry) for name, entry in site_file["nodes"].items()}
     if "monitoring" in site_file and not merged["monitoring"]["node"]:

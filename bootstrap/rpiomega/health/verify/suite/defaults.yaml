@@ -1,1 +1,0 @@
-../../../../../salt/rpiomega/defaults.yaml

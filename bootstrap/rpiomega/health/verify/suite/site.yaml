@@ -1,1 +1,0 @@
-../../../../../salt/rpiomega/site.yaml

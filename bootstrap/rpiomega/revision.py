@@ -1,0 +1,58 @@
+"""The files and the version of the workstation's formula, and how they compare with the master's."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from packaging.version import InvalidVersion, Version
+
+import rpiomega
+from rpiomega import paths
+from rpiomega.errors import Refused
+from rpiomega.node import formula_tree
+
+DOWNGRADE_HINT = "update rpiomega on this machine; to downgrade the cluster instead: rpiomega apply --downgrade"
+
+
+def is_checkout(root: Path) -> bool:
+    """Return whether `root` is the top of a git checkout. A repository further up is not the formula's."""
+    return (root / ".git").exists()
+
+
+def digest(root: Path = paths.FORMULA) -> str:
+    """Return the `formula_tree.digest` of what the master would receive, "" if git cannot read the checkout."""
+    if is_checkout(root):
+        return formula_tree.committed_digest(str(root))
+    # A file's ID as git computes it (git-hash-object(1)); creating the commit would slow `status` down.
+    blobs = {name: b"blob %d\0%b" % (len(content), content) for name, content in files(root)}
+    return formula_tree.digest({name: hashlib.sha1(blob).hexdigest() for name, blob in blobs.items()})
+
+
+def is_older(version: str, other: str) -> bool:
+    """Return whether one version of rpiomega precedes another; False if one of them is unknown."""
+    with contextlib.suppress(InvalidVersion):
+        return Version(version) < Version(other)
+    return False
+
+
+def refuse_downgrade(version: str) -> None:
+    """Raise Refused (``downgrade``) if the master's formula, which has `version`, is newer than this one."""
+    if is_older(rpiomega.__version__, version):
+        cause = f"the cluster runs the formula of rpiomega {version}, which is newer than {rpiomega.__version__}"
+        raise Refused("downgrade", cause, DOWNGRADE_HINT)
+
+
+def files(root: Path) -> Iterator[tuple[str, bytes]]:
+    """Yield (path in the source tree, content) for the files of a formula that is not a checkout."""
+    for name in formula_tree.PATHS:
+        top = Path(rpiomega.__file__) if name == formula_tree.VERSION_FILE else root / name
+        if top.is_file():
+            yield name, top.read_bytes()
+        for folder, _, names in os.walk(top):
+            if os.path.basename(folder) != "__pycache__":
+                for path in (Path(folder, file) for file in names if not file.startswith(".")):
+                    yield path.relative_to(root).as_posix(), path.read_bytes()
