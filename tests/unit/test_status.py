@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from rich.console import Console
 
 from omega.core import schema
+from rpiomega import __version__
 from rpiomega.cloud.driver import CloudError, Instance
 from rpiomega.cloud.inventory import Inventory
 from rpiomega.commands import cli
@@ -762,3 +763,21 @@ def test_a_service_that_waits_for_a_remote_node_is_not_blamed_on_the_leader(site
     site = site.model_copy(update={"nodes": site.nodes | {"c1": absent}}).with_instances({})
     facts["a"]["deployed"] = {"app_worker": {"running": 0, "desired": 2, "needs_remote": True}}
     assert list(evaluate_facts(site, facts)[1]) == [("c1", "service")]
+
+
+@pytest.mark.parametrize(
+    ("version", "digest", "remote", "checks"),
+    [
+        ("0.0.1", "other", "", ["formula-older"]),
+        ("99.0", "other", "", ["formula-newer"]),
+        (__version__, "other", "", ["formula-differs"]),
+        (__version__, "own", "", []),
+        ("0.0.1", "other", "https://example.org/r.git", []),
+    ],
+)
+def test_the_masters_formula_is_compared_with_the_workstations(site, facts, version, digest, remote, checks):
+    facts["m"].update(formula_version=version, formula_digest=digest)
+    site = site.model_copy(update={"formula": site.formula.model_copy(update={"remote": remote})})
+    cluster, _ = evaluate_facts(site, facts)
+    cluster.own_formula = "own"
+    assert [finding.check for finding in evaluate.evaluate(cluster)] == checks

@@ -6,6 +6,7 @@ import shlex
 import time
 from collections.abc import Iterator
 
+from rpiomega import __version__, revision
 from rpiomega.health.doctor import backup, storage
 from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
 from rpiomega.health.status import remote, services
@@ -23,6 +24,7 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
         *_not_bootstrapped(cluster),
         *_not_applied(cluster),
         *_site_file(cluster),
+        *_formula(cluster),
         *_split_swarm(cluster),
         *_swarm_init(cluster),
         *_quorums(cluster),
@@ -146,6 +148,23 @@ def _site_file(cluster: ClusterView) -> Iterator[Finding]:
         message = "the master's site file differs from yours; the states use the master's"
         hint = apply_hint()
         yield Finding(cluster.site.master.name, "site-file", "warning", message, hint)
+
+
+def _formula(cluster: ClusterView) -> Iterator[Finding]:
+    """Yield a finding if the master's formula is not the workstation's, unless the master follows a git remote."""
+    master = cluster.site.master.name
+    facts = cluster.facts.get(master, ClusterStatus())
+    if cluster.site.formula.remote or not cluster.own_formula or facts.formula_digest in ("", cluster.own_formula):
+        return
+    versions = f"({facts.formula_version}) than this rpiomega ({__version__})"
+    if revision.is_older(facts.formula_version, __version__):
+        yield Finding(master, "formula-older", "warning", f"the cluster runs an older formula {versions}", apply_hint())
+    elif revision.is_older(__version__, facts.formula_version):
+        message = f"the cluster runs a newer formula {versions}"
+        yield Finding(master, "formula-newer", "warning", message, revision.DOWNGRADE_HINT)
+    else:
+        message = f"the cluster runs the formula of another build of rpiomega {__version__}"
+        yield Finding(master, "formula-differs", "warning", message, f"to send this build's formula: {apply_hint()}")
 
 
 def _split_swarm(cluster: ClusterView) -> Iterator[Finding]:

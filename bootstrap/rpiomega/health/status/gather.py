@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from rpiomega import revision
 from rpiomega.cloud import inventory
 from rpiomega.errors import Refused, Stopped
 from rpiomega.health.status import view
@@ -47,6 +48,7 @@ def gather(session: Session, patterns: tuple[str, ...] = (), show_progress: bool
     cluster.site_file_differs = bool(served) and not same_settings(
         served, session.site_file.read_text(encoding="utf-8")
     )
+    cluster.own_formula = revision.digest()
     return cluster
 
 

@@ -81,6 +81,7 @@ class ClusterView:
     tunnel_failures: dict[str, list[str]] = field(default_factory=dict)  # remote node -> addresses that it cannot reach
     monitoring: MonitoringHealth = field(default_factory=MonitoringHealth)
     site_file_differs: bool = False  # between the master and the workstation
+    own_formula: str = ""  # the digest of the workstation's formula
     now: float = field(default_factory=time.time)  # seconds since 1970
 
     @property

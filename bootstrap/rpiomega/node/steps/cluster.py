@@ -10,9 +10,9 @@ import os
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
-from omega.core import dockerd, service_data
+from omega.core import dockerd, layout, service_data
 from omega.core.schema import Keys, Name
-from rpiomega.node import api, mark, saved, usage
+from rpiomega.node import api, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
 from rpiomega.node.step import Step
@@ -103,6 +103,7 @@ class ClusterStatus:
     :param file_systems: by path
     :param blank: whether the board was never bootstrapped
     :param site: the site file that the node serves as Salt master
+    :param formula_version: with `formula_digest`, of its formula as Salt master; see `rpiomega.node.formula_tree`
     :param volumes: the names of its non-empty volumes
     :param anonymous: service -> container paths of its non-empty anonymous volumes
     :param busy: "Docker" or "Consul" if it has not responded because the node is overloaded; the rest is then
@@ -120,6 +121,8 @@ class ClusterStatus:
     usage: Usage = field(default_factory=Usage)
     blank: bool = False
     site: str = ""
+    formula_version: formula_tree.Version = ""
+    formula_digest: str = ""
     volumes: list[str] = field(default_factory=list)
     anonymous: dict[str, list[str]] = field(default_factory=dict)
     busy: str = ""
@@ -141,6 +144,7 @@ class ReadClusterStatus(Step[ClusterStatus]):
             swarm = dataclasses.replace(swarm, error=swarm.error or error)
             deployed = services.read(self.board, nodes) if nodes else None
         folders = [info["DockerRootDir"]] if (info or {}).get("DockerRootDir") else []
+        version = formula_tree.version(self.board)
         return ClusterStatus(
             blank=not mark.of_board(self.board).node,
             swarm=swarm,
@@ -151,6 +155,8 @@ class ReadClusterStatus(Step[ClusterStatus]):
             b2=_b2(self.board.path(B2)),
             saved=saved.state(self.board),
             site=served_site(self.board),
+            formula_version=version,
+            formula_digest=formula_tree.committed_digest(self.board.path(layout.FORMULA)) if version else "",
             file_systems=storage.file_systems(self.board, folders),
             usage=usage.read(self.board),
             **(_volumes(self.board) if info else {}),
