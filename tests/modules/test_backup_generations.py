@@ -46,6 +46,9 @@ class Cluster:
     def __init__(self, service, folder, session):
         self.service, self.folder, self.session = service, folder, session
         self.admin_key = service.key_id, service.key
+        (folder / "admin").write_text(format_key_file(*self.admin_key))
+        (folder / "admin").chmod(0o600)
+        self.key_option = f"--admin-key-file={folder}/admin"
         session.site = backup_master.site(service)
         self.board = backup_master.Board(folder / "root")
         self.site = json.loads(backup_master.text(service))["rpiomega"]
@@ -104,9 +107,15 @@ class Cluster:
         state.record_start(path, "b2", repository.url)
         state.record_result(path, {"ended": 2000, "ok": ok, "groups": []})
 
-    def delete(self, node, force=False):
+    def delete(self, node):
         self.session.yes = True
-        retired_repositories.delete(self.session, node, lambda: self.admin_key, force)
+        retired_repositories.delete(self.session, node, lambda: self.admin_key)
+
+    def command(self, *words):
+        """Run a command line with a site file that has only the master."""
+        (self.folder / "site.sls").write_text(backup_master.text(self.service, names=("pi1",)))
+        options = ["--site", f"{self.folder}/site.sls", "--log-dir", f"{self.folder}/logs"]
+        return CliRunner().invoke(cli.main, [*words, *options])
 
     def versions(self, prefix):
         """Return the names of all file versions and hide markers below a prefix."""
@@ -263,12 +272,9 @@ def test_a_resumed_replacement_keeps_the_new_key(cluster):
     assert cluster.secrets("pi2") == before
 
 
-def test_a_removed_node_loses_its_key_and_the_kit_still_opens_its_repository(cluster, tmp_path, monkeypatch):
+def test_a_removed_node_loses_its_key_and_the_kit_still_opens_its_repository(cluster, monkeypatch):
     first_backup(cluster, "pi2")
     old = cluster.secrets("pi2")
-    (tmp_path / "site.sls").write_text(backup_master.text(cluster.service, names=("pi1",)))
-    (tmp_path / "admin").write_text(format_key_file(*cluster.admin_key))
-    (tmp_path / "admin").chmod(0o600)
 
     def already_removed(removal):
         """Stand in for the phases of the swarm, Consul and Salt."""
@@ -278,11 +284,10 @@ def test_a_removed_node_loses_its_key_and_the_kit_still_opens_its_repository(clu
     monkeypatch.setattr(Removal, "phases", already_removed)
 
     def remove(*options):
-        command = ["remove", "pi2", "--yes", "--site", f"{tmp_path}/site.sls", "--log-dir", f"{tmp_path}/logs"]
-        return CliRunner().invoke(cli.main, [*command, *options])
+        return cluster.command("remove", "pi2", "--yes", *options)
 
     assert remove().exception.__cause__.kind == "key_not_revoked"
-    assert remove("--admin-key-file", f"{tmp_path}/admin").exit_code == 0
+    assert remove(cluster.key_option).exit_code == 0
     assert cluster.is_refused(old, "hosts/pi2/")
     assert remove().exit_code == 0
     assert "pi2" in cluster.kit()["nodes"]
@@ -372,7 +377,7 @@ def test_delete_needs_force_for_a_removed_node_and_leaves_locked_files_to_the_li
     with pytest.raises(Refused) as caught:
         cluster.delete("pi2")
     assert caught.value.kind == "last_backup"
-    cluster.delete("pi2", force=True)
+    assert cluster.command("backup", "delete", "pi2", "--force", "--yes", cluster.key_option).exit_code == 0
     assert "hosts/pi2/config" not in cluster.versions("hosts/pi2/")
     assert list(retired_repositories.sizes(cluster.session)) == ["pi2"]
     cluster.service.control("clock", offset=31 * 86400)
