@@ -198,6 +198,15 @@ def test_the_ingress_network_is_recreated_for_the_tunnel_even_after_an_interrupt
     until(lambda: list(map(overlay_mtu.of_network, current("pi2"))) == [1380], 60, "a worker to use the new network")
 
 
+@pytest.mark.parametrize(
+    ("stack", "labels", "mtu"), [("home", {}, 1500), ("any", {remote_placement.LABEL: "allow"}, 1380)]
+)
+def test_a_stack_that_allows_remote_nodes_gets_their_mtu_before_the_first_one_joins(swarm, stack, labels, mtu):
+    web = {"networks": ["default"], "deploy": {"labels": labels, "endpoint_mode": "dnsrr"}}
+    swarm.deploy(stack, compose(web=web))
+    assert overlay_mtu.of_network(swarm.daemons["pi1"].client().api.inspect_network(f"{stack}_default")) == mtu
+
+
 def test_a_remote_node_runs_only_the_services_that_ask_for_it(swarm, remote):
     def tasks():
         return {task["ID"] for task in swarm.engine.listed("tasks") if task["DesiredState"] == "running"}

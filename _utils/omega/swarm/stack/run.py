@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from omega.consul import lock as consul_lock
-from omega.core import dockerd, overlay_mtu
+from omega.core import dockerd, overlay_mtu, remote_placement
 from omega.core.constraints import constraints_of
 from omega.core.dockerd import STACK_NAME
 from omega.core.errors import line
@@ -257,7 +257,10 @@ class StackDeployment(StackOperation):
         if kind == "services":
             body = with_platforms(body, self._deployed_specs.get(body.get("Name"), {}))
             return self._placement.pinned(self._routing.routed(body))
-        return overlay_mtu.with_default(body, self.tunnel_mtu) if self.remote else body
+        # A network's MTU cannot be changed later, so a stack that asks for remote nodes gets it before there are any.
+        services = [item.body for item in self._mutations if item.kind == "services" and item.verb != "remove"]
+        is_tunneled = self.remote or any(remote_placement.may_run_remotely(spec, ()) for spec in services)
+        return overlay_mtu.with_default(body, self.tunnel_mtu) if is_tunneled else body
 
     def _check_networks(self) -> None:
         """Warn about oversized networks of this stack's services; `swarm.cluster` has checked only the old services."""
