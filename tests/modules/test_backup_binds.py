@@ -203,6 +203,7 @@ def test_writes_through_mmap_are_saved_and_restored_although_the_mtime_stays(nod
             snapshot = entry(node.run([group]), group)["snapshot"]
             assert node.dump(snapshot, str(shm)) == mapped[:]
         saved = mapped[:]
+        monkeypatch.setattr(save.quiesce, "paused", paused)  # restores pause too
         assert drill.Drill(node.repository, node.dirs, node.client).run()["ok"]
         mapped[0] += 1
     container.remove(force=True)
