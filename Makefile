@@ -5,7 +5,6 @@
 #                  CPUS=0.2: the journey, or the demo, on nodes as slow as a Raspberry Pi 3
 # make test-long   the tests marked `long`                            TESTS=FILES      only these, of any of the three
 # make test-vm     an emulated arm64 machine in a cluster: real kernel, reboots and power cuts; not in CI
-# make test-salt   tests/modules with another release of Salt, SALT=3007 or 3006
 # make faults      faults of a whole cluster on virtual Pis: all, or ONLY=F21,G01
 # make nemesis     a random mix of faults with a checked history, SEED=1 MINUTES=30
 # make lab-stacks  addresses on virtual Pis of every network stack
@@ -22,7 +21,6 @@ CPUS ?=
 checkers = $(patsubst %,tests/faults/test_%.py,comments delay entries health history moves results search setups shown table)
 TESTS ?= tests/lab $(wildcard tests/modules/test_swarm_*.py) tests/modules tests/unit $(checkers)
 WORKERS ?= 3
-SALT ?= 3007
 # Tests start hundreds of Python processes: without cached bytecode each compiles this project again.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -33,7 +31,7 @@ options = $(if $(NODES),--nodes $(NODES)) $(if $(RELEASE),--release $(RELEASE)) 
 started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
-.PHONY: demo cloud-demo demo-down test test-cluster test-long test-vm test-salt faults nemesis lint lab-stacks bench
+.PHONY: demo cloud-demo demo-down test test-cluster test-long test-vm faults nemesis lint lab-stacks bench
 .PHONY: screenshots kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
@@ -80,10 +78,6 @@ test-vm:
 	@sh bootstrap/workstation.sh vm
 	@$(pytest) --exitfirst --verbose tests/vm
 	@cat $${RPIOMEGA_LAB_DIR:-.lab}/vm-results/figures.json
-
-test-salt:
-	@sh bootstrap/workstation.sh salt $(SALT)
-	@.venv-$(SALT)/bin/python -m pytest -p tests.phases -rfEs $(parallel) -m 'not long' tests/modules
 
 faults:
 	@sh bootstrap/workstation.sh test

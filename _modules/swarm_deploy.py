@@ -45,7 +45,7 @@ def deploy_stack(name, record, test=False):
     engine, store, site = _engine(), _store(), salt_pillar.site(__pillar__)
 
     def placement():
-        return pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store), site)
+        return pinning.Pinning(engine, store, pinning.Peers.of_minion(globals()), site)
 
     transaction = deployed.Transaction(engine, store, name, deployed.parse(name, record).timeout, site, _read_records)
     return transaction.deploy(record, salt_pillar.stack_records(__pillar__).get(name), placement, test)

@@ -202,7 +202,7 @@ def reconcile_nodes():
         return {"result": True, **done, "changes": {}}
     site = _newest_site()
     engine, store = _engine(), _store()
-    confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals(), store))
+    confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals()))
     runs = [
         tokens.WorkerTokenPublisher(engine, store, site),
         nodes_run.Reconciler(engine, store, site, gather=0, confirm_data=confirm),

@@ -158,7 +158,7 @@ def end_maintenance():
             __salt__["swarm.reconcile_nodes"]()
         restart_abandoned(engine, store)
         if engine.local().control:
-            pinning.confirm(engine, store, pinning.Peers.of_minion(globals(), store))
+            pinning.confirm(engine, store, pinning.Peers.of_minion(globals()))
             for stack in sorted({*salt_pillar.stack_records(__pillar__), *deployed.names(store)}):
                 restart_stopped(engine, stack, SERVER_LIFETIME)
     finally:  # a service that cannot be restarted must not keep a node in maintenance

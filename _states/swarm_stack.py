@@ -71,7 +71,7 @@ def stack(
 
     def create_operation():
         engine, store, site = _engine(), _store(), salt_pillar.site(__pillar__)
-        placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals(), store), site)
+        placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals()), site)
         record = salt_pillar.stack_records(__pillar__).get(name)
         if compose is None and record:
             return deployed.RecordDeployment(engine, store, name, deployed.parse(name, record), placement, site)

@@ -4,7 +4,6 @@
 #   sh bootstrap/workstation.sh lab|test     installs what is missing (as root), or lists it (as another user)
 #   sh bootstrap/workstation.sh cloudlab     as `lab`, and the cloud providers' SDKs and stand-ins
 #   sh bootstrap/workstation.sh vm           as `test`, and an emulator that builds images of another architecture
-#   sh bootstrap/workstation.sh salt 3007    .venv-3007: what tests/modules needs, with another release of Salt
 #   sh bootstrap/workstation.sh bench        what `lab` installs, and .venv-bench with Ansible and Matplotlib
 #   sh bootstrap/workstation.sh screenshots  what `lab` installs, Chromium, and .venv-screenshots with termtosvg
 #   sh bootstrap/workstation.sh lock         .venv-lock with uv
@@ -149,8 +148,8 @@ make_venv() {
     # A venv that is incomplete, moved or copied from another checkout fails, or runs that one's code.
     "$1/bin/pip" --version 2>/dev/null | grep -qF " from $(pwd -P)/$1/" || python3 -m venv --clear "$1"
     [ "$(cat "$stamp" 2>/dev/null)" = "$want" ] && return 0
-    say "making $1 with extra \`$2\`${3:+ and $3}"
-    PIP_DISABLE_PIP_VERSION_CHECK=1 "$1/bin/pip" install --quiet --editable ".[$2]" ${3:+"$3"}
+    say "making $1 with extra \`$2\`"
+    PIP_DISABLE_PIP_VERSION_CHECK=1 "$1/bin/pip" install --quiet --editable ".[$2]"
     echo "$want" > "$stamp"
 }
 
@@ -218,13 +217,6 @@ case ${1:-} in
         sh bootstrap/workstation.sh test
         install_packages vm
         register_emulator
-        ;;
-    salt)
-        install_packages test
-        install_docker_command test
-        check_owner
-        make_venv ".venv-${2:?which release? as in: workstation.sh salt 3007}" modules "salt~=$2.0"
-        unpack_alert_programs ".venv-$2"
         ;;
     bench)
         sh bootstrap/workstation.sh lab

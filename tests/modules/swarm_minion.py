@@ -28,7 +28,6 @@ class Minion:
         module.__opts__ = {**self.options, "test": test}
         module.__pillar__ = self.site.pillar
         module.__context__ = {}
-        module.__grains__ = {"saltversioninfo": [3008]}
         module.__salt__ = files
         spec.loader.exec_module(module)
         return module

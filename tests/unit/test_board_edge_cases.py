@@ -120,10 +120,10 @@ def test_only_the_current_and_previous_environments_are_kept(board, tmp_path, mo
 def test_diff_shows_the_installed_and_desired_salt_versions(board, tmp_path):
     mark = tmp_path / layout.SALT_VENV[1:] / salt_pip.MARK
     mark.parent.mkdir(parents=True)
-    mark.write_text('{"key": "salt3007-py3.13", "salt": "3007.1"}')
-    assert salt_pip.Pip(board, "3008.4", key="salt3008-py3.13").check().lines[0] == "salt 3007.1 -> 3008.4"
-    newer_python = salt_pip.Pip(board, "3007.1", key="salt3007-py3.14").check().lines
-    assert newer_python[0].startswith("install Salt 3007.1 ")
+    mark.write_text('{"key": "salt3008-py3.13-old", "salt": "3008.1"}')
+    assert salt_pip.Pip(board, "3008.4", key="salt3008-py3.13").check().lines[0] == "salt 3008.1 -> 3008.4"
+    newer_python = salt_pip.Pip(board, "3008.1", key="salt3008-py3.14").check().lines
+    assert newer_python[0].startswith("install Salt 3008.1 ")
 
 
 def test_archives_without_a_cached_checksum_are_sent_again(board, tmp_path):

@@ -15,7 +15,6 @@ from rpiomega.node.shell import Result
 from rpiomega.node.steps import sshd
 from rpiomega.node.steps.locale import Locale, edit_default, edit_gen
 from rpiomega.node.steps.machineid import MachineId
-from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.sshd import Sshd
 from rpiomega.node.steps.swap import Swap, edit_fstab
 from rpiomega.node.steps.timezone import Timezone
@@ -274,12 +273,3 @@ def test_editors_are_idempotent_and_lose_no_line(text):
 def test_a_locale_with_a_modifier_takes_the_charset_its_package_knows():
     assert edit_gen("# de_DE@euro ISO-8859-15\n", "de_DE@euro") == "de_DE@euro ISO-8859-15\n"
     assert edit_gen("", "de_DE.UTF-8@euro") == "de_DE.UTF-8@euro UTF-8\n"
-
-
-@pytest.mark.parametrize("python", ["3.10", "3.13"])
-def test_the_master_gets_the_options_that_its_onedir_salt_supports(tmp_path, python):
-    defaults = tmp_path / f"opt/saltstack/salt/lib/python{python}/site-packages/salt/config/__init__.py"
-    defaults.parent.mkdir(parents=True)
-    defaults.write_text('{"minimum_auth_version": 0, "worker_pools": {}}')
-    added = Master("onedir").on(Board(str(tmp_path))).check().lines
-    assert {"+minimum_auth_version: 3", "+worker_pools:"} <= set(added)

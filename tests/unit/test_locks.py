@@ -46,10 +46,6 @@ def test_a_lock_file_satisfies_its_input_on_every_platform(name):
             assert not unmet, f"run `make lock`: {platform}"
 
 
-def test_each_supported_release_of_salt_is_locked():
-    assert list(locks.salt_versions()) == ["3006", "3007", "3008"]
-
-
 @pytest.fixture
 def install(tmp_path):
     """

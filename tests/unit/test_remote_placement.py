@@ -96,8 +96,8 @@ def test_a_remote_node_is_no_candidate_for_new_data_or_for_a_drain():
 
 
 def test_remote_nodes_are_not_surveyed_and_receive_no_volume():
-    module = {"__opts__": {"id": "a"}, "__pillar__": {"rpiomega": SITE}, "__salt__": {}, "__grains__": {}}
-    assert Peers.of_minion(module, None).names == ["a"]
+    module = {"__opts__": {"id": "a"}, "__pillar__": {"rpiomega": SITE}, "__salt__": {}}
+    assert Peers.of_minion(module).names == ["a"]
     site = SimpleNamespace(nodes={"vps": SimpleNamespace(is_remote=True)})
     session = SimpleNamespace(site=site, require_confirmable=lambda: None, require_swarm=lambda: None)
     with pytest.raises(BadInput, match="vps"):

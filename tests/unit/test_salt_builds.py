@@ -146,7 +146,7 @@ def test_a_changed_lock_file_needs_a_new_build(bootstrap, monkeypatch):
 
 
 def test_only_a_locked_version_is_built(bootstrap):
-    assert bootstrap("master", version=locks.salt_versions()["3007"]) == {"master": "master"}
+    assert bootstrap("master", version=locks.salt_versions()["3008"]) == {"master": "master"}
     assert "make lock" in bootstrap("master", version="3008.1")["master"].hint
 
 

@@ -79,6 +79,7 @@ def test_the_example_file_is_valid_and_its_defaults_are_the_schemas():
         (("nodes",), {}, "nodes", "empty"),
         (("salt", "version"), 3008, "salt.version", "type"),
         (("salt", "version"), "latest", "salt.version", "format"),
+        (("salt", "version"), "3007", "salt.version", "format"),
         (("consul", "archive"), "none.tar", "consul.archive", "not_found"),
         (("users", "identity"), "x" * 256, "users.identity", "unreadable"),
         (("sources", "apt_proxy"), "proxy:3142", "sources.apt_proxy", "format"),
@@ -187,7 +188,7 @@ def test_the_masters_cache_uses_an_upstream_proxy(tmp_path, proxy, packages):
     assert load(tmp_path / "site.sls").sources.apt_proxy == proxy
 
 
-@pytest.mark.parametrize(("source", "version"), [("pip", "3007"), ("onedir", "3008.1"), ("auto", "3008.1")])
+@pytest.mark.parametrize(("source", "version"), [("pip", "3008"), ("onedir", "3008.1"), ("auto", "3008.1")])
 def test_a_version_of_salt_that_can_be_verified_is_accepted(tmp_path, source, version):
     (tmp_path / "site.sls").write_text(changed("salt", value={"source": source, "version": version}))
     assert load(tmp_path / "site.sls").salt.version == version

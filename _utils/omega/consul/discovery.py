@@ -107,10 +107,8 @@ def cluster_mismatch(config_dir: str, secrets: Mapping[str, Any]) -> str:
 
 
 def _same_authority(first: str, second: str) -> bool:
-    try:
-        from omega.core import pki
-    except ImportError:  # Salt bundles cryptography since 3007; without it, the gossip key detects another cluster
-        return True
+    from omega.core import pki  # needs cryptography, which is slow to import
+
     with contextlib.suppress(ValueError):
         return pki.same_authority(first, second)
     return False

@@ -9,8 +9,8 @@ generated in a temporary directory; the cluster's real secrets are not touched.
 from __future__ import annotations
 
 import ast
+import contextlib
 import copy
-import fnmatch
 import importlib.machinery
 import json
 import logging
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 MODULE_FOLDERS = ("_modules", "_states", "_utils", "_pillar", "_runners", "_grains")
 # The top file, and SLS files that only the master renders.
 NOT_FOR_MINIONS = ("reactor", "orch", "top")
-REQUISITES = [*("require", "require_any", "watch", "watch_any", "onchanges", "onchanges_any", "onfail", "onfail_any")]
-REQUISITES += ["prereq", "listen"]
 
 
 def main() -> None:
@@ -152,14 +150,8 @@ def _grains(opts: dict[str, Any], master: dict[str, Any], name: str) -> dict[str
     import salt.cache
     from salt.exceptions import SaltCacheError
 
-    cache = salt.cache.factory(master)
-    # Salt 3008 caches grains in their own bank; older releases cache them in the minion's data.
-    for bank, key in (("grains", name), (f"minions/{name}", "data")):
-        try:
-            cached = cache.fetch(bank, key) or {}
-        except SaltCacheError:
-            continue
-        cached = cached.get("grains", cached)
+    with contextlib.suppress(SaltCacheError):
+        cached = salt.cache.factory(master).fetch("grains", name) or {}
         if cached.get("id") == name:
             return cached
     return {**opts["grains"], "id": name, "host": name, "nodename": name, "localhost": name, "fqdn": name}
@@ -180,7 +172,6 @@ def _render(opts: dict[str, Any], master: dict[str, Any], name: str, candidate: 
         if not chunks and not errors:
             errors.append("the top file assigns no states to this node")
         errors += _unknown_functions(high.state.states, chunks, candidate)
-        errors += [] if errors else _missing_requisites(chunks)
         unused = sorted(set(_all_states(high)) - {chunk["__sls__"] for chunk in chunks})
         for sls in unused:
             # Otherwise Salt reports duplicate IDs: once from the highstate, once from this SLS.
@@ -191,25 +182,6 @@ def _render(opts: dict[str, Any], master: dict[str, Any], name: str, candidate: 
     except Exception as error:  # noqa: BLE001 - a module of the revision may raise anything
         errors = [f"{type(error).__name__}: {error}"]
     return [" ".join(str(error).split()) for error in errors]
-
-
-def _missing_requisites(chunks: list[dict[str, Any]]) -> list[str]:
-    """Return the requisites without a target. Salt 3008 finds them when it compiles, 3006 and 3007 when they run."""
-    known = {(chunk["state"], chunk[key]) for chunk in chunks for key in ("__id__", "name")}
-    known |= {("sls", chunk["__sls__"]) for chunk in chunks}
-    known |= {("id", name) for _, name in known}
-    errors = []
-    for chunk in chunks:
-        for kind in REQUISITES:
-            requisites = chunk.get(kind) or []
-            for item in requisites if isinstance(requisites, list) else [requisites]:
-                state, name = next(iter(item.items())) if isinstance(item, dict) else ("id", item)
-                if not any(
-                    state == known_state and fnmatch.fnmatchcase(str(known_name), str(name))
-                    for known_state, known_name in known
-                ):
-                    errors.append(f"{chunk['__sls__']}: {chunk['__id__']}: {kind}: there is no {state}: {name}")
-    return errors
 
 
 def _all_states(high: HighState) -> list[str]:

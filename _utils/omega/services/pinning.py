@@ -13,7 +13,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from omega.consul import lock as consul_lock
 from omega.core import constraints, service_data
 from omega.core import pillar as salt_pillar
 from omega.core.polling import NotYet, until
@@ -27,11 +26,10 @@ from omega.services.view import SwarmView, read_view
 from omega.site import nodes as site_nodes
 from omega.swarm import confinement, maintenance, owner
 from omega.swarm.api import Engine, SwarmError
-from omega.swarm.record import PREFIX, Store
+from omega.swarm.record import Store
 
 FIND, CREATE = "swarm.find_data", "swarm.create_data"
 PEER_TIMEOUT = 90  # seconds; a slow board that is applying states takes long to start another job
-PEER_LOCK = PREFIX + "peer-lock"
 JOIN_TIMEOUT = 120.0  # seconds for a node with data to join the swarm; all nodes apply their states concurrently
 
 
@@ -48,25 +46,19 @@ class Peers:
     call: Callable[[list[str], str, list[dict[str, str]]], Mapping[str, Any]]
 
     @classmethod
-    def of_minion(cls, module: Mapping[str, Any], store: Store) -> Peers:
+    def of_minion(cls, module: Mapping[str, Any]) -> Peers:
         """
         Return the peers of this minion.
 
-        Concurrent peer calls deadlock a master without worker pools: each call blocks one worker and needs another
-        (salt/daemons/masterapi.py, `minion_pub`). So before Salt 3008, a Consul lock serialises the managers' calls.
-
-        :param module: the globals() of a Salt module, with `__opts__`, `__pillar__`, `__salt__` and `__grains__`
+        :param module: the globals() of a Salt module, with `__opts__`, `__pillar__` and `__salt__`
         """
         opts, pillar, functions = module["__opts__"], module["__pillar__"], module["__salt__"]
-        has_pools = module["__grains__"].get("saltversioninfo", [3008])[0] >= 3008
 
         def call(names: list[str], function: str, items: list[dict[str, str]]) -> Mapping[str, Any]:
             others = [name for name in names if name != opts["id"]]
             results = {opts["id"]: functions[function](items)} if opts["id"] in names else {}
             if others:
-                lock = consul_lock.hold(store.client, PEER_LOCK, store.node, wait=3 * PEER_TIMEOUT)
-                with contextlib.nullcontext() if has_pools else lock:
-                    published = functions["publish.publish"](others, function, [items], "list", timeout=PEER_TIMEOUT)
+                published = functions["publish.publish"](others, function, [items], "list", timeout=PEER_TIMEOUT)
                 results.update(published if isinstance(published, dict) else {})
             return results
 

@@ -38,7 +38,7 @@ class Minions:
         self._connect()
 
     def _connect(self) -> None:
-        """Create a client with the master's current key. Before Salt 3008, the master generates one at each start."""
+        """Create a client with the master's current key."""
         import salt.client
 
         self._client = salt.client.get_local_client(self._config)

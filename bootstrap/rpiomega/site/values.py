@@ -89,7 +89,7 @@ Timezone = _string(r"|[A-Za-z_]+(/[A-Za-z0-9_+-]+)*", "a time zone", "example: E
 Locale = _string(r"|C(\.UTF-8)?|[a-z]{2,3}_[A-Z]{2}(\.[\w-]+)?(@\w+)?", "a locale", "example: en_GB.UTF-8")
 Package = _string(r"[a-z0-9][a-z0-9+.-]+", "a Debian package name", "use lowercase letters, digits, + . and -")
 PackagePattern = _string(r"[a-z0-9][a-z0-9+.-]+\*?", "a package name or prefix", "example: linux-image-*")
-SaltVersion = _string(r"\d{4}(\.\d+)?", "a Salt version", 'examples: "3008", "3008.3"')
+SaltVersion = _string(r"30(0[89]|[1-9]\d)(\.\d+)?", "a Salt version from 3008 on", 'examples: "3008", "3008.3"')
 DockerVersion = _string(
     r"|(\d+:)?\d+(\.\d+)*(-[A-Za-z0-9.+~-]+)?", "a Docker version", "use 28.5.1, or the full version that apt shows"
 )

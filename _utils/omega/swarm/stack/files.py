@@ -11,7 +11,6 @@ import base64
 import json
 import os
 import re
-import shutil
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Union
 
@@ -84,11 +83,8 @@ class Files:
         """Copy a file of the master to its place below `root`; return the path."""
         path = os.path.join(self.root, os.path.normpath(source[len(SALT) :]))
         os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
-        fetched = self._fetch(source + environment, path)
-        if not fetched:
+        if not self._fetch(source + environment, path):
             raise SwarmError("refused", f"{source} ({role}): the master has no such file; add it to the file roots")
-        if os.path.realpath(fetched) != path:  # masterless Salt before 3007 returns the source path
-            shutil.copyfile(fetched, path)
         return path
 
     def add(self, name: str, content: bytes) -> None:

@@ -29,7 +29,6 @@ ESSENTIAL = [
     "minimum_auth_version",
 ]
 PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.services.pinning
-PREFIXES = {"onedir": "/opt/saltstack/salt", "pip": layout.SALT_VENV}
 KEY_TIMEOUT = 90.0
 # In the master's cache, which its user can write to. See omega.core.modules.
 MODULE_ARCHIVES = "/var/cache/salt/master/rpiomega"
@@ -71,14 +70,13 @@ gather_job_timeout: 30
 lazy_loader_strict_matching: True
 # Four times the default: each chunk of an image archive is one request.
 file_buffer_size: 1048576
+# Without this, the master still takes the old, replayable handshake.
+minimum_auth_version: 3
 # A handful of minions: each worker costs about 35 MB.
-"""
-WORKER_THREADS = "worker_threads: 3\n"
-WORKER_POOLS = """\
 # A worker that serves a peer call sends `publish` to this master and waits: in one pool, the workers deadlock.
 worker_pools:
-  default: {worker_count: 2, commands: ['*']}
-  publish: {worker_count: 1, commands: [publish]}
+  default: {{worker_count: 2, commands: ['*']}}
+  publish: {{worker_count: 1, commands: [publish]}}
 """
 
 
@@ -124,12 +122,7 @@ class Master(Step[str]):
         os.sync()  # Salt does not sync, and the master cannot start with a key that a power loss left empty
 
     def _files(self) -> list[File]:
-        text = CONFIG.format(secrets=layout.SECRETS, archives=MODULE_ARCHIVES) + (
-            WORKER_POOLS if self._supports("worker_pools") else WORKER_THREADS
-        )
-        if self._supports("minimum_auth_version"):
-            # Without it the master still takes the old, replayable handshake.
-            text += "minimum_auth_version: 3\n"
+        text = CONFIG.format(secrets=layout.SECRETS, archives=MODULE_ARCHIVES)
         if self.managers:
             # Salt matches these patterns with re.match, which is not anchored at the end.
             text += "# Managers ask the nodes where the data of a stack is.\npeer:\n"
@@ -152,11 +145,6 @@ class Master(Step[str]):
             raise StepError(cause, salt_config.remove_hint("master", "fileserver_backend"))
         self._settings = settings
         return settings
-
-    def _supports(self, option: str) -> bool:
-        """Return whether the installed Salt supports a master option; it warns about unknown options."""
-        paths = self.board.glob(f"{PREFIXES[self.kind]}/lib/python3.*/site-packages/salt/config/__init__.py")
-        return any(f'"{option}"' in (self.board.read(path) or "") for path in paths)
 
     def _create_secrets_folder(self, user: str) -> None:
         folder = self.board.path(layout.SECRETS)
