@@ -1,11 +1,7 @@
 """Restores for services of a real swarm: a dump before its service exists, into a running database, and restarts."""
 
-import functools
 import json
-import os
 import pathlib
-import subprocess
-import types
 import uuid
 
 import backup_site
@@ -24,7 +20,10 @@ from omega.restore import fetch, swap
 from omega.restore import node as restore_node
 from omega.restore import volume as restore_volume
 from omega.restore.common import RestoreOptions
-from rpiomega.backup import restore as workstation
+from rpiomega.node import shell
+from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
+from rpiomega.node.steps.services import RestartService
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
 
@@ -201,12 +200,10 @@ def test_a_service_that_restarts_on_failure_runs_again(node, daemon, monkeypatch
     until(lambda: not app.tasks(), 30)
     monkeypatch.setattr(restore_volume, "REPLACE_TIMEOUT", 1)
     assert restore(node, app.volume, force=True).stopped == [second.service.name]
-    environment = {**os.environ, "DOCKER_HOST": daemon.base_url}
-    shell = functools.partial(subprocess.run, shell=True, env=environment, capture_output=True)
-    manager = types.SimpleNamespace(name="pi1", log=None, as_root=str, run=shell)
-    monkeypatch.setattr(workstation.reach, "connected", lambda *_: manager)
-    session = types.SimpleNamespace(pool=None, site=types.SimpleNamespace(managers=[manager]))
-    assert workstation._restart_service(session, manager, second.service.name) == ""
+    monkeypatch.setitem(shell.ENVIRONMENT, "DOCKER_HOST", daemon.base_url)
+    restart = RestartService(second.service.name, 300).on(Board())
+    restart.apply()
     assert second.run("sh", "-c", COPY["rpiomega.backup.dump"]) == "saved"
     second.service.remove()
-    assert workstation._restart_service(session, manager, second.service.name)
+    with pytest.raises(StepError):
+        restart.apply()

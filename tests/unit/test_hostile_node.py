@@ -95,7 +95,9 @@ def test_an_endless_answer_is_cut_off(remote, monkeypatch, script, kind):
 def test_endless_output_and_endless_files_are_cut_off(remote, monkeypatch, tmp_path):
     monkeypatch.setattr(ssh, "MAX_OUTPUT_BYTES", 1 << 20)
     monkeypatch.setattr(ssh, "MAX_DOWNLOAD_BYTES", 1 << 20)
-    for receive in (lambda: remote.run("cat /dev/zero"), lambda: remote.download("/dev/zero", tmp_path / "file")):
+    endless = tmp_path / "endless"
+    endless.symlink_to("/dev/zero")
+    for receive in (lambda: remote.run("cat /dev/zero"), lambda: remote.take(str(endless), tmp_path / "file")):
         with pytest.raises(NodeError) as caught:
             receive()
         assert caught.value.kind == "invalid_answer"

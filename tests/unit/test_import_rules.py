@@ -1,4 +1,4 @@
-"""The import rules that list what is allowed; import-linter (setup.cfg) has the others. `make lint` runs both."""
+"""The rules that list what code may import or call; import-linter (setup.cfg) has the others. `make lint` runs both."""
 
 import ast
 import sys
@@ -11,6 +11,22 @@ EXCEPTIONS = {
     ("pki.py", "cryptography"),  # setup.cfg forbids the board these two modules
     ("execution.py", "salt"),
     ("rpiomega_call.py", "salt"),  # loaded by salt-call, never by the board's own Python
+}
+# All files outside rpiomega.remote that may send shell text to a node, because a step cannot do their work.
+RAW_SHELL = {
+    # They stream a build, logs or a terminal.
+    "actions/build.py",
+    "actions/services.py",
+    "commands/services.py",
+    # They read secrets, which must not become the result of a job.
+    "backup/archive/live.py",
+    "backup/kit.py",
+    # Their command ends the connection.
+    "actions/shutdown.py",
+    "provision/reboot.py",
+    "provision/static_address.py",
+    # A blank board may have no Python.
+    "actions/replace/board.py",
 }
 ON_MINIONS = {"docker", "omega", "packaging", "salt"}
 
@@ -44,3 +60,22 @@ def test_states_and_modules_import_neither_each_other_nor_the_workstation():
         if name.partition(".")[0] not in ON_MINIONS | sys.stdlib_module_names or name.startswith("salt.loaded")
     ]
     assert not wrong, "call it by __salt__, or move what both need to omega"
+
+
+def sends_shell(file):
+    """Return whether a file passes shell text to a `Remote`, other than `true` to probe a login."""
+    for node in ast.walk(ast.parse(file.read_text())):
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
+            method, receiver = node.func.attr, ast.unparse(node.func.value)
+            on_remote = method in ("run", "start", "ask", "argv") and "remote" in receiver
+            is_probe = [ast.unparse(argument) for argument in node.args[:1]] == ["'true'"]
+            if (on_remote or method in ("as_root", "attach")) and node.args and not is_probe:
+                return True
+    return "rpiomega.remote.ssh.shell" in imported(file)
+
+
+def test_only_the_package_remote_sends_shell_text_to_nodes():
+    package = ROOT / "bootstrap/rpiomega"
+    files = [file for file in package.rglob("*.py") if file.relative_to(package).parts[0] not in ("remote", "node")]
+    found = {str(file.relative_to(package)) for file in files if sends_shell(file)}
+    assert found == RAW_SHELL, "use Node.step or Node.call"

@@ -20,6 +20,7 @@ from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.keys import DeleteKey
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
+from rpiomega.node.steps.minion import RestartMinion
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
@@ -219,11 +220,11 @@ def test_replace_waits_until_the_old_board_is_reported_as_down(monkeypatch, refu
 
 def test_a_minion_key_that_changed_after_the_master_was_saved_is_replaced(monkeypatch):
     fake, states = FakeNode().install(monkeypatch), ["accepted", "mismatch"]
-    monkeypatch.setattr(reach, "connected", lambda *_: types.SimpleNamespace(run=lambda script: None))
+    monkeypatch.setattr(reach, "connected", lambda *_: None)
     monkeypatch.setattr(Session, "bulk", lambda _session, names: names)
     monkeypatch.setattr(run, "accept", lambda *_: [types.SimpleNamespace(name="w", state=states.pop())])
     Replacement(session_of(site()), ReplaceRequest("m"), [])._accept_changed_keys(["w"])
-    assert (fake.sent, states) == ([DeleteKey("w")], [])
+    assert (fake.sent, states) == ([DeleteKey("w"), RestartMinion()], [])
 
 
 def test_a_second_run_for_the_same_node_is_refused_before_it_contacts_the_board(monkeypatch, tmp_path):

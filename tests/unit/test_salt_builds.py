@@ -54,17 +54,11 @@ class Board:
             self.origin = self.name
         return Packed("/opt/build.tar.gz", hashlib.sha256(self.name.encode()).hexdigest(), 1)
 
-    def download(self, source, path):
+    def take(self, source, path):
         path.write_text(self.name)
 
     def upload(self, path, target):
         self.origin = Path(path).read_text()
-
-    def as_root(self, command):
-        return command
-
-    def run(self, command):
-        pass
 
 
 @pytest.fixture

@@ -71,10 +71,9 @@ def test_upload_and_download_preserve_content_and_privacy(sshd, pool, tmp_path, 
     source, there, back = tmp_path / "a", tmp_path / folder / name, tmp_path / "c"
     source.write_bytes(bytes(range(256)) * 1000)
     remote.upload(source, str(there))
-    remote.download(str(there), back)
-    assert back.read_bytes() == source.read_bytes()
     assert there.stat().st_mode & 0o077 == 0
-    remote.run(remote.as_root(shell("rm", "-f", "--", str(there))))
+    remote.take(str(there), back)
+    assert back.read_bytes() == source.read_bytes()
     assert not list(there.parent.iterdir())
     assert not list(tmp_path.rglob("escaped")) and not os.path.exists(os.path.expanduser("~/escaped"))
 

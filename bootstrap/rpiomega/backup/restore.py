@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 from omega.core import rfc3339
-from omega.core.process import TIMED_OUT, last_line
 from omega.core.schema import Keys, Name, Timestamp
 from rpiomega.errors import BadInput, CallError, NodeError
+from rpiomega.node.steps.services import RestartService
 from rpiomega.remote import boundary, reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.report import count, local, printable, size
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh import shell
+from rpiomega.remote.ssh import SshError
 
 START_TIMEOUT = 300  # seconds until a service runs again
 # Functions of `cluster_restore`. They need the pillar, and so the master; the other restores work without it.
@@ -119,18 +119,17 @@ def run(session: Session, row: Row, request: RestoreRequest) -> dict[str, Any]:
 
 def _restart_service(session: Session, row: Row, service: str) -> str:
     """Replace the tasks of a service and wait until they run. Return the cause of a failure; empty on success."""
-    update = shell("timeout", str(START_TIMEOUT), "docker", "service", "update", "--force", "--quiet", "--", service)
     cause = "the site has no manager"
     for manager in session.site.managers:
         try:
             remote = reach.connected(session.pool, session.site, manager.name, 10, row.log)
-            process = remote.run(remote.as_root(update), timeout=START_TIMEOUT + 30)
-        except NodeError as error:
+            Node(remote).step(RestartService(service, START_TIMEOUT))
+        except SshError as error:
             cause = f"{manager.name}: {error.message}"
-            continue
-        if process.returncode == TIMED_OUT:
-            return f"its tasks have not started within {START_TIMEOUT} s"
-        return last_line(process.stderr) or "the update failed" if process.returncode else ""
+        except NodeError as error:
+            return error.message
+        else:
+            return ""
     return cause
 
 

@@ -29,7 +29,7 @@ from rpiomega.provision.tunnel import TunnelSetup
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node, Outcomes
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh import Remote, shell
+from rpiomega.remote.ssh import Remote
 from rpiomega.site import Node as SiteNode
 from rpiomega.site import locks
 
@@ -230,8 +230,7 @@ class Bootstrap:
             return building
         row.start("salt (building)")
         if packed := self._run_steps(remote, row, [replace(building, pack=True)])[Salt].result:
-            self.builders.cache.put(row.name, step.key, packed.sha256, lambda path: remote.download(packed.path, path))
-            remote.run(remote.as_root(shell("rm", "-f", "--", packed.path)))
+            self.builders.cache.put(row.name, step.key, packed.sha256, lambda path: remote.take(packed.path, path))
         return step
 
     def _wait_for_master(self, row: Row) -> str:

@@ -129,9 +129,7 @@ def renamed(remote: Remote, name: str) -> Remote:
     """
     if not remote.at.endswith(".local"):
         return remote
-    # Client's address and port, then the board's (sshd(8), ENVIRONMENT).
-    here = remote.run("echo $SSH_CONNECTION").stdout.decode(errors="replace").split()[2:3]
-    new = remote.moved(*filter(_is_address, here), f"{name}.local")
+    new = remote.moved(*filter(_is_address, [remote.reported_address()]), f"{name}.local")
     try:
         new.connect(RENAMED_TIMEOUT)
     except SshError as error:

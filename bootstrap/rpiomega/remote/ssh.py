@@ -318,6 +318,11 @@ class Remote:
             raise classify(result.stderr.decode(errors="replace"), self.at, self.pool.settings)
         return result
 
+    def reported_address(self) -> str:
+        """Return the address at which the board says that it was reached, or "". It is untrusted input."""
+        # The client's address and port, then the board's (sshd(8), ENVIRONMENT).
+        return "".join(self.run("echo $SSH_CONNECTION").stdout.decode(errors="replace").split()[2:3])
+
     def upload(self, source: Path, target: str, timeout: float = 1800) -> None:
         """Copy a file to a path only root can read."""
         folder = str(Path(target).parent)
@@ -328,10 +333,10 @@ class Remote:
             process = self._start(self.argv(shell("sh", "-c", script)), stdin=stream)
         self._copied(process, source.name, timeout)
 
-    def download(self, source: str, target: Path, timeout: float = 1800) -> None:
-        """Copy a file of the board to `target` on this machine."""
+    def take(self, source: str, target: Path, timeout: float = 1800) -> None:
+        """Move a file of the board to `target` on this machine."""
         self.log(f"fetching {source}")
-        script = self.as_root(shell("cat", "--", source))
+        script = self.as_root(f"{shell('cat', '--', source)} && {shell('rm', '-f', '--', source)}")
         with target.open("wb") as stream:
             self._copied(self._start(self.argv(shell("sh", "-c", script))), source, timeout, stream)
 

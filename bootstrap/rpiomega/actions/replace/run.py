@@ -26,6 +26,7 @@ from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.eviction import BlockNode, ReadEviction
 from rpiomega.node.steps.keys import DeleteKey
 from rpiomega.node.steps.master_restore import MasterFile
+from rpiomega.node.steps.minion import RestartMinion
 from rpiomega.provision import upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.keys import unresponsive_minions
@@ -33,7 +34,6 @@ from rpiomega.remote import reach, report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
 from rpiomega.remote.session import Session, require_board
-from rpiomega.remote.ssh import Remote
 from rpiomega.site import Site, load
 from rpiomega.site.load import unknown_node
 
@@ -266,7 +266,7 @@ class Replacement:
                 continue
             try:
                 # The old master lost power without closing its connections, so a minion may wait minutes for it.
-                self.session.node(name, wait=0).remote.run(Remote.as_root("systemctl restart salt-minion"))
+                self.session.node(name, wait=0).step(RestartMinion())
                 reachable.append(name)
             except NodeError as error:
                 self.session.say(f"{name}: skipped: {error.message}")
@@ -284,7 +284,7 @@ class Replacement:
         session.say(f"{', '.join(stale)}: the Salt key has changed since the master was saved; accepting the new key")
         for name in stale:
             session.master().step(DeleteKey(name))
-            session.node(name).remote.run(Remote.as_root("systemctl restart salt-minion"))
+            session.node(name).step(RestartMinion())
         accept(session, session.bulk(stale))
 
     def _restore_cluster_state(self, row: Row) -> None:

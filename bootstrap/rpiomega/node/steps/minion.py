@@ -148,3 +148,19 @@ class Minion(Step[str]):
 
     def result(self) -> str:
         return saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB))
+
+
+@dataclass
+class RestartMinion(Step[None]):
+    """Restarts the minion, so that it authenticates with the master again."""
+
+    step_name = "restart_minion"
+
+    def check(self) -> Diff:
+        return Diff([f"restart {UNIT}"])
+
+    def apply(self) -> None:
+        self.board.shell.run(["systemctl", "restart", UNIT], timeout=service.START_TIMEOUT)
+
+    def verify(self) -> None:
+        """Do nothing: only the master can tell whether the minion responds."""

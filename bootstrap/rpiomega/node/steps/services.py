@@ -1,4 +1,4 @@
-"""Reads the state of the swarm's services from a manager."""
+"""Reads the state of the swarm's services, and restarts a service, on a manager."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from omega.core.service_data import Data
 from rpiomega.node import api
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.step import Step
+from rpiomega.node.step import Diff, Step
 
 ENDED = "its last task ended with exit code 0"  # `Service.error` of a service that Swarm takes for finished
 MAX_ERROR = 2000  # characters; a worker reports the errors, and must not make the answer of a manager too large
@@ -120,6 +120,27 @@ class Services(Step[ServicesResult]):
                 raise StepError(error.message, "on this node: docker service ls") from None
         assert last  # a successful poll sets it
         return last
+
+
+@dataclass
+class RestartService(Step[None]):
+    """Replaces the tasks of a service, and waits up to `timeout` seconds until they run. On a manager."""
+
+    step_name = "restart_service"
+    locks = False
+
+    name: str
+    timeout: float
+
+    def check(self) -> Diff:
+        return Diff([f"restart service {self.name}"])
+
+    def apply(self) -> None:
+        update = ["docker", "service", "update", "--force", "--quiet", "--", self.name]
+        self.board.shell.must(update, f"docker service ps --no-trunc {self.name}", timeout=self.timeout)
+
+    def verify(self) -> None:
+        """Do nothing: `docker service update` has waited for the tasks."""
 
 
 def read(board: Board, nodes: list[dict[str, Any]]) -> dict[str, Service] | None:
