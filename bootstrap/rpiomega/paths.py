@@ -5,10 +5,6 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-_PACKAGE = Path(__file__).parent
-# The folder with salt/, _modules/ and so on: the copy in the wheel (see setup.py), or the root of the source tree.
-FORMULA = _PACKAGE / "formula" if (_PACKAGE / "formula").is_dir() else _PACKAGE.resolve().parents[1]
-
 
 def cache() -> Path:
     """Return the folder for builds and downloads: $RPIOMEGA_CACHE, or rpiomega in the user's cache folder."""
@@ -32,4 +28,6 @@ def checkout() -> Path | None:
     return parent.parent if parent.name == "bootstrap" else None
 
 
-DOCS = (checkout() or Path(__file__).parent) / "docs"  # setup.py copies the pages into the wheel
+# setup.py copies both into the wheel.
+FORMULA = checkout() or Path(__file__).parent / "formula"  # has salt/, _modules/ and so on
+DOCS = (checkout() or Path(__file__).parent) / "docs"

@@ -11,7 +11,7 @@ import installed
 import pytest
 import yaml
 
-from rpiomega import __version__, revision
+from rpiomega import __version__, manual, revision
 from rpiomega.node import formula_tree
 from rpiomega.remote import agent
 
@@ -100,6 +100,10 @@ def test_every_command_can_be_imported_and_the_agent_is_that_of_the_checkout(pyt
     program = "from rpiomega.commands import cli; from rpiomega.remote import agent; "
     program += "dict(cli.main.commands); print(agent._digest())"
     assert run(python, "-c", program, cwd=tmp_path).strip() == agent._digest()
+
+
+def test_the_manual_is_installed(rpiomega):
+    assert run(rpiomega, "help", "upgrade") == manual.page("upgrade", "")
 
 
 def test_the_lab_is_refused_with_a_hint(rpiomega):
