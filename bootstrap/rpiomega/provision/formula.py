@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
@@ -43,6 +44,8 @@ def find(root: Path = paths.FORMULA) -> Formula:
     """Return the formula in the folder `root`. Raise NodeError if it is incomplete, or if git is missing or fails."""
     if not (root / "salt" / "top.sls").is_file():
         raise NodeError(f"the formula is missing: {root} has no salt/top.sls", "install rpiomega again", "formula")
+    if not shutil.which("git"):
+        raise NodeError("the git command is missing on this machine", "install git", "formula")
     dirty = False
     if is_checkout(root):
         dirty = bool(_git(root, "status", "--porcelain", "--untracked-files=no"))
