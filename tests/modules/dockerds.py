@@ -185,6 +185,7 @@ class Daemon:
 
     def plug(self) -> None:
         self.run("ip", "link", "set", "eth0", "up")
+        self.run("ip", "route", "replace", "default", "via", self.address.rpartition(".")[0] + ".1")
 
     def block(self, port: int, protocol: str = "tcp") -> None:
         """Drop incoming packets for a port."""
