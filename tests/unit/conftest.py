@@ -45,7 +45,9 @@ class Server:
         """Start and wait until it listens."""
         Path("/run/sshd").mkdir(exist_ok=True)
         with (self.folder / "log").open("ab") as log:
-            self.process = subprocess.Popen([SSHD, "-D", "-e", "-f", self.folder / "sshd_config"], stderr=log)
+            # With the real home, each command would first run the .bashrc of this machine's owner.
+            options = ["-f", self.folder / "sshd_config", "-o", f'SetEnv "HOME={self.folder}"']
+            self.process = subprocess.Popen([SSHD, "-D", "-e", *options], stderr=log)
         deadline = time.monotonic() + 60
         while time.monotonic() < deadline:
             with socket.socket() as probe:
