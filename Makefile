@@ -16,10 +16,10 @@
 NODES ?=
 RELEASE ?=
 CPUS ?=
-# Test files run in parallel, the longest first: most tests wait for real daemons, so three workers fit on two cores.
+# Test files run in parallel, the short ones last: most tests wait for real daemons, so three workers fit on two cores.
 # Of tests/faults only the tests that need no cluster.
 checkers = $(patsubst %,tests/faults/test_%.py,comments delay entries health history moves results search setups shown table)
-TESTS ?= tests/lab $(wildcard tests/modules/test_swarm_*.py) tests/modules tests/unit $(checkers)
+TESTS ?= tests/lab tests/modules tests/unit $(checkers)
 WORKERS ?= 3
 # Tests start hundreds of Python processes: without cached bytecode each compiles this project again.
 unexport PYTHONDONTWRITEBYTECODE

@@ -128,6 +128,7 @@ def test_data_hidden_and_overwritten_by_an_attacker_is_restored(service, cluster
     cluster.restic("pi1", "nodes/pi1/key", "check")
 
 
+@pytest.mark.long
 def test_restic_prunes_with_the_masters_key_and_frees_no_version(service, cluster, tmp_path):
     (tmp_path / "data").write_bytes(os.urandom(100_000))
     cluster.restic("pi2", "nodes/pi2/key", "backup", str(tmp_path / "data"))
@@ -234,6 +235,7 @@ def test_the_passphrase_detects_a_substituted_word():
     assert len({phrase.generate() for _ in range(5)}) == 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "options", "reported"),
     [

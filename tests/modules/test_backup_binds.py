@@ -129,6 +129,7 @@ def test_a_live_bind_mount_is_replaced_only_by_force_and_nested_data_stays(node)
     assert app.exec_run(["sh", "-c", "read a </0/data; read b </1; echo $a $b"]).output == b"saved saved\n"
 
 
+@pytest.mark.long
 def test_a_disk_is_restored_in_place_resumably_and_reported_missing_without_its_container(node, disk, monkeypatch):
     (filled(disk) / "more").write_text("saved")
     container = user(node, disk)
@@ -159,6 +160,7 @@ def test_a_disk_is_restored_in_place_resumably_and_reported_missing_without_its_
     assert refused.value.kind == "mounted" and not disk.exists()
 
 
+@pytest.mark.long
 def test_a_bind_mount_dump_is_restored_to_its_directory_on_a_blank_board(node):
     app = filled(node.root / "srv/db", "saved\n")
     os.chown(app, 1000, 1001)
@@ -171,6 +173,7 @@ def test_a_bind_mount_dump_is_restored_to_its_directory_on_a_blank_board(node):
     assert ((app / "data").read_text(), app.stat().st_uid, os.listdir(app.parent)) == ("saved\n", 1000, ["db"])
 
 
+@pytest.mark.long
 def test_a_drill_checks_the_sqlite_database_in_a_bind_mount(node):
     app = filled(node.root / "srv/app")
     with contextlib.closing(sqlite3.connect(app / "app.db")) as database:
@@ -184,6 +187,7 @@ def test_a_drill_checks_the_sqlite_database_in_a_bind_mount(node):
     assert [(one["name"], "SQLite" in one["message"]) for one in checks if not one["ok"]] == [(f"volume:{app}", True)]
 
 
+@pytest.mark.long
 def test_writes_through_mmap_are_saved_and_restored_although_the_mtime_stays(node, monkeypatch):
     volume = node.volume()
     group, shm = f"volume:{volume.name}", node.path(volume) / "app.db-shm"

@@ -198,6 +198,7 @@ def test_a_promotion_keeps_the_repository_and_the_key(cluster):
     assert not init(cluster.service, cluster.board)
 
 
+@pytest.mark.long
 def test_a_former_master_keeps_no_secret_and_init_revokes_all_keys_that_it_knew(cluster):
     cluster.configure("pi1", "card")
     old, other = cluster.secrets("pi1"), cluster.secrets("pi2")
@@ -254,6 +255,7 @@ def test_without_the_admin_key_the_old_key_is_reported_until_init_revokes_it(clu
     assert (cluster.exposed_keys(), applied) == ([], ["backup", "backup"])
 
 
+@pytest.mark.long
 def test_snapshots_that_the_old_board_adds_later_are_ignored(cluster):
     old = first_backup(cluster, "pi2")
     cluster.evict("pi2", None)
@@ -272,6 +274,7 @@ def test_a_resumed_replacement_keeps_the_new_key(cluster):
     assert cluster.secrets("pi2") == before
 
 
+@pytest.mark.long
 def test_a_removed_node_loses_its_key_and_the_kit_still_opens_its_repository(cluster, monkeypatch):
     first_backup(cluster, "pi2")
     old = cluster.secrets("pi2")
@@ -294,6 +297,7 @@ def test_a_removed_node_loses_its_key_and_the_kit_still_opens_its_repository(clu
     assert cluster.read_with_kit(cluster.kit(), "pi2") == ["old"]
 
 
+@pytest.mark.long
 def test_a_master_from_an_older_backup_restores_the_newest_data_without_the_admin_key(cluster):
     first_backup(cluster, "pi2")
     saved = {path: path.read_bytes() for path in cluster.board.folder.rglob("*") if path.is_file()}
@@ -315,6 +319,7 @@ def test_a_master_from_an_older_backup_restores_the_newest_data_without_the_admi
     assert not (cluster.board.root / "run/rpiomega/backup-loan").exists()
 
 
+@pytest.mark.long
 def test_a_master_from_an_older_backup_reports_the_keys_that_were_replaced_since(cluster):
     saved = cluster.board.folder / "nodes/pi2/key"
     content = saved.read_bytes()
@@ -324,6 +329,7 @@ def test_a_master_from_an_older_backup_reports_the_keys_that_were_replaced_since
     assert cluster.exposed_keys() == ["nodes/pi2/key"]
 
 
+@pytest.mark.long
 def test_the_new_board_of_a_demoted_manager_is_lent_the_old_repository(cluster):
     cluster.set_roles(pi2=["manager"])
     first_backup(cluster, "pi2")
@@ -367,6 +373,7 @@ def test_delete_frees_a_retired_repository_once_the_current_one_has_a_complete_b
     assert (cluster.read(new), cluster.read_with_kit(cluster.kit(), "pi2")) == ("new", ["new"])
 
 
+@pytest.mark.long
 def test_delete_needs_force_for_a_removed_node_and_leaves_locked_files_to_the_lifecycle_rule(cluster):
     cluster.create_repository("pi1")
     cluster.create_repository("pi2")
@@ -386,6 +393,7 @@ def test_delete_needs_force_for_a_removed_node_and_leaves_locked_files_to_the_li
     kit_actions.check(cluster.session, cluster.kit())
 
 
+@pytest.mark.long
 def test_a_stolen_master_is_reported_until_init_has_replaced_the_recovery_phrase(cluster):
     old_kit = cluster.kit()
     keys = KeyRevocation(cluster.session, ["pi1"], stolen_master=True)
@@ -399,6 +407,7 @@ def test_a_stolen_master_is_reported_until_init_has_replaced_the_recovery_phrase
     assert not init(cluster.service, cluster.board)
 
 
+@pytest.mark.long
 def test_rotate_all_leaves_a_stolen_master_nothing_and_the_new_kit_opens_everything(cluster):
     first_backup(cluster, "pi1")
     old, old_kit = cluster.secrets("pi1"), cluster.kit()

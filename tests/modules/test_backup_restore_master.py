@@ -31,7 +31,7 @@ from rpiomega.remote.session import Session
 from rpiomega.site import load
 from rpiomega_lab.b2 import server
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.long
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 KEYS = "etc/salt/pki/master"

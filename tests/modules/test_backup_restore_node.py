@@ -124,6 +124,7 @@ def test_a_home_on_a_separate_disk_is_restored_and_keeps_its_logins(bare):
         subprocess.run(["umount", home], check=True)
 
 
+@pytest.mark.long
 def test_a_disk_mounted_inside_a_home_stays_mounted(bare):
     """Regression: the entire home was swapped, which took the mounted disk with it."""
     login, disk = homes(bare), bare.home / "pi/apps/disk"
@@ -217,6 +218,7 @@ def test_a_complete_run_is_preferred_to_a_partial_run():
         restore_node.select_run([], None, None)
 
 
+@pytest.mark.long
 def test_a_retry_restores_only_the_failed_paths(bare):
     """Data restored by the first run has been in use since, and is newer than the backup."""
     homes(bare)
@@ -236,6 +238,7 @@ def test_a_retry_restores_only_the_failed_paths(bare):
     assert (bare.home / "web/page").read_text() == "written since"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("there", [True, False])
 def test_homes_symlinked_to_a_disk_keep_the_current_authorized_keys(bare, there):
     """Regression: the link was restored before its target, and the new card's keys were lost."""
@@ -279,6 +282,7 @@ def test_a_failure_inside_a_retried_directory_is_reported(bare, monkeypatch):
     assert left(restored(bare, only=[str(bare.home)])) == {f"{bare.home}/pi": True}
 
 
+@pytest.mark.long
 def test_a_dangling_link_does_not_affect_the_rest_of_a_home_on_a_separate_disk(bare):
     homes(bare)
     home, gone = bare.home / "pi", bare.root / "gone"

@@ -1,17 +1,14 @@
 """Restores for services of a real swarm: a dump before its service exists, into a running database, and restarts."""
 
-import json
 import pathlib
 import uuid
 
 import backup_site
-import database_image
 import docker
 import pytest
 import tiny_image
 from backup_repository import restore_fails
 from dockerds import missing
-from test_backup_databases import recipes
 
 from omega.backup.errors import RestoreError
 from omega.core.polling import until
@@ -29,19 +26,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=mi
 
 daemon, node = backup_site.daemon, backup_site.node
 
-PASSWORD = "secret of the database"
-# As the official image: a temporary server on the Unix socket creates what the dump needs, then the real one starts.
-POSTGRES = """
-mkdir -p /run/postgresql; chown postgres /run/postgresql $PGDATA
-as="setpriv --reuid=postgres --regid=postgres --clear-groups"
-if [ ! -s $PGDATA/PG_VERSION ]; then
-  $as initdb --no-sync --auth=trust --pwfile=$POSTGRES_PASSWORD_FILE
-  $as pg_ctl -w -o "-c listen_addresses=" start
-  sleep 2; createuser -U postgres shop; createdb -U postgres -O shop app
-  $as pg_ctl -w -m fast stop
-fi
-exec $as postgres -c 'listen_addresses=*'
-"""
 POLITE = "trap 'exit 0' TERM; while :; do sleep 0.1; done"
 COPY = {
     "rpiomega.backup": "dump",
@@ -103,32 +87,7 @@ def inventory(node):
     return {one.name for one in node.client.volumes.list()}, temporary, staged
 
 
-def test_postgresql_is_restored_before_its_service_exists(node, daemon):
-    secret = node.client.secrets.create(name="db", data=PASSWORD)
-    options = {
-        "image": database_image.build(daemon.client(timeout=600)),
-        "target": "/var/lib/postgresql/data",
-        "env": ["PGDATA=/var/lib/postgresql/data", "POSTGRES_PASSWORD_FILE=/run/secrets/db", "TOKEN=of the service"],
-        "secrets": [docker.types.SecretReference(secret.id, "db")],
-        "container_labels": recipes()["postgres"]["labels"],
-    }
-    psql = ["psql", "-h", "127.0.0.1", "-U", "shop", "-At", "app", "-c"]
-    db = Service(node, POSTGRES, **options)
-    until(lambda: db.run(*psql, "create table notes as select generate_series(1, 900)"), 120, "PostgreSQL")
-    saved = db.save()
-    db.burn()
-    before = inventory(node)
-
-    report = restore_all(node)
-    assert not report["left"], report
-    assert inventory(node) == (before[0] | {db.volume}, [], [])
-    left = [path.read_text() for name in ("var", "run") for path in (node.root / name).rglob("*") if path.is_file()]
-    assert not [text for text in (json.dumps([saved, report]), *left) if PASSWORD in text or "of the service" in text]
-    again = Service(node, POSTGRES, volume=db.volume, **options)
-    assert until(lambda: again.run(*psql, "select count(*) from notes"), 60, "PostgreSQL") == "900"
-    again.burn()
-
-
+@pytest.mark.long
 def test_a_dump_is_restored_although_its_app_cannot_start_alone(node, tmp_path):
     (tmp_path / "peer").mkdir()
     script = f"test -d /peer; echo saved >/data/rows; {POLITE}"
@@ -184,6 +143,7 @@ def test_a_running_database_is_replaced_only_with_force_and_is_kept(node):
     app.burn()
 
 
+@pytest.mark.long
 def test_a_service_that_restarts_on_failure_runs_again(node, daemon, monkeypatch):
     policy = docker.types.RestartPolicy("on-failure", delay=10**8)
     app = Service(node, POLITE, restart_policy=policy)

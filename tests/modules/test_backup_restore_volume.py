@@ -211,6 +211,7 @@ MOMENTS = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("moment", MOMENTS)
 def test_a_volume_restore_is_atomic_when_killed_at_any_point(box, moment):
     changed = box.empty()

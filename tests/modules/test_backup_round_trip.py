@@ -5,6 +5,7 @@ import sqlite3
 
 import backup_repository
 import backup_site
+import pytest
 
 from omega.restore import drill
 from omega.restore import file as restore_file
@@ -18,6 +19,7 @@ def prove(node):
     return drill.Drill(node.repository, node.dirs, node.client, parts=1).run()
 
 
+@pytest.mark.long
 def test_a_run_is_verified_and_restored(node):
     first, second, dumped = node.volume(), node.volume(), node.volume()
     backup_repository.fill(node.path(first))

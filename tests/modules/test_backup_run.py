@@ -175,7 +175,7 @@ def wait_for(condition, timeout=30.0):
 
 @pytest.mark.parametrize(
     "moment",
-    [*(pytest.param(name, marks=pytest.mark.cluster) for name in ("journal", "paused", "restic")), "everything"],
+    [*(pytest.param(name, marks=pytest.mark.long) for name in ("journal", "paused", "restic")), "everything"],
 )
 def test_release_unpauses_containers_after_sigkill(node, moment):
     volume = node.volume()

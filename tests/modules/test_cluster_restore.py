@@ -91,6 +91,7 @@ def hand_made_database(engine, daemons, node):
     return Data(VOLUME, "db")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_a_swarm_is_restored_from_one_managers_state(tmp_path, monkeypatch):
     monkeypatch.setattr(check, "GOSSIP_TIMEOUT", 3)
@@ -138,6 +139,7 @@ def test_a_swarm_is_restored_from_one_managers_state(tmp_path, monkeypatch):
         node.close()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_an_abandoned_swarm_is_recreated_and_the_losses_are_reported(tmp_path):
     with Dockerds(["pi1"]) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:
@@ -171,6 +173,7 @@ def test_an_abandoned_swarm_is_recreated_and_the_losses_are_reported(tmp_path):
         node.close()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(bool(missing()), reason=missing())
 def test_a_manually_autolocked_swarm_fails_its_backup_and_its_restore(tmp_path):
     with Dockerds(["pi1"]) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:

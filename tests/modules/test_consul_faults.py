@@ -10,7 +10,7 @@ from consul_server import ConsulServer
 from omega.consul import lock as consul_lock
 from omega.consul.client import ConsulError
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.long
 
 TTL = 10
 CALL_TIMEOUT = 5.0  # F14 asks for 3 s; the rest is this machine's scheduling, and no timeout at all is 7 s or more
@@ -95,7 +95,6 @@ def test_a_frozen_agent_blocks_no_call_and_the_holder_stops_in_time(own_server, 
     assert client.get("test/out") is None
 
 
-@pytest.mark.long
 def test_write_during_a_freeze_ends_at_the_fence_deadline(own_server):
     client = own_server.client()
     with consul_lock.hold(client, "test/lock", "pi1", ttl=TTL, renew=2, wait=10) as lock, own_server.frozen():

@@ -238,7 +238,7 @@ def keep_forever(url, token, key, report):
         signal.pause()
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_a_killed_holder_expires_after_its_ttl_and_a_live_one_does_not(consul_server, client, key):
     """
     F02, F36: no orphan keeps renewing. Consul ends a session up to twice its TTL after the last renewal; the

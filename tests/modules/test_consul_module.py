@@ -304,7 +304,7 @@ def test_lock_waits_within_its_timeout(consul, refused, name):
     consul("unlock", key=name, session=held["session"])
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_a_lock_acquired_after_waiting_has_its_full_ttl(consul, name):
     """Regression: the session predated the wait and expired seconds later, so the lock had two holders."""
     held = consul("lock", key=name, ttl=10, lock_delay=0)

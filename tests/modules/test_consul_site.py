@@ -224,6 +224,7 @@ def test_the_feeder_detects_a_stopped_frozen_or_healthy_engine(feeder, monkeypat
     assert str(tmp_path / "none") in why
 
 
+@pytest.mark.long
 def test_all_servers_restarting_at_once_never_lose_the_quorum(site):
     """F11: the leader is away for one election at the most, and two voters are up at every moment."""
     wait_voters(site["pi1"].management(), SERVERS, 120)
@@ -304,6 +305,7 @@ def test_a_server_waits_for_a_permission_granted_in_the_same_apply(site, monkeyp
     assert agent.starts == starts + 1
 
 
+@pytest.mark.long
 def test_a_server_that_the_quorum_needs_is_left_running(site):
     wait_voters(site["pi1"].management(), SERVERS, 120)
     site["pi3"].stop()

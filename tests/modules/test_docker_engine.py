@@ -145,6 +145,7 @@ def test_numeric_log_options_are_converted_for_the_engine(configured, daemon):
     assert on_file(daemon)["log-opts"] == {"max-size": "10m", "max-file": "5", "compress": "true"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "named"),
     [
@@ -198,6 +199,7 @@ def test_passwords_are_neither_returned_nor_world_readable(configured, daemon, t
     kept[1].unlink()
 
 
+@pytest.mark.long
 def test_settings_removed_from_the_owners_file_are_backed_up(configured, daemon):
     own = '{"log-driver": "local", "mtu": 1400}'
     (daemon.root / "daemon.json").write_text(own)
@@ -239,6 +241,7 @@ def test_a_directory_instead_of_the_file_is_a_one_line_error(configured, daemon)
         path.write_text("{}")
 
 
+@pytest.mark.long
 def test_a_file_that_cannot_be_written_leaves_the_engine_and_the_record_as_they_were(configured, daemon, tmp_path):
     path = daemon.root / "daemon.json"
     process = daemon.dockerd.pid
@@ -277,6 +280,7 @@ def test_swarm_incompatible_owner_settings_are_reported_before_writing(configure
     assert configured(settings={"debug": True}, swarm=None)["result"] is True or "userns-remap" in own
 
 
+@pytest.mark.long
 def test_the_site_can_override_live_restore_so_the_engine_joins(configured, daemon):
     (daemon.root / "daemon.json").write_text('{"live-restore": true}')
     daemon.restart()
@@ -293,6 +297,7 @@ def test_the_site_can_override_live_restore_so_the_engine_joins(configured, daem
         client.close()
 
 
+@pytest.mark.long
 def test_an_unapplied_live_restore_setting_is_reported(configured, daemon, monkeypatch):
     (daemon.root / "daemon.json").write_text('{"live-restore": true}')
     daemon.restart()
@@ -355,6 +360,7 @@ def test_settings_the_engine_refuses_change_nothing_and_are_reported(configured,
     assert daemon.dockerd.pid == process
 
 
+@pytest.mark.long
 def test_settings_are_rolled_back_if_the_engine_fails_to_start(configured, daemon):
     answer = configured(settings={"storage-driver": "none-such"})
     assert answer["result"] is False
@@ -364,6 +370,7 @@ def test_settings_are_rolled_back_if_the_engine_fails_to_start(configured, daemo
     assert info(daemon)["ID"]
 
 
+@pytest.mark.long
 def test_an_interrupted_restart_is_completed(configured, daemon, tmp_path, monkeypatch):
     def power_cut(self):
         raise KeyboardInterrupt
@@ -382,6 +389,7 @@ def test_an_interrupted_restart_is_completed(configured, daemon, tmp_path, monke
     assert configured(settings=wanted)["changes"] == {}
 
 
+@pytest.mark.long
 def test_an_engine_that_does_not_respond_after_a_reload_is_reported(configured, daemon, monkeypatch):
     monkeypatch.setattr(docker_settings, "RELOAD_TIMEOUT", 0)
     with failing_engine.serve() as url:

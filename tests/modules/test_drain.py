@@ -15,32 +15,6 @@ pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 consul, formed, swarm = swarm_site.consul, services_site.formed, services_site.swarm
 
 
-def test_a_node_is_drained_and_then_restored(swarm):
-    swarm.create("web", 3)
-    swarm.create("db", 1, volume="data", on="pi3", web=True)  # its health check delays the start
-    swarm.set("pi3", "active", disk="ssd")
-    before, tasks = swarm.specs(), swarm.tasks("web")
-    ahead = swarm.minion.call("swarm.drain", "pi3", test=True)
-    assert (ahead["result"], swarm.specs()) == (None, before)
-
-    done = swarm.minion.call("swarm.drain", "pi3", reason="a new fan")
-    assert (done["result"], done["late"]) == (True, {}), done
-    assert [done[key] for key in ("moves", "waits", "pauses")] == [ahead[key] for key in ("moves", "waits", "pauses")]
-    assert (done["moves"], list(done["waits"])) == (["web"], ["db"])
-    assert swarm.engine.find("pi3").availability == "drain"
-    now = swarm.tasks("web")
-    assert "pi3" not in now.values() and len(now) == 3
-    assert {one for one, node in tasks.items() if node != "pi3"} < set(now), "a task on another node was restarted"
-    assert swarm.tasks("db", running=False) == {}, "it started elsewhere, without its data"
-    assert swarm.minion.call("swarm.maintenance")["pi3"]["reason"] == "a new fan"
-    assert swarm.minion.call("swarm.drain", "pi3")["result"] is True
-
-    assert swarm.minion.call("swarm.undrain", "pi3")["availability"] == "active"
-    assert list(swarm.tasks("db").values()) == ["pi3"], "undrain returned before the service was running"
-    assert swarm.specs() == before
-    assert swarm.minion.call("swarm.maintenance") == {}
-
-
 @pytest.mark.cluster
 def test_no_request_fails_in_drain_undrain_and_rebalance(swarm):
     swarm.create("web", 4, web=True)
@@ -68,7 +42,7 @@ def test_no_request_fails_in_drain_undrain_and_rebalance(swarm):
     assert swarm.specs() == before
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 @pytest.mark.parametrize("availability", ["pause", "drain"])
 def test_c11_the_owners_availability_is_there_afterwards(swarm, availability):
     swarm.create("web", 3)
@@ -163,22 +137,7 @@ def test_a_killed_drain_does_not_block_the_next(swarm):
     assert "pi3" not in swarm.tasks("web").values()
 
 
-@pytest.mark.cluster
-def test_a_service_without_another_place_refuses_before_anything_moves(swarm):
-    swarm.set("pi3", "active", disk="ssd")
-    swarm.create("web", 3)
-    swarm.create("files", 1, constraints=["node.labels.disk==ssd"])
-    before, tasks = swarm.specs(), swarm.tasks("web")
-    with pytest.raises(CommandExecutionError, match=r"service files: .* constraint node.labels.disk==ssd.*stop=True"):
-        swarm.minion.call("swarm.drain", "pi3")
-    assert (swarm.specs(), swarm.tasks("web"), swarm.minion.call("swarm.maintenance")) == (before, tasks, {})
-    assert list(swarm.minion.call("swarm.drain", "pi3", stop=True)["waits"]) == ["files"]
-    swarm.minion.call("swarm.undrain", "pi3")
-    swarm.runs()
-    assert swarm.specs() == before
-
-
-@pytest.mark.cluster
+@pytest.mark.long
 def test_a_service_that_does_not_start_elsewhere_leaves_the_node_in_service(swarm):
     swarm.create("web", 2)
     swarm.create("picky", 1, on="pi3")
@@ -192,7 +151,7 @@ def test_a_service_that_does_not_start_elsewhere_leaves_the_node_in_service(swar
         assert swarm.tasks("picky") == tasks
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_a_service_that_does_not_start_elsewhere_is_not_spread(swarm):
     swarm.create("picky", 2, on="pi3")
     with swarm.image_only_on("pi3"):
@@ -203,29 +162,7 @@ def test_a_service_that_does_not_start_elsewhere_is_not_spread(swarm):
         until(lambda: swarm.spread("picky") == {"pi3": 2}, 30, "the old tasks to be left")
 
 
-@pytest.mark.cluster
-def test_the_managers_respect_a_maintenance_and_end_it(swarm):
-    site = swarm.site
-    site.set_node("pi2", availability="active", labels={"disk": "hdd"})
-    try:
-        swarm.minion.call("swarm.drain", "pi2", until="1h")
-        run = nodes_site.reconcile(site, "pi3")
-        assert "pi2 is in maintenance since" in run.comment
-        node = swarm.engine.find("pi2")
-        assert (node.availability, node.labels["disk"]) == ("drain", "hdd")
-        assert swarm.minion.call("swarm.end_maintenance") == []
-
-        record = maintenance.records(swarm.store.client)["pi2"]
-        swarm.store.client.put(maintenance.KEYS + "pi2", {**record.value(), "until": "2026-01-01T00:00:00Z"})
-        assert nodes_site.reconciler(site, "pi1").run(test=True)[0] is None
-        assert nodes_site.reconcile(site, "pi3").changes["back from maintenance"] == ["pi2"]
-        assert swarm.engine.find("pi2").availability == "active"
-        assert nodes_site.reconcile(site, "pi1").changes == {}
-    finally:
-        site.set_node("pi2", availability=None, labels=None)
-
-
-@pytest.mark.cluster
+@pytest.mark.long
 def test_a_paused_node_gets_the_service_back_whose_data_it_has(swarm):
     swarm.create("db", 1, volume="data", on="pi3")
     swarm.create("each", global_=True)

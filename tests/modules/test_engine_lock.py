@@ -15,7 +15,7 @@ from omega.consul import restart as consul_restart
 from omega.docker import service
 from omega.swarm.api import Engine
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.long
 
 NAMES = ("pi1", "pi2", "pi3")
 
@@ -79,7 +79,6 @@ def test_simultaneous_restarts_are_serialized(site):
     assert seen == dict.fromkeys(NAMES, set(NAMES)), "somebody restarted while another was away"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("consul", ["returns", "does not return"])
 def test_an_engine_that_fails_to_restart_is_reported_with_its_last_error(site, monkeypatch, consul):
     monkeypatch.setattr(engine_lock, "REJOIN_TIMEOUT", 1)
@@ -97,7 +96,6 @@ def test_an_engine_that_fails_to_restart_is_reported_with_its_last_error(site, m
     wait_for(lambda: reachable(site.dockerds["pi1"]) == set(NAMES))
 
 
-@pytest.mark.long
 def test_a_manager_that_was_reinstalled_does_not_count_twice(site, monkeypatch):
     """Its old entry stays in the swarm's node list, with the same name and address."""
     monkeypatch.setattr(engine_lock, "QUORUM_TIMEOUT", 1)
@@ -129,7 +127,6 @@ def test_a_manager_that_was_reinstalled_does_not_count_twice(site, monkeypatch):
         again.close()
 
 
-@pytest.mark.long
 def test_a_manager_that_the_quorum_needs_is_not_restarted(site, monkeypatch):
     monkeypatch.setattr(engine_lock, "QUORUM_TIMEOUT", 3)
     site.dockerds["pi3"].stop()
@@ -148,7 +145,6 @@ def test_a_manager_that_the_quorum_needs_is_not_restarted(site, monkeypatch):
     assert called == []
 
 
-@pytest.mark.long
 def test_an_engine_that_is_off_needs_no_lock(site):
     site.dockerds["pi2"].stop()
     called = []
@@ -156,7 +152,6 @@ def test_an_engine_that_is_off_needs_no_lock(site):
     assert called == [1]
 
 
-@pytest.mark.long
 def test_an_engine_with_unknown_swarm_state_is_not_restarted():
     called = []
     with failing_engine.serve() as url:
@@ -166,7 +161,6 @@ def test_an_engine_with_unknown_swarm_state_is_not_restarted():
     assert called == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("swarm", "alone"),
     [
@@ -192,7 +186,6 @@ def no_libraries(monkeypatch):
     return consul
 
 
-@pytest.mark.long
 def test_without_its_libraries_a_manager_leaves_its_engine_alone_and_names_the_bootstrap(site, no_libraries):
     called, url = [], site.dockerds["pi3"].base_url
     problem = engine_lock.with_lock("pi3", lambda: called.append(1), no_libraries, url)
@@ -204,7 +197,6 @@ def test_without_its_libraries_a_manager_leaves_its_engine_alone_and_names_the_b
     assert called == []
 
 
-@pytest.mark.long
 def test_without_libraries_a_non_member_considers_only_its_own_consul(site, no_libraries, monkeypatch):
     called, known = [], [("/info", {"Swarm": {"LocalNodeState": "inactive"}})]
     with failing_engine.serve(known=known) as url:

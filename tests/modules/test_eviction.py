@@ -19,6 +19,7 @@ pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 consul, kv = swarm_site.consul, swarm_site.kv
 
 
+@pytest.mark.long
 def test_a_worker_that_lies_and_has_joined_twice_is_removed_from_the_swarm(consul, kv, tmp_path):
     with Dockerds(["pi1", "pi2", "second"]) as dockerds:
         Site(dockerds, {"pi1": "manager", "pi2": "worker"}, consul, tmp_path).form()

@@ -423,6 +423,7 @@ def test_only_commits_signed_by_an_allowed_openpgp_key_are_used(follow, remote, 
         subprocess.run(["gpgconf", "--homedir", str(home), "--kill", "all"], check=False)
 
 
+@pytest.mark.long
 def test_this_formula_renders_for_every_node_of_its_example(states, tmp_path):
     """The real tree, with the real pillar: what `rpiomega bootstrap` leaves, and an update of it."""
     remote = Remote(tmp_path)

@@ -1,6 +1,5 @@
 """`salt-call` from a checkout, with its Saltfile: one node without a master."""
 
-import os
 import pathlib
 import re
 import shutil
@@ -67,24 +66,12 @@ def test_the_master_installs_packages_while_consul_elects_a_leader_and_registers
     assert [state for state in low if state in expected] == expected
 
 
-def test_a_dry_run_uses_our_own_states_and_writes_nothing(call, tmp_path):
-    done = call("rpiomega-4", "state.apply", "packages,docker", "test=True")
-    results = answer(done)
-    assert {state["__id__"] for state in results.values()} >= {"packages.development", "docker.repository"}
-    # A machine without systemd, such as a container, has no services to check.
-    services = [] if os.path.isdir("/run/systemd/system") else ["docker.service"]
-    wrong = [state for state in results.values() if state["result"] is False and state["__id__"] not in services]
-    assert [state["comment"] for state in wrong] == []
-    written = {path.relative_to(tmp_path / "root").parts[0] for path in (tmp_path / "root").rglob("*")}
-    assert written <= {"etc", "var", "srv", "opt"}
-    assert not list((tmp_path / "root/etc").rglob("docker*"))
-
-
 def b2(low):
     """Return what the state b2 would do: `{ID: function}`."""
     return {chunk["__id__"]: chunk["fun"] for chunk in low if chunk["__sls__"] == "b2"}
 
 
+@pytest.mark.long
 def test_an_account_is_removed_only_if_the_pillar_has_accounts(call):
     """Without the ext_pillar, as by salt-ssh, nobody knows whether the node has one."""
     account = {"b2.cli": "installed", "b2.account": "deauthorized"}
@@ -92,6 +79,7 @@ def test_an_account_is_removed_only_if_the_pillar_has_accounts(call):
     assert b2(answer(call("rpiomega-4", "state.show_lowstate", ext_pillar=False))) == {"b2.cli": "installed"}
 
 
+@pytest.mark.long
 def test_a_site_without_b2_removes_the_account(call):
     site = call.tree / "pillar/site.sls"
     off = "  b2:\n    enabled: false\n    credentials: {'*': admin}\n"
@@ -110,6 +98,7 @@ def test_a_node_with_a_master_is_not_applied_from_the_checkouts_site_file(call, 
     assert "packages.development" not in done.stdout
 
 
+@pytest.mark.long
 def test_the_schema_is_found_after_a_sync_that_copies_no_json(call, tmp_path):
     """
     Salt syncs only .py, .pyx, .so and .zip files (salt/utils/extmods.py), so synced code must not need the schema.

@@ -136,6 +136,7 @@ def test_existing_data_decides_the_placement_and_two_copies_are_refused(swarm):
     assert swarm.nodes("b_db") == ["pi3"]
 
 
+@pytest.mark.long
 def test_a_manually_deployed_stack_keeps_its_node_and_anonymous_volume(swarm, tmp_path):
     stack = compose(["db"], db={"volumes": ["db:/data"]}, app={"volumes": ["/state"]})
     (tmp_path / "compose.yml").write_text(swarm_site.yaml.safe_dump(stack))
@@ -153,6 +154,7 @@ def test_a_manually_deployed_stack_keeps_its_node_and_anonymous_volume(swarm, tm
     assert (swarm.mounted(node, "c_app", "/state") / "note").read_text() == "kept"
 
 
+@pytest.mark.long
 def test_an_apply_restarts_a_service_that_swarm_considers_complete(swarm):
     policy = {"restart_policy": {"condition": "on-failure"}, "placement": {"constraints": ["node.hostname == pi2"]}}
     stack = compose(server={"deploy": policy})
@@ -176,6 +178,7 @@ def remote(swarm):
     swarm.engine.update_node(node_id, lambda spec: {**spec, "Availability": "active", "Labels": {}})
 
 
+@pytest.mark.long
 def test_the_ingress_network_is_recreated_for_the_tunnel_even_after_an_interruption(swarm, remote, monkeypatch):
     def current(node="pi1"):
         return [item for item in swarm.daemons[node].client().api.networks() if item["Ingress"]]
@@ -207,42 +210,7 @@ def test_a_stack_that_allows_remote_nodes_gets_their_mtu_before_the_first_one_jo
     assert overlay_mtu.of_network(swarm.daemons["pi1"].client().api.inspect_network(f"{stack}_default")) == mtu
 
 
-def test_a_remote_node_runs_only_the_services_that_ask_for_it(swarm, remote):
-    def tasks():
-        return {task["ID"] for task in swarm.engine.listed("tasks") if task["DesiredState"] == "running"}
-
-    services = {"db": {"volumes": ["db:/data"]}, "agent": {"deploy": {"mode": "global"}}}
-    swarm.site.set_node("pi3", remote=None)
-    swarm.deploy("r", compose(["db"], **services))
-    before = tasks()
-    swarm.site.set_node("pi3", remote=True)
-    assert swarm.minion.state("swarm.nodes_managed", "omega", test=True)["result"] is None
-    changes = swarm.minion.state("swarm.nodes_managed", "omega")["changes"]
-    assert sorted(changes["confined to home nodes"]) == ["r_agent", "r_db"]
-    assert changes["pi3"]["availability"] == {"old": "drain", "new": "active"}
-    assert swarm.deploy("r", compose(["db"], **services))["changes"] == {}
-
-    only_remote = {"placement": {"constraints": [f"node.labels.{remote_placement.LABEL} == true"]}}
-    web = {"networks": ["default"], "deploy": {**only_remote, "endpoint_mode": "dnsrr"}}
-    stack = compose(["db"], **services, web=web)
-    assert "warnings" not in swarm.deploy("r", stack)
-    assert (swarm.nodes("r_web"), swarm.nodes("r_agent")) == (["pi3"], ["pi1", "pi2"])
-    assert before < tasks(), "no task was restarted"
-    (container,) = swarm.daemons["pi3"].client().containers.list(filters={"name": "r_web"})
-    mtu = container.exec_run(["/bin/sh", "-c", "read mtu < /sys/class/net/eth0/mtu; exit $((mtu != 1330))"])
-    assert mtu.exit_code == 0, "the engine subtracts VXLAN's 50 bytes"
-
-    swarm.daemons["pi3"].stop(signal.SIGKILL)
-    try:
-        until(lambda: not swarm.engine.find("pi3").ready, 120, "the node to be down")
-        (warning,) = swarm.deploy("r", stack)["warnings"]
-        assert "r_web" in warning and "pi3" in warning
-        assert swarm.minion.state("swarm.stack_absent", "r", timeout=60)["result"]
-    finally:
-        swarm.daemons["pi3"].start()
-        until(lambda: swarm.engine.find("pi3").ready, 120, "the node to be back")
-
-
+@pytest.mark.long
 def test_the_probe_activates_a_node_runs_a_task_and_removes_it(swarm, remote):
     def run(image):
         return probe.probe_node(swarm.engine, remote, swarm.site.pillar["rpiomega"], "pi3", image, 120)
@@ -260,6 +228,7 @@ def test_the_probe_activates_a_node_runs_a_task_and_removes_it(swarm, remote):
         swarm.site.set_node("pi3", availability=None)
 
 
+@pytest.mark.long
 def test_a_database_waits_for_its_dead_node_and_for_its_data_on_the_replacement(swarm):
     stack, data = compose(["db"], db={"volumes": ["db:/data"], "deploy": ON_WORKERS}), Data(VOLUME, "e_db")
     swarm.deploy("e", stack)

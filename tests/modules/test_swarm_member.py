@@ -19,7 +19,7 @@ from omega.swarm.member import run as member_run
 from omega.swarm.member.gather import gather_facts
 from omega.swarm.record import PREFIX, RECORD, TOKEN, Membership, Store, snapshot_of
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
 ROLES = {"pi1": "manager", "pi2": "manager", "pi3": "manager", "pi4": "worker"}
 MANAGERS = ["pi1", "pi2", "pi3"]
@@ -138,7 +138,6 @@ def test_f01_all_nodes_at_once_form_one_swarm_and_a_second_run_changes_nothing(s
 # -- interrupted --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
 def test_an_intent_of_a_lost_node_is_abandoned_only_by_name(site, kv):
     kv.put(RECORD, {"state": "initializing", "by": "pi1", "fence": 1, "cluster_id": None, "at": ""})
     site.catalog.set("pi1", "critical")
@@ -152,7 +151,6 @@ def test_an_intent_of_a_lost_node_is_abandoned_only_by_name(site, kv):
     assert site.apply("pi2", timeouts={"gather": 0})["pi2"]["result"] is True
 
 
-@pytest.mark.long
 def test_the_same_swarm_is_recorded_again_after_consul_loses_its_keys(formed, kv):
     own = formed.clusters()
     kv.delete(PREFIX, recurse=True)
@@ -162,7 +160,6 @@ def test_the_same_swarm_is_recorded_again_after_consul_loses_its_keys(formed, kv
     assert {kv.get(RECORD).json()["cluster_id"]} == own
 
 
-@pytest.mark.long
 def test_a_new_manager_does_not_initialise_beside_an_unrecorded_swarm(formed, kv):
     kv.delete(PREFIX, recurse=True)
     formed.dockerds["pi3"].wipe()
@@ -175,7 +172,6 @@ def test_a_new_manager_does_not_initialise_beside_an_unrecorded_swarm(formed, kv
 # -- joining ------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
 def test_f28_a_worker_of_another_swarm_is_reported_too(formed):
     pi3, pi4 = formed.dockerds["pi3"], formed.dockerds["pi4"]
     pi3.wipe()
@@ -199,7 +195,6 @@ def paused(folder, module, function):
     return patch, reached, go_on
 
 
-@pytest.mark.long
 def test_a_stale_decision_to_initialise_is_not_executed(site, tmp_path):
     patch, reached, go_on = paused(tmp_path, "omega.swarm.record.Store", "hold")
     run = site.member("pi2", patch=patch)
@@ -213,7 +208,6 @@ def test_a_stale_decision_to_initialise_is_not_executed(site, tmp_path):
     assert site.clusters() == own
 
 
-@pytest.mark.long
 def test_f17_a_holder_that_was_frozen_past_its_lock_does_not_initialise(site, kv, tmp_path):
     patch, reached, go_on = paused(tmp_path, "omega.swarm.record.Store", "write_record")
     run = site.member("pi1", patch=f"{SHORT_LOCK}; {patch}", timeouts={"promote": 0})
@@ -253,7 +247,6 @@ def store(consul, kv):
     kv.delete(PREFIX, recurse=True)
 
 
-@pytest.mark.long
 def test_a_runs_presence_outlives_the_session_of_a_killed_predecessor(kv, store):
     killed, again = store()._session, store()
     kv.session_destroy(killed)  # as its TTL does, at the latest
@@ -262,7 +255,6 @@ def test_a_runs_presence_outlives_the_session_of_a_killed_predecessor(kv, store)
     assert not present(kv)
 
 
-@pytest.mark.long
 def test_a_stalled_run_restores_its_presence(kv, store):
     run = store()
     kv.session_destroy(run._session)
@@ -271,7 +263,6 @@ def test_a_stalled_run_restores_its_presence(kv, store):
     assert present(kv)
 
 
-@pytest.mark.long
 def test_presence_is_published_after_an_initial_consul_failure(site, kv, consul):
     spec = member_run.member_spec(site.pillar["rpiomega"], "pi2")
     run = member_run.MemberRun(Engine(site.dockerds["pi2"].base_url), Store(consul.client(), "pi2"), spec)
@@ -286,7 +277,6 @@ def test_presence_is_published_after_an_initial_consul_failure(site, kv, consul)
 # -- roles ------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "changed"),
     [
@@ -318,7 +308,6 @@ def test_g02_a_role_swap_completes_in_one_apply(site, before, changed):
 # -- the execution module -----------------------------------------------------------------------------------
 
 
-@pytest.mark.long
 def test_module_errors_include_the_nodes_swarm_state(site):
     site.apply("pi1", "pi4", timeouts={"gather": 0})
     engine = Engine(site.dockerds["pi4"].base_url)

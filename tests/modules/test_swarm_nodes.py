@@ -403,6 +403,7 @@ def absent(site, name, **arguments):
     return site.call(name, "state.single", "swarm.absent", "omega", **arguments).result()
 
 
+@pytest.mark.long
 def test_f30_a_manager_needed_for_the_quorum_refuses_to_leave(site):
     site.dockerds["pi2"].stop(signal.SIGKILL)
     try:

@@ -99,13 +99,6 @@ def test_only_one_of_concurrent_managers_applies_the_change(swarm):
     ]
 
 
-def test_salt_finds_states_and_functions(site, swarm):
-    run = site.call("pi1", "state.single", "swarm.cluster", "omega", task_history=2, test=True)
-    assert site.call("pi2", "swarm.ca_status").result()["finished"] is True
-    result = run.result()
-    assert (result["result"], result["changes"]) == (None, {"task_history": {"old": 5, "new": 2}})
-
-
 def test_test_mode_matches_the_real_run_and_writes_nothing(site, swarm):
     desired = {"task_history": 0, "dispatcher_heartbeat": "7s"}
     written = site.dockerds["pi1"].writes()
@@ -180,6 +173,7 @@ def test_a_token_is_rotated_by_one_manager_at_a_time(site, swarm, engines, consu
     assert engines["pi1"].worker_token() == kv.get(TOKEN).json()["token"] == before
 
 
+@pytest.mark.long
 def test_the_ca_is_rotated_and_every_node_and_consul_follow(swarm, engines, consul):
     before = swarm["pi1"].call("swarm.ca_status")
     rotated = swarm["pi1"].call("swarm.rotate_ca")

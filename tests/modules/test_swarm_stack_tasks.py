@@ -11,7 +11,7 @@ from swarm_site import until
 from omega.swarm.api import SwarmError
 from omega.swarm.stack.tasks import Convergence, restart_stopped
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
 AGAIN = {"condition": "any", "delay": "5s"}
 OUTSIDE = {"outside": {"external": True, "name": "host"}}
@@ -97,7 +97,6 @@ BAD = {  # name: (service, what its clause is)
 }
 
 
-@pytest.mark.long  # sixteen services crash-loop
 def test_each_failure_is_reported_with_its_node_and_a_hint(minion, engine, gone):
     made = deploy(minion, "web", compose=compose(**{name: service for name, (service, _) in BAD.items()}), wait=False)
     assert made["result"] is True, made["comment"]

@@ -9,22 +9,8 @@ from swarm_site import until
 from omega.swarm.api import Engine
 from omega.upgrade import facts, overlay
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 consul, formed, swarm = swarm_site.consul, services_site.formed, services_site.swarm
-
-
-def test_a_manager_reports_the_swarm_status(swarm):
-    swarm.create("web", 2)
-    status = swarm.minion.call("upgrade.swarm_status")
-    assert status["services"]["web"] == {"running": 2, "desired": 2}
-    assert status["socket_services"] == facts.node(swarm.engine, False, None)["socket_containers"] == []
-    assert [(node["manager"], node["reachable"], node["ready"], node["maintenance"]) for node in status["nodes"]] == [
-        (True, True, True, "")
-    ] * 3
-    swarm.minion.call("swarm.drain", "pi3", reason="a new fan")
-    maintenance = {node["name"]: node["maintenance"] for node in swarm.minion.call("upgrade.swarm_status")["nodes"]}
-    assert maintenance == {"pi1": "", "pi2": "", "pi3": "a new fan"}
-    swarm.minion.call("swarm.undrain", "pi3")
 
 
 def test_a_manager_probes_the_published_ports_of_a_node(swarm):

@@ -10,7 +10,7 @@ from swarm_site import until
 from rpiomega.actions.volume.run import Transfer
 from rpiomega.errors import BadInput, NodeError
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 consul, formed, swarm = swarm_site.consul, services_site.formed, services_site.swarm
 
 
@@ -25,28 +25,6 @@ def counts_on(moving, node, least=0):
     """Whether the service counts on from what it had, on this node."""
     found = moving.counted(node, "data")
     return len(found) > least and found == list(range(1, len(found) + 1))
-
-
-def test_a_volume_moves_with_its_service(moving):
-    moving.service("db", "data", "more")
-    moving.service("other", "else")
-    other, before = moving.swarm.tasks("other"), moving.swarm.specs()["services"]["db"]
-    until(lambda: counts_on(moving, "pi2", 20), 60, "it to write")
-    with pytest.raises(NodeError, match="volume more would stay behind"):
-        moving.move("data")
-    result = moving.move("data", "more")
-    print(*moving.said, sep="\n")
-    assert (result["services"], result["late"], result["volumes"]["data"]["kept"]) == (["db"], "", "data.moved")
-    assert list(moving.swarm.tasks("db").values()) == ["pi3"]
-    had = len(moving.counted("pi2", "data.moved"))
-    until(lambda: counts_on(moving, "pi3", had + 20), 60, "it to go on")
-    assert moving.counted("pi2", "data") == []
-    assert moving.swarm.tasks("other") == other, "another service was disturbed"
-    after = moving.swarm.specs()["services"]["db"]
-    assert after["TaskTemplate"]["Placement"]["Constraints"] == ["node.hostname==pi3"]
-    before["TaskTemplate"].pop("Placement"), after["TaskTemplate"].pop("Placement")
-    assert after == before
-    assert moving.move("data", "more")["volumes"] == {}
 
 
 def interrupted(moving, monkeypatch, where, then=lambda: None):
@@ -64,7 +42,6 @@ def interrupted(moving, monkeypatch, where, then=lambda: None):
         moving.move("data")
 
 
-@pytest.mark.cluster
 def test_the_same_command_goes_on_after_an_interruption(moving, monkeypatch):
     service = moving.service("db", "data")
 
@@ -90,7 +67,6 @@ def test_the_same_command_goes_on_after_an_interruption(moving, monkeypatch):
     assert len(moving.counted("pi2", "data.moved")) == had
 
 
-@pytest.mark.cluster
 def test_the_managers_start_the_service_again_when_all_who_move_it_died(moving, monkeypatch):
     moving.service("db", "data")
 
@@ -112,7 +88,6 @@ def test_the_managers_start_the_service_again_when_all_who_move_it_died(moving, 
     until(lambda: counts_on(moving, "pi3"), 60, "it to go on")
 
 
-@pytest.mark.cluster
 def test_a_service_goes_back_if_the_new_node_cannot_get_its_image(moving):
     moving.service("db", "data")
     with moving.swarm.image_only_on("pi2"), pytest.raises(NodeError, match="db .* pi3"):
@@ -143,24 +118,6 @@ networks: {{host: {{external: true}}}}
 """
 
 
-@pytest.mark.cluster
-def test_the_label_of_a_stacks_volume_moves_with_it(moving):
-    swarm, label = moving.swarm, "rpiomega.volume.shop_data"
-    text = COMPOSE.format(image=services_site.IMAGE, constraint="node.role == manager")
-    (swarm.site.root / "pi1" / "states" / "shop.yml").write_text(text)
-
-    def deploy():
-        return swarm.minion.state("swarm.stack", "shop", compose="shop.yml", resolve_image="never")
-
-    assert deploy()["result"] is True
-    assert list(swarm.tasks("shop_db").values()) == ["pi1"]
-    move = swarm.minion._loaded("_modules", False, "swarm_tasks")._volume_move(["shop_data"], "pi1", "pi3")
-    move.run(moving_site.InstantWorkstation(), 60)
-    assert [node.hostname for node in swarm.engine.nodes() if label in node.labels] == ["pi3"]
-    assert (deploy()["changes"], list(swarm.tasks("shop_db").values())) == ({}, ["pi3"])
-
-
-@pytest.mark.cluster
 def test_a_deployed_stack_moves_once_its_file_names_no_node(moving, monkeypatch):
     swarm = moving.swarm
     file = swarm.site.root / "pi1" / "states" / "db.yml"

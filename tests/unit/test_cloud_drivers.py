@@ -253,6 +253,7 @@ def test_a_gce_instance_is_deleted_when_it_expires_and_stopped_when_it_powers_of
     assert {each.node: each.state for each in account.driver.list()} == {"expired": "ended", "off": "stopped"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("account", "lag"), [("aws", 0), ("aws", 1), ("gcp", 0)], indirect=["account"])
 def test_create_that_is_killed_after_any_request_and_repeated_gives_one_instance(account, lag, monkeypatch):
     send = HTTPConnectionPool.urlopen

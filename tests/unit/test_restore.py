@@ -247,6 +247,7 @@ def test_a_time_that_was_printed_includes_its_snapshot(text):
     assert catalog.parse_time("2026-11-28T4:30Z", taken) == catalog.parse_time("2026-11-28T04:30Z", taken)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made by root")
 def test_a_node_is_restored_and_skipped_paths_are_listed(run, node):
     notes = node.data / NAME
