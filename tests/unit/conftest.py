@@ -29,7 +29,7 @@ def no_own_site(monkeypatch, tmp_path_factory):
     """No test finds or changes the sites of the person who runs it."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.getbasetemp() / f"config-{uuid.uuid4()}"))
     monkeypatch.delenv("RPIOMEGA_SITE", raising=False)
-    monkeypatch.setattr("rpiomega.paths.checkout", lambda: None)
+    monkeypatch.setattr("rpiomega.site.selection.CHECKOUT_SITE", Path("/nonexistent"))
 
 
 @dataclass

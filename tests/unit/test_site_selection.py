@@ -6,7 +6,6 @@ import subprocess
 import pytest
 from click.testing import CliRunner
 
-from rpiomega import paths
 from rpiomega.commands.cli import main
 from rpiomega.site.selection import RegisteredSites
 
@@ -63,7 +62,7 @@ def test_a_site_file_in_a_project_is_used_only_once_it_is_added(run, tmp_path):
 
 
 def test_the_site_file_in_the_running_checkout_is_used_there_and_as_the_last_resort(run, tmp_path, monkeypatch):
-    monkeypatch.setattr(paths, "checkout", lambda: tmp_path / "checkout")
+    monkeypatch.setattr("rpiomega.site.selection.CHECKOUT_SITE", tmp_path / "checkout/pillar/site.sls")
     before = RegisteredSites.read()
     assert run("checkout", "init --cluster three --host 192.168.1.5 --site pillar/site.sls").exit_code == 0
     assert RegisteredSites.read() == before

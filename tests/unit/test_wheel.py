@@ -102,8 +102,11 @@ def test_every_command_can_be_imported_and_the_agent_is_that_of_the_checkout(pyt
     assert run(python, "-c", program, cwd=tmp_path).strip() == agent._digest()
 
 
-def test_the_manual_is_installed(rpiomega):
-    assert run(rpiomega, "help", "upgrade") == manual.page("upgrade", "")
+def test_an_installed_rpiomega_finds_its_site_from_any_folder_and_shows_the_manual(rpiomega, folder):
+    (folder / "home").mkdir()
+    run(rpiomega, "init", "--host", "192.168.1.5", cwd=folder / "home")
+    assert run(rpiomega, "check", cwd=folder).startswith(str(folder / "home/site.sls"))
+    assert run(rpiomega, "help", "backup", cwd=folder) == manual.page("backup")
 
 
 def test_the_lab_is_refused_with_a_hint(rpiomega):

@@ -69,8 +69,8 @@ class Session:
         :raises BadInput: there is no site
         """
         if self.no_site:
-            hint = "create one with `rpiomega init` in a new folder, or select one: `rpiomega site add FOLDER`"
-            raise BadInput("there is no current site", f"{hint}, `rpiomega site use NAME`")
+            hint = "run `rpiomega init` in a new folder, `rpiomega site add FOLDER`, or `rpiomega site use NAME`"
+            raise BadInput("there is no current site", hint)
         return instances.located(load(self.site_file))
 
     @property

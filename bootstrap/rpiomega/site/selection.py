@@ -16,6 +16,7 @@ from rpiomega import paths
 from rpiomega.errors import BadInput
 
 FILE_NAME = "site.sls"
+CHECKOUT_SITE = paths.FORMULA / "pillar" / FILE_NAME  # where masterless Salt reads it; a wheel has none
 NAME = re.compile(r"[\w-]*")  # any other value of --site is a path
 # The secrets that commands or the documentation put into the current folder.
 SECRET_FILES = ("rpiomega-kit-*", "kit.txt", "*.age", ".env", "/restored/")
@@ -50,7 +51,8 @@ class RegisteredSites:
         """Return the site file of a site. Raise BadInput if the name is not registered."""
         if name not in self.sites:
             known = f"the sites are {', '.join(self.sites)}" if self.sites else "no site is registered"
-            raise BadInput(f"there is no site {name}: {known}", f"register it with `rpiomega site add ./{name}`")
+            hint = "write a folder as ./FOLDER, or register it with `rpiomega site add FOLDER`"
+            raise BadInput(f"there is no site {name}: {known}", hint)
         return self.sites[name]
 
     def require_free(self, name: str, file: Path, hint: str) -> None:
@@ -88,9 +90,7 @@ def default() -> tuple[Path | None, str]:
     registered, here = RegisteredSites.read(), Path.cwd()
     current = registered.sites.get(registered.current)
     by_folder = {file.parent: file for file in [*registered.sites.values(), current] if file}
-    checkout, fallback = paths.checkout(), None
-    if checkout and (checkout / "pillar" / FILE_NAME).is_file():
-        fallback = by_folder.setdefault(checkout, checkout / "pillar" / FILE_NAME)
+    fallback = by_folder.setdefault(CHECKOUT_SITE.parents[1], CHECKOUT_SITE) if CHECKOUT_SITE.is_file() else None
     # A site in the home folder would otherwise hide the current site nearly everywhere.
     folders = [here, *(parent for parent in here.parents if parent != Path.home().resolve())]
     file = next((by_folder[folder] for folder in folders if folder in by_folder), current or fallback)
