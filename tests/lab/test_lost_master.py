@@ -33,6 +33,9 @@ def cluster(make_lab, tmp_path_factory):
     cluster.sums, cluster.ca = cluster.on_master(SUMS), cluster.on(cluster.master, CA)
 
     folder = tmp_path_factory.mktemp("copy")
+    (folder / "phrase").write_text("correct horse battery staple")
+    (folder / "phrase").chmod(0o600)
+    cluster.phrase, cluster.saved = ("--passphrase-file", str(folder / "phrase")), str(folder / "master")
     cluster.copy = folder / "secrets.tar"
     with cluster.copy.open("wb") as file:
         over_ssh(cluster, f"sudo tar -C / -cpf - {COPIED}", stdout=file)
