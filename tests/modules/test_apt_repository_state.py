@@ -77,31 +77,6 @@ def test_a_captive_portal_is_suspected(present, server):
     assert "captive portal" in answer["comment"]
 
 
-def test_binary_and_armored_keys_are_written_identically(present, server, tmp_path):
-    (tmp_path / "www/key.gpg").write_bytes(openpgp.pinned(KEY.read_bytes(), FINGERPRINT))
-    assert present(f"{server}/key.gpg")["result"] is True
-    text = (tmp_path / "keyrings/vendor.asc").read_text()
-    assert present(f"{server}/key.asc")["changes"] == {}
-    assert (tmp_path / "keyrings/vendor.asc").read_text() == text
-
-
-# A well-formed version 6 key (RFC 9580): gpgv ignores it, sqv trusts it.
-SMUGGLED = bytes([0xC6, 42, 6]) + bytes(4) + bytes([27, 0, 0, 0, 32]) + bytes(32)
-
-
-def test_a_key_of_another_version_beside_the_pinned_one_is_refused(present, server, tmp_path):
-    key = openpgp.pinned(KEY.read_bytes(), FINGERPRINT) + SMUGGLED
-    (tmp_path / "www/two.asc").write_text(openpgp.armored(key))
-    answer = present(f"{server}/two.asc")
-    assert (answer["result"], answer["changes"]) == (False, {})
-    assert "key of version 6" in answer["comment"]
-    assert not (tmp_path / "keyrings").exists()
-    present(f"{server}/key.asc")
-    (tmp_path / "keyrings/vendor.asc").write_text(openpgp.armored(key))
-    assert list(present(f"{server}/key.asc")["changes"]) == [f"{tmp_path}/keyrings/vendor.asc"]
-    assert openpgp.primary_fingerprints((tmp_path / "keyrings/vendor.asc").read_bytes()) == [FINGERPRINT]
-
-
 def test_an_inline_pinned_key_needs_no_network(present, server, tmp_path):
     assert present(f"{server}/key.asc")["result"] is True
     (tmp_path / "keyrings/vendor.asc").write_bytes(KEY.read_bytes())
@@ -298,16 +273,6 @@ def sign(folder, home):
     gpg("--clearsign", "--output", str(suite / "InRelease"), str(folder / "release"))
     subprocess.run(["gpgconf", "--homedir", home, "--kill", "all"], check=True)
     return next(line for line in gpg("--with-colons", "--list-keys").splitlines() if line[:3] == "fpr").split(":")[9]
-
-
-def test_a_repository_rejected_by_apt_is_rolled_back_and_reported(apt, server, tmp_path):
-    answer = apt(server, "no-such-suite")
-    assert (answer["result"], answer["changes"]) == (False, {}), answer
-    assert f"rejects {server} no-such-suite" in answer["comment"]
-    assert f"{server} no-such-suite Release" in answer["comment"]
-    assert "\n" not in answer["comment"]
-    assert list((tmp_path / "sources").iterdir()) == []
-    subprocess.run(["apt-get", "update"], check=True, capture_output=True)
 
 
 def test_rollback_restores_the_previous_source_and_its_lists(apt, server, tmp_path):

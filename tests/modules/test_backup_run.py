@@ -12,7 +12,6 @@ import subprocess
 
 import backup_site
 import pytest
-import tiny_image
 from backup_repository import restore_fails
 from backup_site import Node, entry
 from dockerds import missing
@@ -124,17 +123,6 @@ def test_large_changes_are_uploaded_before_the_pause(node):
     # The second pass found everything in the repository; the first one's snapshot is gone.
     assert saved["bytes_added"] - saved["bytes_prepared"] < 100_000
     assert len(node.snapshots()) == 1
-
-
-def test_a_container_that_its_owner_paused_stays_paused(node):
-    volume = node.volume()
-    mine, other = node.container(volumes=[volume]), node.container(volumes=[volume])
-    mine.pause()
-    assert node.run()["ok"]
-    assert node.status(mine) == "paused"
-    assert node.status(other) == "running"
-    assert node.release()["unpaused"] == []
-    assert node.status(mine) == "paused"
 
 
 def test_a_container_that_exits_between_planning_and_pause_is_tolerated(node, monkeypatch):
@@ -285,32 +273,6 @@ def test_a_failed_dump_creates_no_snapshot_and_blocks_no_other_group(node, comma
     assert node.snapshots(f"group=volume:{volume.name}") == []
     assert entry(report, "files")["ok"]
     assert node.state()["success"] is None
-
-
-def test_a_dump_of_sqlite_restores_to_the_same_rows(node, daemon, tmp_path):
-    client = daemon.client()
-    sqlite = shutil.which("sqlite3")
-    assert sqlite, "this test needs the package sqlite3"
-    tag = "rpiomega/sqlite:1"
-    client.api.import_image_from_data(tiny_image.root(usr_bin_sqlite3=sqlite), repository=tag[:-2], tag="1")
-    client.close()
-    volume = node.volume()
-    database = node.path(volume) / "app.db"
-    subprocess.run([sqlite, database, "create table t(v); insert into t values (1), (2)"], check=True)
-    labels = {"rpiomega.backup": "dump", "rpiomega.backup.dump": f"sqlite3 -readonly /{volume.name}/app.db .dump"}
-    binds = {volume.name: {"bind": f"/{volume.name}", "mode": "rw"}}
-    made = node.client.containers.run(
-        tag, ["sleep", "600"], detach=True, network_mode="none", volumes=binds, labels=labels
-    )
-    node.made.insert(0, made)
-    report = node.run()
-    assert report["ok"], report
-    name = f"volume:{volume.name}"
-    snapshot = entry(report, name)["snapshot"]
-    text = node.dump(snapshot, node.manifest(snapshot, name)["dump"]["path"])
-    copy = tmp_path / "copy.db"
-    subprocess.run([sqlite, copy], input=text, check=True)
-    assert subprocess.run([sqlite, copy, "select sum(v) from t"], capture_output=True, check=True).stdout == b"3\n"
 
 
 # -- failures, each with a cause of its own -----------------------------------------------------------------

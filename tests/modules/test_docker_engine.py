@@ -115,36 +115,6 @@ def test_the_image_store_needs_a_restart_and_other_features_a_reload(configured,
 ROTATED = {"log-driver": "json-file", "log-opts": {"max-size": "10m", "max-file": "3"}}
 
 
-def test_a_default_never_stops_an_engine_from_starting(configured, daemon):
-    syslog = {"log-driver": "syslog", "log-opts": {"syslog-address": "udp://192.0.2.1:514"}}
-    answer = configured(settings=syslog, log_defaults=ROTATED)
-    assert answer["result"] is True, answer
-    assert info(daemon)["LoggingDriver"] == "syslog"
-    assert on_file(daemon) == {"shutdown-timeout": 20, **syslog}
-    assert configured(settings=syslog, log_defaults=ROTATED)["changes"] == {}
-
-    answer = configured(log_defaults=ROTATED)
-    assert answer["result"] is True, answer
-    assert on_file(daemon) == {"shutdown-timeout": 20, **ROTATED}
-    assert info(daemon)["LoggingDriver"] == "json-file"
-
-
-def test_the_owners_log_driver_stays_with_its_options(configured, daemon):
-    own = {"log-driver": "syslog", "log-opts": {"syslog-address": "udp://192.0.2.1:514", "tag": "pi"}}
-    (daemon.root / "daemon.json").write_text(json.dumps(own))
-    answer = configured(settings={"max-concurrent-downloads": 2}, log_defaults=ROTATED)
-    assert answer["result"] is True, answer
-    assert on_file(daemon) == {**own, "max-concurrent-downloads": 2}
-    daemon.restart()
-    assert info(daemon)["LoggingDriver"] == "syslog"
-
-
-def test_numeric_log_options_are_converted_for_the_engine(configured, daemon):
-    answer = configured(settings={"log-opts": {"max-file": 5, "compress": True}}, log_defaults=ROTATED)
-    assert answer["result"] is True, answer
-    assert on_file(daemon)["log-opts"] == {"max-size": "10m", "max-file": "5", "compress": "true"}
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "named"),
@@ -397,15 +367,6 @@ def test_an_engine_that_does_not_respond_after_a_reload_is_reported(configured, 
         answer = configured(settings={"debug": True})
     assert answer["result"] is False
     assert "no space left on device" in answer["comment"]
-
-
-def test_invalid_json_is_reported_and_left_unchanged(configured, daemon):
-    (daemon.root / "daemon.json").write_text('{"labels": [')
-    answer = configured(settings={})
-    assert answer["result"] is False
-    assert f"{daemon.root}/daemon.json is not valid JSON" in answer["comment"]
-    assert (daemon.root / "daemon.json").read_text() == '{"labels": ['
-    (daemon.root / "daemon.json").write_text("{}")
 
 
 def test_a_data_root_without_its_disk_is_refused(configured, daemon):

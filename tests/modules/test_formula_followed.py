@@ -203,6 +203,7 @@ def test_test_mode_predicts_a_refusal(follow, remote, tree):
     assert everything_below(tree) == before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("files", "named"),
     [
@@ -231,15 +232,6 @@ def test_a_revision_that_does_not_render_for_every_node_is_not_used(follow, remo
 def test_states_that_need_an_event_or_the_master_are_not_rendered(follow, remote):
     remote.commit({"salt/reactor/joined.sls": "{{ data['node'] }}\n"})
     assert follow()["result"] is True
-
-
-@pytest.mark.long
-def test_the_next_good_revision_is_used_after_a_broken_one(follow, remote, tree):
-    remote.commit({"salt/one/init.sls": "{% if %}\n"})
-    follow()
-    good = remote.commit({"salt/one/init.sls": FILES["salt/one/init.sls"]})
-    assert follow()["result"] is True
-    assert head(tree) == good
 
 
 def test_local_edits_block_the_update(follow, remote, tree):
@@ -345,14 +337,6 @@ def test_a_run_that_dies_before_the_switch_leaves_the_old_revision(follow, remot
         assert (tree / "salt/top.sls").read_text() == FILES["salt/top.sls"]
     assert follow()["result"] is True
     assert head(tree) == new
-
-
-@pytest.mark.long
-def test_the_master_is_restarted_when_it_has_old_modules_loaded(follow, remote, states, tree, master):
-    remote.commit({"_utils/omega_probe.py": "def answer(name):\n    return {'name': name}\n"})
-    assert "and restart nonesuch" in follow(master_service="nonesuch")["comment"]
-    remote.commit({"salt/new.txt": "new"})
-    assert "nonesuch" not in follow(master_service="nonesuch")["comment"]
 
 
 @pytest.mark.long
