@@ -202,7 +202,7 @@ def run(command, timeout, **options):
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout, check=False, **options
     )
     output = done.stderr if "--json" in command else done.stdout + done.stderr
-    print(f"$ {' '.join(command[2:])}   # exit code {done.returncode}, {time.monotonic() - start:.0f} s\n{output}")
+    print(f"$ {' '.join(command)}   # exit code {done.returncode}, {time.monotonic() - start:.0f} s\n{output}")
     return done
 
 

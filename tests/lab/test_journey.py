@@ -1,4 +1,7 @@
-"""A cluster's life on one lab, with the household stack: after each step no acknowledged write may be lost.
+"""A cluster's life on one lab, as the README promises it: after each step no acknowledged write may be lost.
+
+The commands are those of the installed wheel, which is built from the working tree. The nodes get Salt and Docker from
+the stand-ins for the vendors' repositories.
 
 The tests are the steps, in their order; after one that fails the others are skipped. To work on one step:
 
@@ -10,34 +13,82 @@ On nodes as slow as a Raspberry Pi 3: `make test-cluster CPUS=0.2 TESTS=tests/la
 
 import json
 import os
-import shutil
 import subprocess
-import sys
-import time
+from concurrent.futures import ThreadPoolExecutor
 
 import browser
 import commands
 import dashboard_data
+import installed
 import port_scan
 import pytest
-from lab_cluster import BUCKET, NEWER, OLDER, Cluster, failed, run
+import thief
+import yaml
+from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
+from ntfy import TOPIC, Ntfy
 
 from rpiomega import site as sites
-from rpiomega.provision import salt_builds
-from rpiomega_lab import demo, engine, everywhere, household, ingress, pi, remote, state
+from rpiomega_lab import demo, engine, everywhere, household, ingress, remote, state
 
 pytestmark = pytest.mark.cluster
-POWER_CUT = 60  # seconds
+MASTER, MONITOR, VICTIM = "rpiomega-master", "rpiomega-2", "rpiomega-3"
 # An execution module that says what its job got from the memory of the minion.
 PROBE = "import sys\\n\\ndef seen(): return sorted(name for name in sys.modules if name.startswith('omega'))\\n"
 PROBE_PATH = "/var/cache/salt/minion/extmods/modules/probe_memory.py"
+# A project that is built on the cluster. `RUN --mount` needs BuildKit, so it fails without buildx.
+SHOP = {
+    "compose.yaml": """\
+services:
+  web:
+    build: .
+    init: true
+    environment: [GREETING]
+    volumes: [data:/data]
+    x-ingress: {name: shop, port: 8000}
+    deploy: {endpoint_mode: dnsrr}
+volumes: {data: {}}
+""",
+    ".env": "GREETING='hello $USER'\n",
+    "Dockerfile": """\
+FROM python:3-slim
+RUN --mount=target=/source cp /source/start.sh /
+CMD ["sh", "/start.sh"]
+""",
+}
+SHOP_PROGRAM = 'cd /data && echo "$GREETING, version {}" > index.html && exec python -m http.server 8000'
+
+
+class InstalledCluster(Cluster):
+    """A cluster whose commands run `program` without --site: they find the site that `init` has registered."""
+
+    def __init__(self, lab, program):
+        super().__init__(lab)
+        self.program = str(program)
+
+    def command(self, *arguments):
+        return [self.program, *arguments]
+
+    @property
+    def environment(self):
+        inherited = {name: value for name, value in super().environment.items() if name != "RPIOMEGA_SITE"}
+        return inherited | {"XDG_CONFIG_HOME": str(self.lab.folder / "config")}
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
+def cluster(make_lab, tmp_path_factory):
     """Three blank boards, and stand-ins for B2 and the cloud providers, or the lab that RPIOMEGA_LAB names."""
-    name = os.environ.get("RPIOMEGA_LAB")
-    return Cluster(state.existing(name) if name else make_lab("journey", 3, b2=True, cloud=True, ingress=True))
+    with ThreadPoolExecutor() as pool:
+        program = pool.submit(installed.install, tmp_path_factory.mktemp("installed"))
+        if name := os.environ.get("RPIOMEGA_LAB"):
+            lab = state.existing(name)
+        else:
+            lab = make_lab("journey", 3, vendor="docker salt", b2=True, cloud=True, ingress=True)
+    return InstalledCluster(lab, program.result())
+
+
+@pytest.fixture(autouse=True)
+def outside_the_checkout(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
 
 
 @pytest.fixture(scope="module")
@@ -51,26 +102,58 @@ def skip_after_a_failed_step(request, failures_before):
         pytest.skip("an earlier step of the journey has failed")
 
 
-def test_set_up(cluster):
-    cluster.edit_site(backup={"bucket": BUCKET}, docker={"version": OLDER}, monitoring={"node": cluster.names[1]})
-    cluster.must("bootstrap")
-    assert remote.run_everywhere(cluster.lab, "hostname") == {name: name for name in cluster.names}
+def test_init(cluster):
+    """The lab has written a site file too. Its settings for the stand-ins and for SSH are added to the new one."""
+    lab = cluster.lab
+    expected = yaml.safe_load(lab.site_file.read_text())["rpiomega"]
+    lab.site_file.unlink()
+    options = [f"--host={lab.leased_address(name)}" for name in cluster.names]
+    options += [f"--cluster={lab.name}", f"--first-address={lab.node_address(MASTER)}"]
+    options += [f"--ingress={lab.address(ingress.HOST)}"]
+    done = run(cluster.command("init", *options), 120, cwd=lab.folder, env=cluster.environment)
+    assert done.returncode == 0, done.stderr
+    written = yaml.safe_load(lab.site_file.read_text())["rpiomega"]
+    for key in ("cluster", "nodes", "ingress"):
+        assert written[key] == expected.pop(key)
+    cluster.edit_site(**expected)
+    cluster.must("check")
 
-    cluster.on(cluster.master, "cp /etc/salt/pki/minion/minion.pub /etc/salt/pki/master/minions_pre/unknown")
+
+def test_up(cluster):
+    # The engine inside the lab's packages is older than Docker 29, where this image store is the default.
+    docker = {"version": OLDER, "daemon": {"features": {"containerd-snapshotter": True}}}
+    cluster.edit_site(docker=docker, monitoring={"node": MONITOR})
+    cluster.must("up", "--reboot", timeout=3000)
+
+    facts = "hostname; dpkg -S /usr/bin/salt-minion; sudo docker info -f '{{.Driver}}'"
+    expected = {name: f"{name}\nsalt-minion: /usr/bin/salt-minion\noverlayfs" for name in cluster.names}
+    assert remote.run_everywhere(cluster.lab, facts) == expected
+
+    cluster.on(MASTER, "cp /etc/salt/pki/minion/minion.pub /etc/salt/pki/master/minions_pre/unknown")
     cluster.must("accept")
     keys = "cd /etc/salt/pki/master && echo minions/* minions_pre/* && rm minions_pre/unknown"
-    expected = {*(f"minions/{name}" for name in cluster.names), "minions_pre/unknown"}
-    assert set(cluster.on(cluster.master, keys).split()) == expected
+    assert set(cluster.on(MASTER, keys).split()) == {*(f"minions/{name}" for name in expected), "minions_pre/unknown"}
 
+
+def test_an_edit_of_the_site_file_enables_backups_and_alerts(cluster):
+    phone = Ntfy(cluster.lab)
+    cluster.set_alert_url("ntfy-url", f"{phone.url}/{TOPIC}")
+    cluster.edit_site(backup={"bucket": BUCKET}, monitoring={"alerts": {"ntfy": "ntfy-url"}})
     cluster.must("backup", "init", *cluster.admin_key)
-    assert failed(cluster.apply()) == {}
+    assert TOPIC not in cluster.must("apply")
+    cluster.must("alerts", "test")
+    assert [message["title"] for message in phone.take_messages(1)] == ["Test alert"]
 
 
 def test_deploy(cluster):
     """The second apply changes nothing, not even the stack that has been deployed since the first."""
+    # A service goes where its volume is. The later steps need data on these nodes.
+    cluster.on(MASTER, "docker volume create household_notes")
+    cluster.on(MONITOR, "docker volume create household_db")
     output = cluster.must("deploy", *map(str, household.prepare(cluster.lab)))
     assert f":{household.PORT}" in output and f"https://{household.HOST_NAME}" in output, output
     household.check(cluster.lab)
+    assert (cluster.node_of("notes"), cluster.node_of("db")) == (MASTER, MONITOR)
     output = cluster.must("apply")
     assert [line for line in output.splitlines() if line.startswith("changed ")] == [], output
 
@@ -102,6 +185,33 @@ def test_a_browser_that_trusts_the_ca_loads_the_app_by_name(cluster, tmp_path):
     assert entries and json.dumps(entries) in browser.load(*page)
 
 
+def deploy_shop(cluster, program):
+    """Deploy the project `shop` with this shell script as its program; return the finished process."""
+    folder = cluster.lab.folder / "shop"
+    folder.mkdir(exist_ok=True)
+    for name, text in (SHOP | {"start.sh": program}).items():
+        (folder / name).write_text(text)
+    return cluster.rpiomega("deploy", str(folder / "compose.yaml"))
+
+
+def wait_for_shop(cluster, version):
+    def page():
+        address = ingress.resolve(cluster.lab, "shop.local")
+        return ingress.get(address, "shop.local", cluster.lab.ca_file).decode()
+
+    assert cluster.wait("https://shop.local", page) == f"hello $USER, version {version}\n"
+
+
+def test_a_project_is_built_and_a_version_that_crashes_is_rolled_back(cluster):
+    assert deploy_shop(cluster, SHOP_PROGRAM.format(1)).returncode == 0
+    wait_for_shop(cluster, 1)
+    done = deploy_shop(cluster, "echo no such table: orders; exit 1")
+    assert (done.returncode, "no such table: orders" in done.stderr) == (1, True)
+    wait_for_shop(cluster, 1)
+    assert deploy_shop(cluster, SHOP_PROGRAM.format(2)).returncode == 0
+    wait_for_shop(cluster, 2)
+
+
 def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
     """The scan also sends a VXLAN packet to each UDP port, 4789 included."""
     web, always = f"{household.PORT}/tcp", {"22/tcp", "80/tcp", "443/tcp"}
@@ -113,17 +223,29 @@ def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
             assert {"22/tcp"} <= port_scan.open_ports(cluster, node, address) <= always | {web}
 
 
-def test_back_up(cluster):
+def test_back_up_and_restore_a_volume(cluster):
     cluster.must("backup", "now")
     cluster.must("backup", "drill")
     cluster.must("backup", "kit", "--out", cluster.kit)
     cluster.must("backup", "kit", "--check", cluster.kit)
+    for timer in ("rpiomega-backup", "rpiomega-backup-drill"):
+        remote.run_everywhere(cluster.lab, f"systemctl is-active {timer}.timer")
+
+    mistake = "import sqlite3; sqlite3.connect('/data/notes.db', isolation_level=None).execute('DELETE FROM entries')"
+    cluster.must("exec", "notes", "--", "python", "-c", mistake)
+    with pytest.raises(engine.LabError, match="notes lacks"):
+        household.check(cluster.lab)
+    cluster.must("restore", "volume", "household_notes", "--force")
+    household.check(cluster.lab)
+
+
+def test_verify_doctor_and_status_find_nothing(cluster):
     cluster.must("verify")
+    cluster.must("doctor")
     status = commands.parsed(cluster.rpiomega("status", "--json"))
     assert status["findings"] == []
     assert {service["name"]: service["running"] for service in status["services"]}["household_db"] == 1
     assert (status["swarm"]["voters"], status["swarm"]["up"], status["swarm"]["quorum"]) == (3, 3, True)
-    household.check(cluster.lab)
 
 
 def dashboard(cluster, folder):
@@ -147,12 +269,11 @@ def test_ps_logs_exec_and_ssh(cluster):
     assert f"https://{household.HOST_NAME}" in cluster.must("ps", household.STACK)
 
     # Each web replica has logged the requests of `household.check`.
-    lines = cluster.must("logs", "web").splitlines()
+    lines = cluster.must("logs", "household_web").splitlines()
     assert {line.partition("@")[2].split()[0] for line in lines if "GET /" in line} >= set(cluster.running("web"))
 
     def attach(*arguments, stdin=""):
-        command = [sys.executable, "-m", "rpiomega", *arguments]
-        environment = cluster.environment | {"RPIOMEGA_SITE": str(cluster.lab.site_file)}
+        command, environment = cluster.command(*arguments), cluster.environment
         timeout = cluster.lab.timeout(120)
         done = subprocess.run(
             command, input=stdin, stdout=subprocess.PIPE, text=True, env=environment, timeout=timeout, check=False
@@ -161,7 +282,7 @@ def test_ps_logs_exec_and_ssh(cluster):
 
     assert attach("exec", "db", "--", "psql", "-U", "postgres", "-At", stdin="SELECT 6 * 7") == (0, "42\n")
     other = cluster.running("web")[-1]
-    assert attach("exec", "web", "--node", other, stdin="exit 7") == (7, "")
+    assert attach("exec", "household_web", "--node", other, stdin="exit 7") == (7, "")
     assert attach("ssh", other, "--", "hostname; exit 3") == (3, f"{other}\n")
 
 
@@ -181,33 +302,34 @@ def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
     household.check(cluster.lab)
 
 
-def test_power_cut_of_the_databases_node(cluster, docker, tmp_path):
-    node = cluster.node_of("db")
-    others, board = cluster.others(node), pi.find(docker, cluster.lab, node)
-    pi.kill(board)
-    end = time.monotonic() + POWER_CUT
+def test_the_database_moves_with_its_volume(cluster):
+    cluster.must("volume", "move", "household_db", "--to", VICTIM, "--yes")
+    household.check(cluster.lab)
+    assert cluster.node_of("db") == VICTIM
 
-    def outage_is_detected():
-        assert cluster.running("db", others) == [], "the database runs on a node that does not have its data"
-        return time.monotonic() > end and any(row.startswith(f"{node} Down") for row in cluster.swarm_nodes(others[0]))
 
-    try:
-        cluster.wait(f"the swarm to report {node} as down", outage_is_detected, 2 * POWER_CUT)
+def test_a_power_cut_of_the_databases_node_sends_an_alert_and_its_recovery(cluster, tmp_path):
+    phone, others = Ntfy(cluster.lab), cluster.others(VICTIM)
+    with cluster.powered_off(VICTIM):
+        cluster.wait(
+            f"the swarm to report {VICTIM} as down",
+            lambda: any(row.startswith(f"{VICTIM} Down") for row in cluster.swarm_nodes()),
+        )
         status = cluster.rpiomega("status", "--json")
         sections = dashboard(cluster, tmp_path)
+        (alert,) = phone.take_messages(1)
+        assert cluster.running("db", others) == [], "the database runs on a node that does not have its data"
         show_address = f"ip address show to {cluster.lab.address(ingress.HOST)}"
-        holders = [other for other in others if cluster.on(other, show_address)]
-    finally:
-        board.start()
-        pi.wait_booted(cluster.lab, node, board)
-    assert len(holders) == 1
+        assert len([other for other in others if cluster.on(other, show_address)]) == 1
+    assert VICTIM in alert["title"]
     assert status.returncode == 1
     findings = json.loads(status.stdout)["findings"]
     assert any("household_db" in finding["message"] for finding in findings), findings
-    assert "household_db" in sections["findings"] and node in sections["findings"], sections
+    assert "household_db" in sections["findings"] and VICTIM in sections["findings"], sections
     household.check(cluster.lab, timeout=240)
-    assert cluster.node_of("db") == node
+    assert cluster.node_of("db") == VICTIM
     cluster.wait_healthy()
+    assert [message["title"] for message in phone.take_messages(1)] == [f"Resolved: {alert['title']}"]
 
 
 def test_maintenance(cluster):
@@ -221,30 +343,66 @@ def test_maintenance(cluster):
     household.check_by_name(cluster.lab)
 
 
-def backup_credentials(cluster, node):
-    """Return the digests of a node's repository URL, password and B2 key."""
-    return set(cluster.on(node, "cd /etc/rpiomega/backup && sha256sum repository password aws").splitlines())
-
-
-def test_replace_the_databases_node(cluster):
-    node = cluster.node_of("db")
-    cluster.must("backup", "now", node)
-    old = backup_credentials(cluster, node)
-    cluster.new_cards(node)
-    source = ("--from", cluster.kit) if node == cluster.master else ()
-    cluster.must("replace", node, "--yes", *source, *cluster.admin_key)
-    assert not old & backup_credentials(cluster, node)
-    household.check(cluster.lab)
-    assert cluster.node_of("db") == node
-    cluster.wait_healthy()
-
-
 def test_upgrade(cluster):
     cluster.edit_site(docker={"version": NEWER})
-    cluster.must("upgrade", "docker")
+    cluster.must("upgrade")
     versions = remote.run_everywhere(cluster.lab, "dpkg-query -W -f '${Version}' docker-ce")
     assert [node for node, version in versions.items() if NEWER not in version] == []
     household.check(cluster.lab)
+
+
+def backup_credentials(cluster, node):
+    """Return file -> digest, for a node's repository URL, password and B2 key."""
+    lines = cluster.on(node, "cd /etc/rpiomega/backup && sha256sum repository password aws").splitlines()
+    return {name: digest for digest, name in map(str.split, lines)}
+
+
+def renewed(cluster, node, before):
+    """Return the names of the `backup_credentials` that have changed."""
+    return {name for name, digest in backup_credentials(cluster, node).items() if digest != before[name]}
+
+
+def test_a_stolen_manager_is_evicted_and_a_blank_board_gets_its_data(cluster):
+    """The stolen board keeps running until it is replaced. test_stolen_board.py has a worker and the master."""
+    cluster.must("backup", "now", VICTIM)
+    site, before = cluster.lab.site_file.read_text(), backup_credentials(cluster, VICTIM)
+    still_valid = thief.steal(cluster, VICTIM)
+    cluster.must("remove", VICTIM, "--compromised", "--yes", *cluster.admin_key)
+    assert still_valid() == []
+
+    cluster.lab.site_file.write_text(site)
+    cluster.new_cards(VICTIM)
+    cluster.must("bootstrap", MASTER)
+    cluster.must("replace", VICTIM, "--yes", *cluster.admin_key)
+    assert renewed(cluster, VICTIM, before) == {"repository", "password", "aws"}
+    household.check(cluster.lab)
+    assert cluster.node_of("db") == VICTIM
+
+    old_ca = cluster.lab.ca_file.read_text()
+    cluster.must("ca", "--out", str(cluster.lab.ca_file))
+    assert cluster.lab.ca_file.read_text() != old_ca
+    wait_for_shop(cluster, 2)
+    cluster.must("backup", "now")
+    cluster.wait_healthy()
+
+
+def test_the_dead_master_is_replaced_from_its_archive_without_a_site_file(cluster, tmp_path):
+    archive, phrase = str(tmp_path / "master.tar.age"), tmp_path / "passphrase"
+    phrase.touch(0o600)
+    phrase.write_text("correct horse battery staple")
+    cluster.must("backup", "master", archive, "--passphrase-file", str(phrase))
+    cluster.must("backup", "now", MASTER)
+    site, before, swarm = cluster.lab.site_file.read_text(), backup_credentials(cluster, MASTER), cluster.swarm_id()
+
+    cluster.new_cards(MASTER)
+    cluster.lab.site_file.unlink()
+    cluster.must("replace", MASTER, "--from", archive, "--passphrase-file", str(phrase), "--yes", *cluster.admin_key)
+    assert yaml.safe_load(cluster.lab.site_file.read_text()) == yaml.safe_load(site)
+    assert (cluster.swarm_id(), renewed(cluster, MASTER, before)) == (swarm, {"aws"})
+    household.check(cluster.lab)
+    assert cluster.node_of("notes") == MASTER
+    cluster.must("backup", "drill", MASTER)  # of the old board's snapshots
+    cluster.wait_healthy()
 
 
 def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, tmp_path):
@@ -254,26 +412,31 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     cluster.new_cards(*cluster.names)
     cluster.forget_host_keys(*cluster.names)
 
-    checkout, home = tmp_path / "rpiomega", tmp_path / "home"
-    subprocess.run(["git", "clone", "-q", str(demo.ROOT), str(checkout)], check=True)
-    # Of all that a workstation keeps, only the build of Salt: without it one board would spend minutes on pip.
-    shutil.copytree(salt_builds.folder(cluster.lab.name), home / ".cache/rpiomega/salt" / cluster.lab.name)
+    home = tmp_path / "home"
+    (home / "site").mkdir(parents=True)
     environment = {
         "HOME": str(home),
         "PATH": os.defpath,
         **engine.inherited_environment(*engine.PROXY_VARIABLES, "RPIOMEGA_DEBIAN_MIRROR"),
-        "PYTHONPATH": f"{checkout}/bootstrap:{checkout}/_utils",
     }
-    command = [sys.executable, "-m", "rpiomega", "restore", "cluster", "--from", cluster.kit]
-    done = run(command, cluster.lab.timeout(2400), cwd=checkout, env=environment)
+    command = cluster.command("restore", "cluster", "--from", cluster.kit)
+    done = run(command, cluster.lab.timeout(2400), cwd=home / "site", env=environment)
     # The kit restores everything, but cannot revoke the B2 keys of the lost boards.
     assert (done.returncode, "lost:" in done.stdout) == (1, False), done.stdout + done.stderr
     assert "next: rpiomega backup init" in done.stderr, done.stdout + done.stderr
 
     household.check(cluster.lab)
     household.check_by_name(cluster.lab)  # the devices still trust the CA
+    wait_for_shop(cluster, 2)
     cluster.must("backup", "init", *cluster.admin_key)
-    assert sites.load(checkout / "pillar/site.sls").swarm == sites.load(cluster.lab.site_file).swarm
+    assert sites.load(home / "site/site.sls").nodes == sites.load(cluster.lab.site_file).nodes
     assert cluster.swarm_id() == swarm
     cluster.wait_healthy()
     cluster.assert_converged()
+
+
+def test_rm_keeps_the_data(cluster):
+    (shop,) = commands.parsed(cluster.rpiomega("ps", "shop", "--json"))
+    cluster.must("rm", "shop", "--yes")
+    assert "shop_web" not in cluster.on(MASTER, "docker service ls")
+    assert "version 2" in cluster.on(*shop["nodes"], "cat /var/lib/docker/volumes/shop_data/_data/index.html")
