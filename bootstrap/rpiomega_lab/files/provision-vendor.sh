@@ -13,7 +13,8 @@ trust_extra_certificates
 root=/srv/www/$(od -An -N4 -tx1 /dev/urandom | tr -d ' ')
 mkdir -p "$root"
 case " $PARTS " in *" salt "*) install_packages python3-venv gcc libc6-dev python3-dev ;; esac
-[ -z "${SUITE:-}" ] || echo "deb $MIRROR $SUITE main" > /etc/apt/sources.list.d/newer.list
+# The index of testing expires after a week, and a mirror may be an older snapshot. Its signature is still checked.
+[ -z "${SUITE:-}" ] || echo "deb [check-valid-until=no] $MIRROR $SUITE main" > /etc/apt/sources.list.d/newer.list
 apt-get update -q
 for part in $PARTS; do
     python3 "$here/vendor_$part.py" "$RELEASE" "$root/$part"
