@@ -48,7 +48,8 @@ def main(release: str, root: pathlib.Path) -> None:
         subprocess.run(["cp", "-a", str(apt.download("runc", work / "runc") / "usr"), str(containerd)], check=True)
         init = engine / "usr/bin/docker-init"
         init.unlink(missing_ok=True)
-        shutil.copy2(apt.download("tini", work / "tini") / "usr/bin/tini-static", init)
+        tini = apt.download("tini-static" if has("tini-static") else "tini", work / "tini")
+        shutil.copy2(tini / "usr/bin/tini-static", init)
         client = work / "client"
         if has("docker-cli"):
             apt.download("docker-cli", client)
