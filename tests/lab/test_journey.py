@@ -382,7 +382,10 @@ def test_a_stolen_manager_is_evicted_and_a_blank_board_gets_its_data(cluster):
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
     assert cluster.lab.ca_file.read_text() != old_ca
     wait_for_shop(cluster, 2)
+    delete = ("backup", "delete", VICTIM, "--yes", *cluster.admin_key)
+    assert cluster.rpiomega(*delete).returncode == 1, "the retired repository has the only backup"
     cluster.must("backup", "now")
+    cluster.must(*delete)
     cluster.wait_healthy()
 
 
