@@ -205,9 +205,12 @@ def wait_for_shop(cluster, version):
 def test_a_project_is_built_and_a_version_that_crashes_is_rolled_back(cluster):
     assert deploy_shop(cluster, SHOP_PROGRAM.format(1)).returncode == 0
     wait_for_shop(cluster, 1)
+    record = "sha256sum /etc/rpiomega/secrets/stacks/shop.json"
+    before = cluster.on(MASTER, record)
     done = deploy_shop(cluster, "echo no such table: orders; exit 1")
     assert (done.returncode, "no such table: orders" in done.stderr) == (1, True)
     wait_for_shop(cluster, 1)
+    assert cluster.on(MASTER, record) == before
     assert deploy_shop(cluster, SHOP_PROGRAM.format(2)).returncode == 0
     wait_for_shop(cluster, 2)
 
@@ -235,6 +238,7 @@ def test_back_up_and_restore_a_volume(cluster):
     cluster.must("exec", "notes", "--", "python", "-c", mistake)
     with pytest.raises(engine.LabError, match="notes lacks"):
         household.check(cluster.lab)
+    assert cluster.rpiomega("restore", "volume", "household_notes").returncode == 1, "a container uses the volume"
     cluster.must("restore", "volume", "household_notes", "--force")
     household.check(cluster.lab)
 
@@ -394,14 +398,18 @@ def test_the_dead_master_is_replaced_from_its_archive_without_a_site_file(cluste
     phrase.touch(0o600)
     phrase.write_text("correct horse battery staple")
     cluster.must("backup", "master", archive, "--passphrase-file", str(phrase))
+    cluster.must("backup", "master", archive, "--check", "--passphrase-file", str(phrase))
     cluster.must("backup", "now", MASTER)
+    keys = "sha256sum /etc/salt/pki/master/master.pub /etc/rpiomega/secrets/consul/ca.pem"
+    old_keys = cluster.on(MASTER, keys)
     site, before, swarm = cluster.lab.site_file.read_text(), backup_credentials(cluster, MASTER), cluster.swarm_id()
 
     cluster.new_cards(MASTER)
     cluster.lab.site_file.unlink()
     cluster.must("replace", MASTER, "--from", archive, "--passphrase-file", str(phrase), "--yes", *cluster.admin_key)
     assert yaml.safe_load(cluster.lab.site_file.read_text()) == yaml.safe_load(site)
-    assert (cluster.swarm_id(), renewed(cluster, MASTER, before)) == (swarm, {"aws"})
+    assert (cluster.swarm_id(), cluster.on(MASTER, keys)) == (swarm, old_keys)
+    assert renewed(cluster, MASTER, before) == {"aws"}
     household.check(cluster.lab)
     assert cluster.node_of("notes") == MASTER
     cluster.must("backup", "drill", MASTER)  # of the old board's snapshots
