@@ -6,7 +6,7 @@ the stand-ins for the vendors' repositories.
 The tests are the steps, in their order; after one that fails the others are skipped. To work on one step:
 
     RPIOMEGA_KEEP_LAB=1 .venv/bin/python -m pytest tests/lab/test_journey.py
-    RPIOMEGA_LAB=journey .venv/bin/python -m pytest tests/lab/test_journey.py -s -k replace
+    RPIOMEGA_LAB=journey .venv/bin/python -m pytest tests/lab/test_journey.py -s -k upgrade
 
 On nodes as slow as a Raspberry Pi 3: `make test-cluster CPUS=0.2 TESTS=tests/lab/test_journey.py`.
 """
@@ -135,7 +135,7 @@ def test_up(cluster):
     assert set(cluster.on(MASTER, keys).split()) == {*(f"minions/{name}" for name in expected), "minions_pre/unknown"}
 
 
-def test_an_edit_of_the_site_file_enables_backups_and_alerts(cluster):
+def test_an_edit_enables_backups_and_alerts(cluster):
     phone = Ntfy(cluster.lab)
     cluster.set_alert_url("ntfy-url", f"{phone.url}/{TOPIC}")
     cluster.edit_site(backup={"bucket": BUCKET}, monitoring={"alerts": {"ntfy": "ntfy-url"}})
@@ -169,7 +169,7 @@ def test_deploy(cluster):
     assert seen == dict.fromkeys(cluster.names, [])
 
 
-def test_a_browser_that_trusts_the_ca_loads_the_app_by_name(cluster, tmp_path):
+def test_a_browser_loads_the_app_by_name(cluster, tmp_path):
     """This machine's resolver may lack mDNS, so the browser gets the address that the nodes have answered."""
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
     address = household.check_by_name(cluster.lab)
@@ -202,7 +202,7 @@ def wait_for_shop(cluster, version):
     assert cluster.wait("https://shop.local", page) == f"hello $USER, version {version}\n"
 
 
-def test_a_project_is_built_and_a_version_that_crashes_is_rolled_back(cluster):
+def test_build_and_rollback(cluster):
     assert deploy_shop(cluster, SHOP_PROGRAM.format(1)).returncode == 0
     wait_for_shop(cluster, 1)
     record = "sha256sum /etc/rpiomega/secrets/stacks/shop.json"
@@ -238,8 +238,8 @@ def test_back_up_and_restore_a_volume(cluster):
     cluster.must("exec", "notes", "--", "python", "-c", mistake)
     with pytest.raises(engine.LabError, match="notes lacks"):
         household.check(cluster.lab)
-    assert cluster.rpiomega("restore", "volume", "household_notes").returncode == 1, "a container uses the volume"
-    cluster.must("restore", "volume", "household_notes", "--force")
+    assert cluster.rpiomega("restore", "volume", "household_notes", "--yes").returncode == 1, "it is in use"
+    cluster.must("restore", "volume", "household_notes", "--force", "--yes")
     household.check(cluster.lab)
 
 
@@ -258,7 +258,7 @@ def dashboard(cluster, folder):
     return dashboard_data.sections((folder / "dashboard.html").read_text())
 
 
-def test_the_dashboard_shows_the_nodes_and_services(cluster, tmp_path):
+def test_dashboard(cluster, tmp_path):
     sections = dashboard(cluster, tmp_path)
     assert [name for name in cluster.names if name not in sections["nodes"]] == []
     for text in ("household_db", "household_web", f"https://{household.HOST_NAME}"):
@@ -366,7 +366,7 @@ def renewed(cluster, node, before):
     return {name for name, digest in backup_credentials(cluster, node).items() if digest != before[name]}
 
 
-def test_a_stolen_manager_is_evicted_and_a_blank_board_gets_its_data(cluster):
+def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     """The stolen board keeps running until it is replaced. test_stolen_board.py has a worker and the master."""
     cluster.must("backup", "now", VICTIM)
     site, before = cluster.lab.site_file.read_text(), backup_credentials(cluster, VICTIM)
@@ -393,7 +393,7 @@ def test_a_stolen_manager_is_evicted_and_a_blank_board_gets_its_data(cluster):
     cluster.wait_healthy()
 
 
-def test_the_dead_master_is_replaced_from_its_archive_without_a_site_file(cluster, tmp_path):
+def test_the_master_is_replaced_from_its_archive(cluster, tmp_path):
     archive, phrase = str(tmp_path / "master.tar.age"), tmp_path / "passphrase"
     phrase.touch(0o600)
     phrase.write_text("correct horse battery staple")

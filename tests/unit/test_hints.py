@@ -230,3 +230,8 @@ def test_dockers_commands():
         problems += [(path, f"docker {' '.join(chain)} takes no {opt}") for opt in options(words) if opt not in known]
     fails(problems)
     assert seen > 10
+
+
+def test_the_table_of_promises_lists_the_steps_of_the_journey():
+    steps = re.findall(r"^def (test_\w+)", (ROOT / "tests/lab/test_journey.py").read_text(), re.MULTILINE)
+    assert re.findall(r"\| `(test_\w+)` \|", (ROOT / "CONTRIBUTING.md").read_text()) == steps
