@@ -1,5 +1,5 @@
 """
-Labs for the tests: `boards` are bare virtual Pis, `finished` is a cluster of three.
+Labs for the tests: `make_lab` makes bare virtual Pis, `finished` is a cluster of three.
 
 A file takes its labs down as it ends; files run side by side, so each names its labs for itself.
 """
@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 
 import pytest
-from lab_cluster import Cluster, poll, reboot
+from lab_cluster import Cluster, poll
 
 from rpiomega_lab import engine, lifecycle, remote, state
 from tests import restic_program
@@ -43,18 +43,6 @@ def make_lab(docker):
     for name in [] if os.environ.get("RPIOMEGA_KEEP_LAB") else made:
         lifecycle.down(docker, name)
         assert lifecycle.leftovers(docker, name) == []
-
-
-@pytest.fixture(scope="module")
-def boards(make_lab):
-    """Two virtual Pis as they come from the card: nothing of the product is on them."""
-    return make_lab("boards", 2)
-
-
-@pytest.fixture(scope="module")
-def restart(boards):
-    """`restart(node)`: reboot one of `boards` from within."""
-    return lambda node: reboot(boards, node)
 
 
 @pytest.fixture(scope="session")

@@ -1,5 +1,6 @@
 """Alerts on three managers with the household stack and Debian's ntfy server. The tests are steps, in their order.
 
+The journey has the alert for a dead node.
 RPIOMEGA_LAB may name such a cluster on trixie, with backups. It is left healthy, and keeps sending to the ntfy server.
 """
 
@@ -95,23 +96,12 @@ def assert_one_message_each(alerts, recoveries, subjects):
     assert sorted(each["title"] for each in recoveries) == sorted(f"Resolved: {each['title']}" for each in alerts)
 
 
-def test_a_dead_node_and_a_broken_backup_key_are_one_message_and_one_recovery_each(cluster):
+def test_a_maintenance_sends_nothing_but_a_stopped_database_a_full_disk_and_a_broken_backup_key_do(cluster):
     node, victim = cluster.third, cluster.victim
     with contextlib.ExitStack() as repairs:
         repairs.callback(cluster.must, "backup", "now", node)
         repairs.callback(cluster.on, node, f"mv {KEY_FILE}.good {KEY_FILE}")
         cluster.on(node, BREAK_KEY)
-        started = time.time()
-        repairs.enter_context(cluster.powered_off(victim))
-        alerts = cluster.ntfy.take_messages(2)
-        cluster.on(cluster.monitor, "systemctl restart rpiomega-prometheus rpiomega-alertmanager")
-    assert_one_message_each(alerts, cluster.ntfy.take_messages(2), {"backup": node, victim: victim})
-    assert all(alert["time"] - started < cluster.lab.timeout(DEADLINE) for alert in alerts if victim in alert["title"])
-
-
-def test_a_maintenance_sends_nothing_but_a_stopped_database_and_a_full_disk_do(cluster):
-    node, victim = cluster.third, cluster.victim
-    with contextlib.ExitStack() as repairs:
         repairs.callback(cluster.must, "maintenance", victim, "--end")
         cluster.must("maintenance", victim, "--stop")
         repairs.enter_context(cluster.powered_off(victim))
@@ -120,9 +110,11 @@ def test_a_maintenance_sends_nothing_but_a_stopped_database_and_a_full_disk_do(c
         started = time.time()
         cluster.wait("the update of the database", lambda: cluster.on(node, STOP_DATABASE))
         repairs.callback(cluster.on, node, "docker service rollback --detach household_db")
-        alerts = cluster.ntfy.take_messages(2)
+        alerts = cluster.ntfy.take_messages(3)
         cluster.wait_for_query("count_over_time(alert:NodeDown:condition[2m]) >= 8", DEADLINE)
-    assert_one_message_each(alerts, cluster.ntfy.take_messages(2), {"disk": node, "household_db": "household_db"})
+        cluster.on(cluster.monitor, "systemctl restart rpiomega-prometheus rpiomega-alertmanager")
+    subjects = {"disk": node, "backup": node, "household_db": "household_db"}
+    assert_one_message_each(alerts, cluster.ntfy.take_messages(3), subjects)
     assert all(alert["time"] - started < cluster.lab.timeout(DEADLINE) for alert in alerts if "_db" in alert["title"])
     cluster.wait_healthy()
 

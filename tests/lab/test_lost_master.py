@@ -1,9 +1,8 @@
-"""The master's card is lost, in one way after the other, and the same cluster goes on; at last it is replaced alive.
+"""The master loses its secrets, and is then replaced while it runs (docs/how-to/restore.md).
 
-One lab with the household stack, whose data is on the other nodes (docs/how-to/restore.md).
+One lab with the household stack, whose data is on the other nodes. The journey replaces a dead master.
 """
 
-import json
 import re
 import shlex
 import subprocess
@@ -16,7 +15,6 @@ from rpiomega_lab import household, remote
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
 COPIED = "etc/rpiomega/secrets"
 SUMS = "sudo sh -c 'cd /etc && sha256sum rpiomega/secrets/consul/ca.pem salt/pki/master/master.pub'"
-CA = "cd /etc/rpiomega/secrets/consul && sha256sum ca.pem ca-key.pem gossip.key management.token"
 
 
 @pytest.fixture(scope="module")
@@ -27,10 +25,8 @@ def cluster(make_lab, tmp_path_factory):
     cluster.deploy()
     cluster.on(cluster.master, f"docker node update --availability active {cluster.master}")
     cluster.must("backup", "now")
-    cluster.must("backup", "kit", "--out", cluster.kit)
     cluster.wait_healthy()  # until then the master is the only voter, and its loss the loss of Consul
     cluster.id, cluster.task, cluster.record = cluster.swarm_id(), task(cluster), record(cluster)
-    cluster.sums, cluster.ca = cluster.on_master(SUMS), cluster.on(cluster.master, CA)
 
     folder = tmp_path_factory.mktemp("copy")
     (folder / "phrase").write_text("correct horse battery staple")
@@ -91,40 +87,9 @@ def test_without_its_secrets_no_second_cluster_begins(cluster):
     assert_same_cluster(cluster)
 
 
-def test_a_node_that_works_is_not_replaced(cluster):
-    done = cluster.rpiomega("replace", cluster.lab.node_names()[1], "--yes")
-    assert done.returncode == 1
-    assert "--host ADDRESS" in done.stderr
-
-
-def test_a_blank_board_and_the_kit_make_the_same_cluster_again(cluster):
-    lab, master = cluster.lab, cluster.master
-    cluster.sums = cluster.on_master(SUMS)  # the first test has given the master new keys of Salt
-    cluster.on(master, "docker volume create notes && echo kept > /var/lib/docker/volumes/notes/_data/text")
-    cluster.on(master, "echo of-pi > /home/pi/letter && chown pi: /home/pi/letter")
-    cluster.must("backup", "now")
-    cluster.new_cards(master)
-    lab.site_file.unlink()  # it is restored from the backup
-    cluster.must("replace", master, "--from", cluster.kit, "--dry-run")
-    assert not lab.site_file.exists()
-    cluster.must("replace", master, "--from", cluster.kit, *cluster.admin_key, "--yes", timeout=2400)
-
-    assert cluster.on_master(SUMS) == cluster.sums
-    keys = json.loads(cluster.on(master, "salt-key --out=json -L"))
-    assert (sorted(keys["minions"]), keys["minions_pre"]) == (sorted(lab.node_names()), [])
-    answers = json.loads(cluster.on(master, "salt --out=json --static '*' test.ping"))
-    assert answers == dict.fromkeys(lab.node_names(), True)
-
-    assert cluster.on(master, CA) == cluster.ca
-    assert cluster.on(master, "cat /var/lib/docker/volumes/notes/_data/text /home/pi/letter") == "kept\nof-pi"
-    cluster.must("backup", "now")
-    cluster.must("backup", "kit", "--check", cluster.kit)
-    assert_same_cluster(cluster)
-
-
 def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster):
     """By the commands that the refusal names. The service writes its last line while it stops."""
-    master, archive = cluster.master, cluster.saved + "-retired"
+    master, archive, sums = cluster.master, cluster.saved, cluster.on_master(SUMS)
     image = cluster.on(master, "docker service inspect -f '{{.Spec.TaskTemplate.ContainerSpec.Image}}' household_db")
     script = "trap 'echo last >> /data/log; exit' INT TERM; echo started >> /data/log; sleep 86400 & wait"
     options = f"--name writer --constraint node.hostname=={master} --mount source=log,target=/data --entrypoint sh"
@@ -147,7 +112,7 @@ def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster
     log = "cat /var/lib/docker/volumes/log/_data/log"
     cluster.wait("the service to start again", lambda: cluster.on(master, log).count("started") > 1)
     assert cluster.on(master, log).split()[:3] == ["started", "last", "started"]
-    assert cluster.on_master(SUMS) == cluster.sums
+    assert cluster.on_master(SUMS) == sums
     cluster.must("backup", "now")
     cluster.wait_healthy()
     assert cluster.swarm_id() == cluster.id

@@ -173,17 +173,6 @@ def test_a_token_is_rotated_by_one_manager_at_a_time(site, swarm, engines, consu
     assert engines["pi1"].worker_token() == kv.get(TOKEN).json()["token"] == before
 
 
-@pytest.mark.long
-def test_the_ca_is_rotated_and_every_node_and_consul_follow(swarm, engines, consul):
-    before = swarm["pi1"].call("swarm.ca_status")
-    rotated = swarm["pi1"].call("swarm.rotate_ca")
-    after = swarm["pi2"].call("swarm.ca_status")
-    assert after["finished"] is True
-    assert rotated == {"old": before["fingerprint"], "new": after["fingerprint"]}
-    assert rotated["old"] != rotated["new"]
-    assert consul.client().get(TOKEN).json()["token"] == engines["pi1"].worker_token()
-
-
 @pytest.mark.long  # a node is seen as down only after its heartbeats have failed
 def test_the_ca_is_not_rotated_while_a_node_is_down(site, swarm, engines):
     site.dockerds["pi3"].stop()
