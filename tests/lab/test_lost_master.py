@@ -105,6 +105,7 @@ def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster
     for words in commands:
         if words[0] == "shutdown":
             assert cluster.on(master, "ls -d /etc/salt/pki /etc/rpiomega/secrets/consul 2>/dev/null || true") == ""
+            assert "rpiomega-backup" not in cluster.on(master, "systemctl list-timers")
         cluster.must(*words, *(cluster.phrase if archive in words else answers.get(words[0], [])))
     cluster.new_cards(master)
     cluster.must(*replace, timeout=2400)

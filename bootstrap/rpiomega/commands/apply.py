@@ -22,8 +22,8 @@ from rpiomega.remote.session import Session
 def apply(session: Session, nodes: tuple[str, ...], downgrade: bool) -> None:
     """Apply the site file to the cluster.
 
-    Checks the site file, sends it to the master with the formula and the folder files/ beside it, and applies the Salt
-    states on all nodes, or on those named. Prints only changes and failures; the nodes' logs have the full result.
+    Checks the site file, sends it to the master with the formula, and applies the Salt states on all nodes, or on those
+    named. Prints only changes and failures; the nodes' logs have the full result.
     """
     started = time.monotonic()
     inventory.refresh(session)
