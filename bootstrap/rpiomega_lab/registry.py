@@ -29,7 +29,7 @@ def hub_reachable() -> bool:
 
 def url(lab: Lab) -> str:
     """Return the URL of a lab's registry, for `docker.mirrors` of the site file."""
-    return f"http://{lab.address(HOST)}"
+    return f"http://{lab.address(HOST)}:80"
 
 
 def ensure(client: docker.DockerClient, lab: Lab, tag: str) -> None:

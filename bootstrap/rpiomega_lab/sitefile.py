@@ -65,6 +65,8 @@ def write(
         content["consul"] = consul
     if lab.registry:
         content["docker"]["mirrors"] = [registry.url(lab)]
+        # With the containerd image store, Docker 26 speaks HTTPS to a mirror unless its host and port are listed here.
+        content["docker"]["insecure_registries"] = [registry.url(lab).removeprefix("http://")]
     record = lab.folder / "site-generated.json"
     previous = json.loads(record.read_text()) if record.exists() and lab.site_file.exists() else {}
     if content != previous:
