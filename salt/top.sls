@@ -27,10 +27,12 @@ base:
     - b2
     - consul
     {% endif %}
-    {#- Before swarm, because stacks join the network of the ingress. #}
-    - ingress
+    {#- Before ingress, which includes swarm: stacks need the registry's CA, and the network of the ingress. #}
     {% if omega.swarm.enabled %}
     - registry
+    {% endif %}
+    - ingress
+    {% if omega.swarm.enabled %}
     - swarm
     - keepalived
     - names
