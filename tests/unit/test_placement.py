@@ -31,13 +31,11 @@ def nodes(**labelled):
     return [node(name, **labelled.get(name, {})) for name in "abc"]
 
 
-def placed(*specs, has=None, swarm=None):
+def placed(*specs, has=None, swarm=None, managers=()):
     """Return {service: its node}. `has`: {node: {data: "data" or "empty"}}."""
     now = swarm or view(nodes(b={"disk": "ssd"}))
-    survey = Survey(
-        {f"id-{name}": {one.label: what for one, what in (has or {}).get(name, {}).items()} for name in "abc"}
-    )
-    taken = []
+    found = {f"id-{name}": {one.label: what for one, what in (has or {}).get(name, {}).items()} for name in "abc"}
+    survey, taken = Survey(found, managers=managers), []
     for group in placement.groups([placement.with_named_volumes(one) for one in specs], now):
         taken.append((group, placement.locate(group, now, survey) or placement.choose(group, now, survey, taken)))
     return {name: node_id[-1] for group, node_id in taken for name in group.pins}
@@ -152,6 +150,7 @@ def test_a_workers_claim_to_have_the_data_needs_the_owners_label(one, deployed):
     assert f"--label-add {DB.label}=here id-c" in str(refused.value)
     assert placed(one, has=has, swarm=swarm(role="worker", **{DB.label: "here"})) == {"s": "c"}
     assert placed(one, has=has, swarm=swarm(role="manager")) == {"s": "c"}
+    assert placed(one, has=has, swarm=swarm(role="worker"), managers=["id-c"]) == {"s": "c"}, "it is not yet promoted"
 
 
 def test_a_new_service_without_secrets_follows_its_data_to_a_worker():

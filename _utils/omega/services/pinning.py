@@ -183,6 +183,7 @@ class Pinning:
         survey = Survey(
             found={node_id: result["found"] for node_id, result in by_id.items()},
             free={node_id: result["free"] for node_id, result in by_id.items()},
+            managers={ids[name] for name in site_nodes.with_role(self.site, "manager") if name in ids},
         )
         return view, survey, {node_id: name for name, node_id in ids.items()}
 

@@ -8,7 +8,7 @@ node that has the data itself; and with new data, on the node that has the least
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -53,10 +53,12 @@ class Survey:
 
     :param found: {NodeID: {label: "data" or "empty"}}
     :param free: {NodeID: free bytes}
+    :param managers: the NodeIDs of the site file's managers; one that has just joined is still a worker in the swarm
     """
 
     found: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     free: Mapping[str, int] = field(default_factory=dict)
+    managers: Collection[str] = ()
 
     def nodes_with(self, data: Data) -> set[str]:
         """Return the NodeIDs of the nodes on which the data exists and is not empty."""
@@ -338,7 +340,7 @@ def _candidate_nodes(data: Data, group: ServiceGroup, view: SwarmView, survey: S
     used = {node_id for service in services for node_id in last_nodes(service, data) if node_id in view.nodes}
     likely = {node_id for node_id in used if node_id in reported or node_id not in survey.found}
     empty = sorted(node_id for node_id in used if not survey.lacks(node_id, data))
-    if not likely and len(reported) == 1:
+    if not likely and len(reported) == 1 and min(reported) not in survey.managers:
         _check_report(data, group, min(reported), view)
     return likely or reported or set(empty[:1])
 
