@@ -11,6 +11,7 @@ import yaml
 from lab_cluster import Cluster
 from salt.utils.dictupdate import update
 
+from rpiomega.health.verify import checks
 from rpiomega_lab import demo, engine, remote, vendor
 
 pytestmark = pytest.mark.long
@@ -23,8 +24,8 @@ NOT_HERE = {
 }
 # Backups need a bucket, which a lab gets by `--b2`.
 NO_BUCKET = {"restic_is_new_enough", "backup_timers_follow_the_configured_schedule", "the_newest_backup_is_not_overdue"}
-# test_alerts_lab.py has the receivers.
-NO_RECEIVER = {"alertmanager_runs_with_every_receiver", "prometheus_evaluates_the_alert_rules"}
+# States whose checks hold in the journey and in the labs of alerts, ingress and cloud nodes.
+OTHER_LABS = {"alerts", "ingress", "keepalived", "monitoring", "names", "wireguard"}
 TAKEN_AWAY = "updates_are_off_after_being_disabled"
 DISK = "/mnt/disk"
 LAST_UPDATES = "/var/lib/systemd/timers/stamp-apt-daily-upgrade.timer"
@@ -109,7 +110,8 @@ def test_with_every_option_on_all_checks_hold(node):
     found = node.verified()
     assert {check: result for check, result in found.items() if result not in ("ok", "skipped")} == {}
     skipped = {check for check, result in found.items() if result == "skipped"}
-    assert skipped == NOT_HERE | NO_BUCKET | NO_RECEIVER | {TAKEN_AWAY}
+    elsewhere = {check.check for check in checks.listed() if check.state in OTHER_LABS}
+    assert skipped - elsewhere == NOT_HERE | NO_BUCKET | {TAKEN_AWAY}
 
 
 def test_updates_begin_at_their_time_and_not_beside_the_apply_that_brings_it(node):
