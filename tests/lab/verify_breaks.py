@@ -190,9 +190,21 @@ BREAKS = {
             "traefik_responds_and_redirects_to_https",
             "traefik_can_only_read_the_docker_api",
             "the_certificate_of_the_domain_is_valid_for_two_more_weeks",
+            "keepalived_runs_and_starts_at_boot",
+            "the_ingress_address_responds",
+            "each_local_name_resolves_to_the_ingress_address",
+            "each_local_name_has_a_valid_certificate",
         ],
+        "docker service create --detach --no-resolve-image --name red --replicas 0"
+        " --label 'traefik.http.routers.red.rule=Host(`red.local`)' red",
+        "docker service rm red",
+        at=FIRST,
         seen=FIRST,
         site={"ingress": {"address": "192.0.2.20", "domain": "example.org"}},
+    ),
+    "a tunnel that was not applied": Break(
+        ["the_tunnel_has_exactly_its_peers_and_starts_at_boot", "packets_to_peers_have_the_address_of_the_node"],
+        site={"nodes": {"vps": {"host": "vps.example.org", "remote": True}}},
     ),
     "no time for reboots": Break(
         ["reboots_happen_only_in_the_nodes_time_slot"], site={"upgrades": {"security": True, "reboot": True}}
