@@ -196,7 +196,10 @@ def test_data_is_moved_by_hand_and_the_engine_does_not_start_without_it(whole):
     whole.run("sudo cp -aT /var/lib/docker /mnt/ssd/docker && sudo find /var/lib/docker -mindepth 1 -delete")
     done = whole.apply()["docker.config"]
     assert done["result"] is True, done["comment"]
-    assert whole.engine() == whole.before
+    # Bookworm's stand-in is Docker 20.10, which does not start a container whose volume has moved (how-to/boards.md).
+    assert whole.engine() == {**whole.before, **({"running": ""} if whole.lab.release == "bookworm" else {})}
+    whole.run("sudo docker rm --force rpiomega-consul")
+    assert [entry["comment"] for entry in whole.apply("consul").values() if entry["result"] is not True] == []
     assert whole.run("sudo docker info --format '{{.DockerRootDir}}'") == "/mnt/ssd/docker"
     assert whole.run("sudo ls /mnt/ssd/docker/containerd-images")
     whole.run("sudo systemctl stop docker.socket docker containerd && sudo umount /mnt/ssd")
