@@ -90,9 +90,10 @@ def next_event(events, kind):
 
 def test_arguments_and_result_arrive_unchanged_and_are_in_no_event(machine, connect):
     node, events = connect()
-    value = ["no", "1.10", "a: {b} # c\n\udcff", None, "https://user:hush@host/"]
+    value = ["no", "1.10", "a: {b} # c\n\udcff", None, "https://user:hush@host/", {"second": 1, "first": 2}]
     result = node.call("sample.echo", {"timeout": 5}, value=value, local=True)
     assert result == {"value": value, "timeout": 5, "mode": 0o600}
+    assert list(result["value"][-1]) == ["second", "first"]
     assert "hush" not in json.dumps(list(events.queue))
     assert next_event(events, "progress")["percent"] == 50
     assert next_event(events, "waiting")["text"] == "for an echo"

@@ -144,7 +144,8 @@ class Call(Step[None]):
         return None
 
     def _request_text(self) -> str:
-        return json.dumps(asdict(self.request), sort_keys=True)
+        # Not sorted: a dry run passes the site file, in which the order of the nodes counts.
+        return json.dumps(asdict(self.request))
 
     def _start(self, folder: Path) -> None:
         request = self.request
