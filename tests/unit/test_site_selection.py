@@ -49,7 +49,9 @@ def test_a_site_in_the_home_folder_does_not_hide_the_current_site(run, tmp_path)
 def test_a_site_file_in_a_project_is_used_only_once_it_is_added(run, tmp_path):
     for folder in ("project", "project/pillar"):
         shutil.copytree(tmp_path / "one", tmp_path / folder)
-    assert cluster(run("project", "check")) == "two"
+    ignored = run("project", "check")
+    assert (cluster(ignored), "two" in ignored.stderr) == ("two", True)
+    assert run("two", "check").stderr == ""
     assert run("project", "site rm two").exit_code == 0
     assert run("project", "check").exit_code == 2
     assert run("project", "site add").exit_code == 2  # its cluster's name is taken
@@ -81,7 +83,8 @@ def test_git_ignores_the_secrets_in_a_site_and_the_owners_patterns_stay(run, tmp
     (folder / "restored").mkdir(parents=True)
     (folder / ".gitignore").write_text("mine")
     assert run("three", "init --host 192.168.1.5").exit_code == 0
-    for name in ("mine", "rpiomega-kit-home.txt", "rpiomega-kit-home.txt.svg", "master.tar.age", "restored/wifi"):
+    kit = ("rpiomega-kit-home.txt", "rpiomega-kit-home.txt.svg")
+    for name in ("mine", *kit, "master.tar.age", "restored/wifi", "id_ed25519", "network-config"):
         (folder / name).touch()
     listed = subprocess.check_output("git init -q && git ls-files --others --exclude-standard", shell=True, cwd=folder)
     assert listed.split() == [b".gitignore", b"site.sls"]

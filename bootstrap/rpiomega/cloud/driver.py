@@ -117,5 +117,5 @@ def load(provider: str, cluster: str, sleep: Callable[[float], object]) -> Drive
         return importlib.import_module(f"rpiomega.cloud.{provider}").connect(cluster, sleep)
     except ModuleNotFoundError as error:
         cause = f"the provider {provider} needs the package `{error.name}`"
-        hint = f"install rpiomega again with its extra, for example: uv tool install --reinstall '.[{provider}]'"
+        hint = f"install rpiomega again with its extra; in its checkout: uv tool install --reinstall '.[{provider}]'"
         raise CloudError("no_sdk", cause, hint) from None

@@ -39,7 +39,7 @@ def load(path: Path, files: bool = True) -> Site:
     try:
         text = path.read_bytes().decode("utf-8")
     except FileNotFoundError:
-        hint = "create it with `rpiomega init`, or select another site (`rpiomega site ls`)"
+        hint = "create it with `rpiomega init`, run `rpiomega site add` in a moved folder, or see `rpiomega site ls`"
         raise SiteError(path, [Problem((), "no_site_file", "no such site file", hint)]) from None
     except OSError as error:
         hint = "check its permissions, or select another site with --site"

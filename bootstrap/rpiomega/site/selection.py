@@ -18,8 +18,8 @@ from rpiomega.errors import BadInput
 FILE_NAME = "site.sls"
 CHECKOUT_SITE = paths.FORMULA / "pillar" / FILE_NAME  # where masterless Salt reads it; a wheel has none
 NAME = re.compile(r"[\w-]*")  # any other value of --site is a path
-# The secrets that commands or the documentation put into the current folder.
-SECRET_FILES = ("rpiomega-kit-*", "kit.txt", "*.age", ".env", "/restored/")
+# The secrets that commands or the documentation put into the current folder, and SSH keys.
+SECRET_FILES = ("rpiomega-kit-*", "kit.txt", "*.age", ".env", "/restored/", "network-config", "id_*", "!id_*.pub")
 
 
 @dataclass
@@ -82,7 +82,7 @@ def file_at(path: Path) -> Path:
 
 
 def default() -> tuple[Path | None, str]:
-    """Return the site file for a command without --site, or None; and a note if another site is the current one.
+    """Return the site file for a command without --site, or None; and a note if the choice may surprise.
 
     The site in whose folder the command runs comes first, then the current site. The file pillar/site.sls in the
     checkout of the running code counts as a site whose folder is the checkout, and is the last resort.
@@ -96,6 +96,8 @@ def default() -> tuple[Path | None, str]:
     file = next((by_folder[folder] for folder in folders if folder in by_folder), current or fallback)
     if current and file != current:
         return file, f"note: using this folder's site, {file}, instead of the current site {registered.current}"
+    if file and (here / FILE_NAME).is_file() and here != file.parent:
+        return file, f"note: using {file}; ./{FILE_NAME} is not registered (`rpiomega site add`)"
     return file, ""
 
 
