@@ -23,6 +23,7 @@ from rpiomega.remote.session import Session
 
 def render(session: Session) -> tuple[str, str]:
     """Return the kit's page, and its QR code as SVG."""
+    session.require_backups()
     fields, formula = kits.read_from_master(session.master().remote, session.site.master.name), session.site.formula
     install = kits.install_instructions(formula.remote, formula.branch)
     return kits.render_page(fields, time.time(), install), kits.render_qr_code(fields)
