@@ -5,6 +5,7 @@ import datetime
 import json
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -15,6 +16,7 @@ from omega.swarm.member import join
 from omega.swarm.member import plan as member_plan
 from omega.swarm.member.facts import MemberFacts, MemberSpec
 from omega.swarm.nodes import labels, plan
+from omega.swarm.nodes import run as nodes_run
 from omega.swarm.record import NODES, Membership, StoreSnapshot, SwarmRecord, snapshot_of
 from rpiomega.node.steps import cluster
 
@@ -74,6 +76,26 @@ def test_the_drain_overrides_the_site_file_and_ends_with_the_false_hostname():
     drained = reconciled(DB, THIEF, site=site)["id-evil"]
     assert drained.availability == "drain"
     assert reconciled(DB, replace(drained, hostname="evil"))["id-evil"] == EVIL
+
+
+@pytest.mark.parametrize(("seconds", "drained"), [(10, False), (100, True)])
+def test_a_false_hostname_that_follows_an_election_drains_nothing(monkeypatch, seconds, drained):
+    now = SimpleNamespace(value=0)
+
+    def sleep(duration):
+        now.value += duration
+
+    def facts():
+        nodes = (DB, THIEF if now.value < seconds and not engine.update_node.called else EVIL)
+        published = {name: membership(name) for name in ("db", "evil")}
+        return plan.NodeListFacts(SITE, "C1", nodes, published=published, alive=ADDRESSES)
+
+    monkeypatch.setattr(nodes_run, "time", SimpleNamespace(monotonic=lambda: now.value, sleep=sleep))
+    engine = mock.Mock(**{"update_node.return_value": ({}, {})})
+    run = nodes_run.Reconciler(engine, mock.Mock(), SITE, gather=0)
+    run.gather_facts = facts
+    assert run.run()[0] is True
+    assert engine.update_node.called == drained
 
 
 def test_a_hostname_that_no_node_has_drains_nothing():

@@ -119,6 +119,13 @@ def needs_alive_nodes(facts: NodeListFacts) -> bool:
     return not all_known or _membership_changed(facts)
 
 
+def has_suspect(facts: NodeListFacts) -> bool:
+    """Return whether the plan would drain a known node because of its hostname."""
+    return any(
+        _owner(facts, node) and node.availability != spec.DRAIN and _is_impostor(facts, node) for node in facts.nodes
+    )
+
+
 def _membership_changed(facts: NodeListFacts) -> bool:
     return Rotation.of(facts.cluster_id, facts.nodes) != facts.rotation
 

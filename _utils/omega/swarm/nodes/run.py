@@ -26,6 +26,9 @@ from omega.swarm.record import NODES, UNLISTED, Store
 from omega.swarm.waits import POLL_INTERVAL
 
 CONVERGE_TIMEOUT = 60.0  # seconds after which a run fails if another manager keeps reverting its changes
+# After an election, an entry may have another node's hostname for some seconds (seen on 26.1.5). A drain for that would
+# stop an innocent node's tasks until the next apply.
+HOSTNAME_GRACE = 30.0
 
 
 class Reconciler(ManagerRun):
@@ -85,6 +88,9 @@ class Reconciler(ManagerRun):
 
     def _attempt(self, test: bool) -> tuple[bool | None, str] | None:
         facts = self.gather_facts()
+        if not test and plan.has_suspect(facts) and time.monotonic() - self._started < HOSTNAME_GRACE:
+            time.sleep(POLL_INTERVAL)
+            return None
         services = self._confine_services(facts, test)
         facts = replace(facts, services_confined=not services.blocked)
         planned = plan.plan(facts)
