@@ -158,4 +158,4 @@ def _print_summary(session: Session, site: Site) -> None:
         click.echo("Reserve these addresses in your router's DHCP settings: they must not change.")
     if not session.site_option:
         click.echo(f"{site.cluster} is now the current site: commands use it in any folder.")
-    click.echo(f"Next: review {site_file}, then run `rpiomega up --reboot{session.site_option}`")
+    click.echo(f"Next: review {site_file}, then run `rpiomega up{session.site_option} --reboot`")
