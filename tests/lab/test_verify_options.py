@@ -111,7 +111,7 @@ def test_with_every_option_on_all_checks_hold(node):
     assert {check: result for check, result in found.items() if result not in ("ok", "skipped")} == {}
     skipped = {check for check, result in found.items() if result == "skipped"}
     elsewhere = {check.check for check in checks.listed() if check.state in OTHER_LABS}
-    assert skipped - elsewhere == NOT_HERE | NO_BUCKET | {TAKEN_AWAY}
+    assert skipped == NOT_HERE | NO_BUCKET | (elsewhere - {"the_exporter_runs_only_if_configured"}) | {TAKEN_AWAY}
 
 
 def test_updates_begin_at_their_time_and_not_beside_the_apply_that_brings_it(node):
