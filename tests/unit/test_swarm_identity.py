@@ -78,7 +78,7 @@ def test_the_drain_overrides_the_site_file_and_ends_with_the_false_hostname():
     assert reconciled(DB, replace(drained, hostname="evil"))["id-evil"] == EVIL
 
 
-@pytest.mark.parametrize(("seconds", "drained"), [(10, False), (100, True)])
+@pytest.mark.parametrize(("seconds", "drained"), [(110, False), (200, True)])
 def test_a_false_hostname_that_follows_an_election_drains_nothing(monkeypatch, seconds, drained):
     now = SimpleNamespace(value=0)
 
@@ -94,6 +94,7 @@ def test_a_false_hostname_that_follows_an_election_drains_nothing(monkeypatch, s
     engine = mock.Mock(**{"update_node.return_value": ({}, {})})
     run = nodes_run.Reconciler(engine, mock.Mock(), SITE, gather=0)
     run.gather_facts = facts
+    now.value = 100  # the run has waited for the election
     assert run.run()[0] is True
     assert engine.update_node.called == drained
 

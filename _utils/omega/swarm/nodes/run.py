@@ -52,6 +52,7 @@ class Reconciler(ManagerRun):
         self.gather, self.confirm_data = gather, confirm_data
         self._started = time.monotonic()
         self._reconciled = False
+        self._suspected = False
         self._tried: set[str] = set()  # nodes whose maintenance this run has tried to end
 
     def gather_facts(self) -> plan.NodeListFacts:
@@ -88,7 +89,7 @@ class Reconciler(ManagerRun):
 
     def _attempt(self, test: bool) -> tuple[bool | None, str] | None:
         facts = self.gather_facts()
-        if not test and plan.has_suspect(facts) and time.monotonic() - self._started < HOSTNAME_GRACE:
+        if not test and plan.has_suspect(facts) and self._in_grace():
             time.sleep(POLL_INTERVAL)
             return None
         services = self._confine_services(facts, test)
@@ -120,6 +121,12 @@ class Reconciler(ManagerRun):
             planned.warn(line)
         self.warnings = planned.warnings
         return True, self._comment(facts, planned, "reconciled" if self._reconciled else "")
+
+    def _in_grace(self) -> bool:
+        """Return whether the first false hostname is recent. The run's timeouts start again with it, once."""
+        if not self._suspected:
+            self._suspected, self._started = True, time.monotonic()
+        return time.monotonic() - self._started < HOSTNAME_GRACE
 
     def _confine_services(self, facts: plan.NodeListFacts, test: bool) -> confinement.ConfinementPlan:
         """Keep the services that do not ask for remote nodes at home; with `test` only record the changes."""
