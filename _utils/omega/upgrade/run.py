@@ -483,6 +483,8 @@ class RollingUpgrade:
         raise UpgradeError("no_manager", "; ".join(causes) or "the site has no manager", "see `rpiomega status`")
 
     def _consul_servers(self) -> list[consul_servers.Server]:
+        # An agent that has just started lists the servers before it serves ACLs, whose state would predict changes.
+        self.client.wait_ready(0, acl=True)
         return consul_servers.read(self.client)
 
     def _health_problem(self, name: str, timeout: float) -> str:
