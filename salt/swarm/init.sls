@@ -68,7 +68,7 @@ swarm.cluster:
       - swarm: swarm.member
 {%- endif %}
 {#- Ends each maintenance at its scheduled time, and drains a node with a stolen hostname, between applies. #}
-{%- if 'manager' in roles and not opts.get('rpiomega_masterless') %}
+{%- if 'manager' in roles and opts.file_client != 'local' %}
 
 swarm.maintenance:
   schedule.present:

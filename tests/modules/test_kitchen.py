@@ -71,6 +71,7 @@ def test_a_suite_renders_its_states_and_no_others(name, tmp_path):
     assert found == [state for state in wanted if state in found]
     assert {"packages", "docker", "b2"} <= set(found)
     assert ("swarm" in found) is ("swarm" in wanted)
+    assert "schedule" not in {chunk["state"] for chunk in low}, "the container runs no minion"
 
 
 @pytest.mark.parametrize("suite", SUITES.values(), ids=SUITES)
