@@ -21,6 +21,7 @@ SALT_CALL = pathlib.Path(sys.executable).parent / "salt-call"
 KITCHEN = yaml.safe_load((ROOT / ".kitchen.yml").read_text())
 SUITES = {suite["name"]: suite for suite in KITCHEN["suites"]}
 CONTAINER = "/tmp/kitchen"
+SITE_OPTIONS = ("alerts", "ingress", "keepalived", "monitoring", "names", "wireguard")  # off in the suites' sites
 
 
 def lay_out(suite, root):
@@ -109,5 +110,5 @@ def test_a_suites_verifier_finds_its_checks(suite, tmp_path):
     done = subprocess.run(command, shell=True, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     files = {line.split("::")[0].rpartition("/")[2] for line in done.stdout.splitlines() if "::" in line}
     states = suite["provisioner"]["state_top"]["base"]["*"]
-    assert files == {f"test_{name}.py" for name in states}, done.stdout + done.stderr
+    assert files == {f"test_{name}.py" for name in (*states, *SITE_OPTIONS)}, done.stdout + done.stderr
     assert ("every_node" in done.stdout) is (suite["name"] == "single")

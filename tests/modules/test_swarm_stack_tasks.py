@@ -54,7 +54,7 @@ BAD = {  # name: (service, what its clause is)
     ),
     "gcrash": (
         shell("exit 3", "global"),
-        r"0 of 2 tasks run, last error on pi\d: .*exit \(3\) \(see `docker service log",
+        r"0 of 2 tasks run, last error on pi\d: .*exit \(3\) \(see `rpiomega logs web_gcrash",
     ),
     "late": (shell("sleep 3; exit 4"), r"0 of 1 tasks run, last error on pi\d: .*exit \(4\)"),
     "glate": (shell("sleep 3; exit 4", "global"), r"0 of 2 tasks run, last error on pi\d: .*exit \(4\)"),
