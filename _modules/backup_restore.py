@@ -88,7 +88,7 @@ def volume(name, at=None, dry_run=False, force=False):
 
 
 @execution.errors_of_node
-def node(at=None, dry_run=False, force=False, only=()):
+def node(at=None, dry_run=False, force=False, only=(), app=""):
     """Restore this node's backup on its replacement board: `backup.paths` outside /etc, then all volumes.
 
     Current data that differs is kept as NAME.before-restore-DATE. A failed item does not stop the others. Login
@@ -100,6 +100,7 @@ def node(at=None, dry_run=False, force=False, only=()):
     :param dry_run: report the actions without performing them
     :param force: also restore volumes in use: containers are paused for the swap and then restarted
     :param only: list of names from `left` of an earlier restore; by default, everything is restored
+    :param app: for `rpiomega restore app`: use the latest backup that has this app's folder; `only` lists its data
     :return: dict: what, run (ID), snapshot, time, files, bytes, actions (one line per step), kept, seconds and left
         (items not restored: name, why, hint, failed); the exit code is 1 if an item failed
     :raises CommandExecutionError: there is no backup; the repository cannot be read
@@ -113,7 +114,7 @@ def node(at=None, dry_run=False, force=False, only=()):
     options = RestoreOptions(at, bool(dry_run), bool(force))
     with _optional_engine() as (client, problem):
         report = restore_node.NodeRestore(
-            restic.node_repository(), client, settings.load(), options, settings.BackupDirs(), problem, only or ()
+            restic.node_repository(), client, settings.load(), options, settings.BackupDirs(), problem, only or (), app
         ).run()
     if report["stopped"] or any(item["failed"] for item in report["left"]):
         __context__["retcode"] = 1

@@ -23,7 +23,7 @@ def __virtual__():
 
 
 @execution.errors
-def deploy_stack(name, record, test=False):
+def deploy_stack(name, record, test=False, wait=True):
     """
     Deploy a new version of a stack, and roll back unless it becomes healthy.
 
@@ -32,8 +32,9 @@ def deploy_stack(name, record, test=False):
     :param name: the stack's name
     :param record: `omega.core.stack_record.StackRecord` as text
     :param test: only return the changes
+    :param wait: False: do not wait for the services, as for the supervisor of an app that is still starting
     :return: dict: changes (as for the state `swarm.stack`), warnings, and unless `test` services ({service: {nodes,
-        hosts, ports}}). After a failure: error, logs ({service: lines}), and outcome (of the rollback)
+        routes, ports}}). After a failure: error, logs ({service: lines}), and outcome (of the rollback)
     :raises CommandExecutionError: the engine or Consul is unreachable
 
     CLI Example:
@@ -48,7 +49,7 @@ def deploy_stack(name, record, test=False):
         return pinning.Pinning(engine, store, pinning.Peers.of_minion(globals()), site)
 
     transaction = deployed.Transaction(engine, store, name, deployed.parse(name, record).timeout, site, _read_records)
-    return transaction.deploy(record, salt_pillar.stack_records(__pillar__).get(name), placement, test)
+    return transaction.deploy(record, salt_pillar.stack_records(__pillar__).get(name), placement, test, wait)
 
 
 @execution.errors
@@ -62,7 +63,7 @@ def remove_stack(name, timeout=300, test=False):
     :param timeout: seconds to wait for a deployment in progress, and for the tasks to stop
     :param test: only return what would be removed
     :return: dict: removed (such as "service shop_web"), kept ({volume or bind mount: the nodes that have it})
-    :raises CommandExecutionError: there is no such stack, or the site file has it; the engine or Consul is unreachable
+    :raises CommandExecutionError: there is no such stack; the engine or Consul is unreachable
 
     CLI Example:
 

@@ -77,9 +77,12 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         "acme": store.acme_for(site, minion_id),
     }
     node_secrets.update({key: value for key, value in optional.items() if value})
+    records = stack_record.read_all(secrets)
     # The master has the files anyway, and needs the names for a restore.
-    if {"master", "manager"} & set(site_nodes.roles(site, minion_id)) and (records := stack_record.read_all(secrets)):
+    if records and {"master", "manager"} & set(site_nodes.roles(site, minion_id)):
         node_secrets["stacks"] = records
+    if apps := stack_record.apps_on(records, minion_id):
+        node_secrets["apps"] = apps
     if site_nodes.monitoring_node(site) == minion_id:
         node_secrets["alerts"] = store.alert_secrets(site)
     if site_nodes.master(site) == minion_id:

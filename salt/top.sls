@@ -27,9 +27,10 @@ base:
     - b2
     - consul
     {% endif %}
-    {#- Before ingress, which includes swarm: stacks need the registry's CA, and the network of the ingress. #}
+    {#- Before ingress, which includes swarm: deployments need these states, and the network of the ingress. #}
     {% if omega.swarm.enabled %}
     - registry
+    - apps
     {% endif %}
     - ingress
     {% if omega.swarm.enabled %}

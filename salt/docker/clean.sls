@@ -11,9 +11,11 @@ docker.clean.schedule:
     - name: rpiomega-images
 {% endif %}
 
-docker.clean.clock:
+docker.clean.drop_ins:
   file.absent:
-    - name: /etc/systemd/system/docker.service.d/rpiomega-clock.conf
+    - names:
+      - /etc/systemd/system/docker.service.d/rpiomega-clock.conf
+      - /etc/systemd/system/docker.service.d/rpiomega-disks.conf
 
 {% if salt['file.file_exists'](installed_record) %}
 docker.clean.holds:

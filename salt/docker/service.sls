@@ -12,6 +12,15 @@ docker.clock:
     - require:
       - docker_engine: docker.config
 
+{#- Docker would mount the empty directory that an absent disk leaves on the card. Without that directory a container
+    does not start, and Swarm tries again. systemd creates it when the disk appears. #}
+docker.disks:
+  file.managed:
+    - name: /etc/systemd/system/docker.service.d/rpiomega-disks.conf
+    - source: salt://docker/files/disks.conf
+    - require:
+      - file: docker.clock
+
 docker.service:
   service.running:
     - name: docker

@@ -4,7 +4,7 @@
 
 include:
   - docker
-  - packages.dpkg
+  - apps.haproxy
 
 ingress.directories:
   file.directory:
@@ -14,7 +14,8 @@ ingress.directories:
     - mode: '0700'
     - makedirs: True
 
-{#- Traefik retries only requests that it has not sent, such as those to a task whose node has lost power. #}
+{#- Traefik retries only requests that it has not sent, such as those to a task whose node has lost power. The header
+    tells an app's own 404 from that of a missing route. An app that speaks only HTTPS has a self-signed certificate. #}
 ingress.middlewares:
   file.serialize:
     - name: {{ ingress.dynamic_dir }}/middlewares.yml
@@ -24,22 +25,12 @@ ingress.middlewares:
           middlewares:
             rpiomega-retry:
               retry: {attempts: 4, initialInterval: 100ms}
+            rpiomega-routed:
+              headers: {customResponseHeaders: {X-Rpiomega-Routed: "1"}}
+          serversTransports:
+            rpiomega-self-signed: {insecureSkipVerify: true}
     - require:
       - file: ingress.directories
-
-ingress.proxy.package:
-  pkg.installed:
-    - name: haproxy
-    - install_recommends: False
-    - cache_valid_time: 900
-
-{#- The package starts an idle instance. An instance that the owner installed earlier is left alone. #}
-ingress.proxy.default_instance:
-  service.dead:
-    - name: haproxy
-    - enable: False
-    - onchanges:
-      - pkg: ingress.proxy.package
 
 ingress.proxy.config:
   file.managed:
@@ -62,7 +53,7 @@ ingress.proxy:
     - enable: True
     - require:
       - service: docker.service
-      - pkg: ingress.proxy.package
+      - pkg: apps.haproxy
       - file: ingress.directories
     - watch:
       - file: ingress.proxy.config

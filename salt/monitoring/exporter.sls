@@ -8,16 +8,12 @@
 
 include:
   - packages.dpkg
+  - rpiomega.library
 
 monitoring.collector.program:
   file.managed:
-    - names:
-      - {{ monitoring.collector_dir }}/collector.py:
-        - source: salt://monitoring/files/collector.py
-      {%- for module in ['constraints', 'dockerd', 'local_api', 'quorum', 'rfc3339', 'timer'] %}
-      - {{ monitoring.collector_dir }}/omega/core/{{ module }}.py:
-        - source: salt://_utils/omega/core/{{ module }}.py
-      {%- endfor %}
+    - name: {{ monitoring.collector_dir }}/collector.py
+    - source: salt://monitoring/files/collector.py
     - makedirs: True
     - dir_mode: '0755'
     - mode: '0644'
@@ -46,6 +42,7 @@ monitoring.collector:
   service.running:
     - name: rpiomega-consul-health
     - watch:
+      - file: rpiomega.library
       - file: monitoring.collector.program
       - file: monitoring.collector.settings
 

@@ -51,6 +51,13 @@ docker:
       vendor: [docker.io, docker-cli, containerd, runc, podman-docker]
       distribution: [docker-ce, docker-ce-cli, docker-ce-rootless-extras, containerd.io]
 
+# omega.core.layout and rpiomega.apps.supervisor have the same values.
+apps:
+  data: /srv/rpiomega-data
+  versions: /var/lib/rpiomega/apps
+  supervisor_image: localhost:1/rpiomega/supervisor:1   # no registry can have this name
+  compose: {vendor: docker-compose-plugin, Debian: docker-compose, Ubuntu: docker-compose-v2}
+
 b2:
   venv: /opt/rpiomega/b2
 

@@ -146,6 +146,7 @@ node:
   roles:
     - worker
   packages: []
+  app_data: ''
   docker:
     source: site
     data_root: ''

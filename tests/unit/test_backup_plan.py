@@ -569,9 +569,9 @@ def test_groups_of_anonymous_volumes_expire(days, more, forgotten):
 
 def test_fstab_is_read_as_mount_reads_it(tmp_path):
     (tmp_path / "fstab").write_text("LABEL=usb /mnt/usb/ ext4 defaults,nofail 0 2\nnas:/a /mnt/nas nfs noauto 0 0\n")
-    assert node_facts._read_fstab(str(tmp_path / "fstab")) == {"/mnt/usb": ("ext4", ["defaults", "nofail"])}
+    assert node_facts.read_fstab(str(tmp_path / "fstab")) == {"/mnt/usb": ("ext4", ["defaults", "nofail"])}
     (tmp_path / "fstab").write_text("LABEL=usb /mnt/usb ext4 noauto,x-systemd.automount 0 2\n")
-    assert list(node_facts._read_fstab(str(tmp_path / "fstab"))) == ["/mnt/usb"], "mounted when somebody looks"
+    assert list(node_facts.read_fstab(str(tmp_path / "fstab"))) == ["/mnt/usb"], "mounted when somebody looks"
 
 
 @pytest.mark.parametrize("end", ["", "/"])

@@ -16,9 +16,11 @@ EXCEPTIONS = {
 RAW_SHELL = {
     # They stream a build, logs or a terminal.
     "actions/build.py",
+    "actions/deploy/app.py",
     "actions/services.py",
     "commands/services.py",
     # They read secrets, which must not become the result of a job.
+    "actions/deploy/records.py",
     "backup/archive/live.py",
     "backup/kit.py",
     # Their command ends the connection.

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.core import dockerd, service_data
+from omega.core.mounts import fstab as read_fstab
 from omega.core.mounts import known as mounted
-from omega.core.mounts import plain
 from omega.docker import engine
 
 if TYPE_CHECKING:
@@ -103,7 +103,6 @@ _VIRTUAL_FILE_SYSTEMS = (
     "fuse.portal",
     "fuse.lxcfs",
 )
-AUTOMOUNT = "x-systemd.automount"
 # Images of DNS servers. With host networking, the published ports do not reveal a DNS server.
 _DNS_IMAGES = re.compile(
     r"(?:^|/)(?:pihole|pi-hole|adguardhome|unbound|dnsmasq|bind9|coredns|technitium\S*|blocky)(?:[:@]|$)"
@@ -124,7 +123,7 @@ def gather(
     volumes: tuple[Volume, ...] = ()
     containers: tuple[Container, ...] = ()
     root, manager = "", False
-    fstab = _read_fstab()
+    fstab = read_fstab()
     mounts = _resolve_automounts(mounted(), fstab)
     if client is not None:
         with engine.api_errors("cannot list Docker's volumes and containers"):
@@ -265,21 +264,6 @@ def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) 
         serves_dns=any(port.get("PrivatePort") == 53 for port in item.get("Ports") or [])
         or bool(_DNS_IMAGES.search(item.get("Image") or "")),
     )
-
-
-def _read_fstab(path: str = "/etc/fstab") -> dict[str, tuple[str, list[str]]]:
-    """Return {mount point: (type, options)} for the fstab(5) entries that are mounted at boot or on first access."""
-    try:
-        with open(path, encoding="utf-8", errors="surrogateescape") as file:
-            rows = [line.split() for line in file if line.strip() and not line.lstrip().startswith("#")]
-    except FileNotFoundError:
-        return {}
-    entries = {os.path.normpath(plain(row[1])): (row[2], row[3].split(",")) for row in rows if len(row) >= 4}
-    return {
-        point: row
-        for point, row in entries.items()
-        if point[0] == "/" and {"noauto", AUTOMOUNT} & set(row[1]) != {"noauto"}
-    }
 
 
 def _resolve_automounts(mounts: dict[str, str], fstab: Mapping[str, tuple[str, list[str]]]) -> dict[str, str]:

@@ -33,7 +33,8 @@ from omega.backup.groups import (
 )
 from omega.backup.modes import LABEL, managed_by_rpiomega, mode_of, opt_out_reason
 from omega.backup.restic import escape_pattern
-from omega.core import dockerd
+from omega.core import dockerd, layout
+from omega.core.app_version import APP_LABEL, SUPERVISOR_LABEL
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, bound_folder, is_anonymous, within
 
 _Database = tuple[tuple[str, ...], str, str]  # see `_database_key`
@@ -60,7 +61,7 @@ def plan_volumes(draft: PlanDraft) -> None:
             requested = os.path.dirname(volume.name) == "/home" or any(
                 within(other, volume.name) for other in settings.paths
             )
-            if is_bind(volume.name) and not requested:
+            if (is_bind(volume.name) and not requested) or APP_LABEL in volume.labels:
                 draft.opted_out.append(path)
         elif skipped := _skip_non_local(volume, containers, facts):
             draft.skipped.append(skipped)
@@ -217,6 +218,10 @@ def _excludes(group: BackupGroup, separate: Mapping[str, list[str]], draft: Plan
         # Use only patterns that name this directory: `*.log` is meant for home directories and would break a database.
         patterns += paths_below(path, draft.settings.exclude)
         patterns += [f"{escape_pattern(path)}/{name}*" for name in (STAGING, KEPT) if path in facts.mounts]
+    for volume in filter(_is_app_folder, group.volumes):
+        patterns += [
+            f"{escape_pattern(volume_path(volume))}/{name}" for name in (f"**/*{KEPT}*", ".incoming*", ".prev*")
+        ]
     return tuple(dict.fromkeys(patterns))
 
 
@@ -273,9 +278,19 @@ def _belongs_to(container: Container, database: _Database) -> bool:
     return not container.labels.get(f"{LABEL}.dump") or _database_key(container) == database
 
 
+def _is_app_folder(volume: Volume) -> bool:
+    return os.path.dirname(volume.name) == layout.APP_DATA
+
+
 def _add_group(members: list[Volume], mode: str, users: _Users, warnings: tuple[str, ...], draft: PlanDraft) -> None:
+    # A supervisor mounts the folder of its app only to be pinned, and a pause would interrupt the app's routes.
+    writers = [item for volume in members for item in users[volume.name] if SUPERVISOR_LABEL not in item.labels]
+    containers = tuple({item.id: item for item in writers}.values())
+    # An app's folder is restored as a whole, and Compose then creates the volumes in it.
+    folders = [volume_path(volume) for volume in members if _is_app_folder(volume)]
+    members = [volume for volume in members if not any(paths_below(path, [volume_path(volume)]) for path in folders)]
+    members.sort(key=lambda volume: not _is_app_folder(volume))
     name = _group_name(members[0])
-    containers = tuple({item.id: item for volume in members for item in users[volume.name]}.values())
     if mode != "dump":
         all_paths = dict.fromkeys(map(volume_path, members))
         paths = tuple(path for path in all_paths if not any(paths_below(other, [path]) for other in all_paths))

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.backup.facts import Container, mount_name
 from omega.core import files
+from omega.core.app_version import SUPERVISOR_LABEL
 from omega.core.polling import TimedOut, until
 from omega.docker.engine import EngineError, api_errors
 
@@ -218,7 +219,8 @@ def _detect_writer(client: DockerClient, containers: Sequence[Container], volume
     with api_errors("cannot list containers", _HINT):
         for info in client.api.containers():
             mounts = [mount for mount in info.get("Mounts") or [] if mount.get("RW", True)]
-            if info["State"] == "running" and {*map(mount_name, mounts)} & {*volumes}:
+            is_supervisor = SUPERVISOR_LABEL in (info.get("Labels") or {})  # it mounts its app's folder to be pinned
+            if info["State"] == "running" and not is_supervisor and {*map(mount_name, mounts)} & {*volumes}:
                 name = (info.get("Names") or [info["Id"][:12]])[0].lstrip("/")
                 return f"container {name} had write access to the same volume during the backup"
     return ""

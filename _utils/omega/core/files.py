@@ -143,14 +143,15 @@ def lock(
     :param failure: as for `omega.core.polling.until`
     :raises TimedOut: another process did not release the lock
     """
+    until(lambda: try_lock(file), timeout, f"the lock {file.name}", pause=0.1, failure=failure)
 
-    def locked() -> bool:
-        with contextlib.suppress(BlockingIOError):
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return True
-        return False
 
-    until(locked, timeout, f"the lock {file.name}", pause=0.1, failure=failure)
+def try_lock(file: IO[Any]) -> bool:
+    """Take the lock of an open file unless another process has it; return whether that succeeded."""
+    with contextlib.suppress(BlockingIOError):
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return True
+    return False
 
 
 def locked(path: str) -> bool:

@@ -15,7 +15,9 @@ UPGRADE_JOURNAL = "/var/lib/rpiomega/upgrade/journal.json"
 # On every node.
 AGENT_CACHE = "/run/rpiomega-agent"  # one folder for each version of `rpiomega.node`
 SALT_VENV = "/opt/rpiomega/salt"  # if Salt was installed with pip
-STACK_DATA = "/srv/rpiomega-data"  # STACK/PATH is the relative bind mount ./PATH of a deployed stack
+APP_DATA = "/srv/rpiomega-data"  # these three have a directory for each app
+APP_VERSIONS = "/var/lib/rpiomega/apps"
+APP_RUNTIME = "/run/rpiomega/apps"
 FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall
 
 BACKUP_CONFIG = "/etc/rpiomega/backup"

@@ -51,7 +51,15 @@ class Response:
         return self.text.strip()[:200] or f"HTTP {self.status}"
 
 
-def request(address: str, method: str, path: str, timeout: float, body: Any = None, token: str = "") -> Response:
+def request(
+    address: str,
+    method: str,
+    path: str,
+    timeout: float,
+    body: Any = None,
+    token: str = "",
+    headers: dict[str, str] | None = None,
+) -> Response:
     """
     Send a request, and return the response, whatever its status.
 
@@ -65,7 +73,7 @@ def request(address: str, method: str, path: str, timeout: float, body: Any = No
         connection = http.client.HTTPConnection(urlsplit(address).netloc, timeout=timeout)
     else:
         connection = UnixConnection(address.removeprefix("unix://"), timeout)
-    headers = {} if body is None else {"Content-Type": "application/json"}
+    headers = {**({} if body is None else {"Content-Type": "application/json"}), **(headers or {})}
     if token:
         headers["X-Consul-Token"] = token
     with contextlib.closing(connection):

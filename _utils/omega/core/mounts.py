@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import re
 
+AUTOMOUNT = "x-systemd.automount"
 
-def known() -> dict[str, str]:
-    """Return /proc/self/mountinfo as {mount point: type} (proc_pid_mountinfo(5): fields 5 and, after the dash, 1)."""
+
+def known(pid: str = "self") -> dict[str, str]:
+    """Return a process's mounts as {mount point: type} (proc_pid_mountinfo(5): fields 5 and, after the dash, 1)."""
     mounts = {}
-    with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
+    with open(f"/proc/{pid}/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
         for line in file:
             before, _, after = line.partition(" - ")
             mounts[plain(before.split()[4])] = after.split()[0]
@@ -18,6 +21,26 @@ def known() -> dict[str, str]:
 def below(path: str) -> list[str]:
     """Return the sorted mount points below a directory, excluding the directory itself."""
     return sorted(point for point in known() if point.startswith(f"{path.rstrip('/')}/"))
+
+
+def fstab(path: str = "/etc/fstab") -> dict[str, tuple[str, list[str]]]:
+    """Return {mount point: (type, options)} for the fstab(5) entries that are mounted at boot or on first access."""
+    try:
+        with open(path, encoding="utf-8", errors="surrogateescape") as file:
+            rows = [line.split() for line in file if line.strip() and not line.lstrip().startswith("#")]
+    except FileNotFoundError:
+        return {}
+    entries = {os.path.normpath(plain(row[1])): (row[2], row[3].split(",")) for row in rows if len(row) >= 4}
+    return {
+        point: row
+        for point, row in entries.items()
+        if point[0] == "/" and {"noauto", AUTOMOUNT} & set(row[1]) != {"noauto"}
+    }
+
+
+def expected() -> list[str]:
+    """Return the mount points that `fstab` has besides the root file system."""
+    return [point for point, (kind, _) in fstab().items() if kind != "swap" and point != "/"]
 
 
 def plain(text: str) -> str:

@@ -8,6 +8,10 @@ from __future__ import annotations
 import re
 from typing import Any
 
+EXTENSION = "x-ingress"  # of a service: a route, or a list of routes
+HINT = f"write `{EXTENSION}: {{name: shop, port: 8000}}`"
+# From salt/ingress: Traefik's network, a servers transport, and the header of each response that a router has handled.
+NETWORK, SELF_SIGNED, ROUTED_HEADER = "traefik-public", "rpiomega-self-signed@file", "X-Rpiomega-Routed"
 MAX_NAME_LENGTH = 253  # RFC 1035, section 2.3.4, as text
 # Traefik ignores the case of a label's key, except for the router's name.
 _RULE_LABEL = re.compile(r"traefik\.http\.routers\.[^.]+\.rule", re.IGNORECASE)
@@ -16,6 +20,33 @@ _STRING = r'`[^`]*`|"[^"]*"'
 _TOKEN = re.compile(rf"(?P<matcher>\w+)\s*\((?P<arguments>(?:{_STRING}|[\s,])*)\)|[!()]")
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _HOST_NAME = re.compile(rf"(?:{_DNS_LABEL}\.)*(?![0-9]+$){_DNS_LABEL}")
+
+
+def entries(extension: Any) -> list[Any]:
+    """Return the routes in the value of an `x-ingress`, unchecked."""
+    return extension if isinstance(extension, list) else [extension]
+
+
+def problem(entry: Any) -> str:
+    """Return what is wrong with one of `entries`, or ""."""
+    if not isinstance(entry, dict) or set(entry) - {"scheme"} != {"name", "port"}:
+        return "needs the keys name and port, and allows only scheme besides"
+    name, port = entry["name"], str(entry["port"])
+    if not (isinstance(name, str) and re.fullmatch(_DNS_LABEL, name)):
+        return "needs a name of lowercase letters, digits and -, without .local"
+    if not (re.fullmatch("[1-9][0-9]*", port) and int(port) <= 65535):
+        return "needs a port from 1 to 65535"
+    return "" if entry.get("scheme", "http") in ("http", "https") else "needs the scheme http or https"
+
+
+def paths(spec: dict[str, Any]) -> dict[str, str]:
+    """Return {host name: a path that its router accepts} for the `hosts` of a service; "" if any path will do."""
+    found: dict[str, str] = {}
+    for key, rule in (spec.get("Labels") or {}).items():
+        path = re.search(r"(?<!!)Path(?:Prefix)?\(`(/[\w./-]*)", rule, re.ASCII)
+        for host in hosts({"Labels": {key: rule}}):
+            found[host] = min(found.get(host, "~"), path[1] if path else "")
+    return found
 
 
 def hosts(spec: dict[str, Any]) -> list[str]:

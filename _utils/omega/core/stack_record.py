@@ -1,4 +1,8 @@
-"""The record of a stack that `rpiomega deploy` owns: a private file on the master, which only managers receive."""
+"""
+The record of an app or stack that `rpiomega deploy` owns: a private file on the master, which only managers receive.
+
+To a manager, an app is the stack of its supervisor.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +20,8 @@ FOLDER = "stacks"  # in the master's secrets folder
 NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
 VERSIONED = "rpiomega.versioned"  # the label of a config or secret whose name ends with a digest of its content
 DIGEST_LENGTH = 12  # hexadecimal digits
+EXTERNAL = "rpiomega.external"  # the label of a service that lists its external volumes, separated by commas
+HISTORY_LENGTH = 50  # earlier records of an app, for `rpiomega restore app`
 
 
 @dataclass(frozen=True)
@@ -29,6 +35,11 @@ class StackRecord:
     :param compose: the Compose file for `docker stack deploy`, with every ``$`` escaped
     :param files: {file name: content in base64} of its configs and secrets
     :param private_values: the values of variables, to redact in results
+    :param source: the path of the project's first file on the workstation
+    :param images: {image as the project names it: the same with its digest}, without those that were built
+    :param ingress_name: the name that has replaced the project's ports 80 and 443
+    :param app: `omega.core.app_version.AppVersion` as text; "" for a stack
+    :param node: the node of an app
     """
 
     created: float
@@ -37,6 +48,11 @@ class StackRecord:
     compose: dict[str, Any] = field(repr=False)
     files: dict[str, str] = field(repr=False)
     private_values: list[str] = field(repr=False)
+    source: str = ""
+    images: dict[str, str] = field(default_factory=dict)
+    ingress_name: str = ""
+    app: str = field(default="", repr=False)
+    node: str = ""
 
     def to_text(self) -> str:
         """Return the record as JSON. It travels as one string, which Salt neither merges nor converts."""
@@ -74,6 +90,32 @@ def write(secrets: str, name: str, text: str | None) -> None:
         files.sync_folder(folder)
     else:
         files.write(path(secrets, name), text, 0o600, secrets)
+
+
+def history_path(secrets: str, name: str, version: str = "") -> str:
+    """Return the path of an app's earlier record with this version ID; without one, the directory of all."""
+    return os.path.join(secrets, FOLDER, f"{name}.history", version)
+
+
+def add_to_history(secrets: str, name: str, version: str, text: str) -> None:
+    """Keep a copy of an app's record, and delete the oldest copies."""
+    folder = history_path(secrets, name)
+    os.makedirs(folder, 0o700, exist_ok=True)
+    files.inherit_owner(folder, secrets)
+    files.write(history_path(secrets, name, version), text, 0o600, secrets)
+    for entry in sorted(os.scandir(folder), key=os.path.getmtime)[:-HISTORY_LENGTH]:
+        files.remove(entry.path)
+
+
+def apps_on(records: dict[str, str], node: str) -> dict[str, str]:
+    """Return {app: its version as text} for the apps of a node. `records`: the result of `read_all`."""
+    versions = {}
+    for name, text in records.items():
+        with contextlib.suppress(ValueError, TypeError):  # the state `swarm.stack` reports a damaged record
+            record = StackRecord.from_text(text)
+            if record.node == node:
+                versions[name] = record.app
+    return versions
 
 
 def is_versioned(name: str, stack: str) -> bool:

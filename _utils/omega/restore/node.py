@@ -20,7 +20,7 @@ from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import is_bind, probe_path, volume_path
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs, BackupSettings
-from omega.core import consul_agent
+from omega.core import app_version, consul_agent
 from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.docker.engine import api_errors
@@ -101,6 +101,7 @@ class NodeRestore:
     :param client: None if Docker is not available
     :param problem: why Docker is not available
     :param only: restore only these items, as named in the report of an earlier restore; empty for all
+    :param app: restore the data of this app, which `only` lists, from the latest run that has the app's folder
     """
 
     def __init__(
@@ -112,10 +113,11 @@ class NodeRestore:
         dirs: BackupDirs,
         problem: str = "",
         only: Iterable[str] = (),
+        app: str = "",
     ):
         self.repository, self.client, self.node, self.options = repository, client, settings.node, options
         self.settings, self._destinations = settings, Destinations(named_paths(settings))
-        self.dirs, self.problem, self.only = dirs, problem, set(only)
+        self.dirs, self.problem, self.only, self.app = dirs, problem, set(only), app
         self.report: dict[str, Any] = {}
         self._matched: set[str] = set()  # the names in `only` that the run contains
         self._read_error: Failure | None = None  # from a part of the run that may contain the unmatched names
@@ -134,6 +136,8 @@ class NodeRestore:
             self._unlock()
         snapshots = history.snapshots(self.repository)
         first = state.read(self.dirs.state_file).get("first")
+        if self.app:
+            snapshots, first = _runs_with_app(snapshots, self.app), None
         try:
             name, groups = select_run(snapshots, catalog.parse_time(self.options.at), first)
         except RestoreError as error:
@@ -143,7 +147,7 @@ class NodeRestore:
         any_snapshot = groups.get("files") or next(iter(groups.values()))
         self.repository = history.source(any_snapshot)
         self.report = {
-            "what": f"node {self.node}",
+            "what": f"app {self.app}" if self.app else f"node {self.node}",
             "run": name,
             "snapshot": any_snapshot["id"],
             "time": _run_end(groups),
@@ -163,7 +167,7 @@ class NodeRestore:
         if self._read_error:
             for name in sorted(self.only - self._matched):
                 self._not_restored(name, self._read_error.message, f"rpiomega backup list {self.node}", failed=True)
-        if not self.options.dry_run:
+        if not self.options.dry_run and not self.app:
             failed = [item["name"] for item in self.report["left"] if item["failed"]]
             state.record_restore(self.dirs.state_file, name, self.report["time"], failed)
         self.report["seconds"] = round(time.monotonic() - start, 1)
@@ -397,6 +401,14 @@ def matches_snapshot(
         if action != "restored" or not os.path.isdir(path) or os.path.islink(path):
             return False
     return True
+
+
+def _runs_with_app(snapshots: list[dict[str, Any]], app: str) -> list[dict[str, Any]]:
+    """Return the snapshots of the runs that have saved an app's folder. Raise RestoreError if there is none."""
+    folder = app_version.folder_of(app)
+    saved = catalog.select(snapshots, lambda snapshot: catalog.has_volume(snapshot, folder), f"app {app}", None)
+    runs = {catalog.tag(snapshot, "run") for snapshot in saved}
+    return [snapshot for snapshot in snapshots if catalog.tag(snapshot, "run") in runs]
 
 
 def _nesting_key(group: str, groups: dict[str, dict[str, Any]]) -> tuple[int, str]:

@@ -26,7 +26,7 @@ from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount
 from omega.backup.lock import run_lock
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
-from omega.core import consul_agent, dockerd, files, mounts, rfc3339
+from omega.core import app_version, consul_agent, dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
 from omega.core.service_data import bound_folder, within
 from omega.docker.engine import api_errors
@@ -103,8 +103,16 @@ def containers_using(client: DockerClient, name: str) -> list[Container]:
     return [
         Container(info["Id"], info["Names"][0].lstrip("/"), info["State"], labels=info.get("Labels") or {})
         for info in containers
-        if info["State"] in ACTIVE_STATES and any(_mount_overlaps(mount, name) for mount in info.get("Mounts") or ())
+        if info["State"] in ACTIVE_STATES and _uses(info, name)
     ]
+
+
+def _uses(container: dict[str, Any], name: str) -> bool:
+    labels = container.get("Labels") or {}
+    if app_version.SUPERVISOR_LABEL in labels:  # it mounts the app's folder only to be pinned
+        return False
+    is_own_folder = name == app_version.folder_of(labels.get(app_version.APP_LABEL, ""))
+    return is_own_folder or any(_mount_overlaps(mount, name) for mount in container.get("Mounts") or ())
 
 
 def _mount_overlaps(mount: dict[str, Any], name: str) -> bool:

@@ -120,6 +120,8 @@ class Pinning:
         if not self._unplaced:
             return {}
         view, survey, names = self._survey(self._unplaced)
+        for group in self._unplaced:
+            placement.check_external(group, survey)
         located = [(group, placement.locate(group, view, survey)) for group in self._unplaced]
         assigned = [(group, node_id) for group, node_id in located if node_id]
         for group, node_id in located:

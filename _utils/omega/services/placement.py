@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import constraints, dockerd, remote_placement, service_data
+from omega.core import constraints, dockerd, remote_placement, service_data, stack_record
 from omega.core.constraints import constraints_of
 from omega.core.service_data import ANONYMOUS, BIND, DISPOSABLE, HERE, LABEL, MISSING, SHARED, VOLUME, Data
 from omega.docker.local_data import DATA
@@ -241,6 +241,20 @@ def locate(group: ServiceGroup, view: SwarmView, survey: Survey) -> str:
     return node_id
 
 
+def external_volumes(group: ServiceGroup) -> list[Data]:
+    """Return the volumes of a group that its Compose file declares as external."""
+    labels = [(spec.get("Labels") or {}).get(stack_record.EXTERNAL, "") for spec in group.specs]
+    return [item for item in group.data if any(item.source in label.split(",") for label in labels)]
+
+
+def check_external(group: ServiceGroup, survey: Survey) -> None:
+    """Raise SwarmError if no node has an external volume. Swarm would create it, empty."""
+    for item in external_volumes(group):
+        if all(item.label not in found for found in survey.found.values()):
+            hint = f"restore it, or on the node of your choice: docker volume create {item.source}"
+            raise SwarmError("refused", f"no node has the external {item}", hint)
+
+
 def choose(group: ServiceGroup, view: SwarmView, survey: Survey, assigned: Sequence[tuple[ServiceGroup, str]]) -> str:
     """
     Return the NodeID of the best node for a group whose data is new.
@@ -265,6 +279,7 @@ def choose(group: ServiceGroup, view: SwarmView, survey: Survey, assigned: Seque
     if not suitable:
         raise SwarmError("refused", f"no suitable node for {group}: {'; '.join(rejections.values())}")
     directories = {item.label for spec in group.specs for item in service_data.local_mounts(spec) if item.path}
+    directories |= {item.label for item in external_volumes(group)}
     creatable = {item.label for item in group.data if item.kind == BIND}
 
     def rank(node_id: str) -> tuple[object, ...]:

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import copy
-import dataclasses
 import re
 import shutil
 import tempfile
 import threading
 from collections import Counter
-from typing import IO, Any
+from collections.abc import Callable
+from typing import IO
 
 from omega.core import built_images, process
 from rpiomega.actions import states
 from rpiomega.actions.managers import connect_manager
 from rpiomega.apps import context
-from rpiomega.apps.compose import Project, checking
-from rpiomega.errors import NodeError, Refused, about_node
+from rpiomega.apps.compose import Project
+from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.steps.registry import CollectImages, EnableRegistry
 from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Row
@@ -37,49 +36,57 @@ _EXPORTABLE = re.compile(r"(?!(?:PATH|HOME|IFS|TMPDIR)$|DOCKER_|BUILDX_|BUILDKIT
 class Builds:
     """The builds of one deployment.
 
-    :raises BadInput: a `build` section is invalid
+    :param pull: pull newer base images
+    :ivar problems: of the invalid `build` sections
+    :ivar architecture: of the images, after `run`
     """
 
-    def __init__(self, session: Session, project: Project):
-        self.session, self.project, self.stack = session, project, project.name
+    def __init__(self, session: Session, project: Project, pull: bool = False):
+        self.session, self.project, self.architecture = session, project, ""
         self.specs: dict[str, context.BuildSpec] = {}
+        self.problems: list[str] = []
         self._tags: dict[str, str] = {}
-        for name, service in project.model["services"].items():
-            if "build" in service:
-                subject = f"{project.source}: service {name}"
-                with checking(subject):
-                    context.check_name(self.stack, subject)
-                    context.check_name(name, subject)
-                    self.specs[name] = context.parse(
-                        service["build"], project.folder, subject, project.variables.values
-                    )
+        for name, service in project.services.items():
+            try:
+                if "build" in service:
+                    self.specs[name] = context.parse(service["build"], f"service {name}", pull)
+            except BadInput as error:
+                self.problems.append(str(error))
 
-    def run(self) -> Project:
-        """Build and push the images, and return the project with an image in place of each `build`.
+    @property
+    def users(self) -> dict[str, str]:
+        """{service: the service that builds its image}. A service may use the `image` that another builds."""
+        services = self.project.services
+        builders = {services[name]["image"]: name for name in self.specs if "image" in services[name]}
+        shared = {name: builders[entry["image"]] for name, entry in services.items() if entry.get("image") in builders}
+        return shared | {name: name for name in self.specs}
 
-        A dry run builds nothing, and uses the tag NOT_BUILT.
+    def run(self, target: str = "") -> dict[str, str]:
+        """Build and push the images; return {service: image}. A dry run builds nothing, and uses the tag NOT_BUILT.
 
+        :param target: the node that will run them; by default, any node of the most common architecture
         :raises Refused: ``build_failed``, ``push_failed``, or as `choose_builder`
         """
+        if not self.specs:
+            return {}
         if not self.session.dry_run:
             self._prepare_registry()
-        builder, node, architecture = choose_builder(self.session)
-        model = copy.deepcopy(self.project.model)
+        builder, node, self.architecture = choose_builder(self.session, target)
+        images = {}
         for name, spec in self.specs.items():
-            if self.session.dry_run:
-                self.session.say(f"would build {name} on {builder} ({architecture})")
-                version = NOT_BUILT
-            else:
-                self.session.say(f"building {name} on {builder} ({architecture})")
-                self._tags[name], digest = self._build(builder, node, spec, self._repository("push", name))
-                version = f"{self._tags[name]}@{digest}"
-            use_image(model["services"][name], f"{self._repository('pull', name)}:{version}", architecture)
-        return dataclasses.replace(self.project, model=model)
+            self.session.say(f"{'would build' if self.session.dry_run else 'building'} {name} on {builder}")
+            version = NOT_BUILT
+            if not self.session.dry_run:
+                tag, digest = self._build(builder, node, spec, self._repository("push", name))
+                self._tags[context.repository(self.project.name, name).partition("/")[2]] = tag
+                version = f"{tag}@{digest}"
+            images[name] = f"{self._repository('pull', name)}:{version}"
+        return {name: images[built_by] for name, built_by in self.users.items()}
 
     def collect(self) -> None:
-        """Delete the stack's old images. Call this after the deployment has become healthy."""
+        """Delete the project's old images. Call this after the deployment has become healthy."""
         if self.specs:
-            collect_images(self.session, self.stack, self._tags)
+            collect_images(self.session, self.project.name, self._tags)
 
     def _prepare_registry(self) -> None:
         session, master = self.session, self.session.master()
@@ -99,7 +106,8 @@ class Builds:
         master.step(EnableRegistry(ready=True))
 
     def _repository(self, access: str, service: str) -> str:
-        return f"{self.session.site.master.address}:{built_images.PORTS[access]}/{self.stack}/{service}"
+        registry = f"{self.session.site.master.address}:{built_images.PORTS[access]}"
+        return f"{registry}/{context.repository(self.project.name, service)}"
 
     def _build(self, builder: str, node: Node, spec: context.BuildSpec, repository: str) -> tuple[str, str]:
         """Build and push an image, and return (tag, digest). The tag is the beginning of the image's ID."""
@@ -109,6 +117,7 @@ class Builds:
             options.append(f"--build-arg={name}" if name in exported else f"--build-arg={name}={value}")
         # The values may be secret, so they precede the archive on standard input instead of being in the command.
         exports = "\n".join(shell("export", f"{name}={value}") for name, value in exported.items())
+        source = spec.context if isinstance(spec.context, str) else "-"
         script = f"""
             set -e
             exec 2>&1 9>{LOCK}
@@ -118,7 +127,7 @@ class Builds:
                 eval "$(echo "$exports" | base64 -d)"
                 # An attestation contains the time of the build, so each build would have a new ID.
                 export BUILDX_NO_DEFAULT_ATTESTATIONS=1
-                exec {shell("docker", "build", "--force-rm", f"--tag={repository}", *options, "-")}
+                exec {shell("docker", "build", "--force-rm", f"--tag={repository}", *options, "--", source)}
             )
             image={shell(repository)}:$(docker image inspect --format '{{{{.Id}}}}' {shell(repository)} | cut -c 8-19)
             docker tag {shell(repository)} "$image"
@@ -129,9 +138,10 @@ class Builds:
         """
         with tempfile.TemporaryFile() as stdin:
             stdin.write(base64.b64encode(exports.encode()) + b"\n")
-            context.write_archive(spec, stdin)
+            if source == "-":
+                context.write_archive(spec, stdin)
             stdin.seek(0)
-            code, output = self._stream(node, script, stdin)
+            code, output = stream(self.session, node, script, lambda sink: shutil.copyfileobj(stdin, sink))
         pushed = _PUSHED.findall(output)
         if not code and pushed:
             return pushed[-1][0], pushed[-1][1]
@@ -142,47 +152,50 @@ class Builds:
         hint = "see the output above; the running version is unchanged"
         raise Refused("build_failed", f"the build failed on {builder}: {cause}", hint, spec.subject)
 
-    def _stream(self, node: Node, script: str, stdin: IO[bytes]) -> tuple[int, str]:
-        """Run a script as root and print its output as it arrives; return (exit code, output). Raise SshError."""
-        remote = node.remote
-        ssh = remote.start(remote.as_root(script))
 
-        def send() -> None:
-            assert ssh.stdin
-            with contextlib.suppress(OSError, ValueError), ssh.stdin:  # the script has exited, and reports why
-                shutil.copyfileobj(stdin, ssh.stdin)
+def stream(session: Session, node: Node, script: str, write: Callable[[IO[bytes]], object]) -> tuple[int, str]:
+    """Run a script as root and print its output as it arrives; return (exit code, output). Raise SshError.
 
-        threading.Thread(target=send, daemon=True).start()
-        output, lines = boundary.Output(ssh, remote.at, JOB_TIMEOUT, boundary.MAX_JOB_BYTES), []
-        try:
-            for line in output.lines():
-                lines.append(line.decode(errors="replace").rstrip())
-                self.session.say(f"  {lines[-1]}")
-        finally:
-            output.abort()
-            remote.ended(ssh)
-        stderr = output.stderr.decode(errors="replace")
-        if ssh.returncode == 255:
-            raise classify(stderr, remote.at, self.session.pool.settings)
-        return ssh.returncode, "\n".join([*lines, stderr])
-
-
-def use_image(service: dict[str, Any], image: str, architecture: str) -> None:
-    """Replace a service's `build` with an image, and keep the service on nodes of that image's architecture.
-
-    Docker's own platform filter is not enough: it is empty for 32-bit ARM, and with `resolve_image: never`.
+    :param write: writes the script's standard input
     """
-    del service["build"]
-    service["image"] = image
-    placement = service.setdefault("deploy", {}).setdefault("placement", {})
-    placement.setdefault("constraints", []).append(f"node.platform.arch == {architecture}")
+    remote = node.remote
+    ssh, errors = remote.start(remote.as_root(script)), []
+
+    def send() -> None:
+        assert ssh.stdin
+        try:
+            with ssh.stdin:
+                write(ssh.stdin)
+        except (BrokenPipeError, ValueError):  # the script has exited, and reports why
+            pass
+        except OSError as error:
+            errors.append(str(error))
+
+    sender = threading.Thread(target=send, daemon=True)
+    sender.start()
+    output, lines = boundary.Output(ssh, remote.at, JOB_TIMEOUT, boundary.MAX_JOB_BYTES), []
+    try:
+        for line in output.lines():
+            lines.append(line.decode(errors="replace").rstrip())
+            session.say(f"  {lines[-1]}")
+    finally:
+        output.abort()
+        remote.ended(ssh)
+    sender.join()
+    stderr = output.stderr.decode(errors="replace")
+    if ssh.returncode == 255:
+        raise classify(stderr, remote.at, session.pool.settings)
+    return ssh.returncode or len(errors), "\n".join([*lines, stderr, *errors])
 
 
-def choose_builder(session: Session) -> tuple[str, Node, str]:
+def choose_builder(session: Session, target: str = "") -> tuple[str, Node, str]:
     """Return (name, connection, architecture) of a manager with the architecture that most nodes at home have.
 
+    :param target: choose this node's architecture instead; if it is a manager, choose it, and return no architecture
     :raises Refused: ``no_manager``; ``no_builder`` if the managers of that architecture are unreachable
     """
+    if target and "manager" in session.site.nodes[target].roles:
+        return target, session.node(target), ""
     first, node = connect_manager(session)
     columns = "{{.Description.Hostname}} {{.Description.Platform.Architecture}}"
     listed = node.remote.run(node.remote.as_root(f"docker node inspect --format '{columns}' $(docker node ls -q)"))
@@ -193,20 +206,20 @@ def choose_builder(session: Session) -> tuple[str, Node, str]:
     if not managers:
         cause = process.last_line(listed.stderr)
         raise Refused("no_manager", f"cannot list the swarm's nodes: {cause}", "rpiomega status", first)
-    architecture = max((reported[name] for name in managers), key=lambda name: counts[name])
+    architecture = reported.get(target) or max((reported[name] for name in managers), key=lambda name: counts[name])
     candidates = [name for name in managers if reported[name] == architecture]
     if first in candidates:
         return first, node, architecture
     for name in candidates:
         with contextlib.suppress(SshError):
             return name, session.node(name, wait=0), architecture
-    cause = f"no manager of the architecture {architecture} is reachable: {', '.join(candidates)}"
+    cause = f"no manager of the architecture {architecture} is reachable: {', '.join(candidates) or 'there is none'}"
     raise Refused("no_builder", cause, "rpiomega status")
 
 
 def collect_images(session: Session, stack: str, deployed: dict[str, str]) -> None:
     """Run the step `CollectImages`. A failure is only a warning, because the stack itself is not affected."""
     try:
-        session.master().step(CollectImages(stack, deployed))
+        session.master().step(CollectImages(context.repository(stack, "").rstrip("/"), deployed))
     except NodeError as error:
         session.warn(f"warning: the old images of {stack} were not deleted: {error.message}")

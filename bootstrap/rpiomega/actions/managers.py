@@ -9,6 +9,18 @@ from rpiomega.remote.node import Event, Node, Result
 from rpiomega.remote.session import Session
 
 
+def connect(session: Session, name: str, wait: float | None = None) -> Node:
+    """Return a connection to a node that prints the progress of calls and steps. `wait`: as for `Session.node`."""
+
+    def print_progress(event: Event) -> None:
+        if event["event"] == "progress":
+            session.say(str(event["what"]))
+        elif event["event"] in ("note", "waiting"):
+            session.say(str(event["text"]))
+
+    return Node(session.node(name, wait=wait).remote, print_progress, session.wait)
+
+
 def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
     """Return the name of the first available manager and a connection to it, which prints the progress of calls.
 
@@ -29,18 +41,11 @@ def query_manager(session: Session, step: Step[Result], avoid: str = "") -> tupl
     site = session.site
     names = sorted((node.name for node in site.managers), key=lambda name: (name == avoid, name != site.master.name))
 
-    def print_progress(event: Event) -> None:
-        if event["event"] == "progress":
-            session.say(str(event["what"]))
-        elif event["event"] in ("note", "waiting"):
-            session.say(str(event["text"]))
-
     problems, hint = [], ""
     for name in names:
         try:
             # Do not wait for a node that is off while there are other candidates.
-            remote = session.node(name, wait=session.wait if name == names[-1] else 0).remote
-            manager = Node(remote, print_progress, session.wait)
+            manager = connect(session, name, wait=session.wait if name == names[-1] else 0)
             if result := manager.step(step, dry_run=True):
                 return name, manager, result
             problems.append(f"{name}: not a manager at present")

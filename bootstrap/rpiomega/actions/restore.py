@@ -30,7 +30,7 @@ def restore(session: Session, node: str, request: RestoreRequest) -> dict[str, A
     :raises NodeError: the preview shows that the restore would be refused
     """
     if not (session.yes or request.dry_run):
-        preview = _run(session, node, replace(request, dry_run=True))
+        preview = run(session, node, replace(request, dry_run=True))
         session.say(*restores.describe(node, preview))
         if refusal := restores.refusal(request, preview):
             refusal.subject = node
@@ -40,10 +40,11 @@ def restore(session: Session, node: str, request: RestoreRequest) -> dict[str, A
         # Restore the snapshot that was shown, even if a newer one has been created since.
         request = replace(request, at=request.at or preview["time"])
     with on_interrupt(f"A restore that has started continues on {node}: systemctl list-units 'rpiomega-job-*'"):
-        return _run(session, node, request)
+        return run(session, node, request)
 
 
-def _run(session: Session, node: str, request: RestoreRequest) -> dict[str, Any]:
+def run(session: Session, node: str, request: RestoreRequest) -> dict[str, Any]:
+    """Run or preview a restore without a question, and return its report. Raise NodesFailed."""
     result: dict[str, Any] = {}
 
     def work(row: Row) -> None:

@@ -1,4 +1,4 @@
-"""Lists the swarm's services, reads their logs, and runs commands in their containers."""
+"""Lists the apps and the stacks' services, reads their logs, restarts them, and runs commands in their containers."""
 
 from __future__ import annotations
 
@@ -6,16 +6,22 @@ import difflib
 import math
 import re
 import sys
+import time
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from omega.core.service_data import ANONYMOUS, MISSING, Data
-from rpiomega.actions.managers import query_manager
-from rpiomega.errors import BadInput, Refused
+from omega.core import app_version
+from omega.core.app_runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, App, AppState, ServiceState
+from omega.core.service_data import ANONYMOUS, BIND, MISSING, Data
+from rpiomega.actions.managers import connect, query_manager
+from rpiomega.errors import BadInput, Refused, about_node
+from rpiomega.node.steps.apps import ControlApp, ReadApps
 from rpiomega.node.steps.service_list import ListServices, NodeDetails, ServiceDetails, Task
-from rpiomega.node.steps.services import Service
+from rpiomega.node.steps.services import RestartService, Service
 from rpiomega.remote import boundary, report
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, SshError, classify, shell
 from rpiomega.site import Site
@@ -23,6 +29,7 @@ from rpiomega.site import Site
 # Seconds without output until `logs` gives up: Docker waits indefinitely for a node that has lost its power.
 LOG_TIMEOUT = 60.0
 LOG_TIMEOUT_NODE_DOWN = 10.0
+ERROR_LIFETIME = 900  # seconds for which `ps` shows the error of a service that runs again
 # Without a terminal, sshd does not signal a command when the connection ends, so this script watches its standard
 # input. `echo` completes a last line that has no line break.
 LOG_SCRIPT = """exec 3<&0
@@ -44,6 +51,45 @@ class Swarm:
     manager: Remote
     services: dict[str, ServiceDetails]
     nodes: dict[str, NodeDetails]
+    overlays: Sequence[str] = ()
+
+    @property
+    def apps(self) -> dict[str, Service]:
+        """The supervisors, by the name of their app."""
+        return {name: service.state for name, service in self.services.items() if service.state.app_services}
+
+    def node_id(self, name: str) -> str:
+        """Return the NodeID of a node that can run tasks; "" if it is down, drained or no member."""
+        usable = [node_id for node_id, node in self.nodes.items() if not (node.down or node.drained)]
+        return next((node_id for node_id in usable if self.node_name(node_id) == name), "")
+
+    def holder(self, app: str) -> tuple[str, bool]:
+        """Return the node that has an app's folder, or "", and whether the folder is missing there."""
+        label = folder_label(app)
+        holders = sorted((node.down, node_id) for node_id, node in self.nodes.items() if label in node.data)
+        if holders:
+            return self.node_name(holders[0][1]), self.nodes[holders[0][1]].data[label] == MISSING
+        tasks = self.services[app].tasks if app in self.apps else []  # a remote node has no labels of data
+        return next(
+            (name for name in self.node_names(task.node_id for task in tasks) if name in self.site.nodes), ""
+        ), False
+
+    def app_node(self, app: str) -> str:
+        """Return the node of an app. Raise BadInput if there is no such app, Refused if its node is unavailable."""
+        if app not in self.apps:
+            kind = "a stack, not an app" if app in self.stacks else "not deployed"
+            raise BadInput(f"{app} is {kind}", "`rpiomega ps` lists the apps")
+        node = self.holder(app)[0]
+        if not self.node_id(node):
+            raise Refused(
+                "no_node", f"{app} is on {node or 'no node'}, which is down or in maintenance", "rpiomega status"
+            )
+        return node
+
+    @property
+    def stacks(self) -> set[str]:
+        """The names of the stacks, apart from those of the apps."""
+        return {service.state.stack for service in self.services.values()} - self.apps.keys() - {""}
 
     def node_name(self, node_id: str) -> str:
         """Return the name of the site's node at the address of a NodeID, or else the NodeID.
@@ -57,51 +103,73 @@ class Swarm:
         """Return `node_name` of each NodeID, sorted and without duplicates."""
         return sorted({self.node_name(node_id) for node_id in node_ids})
 
-    def resolve(self, name: str) -> str:
-        """Return the full name of a service, given with or without the prefix of its stack.
+    def resolve(self, name: str) -> tuple[str, str]:
+        """Find a service by its name, with or without the prefix of its app or stack.
 
+        :return: (the key in `services`, the service of that app). The second is "" for a stack, and for a whole app
         :raises BadInput: no service has this name, or several have it
         """
-        if name in self.services:
-            return name
-        short = {full: full.removeprefix(f"{service.state.stack}_") for full, service in self.services.items()}
-        matches = sorted(full for full in short if short[full] == name)
+        full = {key: (key, "") for key in self.services}
+        full |= {f"{app}_{key}": (app, key) for app, state in self.apps.items() for key in state.app_services}
+        if name in full:
+            return full[name]
+        short = {key: key.removeprefix(f"{self.services[found[0]].state.stack}_") for key, found in full.items()}
+        matches = sorted(key for key in short if short[key] == name)
         if len(matches) > 1:
             raise BadInput(f"{name} matches several services: {', '.join(matches)}", "use the full name")
         if not matches:
-            stacks = [service.state.stack for service in self.services.values()]
-            if name in stacks:
+            if name in self.stacks:
                 raise BadInput(f"{name} is a stack, not a service", f"`rpiomega ps {name}` lists its services")
-            similar = difflib.get_close_matches(name, [*short, *short.values(), *stacks], n=1)
+            similar = difflib.get_close_matches(name, [*short, *short.values(), *self.stacks], n=1)
             hint = f"did you mean `{similar[0]}`?" if similar else "`rpiomega ps` lists the services"
             raise BadInput(f"there is no service {name}", hint)
-        return matches[0]
+        return full[matches[0]]
+
+
+def folder_label(app: str) -> str:
+    """Return the key of the node label that pins an app."""
+    return Data(BIND, app_version.folder_of(app)).label
 
 
 def read_swarm(session: Session) -> Swarm:
     """Query the first available manager, in one SSH job. Raise Refused (``no_manager``)."""
     session.require_swarm()
     _, manager, listed = query_manager(session, ListServices())
-    return Swarm(session.site, manager.remote, listed.services, listed.nodes)
+    return Swarm(session.site, manager.remote, listed.services, listed.nodes, listed.overlays)
 
 
-def rows(swarm: Swarm, name: str | None = None) -> list[dict[str, Any]]:
-    """Return a dict for each service, sorted by name; docs/reference/commands.md describes the keys.
+def rows(session: Session, swarm: Swarm, name: str | None = None) -> list[dict[str, Any]]:
+    """Return a dict for each app, then for each service of a stack; docs/reference/commands.md describes the keys.
 
-    :param name: a stack or a service; default: all services
+    :param name: an app, a stack or a service; default: all
     :raises BadInput: see `Swarm.resolve`
     """
     names = list(swarm.services)
     if name:
-        names = [each for each in names if swarm.services[each].state.stack == name] or [swarm.resolve(name)]
-    return [_row(swarm, each) for each in sorted(names)]
+        names = [each for each in names if swarm.services[each].state.stack == name] or [swarm.resolve(name)[0]]
+    apps = {app: swarm.holder(app)[0] for app in sorted(swarm.apps) if app in names}
+    states: dict[str, dict[str, AppState]] = {}
+
+    def query(row: Row) -> None:
+        states[row.name] = session.node(row.name, row, wait=0).step(ReadApps(), dry_run=True)
+
+    up = swarm.node_names(node_id for node_id, node in swarm.nodes.items() if not node.down)
+    if nodes := {*apps.values()} & {*up}:
+        session.run(nodes, query, quiet=True)
+    app_rows = [_app_row(swarm, app, node, states.get(node)) for app, node in apps.items()]
+    return app_rows + [_row(swarm, each) for each in sorted(names) if each not in apps]
 
 
 def _row(swarm: Swarm, name: str) -> dict[str, Any]:
-    service = swarm.services[name]
+    service, now = swarm.services[name], time.time()
     state = service.state
+    is_history = state.running >= state.desired and not state.crash_looping and now - state.error_time > ERROR_LIFETIME
+    status = "" if is_history or not state.error else f"{report.age(now - state.error_time)} ago: {state.error}"
+    for node_id, since in state.pulling.items():
+        status = f"pulling on {swarm.node_name(node_id)} for {report.age(now - since)}"
     return {
         "name": name,
+        "kind": "app" if state.app_services else "service",
         "stack": state.stack,
         "running": state.running,
         "desired": state.desired,
@@ -109,7 +177,38 @@ def _row(swarm: Swarm, name: str) -> dict[str, Any]:
         "urls": [f"https://{host}" for host in state.hosts],
         "ports": list(_published_ports(swarm, service)),
         "data": [_data_location(swarm, state, data) for data in state.data],
-        "error": state.error,
+        "status": status,
+    }
+
+
+def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | None) -> dict[str, Any]:
+    """Return the row of an app. `on_node`: the apps of its node; None if that does not respond."""
+    app, supervisor, now = (on_node or {}).get(name, AppState()), swarm.apps[name], time.time()
+    services = {key: app.services.get(key, ServiceState(DOWN)) for key in supervisor.app_services}
+    status = [
+        f"{key}: {state.state}"
+        + f" for {report.age(now - state.since)}" * bool(state.since)
+        + f": {state.error}" * bool(state.error)
+        for key, state in services.items()
+        if state.state not in (RUNNING, FINISHED)
+    ]
+    causes = {
+        f"waits for {node}, which is in maintenance": supervisor.awaited_node,
+        f"{node or 'its node'} does not respond": on_node is None,
+        f"its data is missing on {node}": swarm.holder(name)[1],
+        f"pulling on {node} for {report.age(now - app.pulling)}": app.pulling,
+        app.problem: app.problem,
+        STOPPED: {state.state for state in services.values()} - {FINISHED} == {STOPPED},
+    }
+    address = swarm.site.nodes[node].address if node in swarm.site.nodes else node
+    ports = [port.removesuffix("/tcp") for state in services.values() for port in state.ports]
+    return _row(swarm, name) | {
+        "running": sum(state.state in (RUNNING, STARTING, UNHEALTHY) for state in services.values()),
+        "desired": sum(state.state != FINISHED for state in services.values()),
+        "nodes": [node] if node else [],
+        "ports": [port if ":" in port else f"{address}:{port}" for port in ports],
+        "services": {key: state.state for key, state in services.items()},
+        "status": next((cause for cause, applies in causes.items() if applies), "; ".join(status)),
     }
 
 
@@ -135,28 +234,31 @@ def _data_location(swarm: Swarm, service: Service, data: Data) -> dict[str, Any]
 
 
 def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> Generator[bytes, None, None]:
-    """Yield the log lines of all tasks of a service. They are untrusted: print them with `log_text`.
+    """Yield the log lines of an app, or of all containers of a service. They are untrusted: print them with `log_text`.
 
-    Closing the generator ends the command on the manager.
+    Closing the generator ends the command on the node.
 
-    :param options: of ``docker service logs``
+    :param options: of ``docker service logs`` and ``docker compose logs``
     :raises Refused: ``incomplete_logs``
     """
-    swarm = read_swarm(session)
-    name, manager = swarm.resolve(name), swarm.manager
-    service = swarm.services[name]
-    node_ids = {task.node_id for task in service.tasks}
-    down = swarm.node_names(node_id for node_id in node_ids if node_id in swarm.nodes and swarm.nodes[node_id].down)
-    session.warn(*(f"warning: {node} is down: the logs of its tasks are missing" for node in down))
+    swarm, options = read_swarm(session), [*options, *["--follow"] * follow]
+    key, app_service = swarm.resolve(name)
+    service, remote = swarm.services[key], swarm.manager
+    if key in swarm.apps:
+        remote, down = session.node(swarm.holder(key)[0] or swarm.app_node(key)).remote, []
+        name, nodes = name if app_service else key, [remote.name]
+        command = [*_compose(key), "logs", *options, *filter(None, [app_service])]
+    else:
+        node_ids = {task.node_id for task in service.tasks}
+        name, nodes = key, swarm.node_names(node_ids)
+        down = swarm.node_names(each for each in node_ids if each in swarm.nodes and swarm.nodes[each].down)
+        session.warn(*(f"warning: {node} is down: the logs of its tasks are missing" for node in down))
+        # With a terminal, Docker refuses any other format.
+        command = ["docker", "service", "logs", *options, *["--raw"] * service.tty, key]
     timeout = LOG_TIMEOUT_NODE_DOWN if down else LOG_TIMEOUT
 
-    command = ["docker", "service", "logs", *options]
-    if follow:
-        command.append("--follow")
-    if service.tty:
-        command.append("--raw")  # Docker refuses any other format
-    process = manager.start(manager.as_root(LOG_SCRIPT.format(command=shell(*command, name))), read_only=True)
-    output = boundary.Output(process, manager.name, math.inf if follow else timeout, sys.maxsize)
+    process = remote.start(remote.as_root(LOG_SCRIPT.format(command=shell(*command))), read_only=True)
+    output = boundary.Output(process, remote.name, math.inf if follow else timeout, sys.maxsize)
     try:
         for line in filter(None, output.lines()):
             yield line
@@ -164,17 +266,22 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
     except SshError as error:
         if error.kind != "timeout":
             raise
-        cause = f"no output for {timeout:.0f} s from {', '.join(down or swarm.node_names(node_ids))}"
+        cause = f"no output for {timeout:.0f} s from {', '.join(down or nodes)}"
         raise Refused("incomplete_logs", f"the logs of {name} are incomplete: {cause}", "rpiomega status") from None
     finally:
-        manager.hang_up()
+        remote.hang_up()
         output.abort()
-        manager.ended(process)
+        remote.ended(process)
     if process.returncode == 255:
-        raise classify(output.stderr.decode(errors="replace"), manager.at, session.pool.settings)
+        raise classify(output.stderr.decode(errors="replace"), remote.at, session.pool.settings)
     if process.returncode:
-        cause = f"Docker on {manager.name} exited with code {process.returncode}"
+        cause = f"Docker on {remote.name} exited with code {process.returncode}"
         raise Refused("incomplete_logs", f"the logs of {name} are incomplete: {cause}", "see the last line of output")
+
+
+def _compose(app: str) -> list[str]:
+    """Return the command of Compose for an app, on its node."""
+    return ["docker", "compose", "--ansi=never", "--file", App(app).version_file]
 
 
 def log_text(line: bytes, colours: bool) -> str:
@@ -218,13 +325,52 @@ def execute(
     :param user: USER[:GROUP] in the container; default: that of the service
     :param terminal: allocate a pseudo-terminal
     """
+    swarm, options = read_swarm(session), [f"--user={user}"] if user else []
+    key, app_service = swarm.resolve(name)
+    if key in swarm.apps:
+        node, app_service = swarm.app_node(key), _app_service(swarm, key, app_service)
+        docker = [*_compose(key), "exec", *["-T"] * (not terminal), *options, app_service]
+    else:
+        node, task = choose_task(swarm, key, node)
+        docker = ["docker", "exec", "--interactive", *["--tty"] * terminal, *options, task.container]
+    return _attach(
+        swarm.manager if node == swarm.manager.name else session.node(node).remote, [*docker, *command], terminal
+    )
+
+
+def run(session: Session, app: str, service: str, command: Sequence[str], user: str | None, terminal: bool) -> int:
+    """Run a command in a new container of an app's service, like `execute`. It starts no other service."""
+    swarm, options = read_swarm(session), [*["-T"] * (not terminal), *([f"--user={user}"] if user else [])]
+    remote = session.node(swarm.app_node(app)).remote
+    docker = [*_compose(app), "run", "--rm", "--no-deps", *options, _app_service(swarm, app, service)]
+    return _attach(remote, [*docker, *command], terminal)
+
+
+def control(session: Session, action: str, name: str, services: Sequence[str], timeout: float) -> None:
+    """Stop, start or restart an app or some of its services (see `ControlApp`), or restart those of a stack."""
     swarm = read_swarm(session)
-    node, task = choose_task(swarm, swarm.resolve(name), node)
-    remote = swarm.manager if node == swarm.manager.name else session.node(node).remote
-    docker = ["docker", "exec", "--interactive"]
-    if terminal:
-        docker.append("--tty")
-    if user:
-        docker.append(f"--user={user}")
-    script = remote.as_root(shell("exec", *docker, task.container, *command))
-    return remote.attach(shell("sh", "-c", script), terminal=terminal)
+    if name in swarm.stacks:
+        if action != "restart":
+            raise BadInput(f"{name} is a stack", "deploy it with `replicas: 0`, or remove it with `rpiomega rm`")
+        own = [key for key, service in swarm.services.items() if service.state.stack == name]
+        for key in [swarm.resolve(f"{name}_{service}")[0] for service in services] or own:
+            Node(swarm.manager).step(RestartService(key, timeout))
+        return
+    name, service = swarm.resolve(name)
+    node = swarm.app_node(name)
+    services = [_app_service(swarm, name, each) for each in (service, *services) if each]
+    with about_node(node):
+        connect(session, node).step(ControlApp(name, action, services, timeout))
+
+
+def _app_service(swarm: Swarm, app: str, service: str) -> str:
+    """Return a service of an app; for "" the only one. Raise BadInput if there is no such service."""
+    services = swarm.apps[app].app_services
+    if service not in services and (service or len(services) > 1):
+        cause = f"{app} has no service {service}" if service else f"{app} has several services"
+        raise BadInput(cause, f"choose one of {', '.join(services)}")
+    return service or services[0]
+
+
+def _attach(remote: Remote, command: Sequence[str], terminal: bool) -> int:
+    return remote.attach(shell("sh", "-c", remote.as_root(shell("exec", *command))), terminal=terminal)

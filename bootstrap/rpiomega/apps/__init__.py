@@ -1,1 +1,1 @@
-"""The owner's apps: Compose projects, and their conversion to Swarm stacks."""
+"""Compose projects, and what they become on the cluster: an app, or a Swarm stack."""

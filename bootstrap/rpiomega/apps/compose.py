@@ -1,74 +1,83 @@
-"""Reads a Compose project as `docker compose` does: default files, variables, merging, profiles and env files.
-
-The rules are those of the Compose Specification, https://github.com/compose-spec/compose-spec.
-"""
+"""Reads a Compose project with `docker compose config`, so that every rule of Compose applies."""
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import dotenv
 import yaml
 
-from omega.core import stack_record
-from rpiomega.apps import syntax
-from rpiomega.apps.variables import Variables
+from omega.core import process, service_data, stack_record
 from rpiomega.errors import BadInput
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 SECTIONS = ("services", "networks", "volumes", "configs", "secrets")
-# The keys whose value is a number or a boolean, also if it comes from a variable.
-_TYPED_KEYS = {
-    *("attachable", "disable", "external", "hard", "init", "internal", "max_attempts", "max_failure_ratio"),
-    *("max_replicas_per_node", "mode", "nocopy", "parallelism", "pids", "pids_limit", "privileged", "read_only"),
-    *("replicas", "required", "retries", "scale", "soft", "stdin_open", "tty"),
-}
-_USER_MAPPINGS = {"args", "driver_opts", "environment", "labels", "options", "sysctls"}  # any key, and text values
-_REPLACED_LISTS = ("command", "entrypoint", "test")
-# List -> the fields that identify an item: an override file replaces an item that has the same values.
-_UNIQUE_ITEMS = {
-    "volumes": ("target",),
-    "configs": ("target",),
-    "secrets": ("target",),
-    "ports": ("host_ip", "published", "target", "protocol"),
-}
+TIMEOUT = 60  # seconds
+DOCKER_VOLUMES = "/var/lib/docker/volumes"
+_WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
 
 
 @dataclass(frozen=True)
 class Project:
     """A Compose project.
 
-    :param folder: absolute; the base of relative paths
-    :param source: the names of its files, for messages
-    :param model: the merged files, with all SECTIONS: interpolated, in the long syntax, with env files resolved, and
-        without the services of inactive profiles. It still has `build` and the ``x-`` keys of services
-    :param variables: those of the environment and the env files
+    :param files: those that were named or found; the first one's directory is the base of relative paths
+    :param model: with all SECTIONS, in the long syntax, interpolated, and without the services of inactive profiles.
+        The paths of mounts, configs and secrets are absolute, or begin with ``~/``
+    :param variables: the values of the variables that the files mention
+    :param text: of the files and the env files
+    :param notes: for the user
     """
 
-    name: str
-    folder: Path
-    source: str
+    files: list[Path]
     model: dict[str, Any] = field(repr=False)
-    variables: Variables = field(repr=False)
+    variables: dict[str, str] = field(repr=False)
+    text: str = field(repr=False)
+    notes: list[str]
 
+    @property
+    def name(self) -> str:
+        """The project's name."""
+        return str(self.model["name"])
 
-class _Loader(yaml.SafeLoader):
-    """Reads scalars as Compose does. In PyYAML's YAML 1.1, `no` is a boolean, `22:22` a number, and a date no text."""
+    @property
+    def services(self) -> dict[str, dict[str, Any]]:
+        """The services by name."""
+        return dict(self.model["services"])
 
-    def resolve(self, kind: type, value: str, implicit: tuple[bool, bool]) -> str:
-        tag: str = super().resolve(kind, value, implicit)  # type: ignore[no-untyped-call]
-        name = tag.rpartition(":")[2]
-        is_text = (
-            name in ("timestamp", "value")
-            or (name == "bool" and value.lower() not in ("true", "false"))
-            or (name in ("int", "float") and ":" in value)
-        )
-        return self.DEFAULT_SCALAR_TAG if is_text else tag
+    @property
+    def folder(self) -> Path:
+        """The project's directory."""
+        return Path(os.path.abspath(self.files[0])).parent
+
+    @property
+    def source(self) -> str:
+        """The names of the files, for messages."""
+        return ", ".join(map(str, self.files))
+
+    def local_path(self, source: str) -> Path | None:
+        """Return the workstation's path that a mount's source means; None if it means a path of the node."""
+        path = Path(os.path.normpath(os.path.expanduser(source)))
+        # Compose has made the path absolute. It was relative if the files have its beginning, such as ../shared.
+        upwards = re.match(r"(\.\./)+[^/]+", os.path.relpath(path, self.folder))
+        is_inside = path.is_relative_to(self.folder) and self.folder != self.folder.parent
+        return path if source.startswith("~") or is_inside or (upwards and upwards[0] in self.text) else None
+
+    def content(self, definition: dict[str, Any]) -> bytes | Path:
+        """Return the content of a config or secret, or the file that has it. Raise BadInput for an unset variable."""
+        if "file" in definition:
+            return Path(os.path.normpath(os.path.expanduser(definition["file"])))
+        if "environment" in definition and definition["environment"] not in self.variables:
+            raise BadInput(f"the variable {definition['environment']} is not set", "set it in .env or in the shell")
+        return str(self.variables.get(definition.get("environment", ""), definition.get("content", ""))).encode()
 
 
 def load(
@@ -78,142 +87,98 @@ def load(
     profiles: Sequence[str] = (),
     environment: Mapping[str, str] = os.environ,
 ) -> Project:
-    """Read a project.
+    """Read a project. The arguments are the options of `docker compose`.
 
-    :param files: later files override earlier ones; default: the usual file of the working directory, and its override
-    :param name: default: COMPOSE_PROJECT_NAME, then the key `name`, then the name of the first file's directory
-    :param env_files: default: .env beside the first file. `environment` takes precedence
-    :param profiles: the active profiles; default: COMPOSE_PROFILES
-    :raises BadInput: with the file, the key and a hint
+    :raises BadInput: Compose is not installed, or rejects the project
     """
-    files = files or _default_files()
-    folder, source = Path(os.path.abspath(files[0])).parent, ", ".join(map(str, files))
-    variables = Variables(environment)
-    if not env_files and (folder / ".env").is_file():
-        env_files = [folder / ".env"]
-    for path in env_files:
-        variables.values |= variables.read_env_file(path) | dict(environment)
-
-    documents = [(path, _read(path)) for path in files]
-    name = _project_name(name, documents, folder, variables)
-    variables.values["COMPOSE_PROJECT_NAME"] = name
-    model: dict[str, Any] = {section: {} for section in SECTIONS}
-    for path, document in documents:
-        model = _merged(model, _expanded(document, str(path), variables))
-
-    active = set(profiles or variables.values.get("COMPOSE_PROFILES", "").split(","))
-    for service_name, service in list(model["services"].items()):
-        with checking(f"{source}: service {service_name}"):
-            own = service.pop("profiles", [])
-            if own and not active.intersection([*own, "*"]):
-                del model["services"][service_name]
-            else:
-                _resolve_environment(service, folder, variables)
+    options = [f"--file={path}" for path in files] + [f"--env-file={path}" for path in env_files]
+    options += [f"--profile={profile}" for profile in profiles] + ([f"--project-name={name}"] if name else [])
+    files = list(files or _default_files())
+    source, home = ", ".join(map(str, files)), environment.get("HOME") or str(Path.home())
+    with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
+        # Under this other name, `~` stays recognisable after Compose has expanded it.
+        os.symlink(home, alias := f"{folder}/home")
+        result = process.run([*_program(), *options, "config"], TIMEOUT, env={**environment, "HOME": alias})
+    messages = result.stderr.replace(alias, home).splitlines()
+    if result.returncode:
+        cause = " ".join(line.strip() for line in messages if not _WARNING.search(line))
+        raise BadInput(cause or result.error, "correct it; `docker compose config` checks the files", subject=source)
+    text = re.sub(rf"""\b((?:source|file|device): ["']?){re.escape(alias)}""", r"\1~/.", result.stdout)
+    document = yaml.safe_load(text.replace(alias, home).replace("$$", "$"))
+    model: dict[str, Any] = {
+        "name": str(document["name"]),
+        **{section: document.get(section) or {} for section in SECTIONS},
+    }
+    if not stack_record.NAME.fullmatch(model["name"]):
+        raise BadInput(f"invalid name {model['name']!r}", "choose one with --name: lower-case letters, digits, - and _")
     if not model["services"]:
         raise BadInput("no service to deploy", "add one under `services`, or select one with --profile", subject=source)
-    return Project(name, folder, source, model, variables)
+
+    warnings = [(found[1] or found[2]).replace('\\"', "") for found in map(_WARNING.search, messages) if found]
+    notes = [warning for warning in dict.fromkeys(warnings) if "is obsolete" not in warning]  # the key `version`
+    env_files = [path for path in env_files or [files[0].parent / ".env"] if path.is_file()]
+    text = "\n".join(path.read_text(errors="replace") for path in (*files, *env_files))
+    values = {key: value or "" for path in env_files for key, value in dotenv.dotenv_values(path).items()}
+    mentioned = set(re.findall(r"\w+", text + yaml.safe_dump([model["configs"], model["secrets"]])))
+    variables = {key: value for key, value in {**values, **environment}.items() if key in mentioned}
+    return Project(files, model, variables, text, notes)
 
 
-@contextlib.contextmanager
-def checking(where: str) -> Iterator[None]:
-    """Name a place in the errors of the block, and report a value of the wrong type or format as BadInput."""
-    try:
-        yield
-    except BadInput as error:
-        error.subject = error.subject or where
-        raise
-    except (ValueError, TypeError, KeyError, AttributeError) as error:
-        hint = "correct it; `docker compose config` checks the file"
-        raise BadInput("invalid or unsupported value", hint, subject=where) from error
+def swarm_features(project: Project, overlays: Iterable[str] = ()) -> list[str]:
+    """Return what shows that a project was written for Swarm. `overlays`: the swarm's overlay networks."""
+    features = []
+    for name, service in project.services.items():
+        deploy = service.get("deploy") or {}
+        if deploy.get("mode", "replicated") != "replicated":
+            features.append(f"service {name} has the mode {deploy['mode']}")
+        elif deploy.get("replicas", 1) > 1:
+            features.append(f"service {name} has {deploy['replicas']} replicas")
+        elif deploy.get("placement"):
+            features.append(f"service {name} has a placement")
+    for key, network in project.model["networks"].items():
+        if network.get("driver") == "overlay" or (network.get("external") and network["name"] in overlays):
+            features.append(f"network {key} is an overlay")
+    for section in ("configs", "secrets"):
+        external = [key for key, entry in project.model[section].items() if entry.get("external")]
+        features += [f"{section[:-1]} {key} is external" for key in external]
+    return features
+
+
+def mount_problem(mount: dict[str, Any]) -> str:
+    """Return why the data of a mount would not be safe, or ""."""
+    source = mount.get("source", "")
+    if source == DOCKER_VOLUMES or mount.get("read_only") or not service_data.within(source, DOCKER_VOLUMES):
+        return ""
+    return f"{source} is in Docker's own directory, where data is neither pinned nor backed up; use a named volume"
+
+
+def refuse(project: Project, problems: Iterable[str]) -> None:
+    """Raise one BadInput with all problems of a project, if there are any."""
+    if unique := list(dict.fromkeys(problems)):
+        error = BadInput("cannot be deployed:", subject=project.source)
+        for problem in unique:
+            error.add_note(f"  {problem}")
+        raise error
+
+
+def without_extensions(mapping: dict[str, Any]) -> dict[str, Any]:
+    """Return a mapping without its own ``x-`` keys, and without those that have no value."""
+    return {key: value for key, value in mapping.items() if not key.startswith("x-") and value is not None}
+
+
+def _program() -> list[str]:
+    """Return the command of Compose 2 or later. `make demo` puts one beside this Python."""
+    standalone = shutil.which("docker-compose", path=os.path.dirname(sys.executable))
+    for command in [[standalone]] if standalone else (["docker", "compose"], ["docker-compose"]):
+        version = process.run([*command, "version", "--short"], TIMEOUT)
+        if not version.returncode and not version.stdout.startswith("1."):
+            return command
+    hint = "install it (https://docs.docker.com/compose/install/); it needs no running Docker"
+    raise BadInput("this machine has no Docker Compose 2 or later, which reads the Compose files", hint)
 
 
 def _default_files() -> list[Path]:
     for path in map(Path, DEFAULT_FILES):
         if path.is_file():
-            overrides = [Path(f"{path.stem}.override{suffix}") for suffix in (".yml", ".yaml")]
-            return [path, *[override for override in overrides if override.is_file()][:1]]
+            return [path, *sorted(Path().glob("*compose.override.y*ml"))]
     raise BadInput(f"{Path.cwd()} has no {DEFAULT_FILES[0]}", "name the file: rpiomega deploy FILE")
-
-
-def _read(path: Path) -> dict[str, Any]:
-    try:
-        document = yaml.load(path.read_bytes(), _Loader)
-    except yaml.MarkedYAMLError as error:  # its text quotes the line, which may contain a password
-        where = f"{path}: line {error.problem_mark.line + 1}" if error.problem_mark else str(path)
-        raise BadInput(f"invalid YAML: {error.problem}", "correct it", subject=where) from None
-    except yaml.YAMLError:
-        raise BadInput("not a text file", "save it as UTF-8", subject=str(path)) from None
-    if not isinstance(document, dict):
-        raise BadInput("not a Compose file", "it needs the key `services`", subject=str(path))
-    return document
-
-
-def _project_name(name: str, documents: list[tuple[Path, dict[str, Any]]], folder: Path, variables: Variables) -> str:
-    name = name or variables.values.get("COMPOSE_PROJECT_NAME", "")
-    for path, document in reversed(documents):
-        name = name or variables.interpolate(str(document.get("name") or ""), f"{path}: name")
-    name = name or re.sub("[^a-z0-9_-]", "", folder.name.lower()).strip("_-")
-    if not stack_record.NAME.fullmatch(name):
-        raise BadInput(f"invalid stack name {name!r}", "choose one with --name: lower-case letters, digits, - and _")
-    return name
-
-
-def _expanded(document: dict[str, Any], file: str, variables: Variables) -> dict[str, Any]:
-    """Return the sections of one file, interpolated and in the long syntax."""
-    for key in document:
-        if key not in (*SECTIONS, "name", "version") and not str(key).startswith("x-"):
-            hint = "name the other files too: rpiomega deploy FILE FILE" if key == "include" else "remove or correct it"
-            raise BadInput(f"the top-level key `{key}` is not supported", hint, subject=file)
-    result = {}
-    for section in SECTIONS:
-        with checking(f"{file}: {section}"):
-            entries = _interpolated(document.get(section) or {}, (section,), file, variables)
-            result[section] = {
-                name: {key: value for key, value in (entry or {}).items() if value is not None}
-                for name, entry in entries.items()
-            }
-    for name, service in result["services"].items():
-        for key in service.keys() & syntax.LONG_SYNTAX.keys():
-            with checking(f"{file}: service {name}: {key}"):
-                service[key] = syntax.LONG_SYNTAX[key](service[key])
-    return result
-
-
-def _interpolated(value: Any, keys: tuple[str, ...], file: str, variables: Variables) -> Any:
-    """Return an interpolated copy of the value at `keys`. The copy shares nothing through YAML anchors."""
-    if isinstance(value, dict):
-        return {str(key): _interpolated(item, (*keys, str(key)), file, variables) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_interpolated(item, keys, file, variables) for item in value]
-    if not isinstance(value, str):
-        return value
-    text = variables.interpolate(value, f"{file}: {'.'.join(keys)}")
-    is_typed = keys[-1] in _TYPED_KEYS and not _USER_MAPPINGS.intersection(keys[2:])
-    return yaml.safe_load(text) if is_typed and re.fullmatch(r"[\w.]+", text) else text
-
-
-def _merged(base: Any, override: Any, key: str = "") -> Any:
-    if isinstance(base, dict) and isinstance(override, dict):
-        return base | {name: _merged(base.get(name), value, name) for name, value in override.items()}
-    if not (isinstance(base, list) and isinstance(override, list)) or key in _REPLACED_LISTS:
-        return override
-    if key in _UNIQUE_ITEMS:
-        return list({tuple(map(item.get, _UNIQUE_ITEMS[key])): item for item in base + override}.values())
-    return base + [item for item in override if item not in base]
-
-
-def _resolve_environment(service: dict[str, Any], folder: Path, variables: Variables) -> None:
-    """Merge a service's env files into its `environment`, and fill in the names that have no value."""
-    environment: dict[str, str] = {}
-    for entry in service.pop("env_file", []):
-        if "format" in entry:
-            raise BadInput("`format` of an env_file is not supported", "put the file's values in single quotes")
-        if entry.get("required", True) or (folder / entry["path"]).exists():
-            environment |= variables.read_env_file(folder / entry["path"])
-    for name, value in service.pop("environment", {}).items():
-        if value is not None:
-            environment[name] = value
-        elif name in variables.values:
-            environment[name] = variables.values[name]
-    if environment:
-        service["environment"] = environment

@@ -48,6 +48,7 @@ class RestoreRequest:
     :param to: restore the file into this folder instead of its original location
     :param at: use the newest snapshot up to this time, in seconds since 1970; 0: the newest
     :param only: the folders and volumes of a node that failed in an earlier restore; empty: all
+    :param app: the app whose data `only` lists
     """
 
     scope: str
@@ -58,6 +59,7 @@ class RestoreRequest:
     dry_run: bool = False
     force: bool = False
     only: list[str] = field(default_factory=list)
+    app: str = ""
 
 
 def remaining(restored: dict[str, Any], at: float = 0.0) -> RestoreRequest | None:

@@ -32,11 +32,17 @@ SECTIONS = {
         "roster": "Print a roster for salt-ssh.",
     },
     "Run your apps": {
-        "deploy": "Deploy a Compose file as a stack.",
-        "rm": "Remove a stack, and keep its data.",
-        "ps": "List the services with their nodes, URLs and data.",
-        "logs": "Print the logs of all replicas of a service.",
+        "deploy": "Deploy a Compose project.",
+        "update": "Update apps and stacks to newer images.",
+        "ps": "List the apps and stacks with their nodes, URLs and data.",
+        "logs": "Print the logs of an app or a service.",
         "exec": "Run a command in a container of a service.",
+        "run": "Run a one-off container of an app's service.",
+        "restart": "Restart an app or a stack, or some of its services.",
+        "stop": "Stop an app or some of its services.",
+        "start": "Start a stopped app, or some of its services.",
+        "move": "Move an app and its data to another node.",
+        "rm": "Remove an app or a stack.",
         "ssh": "Log in to a node, or run a command on it.",
     },
     "Inspect": {
@@ -52,9 +58,9 @@ SECTIONS = {
         "upgrade": "Upgrade the nodes, one at a time.",
         "maintenance": "Drain a node for maintenance, or return it to service.",
         "rebalance": "Spread the tasks of services evenly over the nodes.",
-        "volume": "Move Docker volumes between nodes.",
+        "volume": "Move the volumes of stacks between nodes.",
         "backup": "Back up the nodes and the master, and test the backups.",
-        "restore": "Restore files, volumes, a node or the cluster from backups.",
+        "restore": "Restore apps, files, volumes, a node or the cluster from backups.",
     },
     "Manage nodes": {
         "cloud": "Add AWS and Google Cloud instances as workers, and delete them.",
@@ -70,11 +76,9 @@ SECTIONS = {
 }
 LOCATIONS = {
     "up": "rpiomega.commands.apply:up",
-    "ps": "rpiomega.commands.services:ps",
-    "logs": "rpiomega.commands.services:logs",
+    **{name: f"rpiomega.commands.services:{name}" for name in ("ps", "logs", "run", "restart", "stop", "start", "ssh")},
     "exec": "rpiomega.commands.services:execute",
-    "ssh": "rpiomega.commands.services:ssh",
-    "rm": "rpiomega.commands.deploy:rm",
+    **{name: f"rpiomega.commands.deploy:{name}" for name in ("update", "move", "rm")},
     "help": "rpiomega.commands.help:show_help",
     "lab": "rpiomega_lab.command:lab",
 }

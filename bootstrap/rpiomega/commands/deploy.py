@@ -1,60 +1,99 @@
-"""`rpiomega deploy` and `rpiomega rm`."""
+"""`rpiomega deploy`, `update`, `move` and `rm`."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 
-from rpiomega.actions import deploy as action
+from rpiomega.actions.deploy import move as move_action
+from rpiomega.actions.deploy import remove, run
+from rpiomega.actions.deploy import update as update_action
+from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.apps import compose
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
-_timeout = click.option(
-    "--timeout", type=click.IntRange(1), default=300, show_default=True, help="Seconds to wait for the services."
-)
-
 
 @click.command()
 @click.argument("files", nargs=-1, type=options.EXISTING_FILE, metavar="[FILE]...")
-@click.option("--name", default="", help="The stack's name; default: `name` in the file, or the file's directory.")
+@click.option("--name", default="", help="The project's name; default: `name` in the file, or the file's directory.")
 @click.option("--env-file", "env_files", multiple=True, type=options.EXISTING_FILE, help="Use instead of .env.")
 @click.option("--profile", "profiles", multiple=True, help="Also deploy the services of this profile.")
+@click.option("--kind", type=click.Choice([run.APP, run.STACK]), help="Default: a stack if the file needs Swarm.")
+@click.option("--node", type=options.NODE, help="The node of a new app; default: the one that has its data or devices.")
+@click.option("--ingress", metavar="NAME", help="Serve https://NAME.local in place of the ports 80 and 443.")
+@click.option("--pull", is_flag=True, help="Use the images that the tags name now, also as the base of builds.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
-@_timeout
-@options.connection(wait=10)
-@options.dry_run
-@options.pass_session
-def deploy(
-    session: Session,
-    *,
-    files: tuple[Path, ...],
-    name: str,
-    env_files: tuple[Path, ...],
-    profiles: tuple[str, ...],
-    with_registry_auth: bool,
-    timeout: int,
-) -> None:
-    """Deploy a Compose file as a stack.
-
-    Reads the files as `docker compose` does; default: compose.yaml and compose.override.yaml in the working directory.
-    Waits until the services are healthy, and prints their URLs. Otherwise rolls back to the previous version.
-    """
-    action.deploy(session, compose.load(files, name, env_files, profiles), timeout, with_registry_auth)
-
-
-@click.command()
-@click.argument("stack")
-@_timeout
+@options.timeout
 @options.connection(wait=10)
 @options.dry_run
 @options.yes
 @options.pass_session
-def rm(session: Session, stack: str, timeout: int) -> None:
-    """Remove a stack, and keep its data.
+def deploy(
+    session: Session,
+    files: tuple[Path, ...],
+    name: str,
+    env_files: tuple[Path, ...],
+    profiles: tuple[str, ...],
+    **given: Any,
+) -> None:
+    """Deploy a Compose project.
 
-    Removes the stack's services, networks, configs and secrets. Its volumes and bind mounts stay on their nodes, where
-    a later deployment under the same name finds them.
+    Docker Compose reads the files; default: compose.yaml and compose.override.yaml in the working directory. An app
+    runs on one node, under Compose. A file that was written for Swarm becomes a stack. Waits until the services are
+    ready and their URLs answer. Otherwise rolls back to the previous version.
     """
-    action.remove(session, stack, timeout)
+    given["node"] = given["node"] and session.select_one(given["node"])
+    request = DeployRequest(**{key: value for key, value in given.items() if value})
+    run.deploy(session, compose.load(files, name, env_files, profiles), request)
+
+
+@click.command()
+@click.argument("names", nargs=-1, metavar="[APP|STACK]...")
+@click.option("--no-backup", is_flag=True, help="Do not back up the nodes first.")
+@options.timeout
+@options.connection(wait=10)
+@options.dry_run
+@options.pass_session
+def update(session: Session, names: tuple[str, ...], no_backup: bool, timeout: int) -> None:
+    """Update apps and stacks to newer images.
+
+    Shows the images whose tags have moved, backs up their nodes, and deploys them; default: for all apps and stacks.
+    One that does not become healthy is rolled back. --dry-run only lists what is outdated.
+    """
+    update_action.update(session, names, timeout, not no_backup)
+
+
+@click.command()
+@click.argument("app")
+@click.option("--to", "target", required=True, type=options.NODE, help="The target node.")
+@options.timeout
+@options.connection()
+@options.dry_run
+@options.yes
+@options.pass_session
+def move(session: Session, app: str, target: str, timeout: int) -> None:
+    """Move an app and its data to another node.
+
+    The data is copied while the app runs; it stops only while the last changes are copied and verified.
+    """
+    move_action.move(session, app, session.select_one(target), timeout)
+
+
+@click.command()
+@click.argument("name", metavar="APP|STACK")
+@click.option("--volumes", is_flag=True, help="Also delete the app's folder, or the stack's volumes.")
+@options.timeout
+@options.connection(wait=10)
+@options.dry_run
+@options.yes
+@options.pass_session
+def rm(session: Session, name: str, volumes: bool, timeout: int) -> None:
+    """Remove an app or a stack.
+
+    Without --volumes its data stays on its nodes, where a later deployment under the same name finds it. Paths of the
+    node that the file names, such as /mnt/photos, and external volumes are never deleted.
+    """
+    remove.remove(session, name, timeout, volumes)

@@ -109,6 +109,9 @@ as_json = _session_option("--json", "as_json", is_flag=True, help="Print JSON on
 passphrase_file = click.option(
     "--passphrase-file", type=EXISTING_FILE, help="A file with the master archive's passphrase; default: prompt."
 )
+timeout = click.option(
+    "--timeout", type=click.IntRange(1), default=300, show_default=True, help="Seconds to wait for the services."
+)
 nodes = click.argument("nodes", nargs=-1, metavar="[NODE]...", type=NODE)
 
 

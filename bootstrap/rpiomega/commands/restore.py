@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from rpiomega.actions import restore as action
+from rpiomega.actions.deploy.restore import restore_app
 from rpiomega.actions.restore_cluster import ClusterRestoreRequest, restore_cluster
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import RestoreRequest
@@ -19,7 +20,23 @@ from rpiomega.remote.session import Session
 
 @click.group()
 def restore() -> None:
-    """Restore files, volumes, a node or the cluster from backups."""
+    """Restore apps, files, volumes, a node or the cluster from backups."""
+
+
+@restore.command()
+@click.argument("name", metavar="APP")
+@options.connection()
+@options.dry_run
+@options.yes
+@options.at
+@options.timeout
+@options.pass_session
+def app(session: Session, name: str, at: float, timeout: int) -> None:
+    """Restore an app's data, and the version that wrote it, from one backup.
+
+    The app is stopped meanwhile. Its current data is kept as NAME.before-restore-DATE.
+    """
+    restore_app(session, name, at, timeout)
 
 
 @restore.command()

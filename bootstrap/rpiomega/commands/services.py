@@ -1,4 +1,4 @@
-"""`rpiomega ps`, `logs`, `exec` and `ssh`."""
+"""`rpiomega ps`, `logs`, `exec`, `run`, `restart`, `start`, `stop` and `ssh`."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ MAX_ERROR = 120  # characters in the table
 
 
 @click.command()
-@click.argument("name", required=False, metavar="[STACK|SERVICE]")
+@click.argument("name", required=False, metavar="[APP|STACK|SERVICE]")
 @options.connection(wait=WAIT)
 @options.as_json
 @options.pass_session
 def ps(session: Session, name: str | None) -> None:
-    """List the services with their nodes, URLs and data.
+    """List the apps and stacks with their nodes, URLs and data.
 
-    Queries one manager, and exits with 0 even if a service is down; `rpiomega status` checks the cluster.
+    Exits with 0 even if a service is down; `rpiomega status` checks the cluster.
     """
-    rows = services.rows(services.read_swarm(session), name)
+    rows = services.rows(session, services.read_swarm(session), name)
     if session.as_json:
         options.print_json(rows)
         return
@@ -37,7 +37,7 @@ def ps(session: Session, name: str | None) -> None:
 
 def _table(rows: list[dict[str, Any]]) -> list[str]:
     """Return the lines of the table. Unlike rich, it never breaks a name or URL to fit a narrow terminal."""
-    lines: list[tuple[str, ...]] = [("SERVICE", "REPLICAS", "NODES", "URL", "DATA", "LAST ERROR")]
+    lines: list[tuple[str, ...]] = [("NAME", "RUNNING", "NODES", "URL", "DATA", "STATUS")]
     for row in rows:
         lines += itertools.zip_longest(
             [row["name"]],
@@ -45,7 +45,7 @@ def _table(rows: list[dict[str, Any]]) -> list[str]:
             row["nodes"],
             row["urls"] or row["ports"],
             [_data_cell(data, row["nodes"]) for data in row["data"]],
-            [row["error"][:MAX_ERROR]],
+            [row["status"][:MAX_ERROR]],
             fillvalue="",
         )
     widths = [max(map(len, column)) for column in zip(*lines)]
@@ -61,15 +61,15 @@ def _data_cell(data: dict[str, Any], task_nodes: list[str]) -> str:
 
 
 @click.command()
-@click.argument("service")
+@click.argument("service", metavar="APP|SERVICE")
 @click.option("--follow", "-f", is_flag=True, help="Print new lines until Ctrl-C.")
-@click.option("--tail", "-n", type=click.IntRange(0), metavar="N", help="Only the last N lines of each task.")
+@click.option("--tail", "-n", type=click.IntRange(0), metavar="N", help="Only the last N lines of each container.")
 @click.option("--since", metavar="TIME", help="Only lines since a time (2026-11-28T14:30:00Z) or a duration (10m).")
 @click.option("--timestamps", "-t", is_flag=True, help="Print the time of each line.")
 @options.connection(wait=WAIT)
 @options.pass_session
 def logs(session: Session, service: str, follow: bool, tail: int | None, since: str | None, timestamps: bool) -> None:
-    """Print the logs of all replicas of a service.
+    """Print the logs of an app or a service.
 
     Both output streams of the containers go to standard output. Control characters other than colours are escaped.
     """
@@ -100,6 +100,45 @@ def execute(session: Session, service: str, command: tuple[str, ...], node: str 
     """
     node = session.select_one(node) if node else None
     sys.exit(services.execute(session, service, command or ["sh"], node, user, _has_terminal()))
+
+
+@click.command()
+@click.argument("app")
+@click.argument("service")
+@click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
+@click.option("--user", "-u", metavar="USER[:GROUP]", help="The user in the container.")
+@options.connection(wait=WAIT)
+@options.pass_session
+def run(session: Session, app: str, service: str, command: tuple[str, ...], user: str | None) -> None:
+    """Run a one-off container of an app's service.
+
+    It has the service's image, data and networks, but no published ports, and is removed afterwards. The default
+    command is the service's own. Exits with the command's exit code.
+    """
+    sys.exit(services.run(session, app, service, command, user, _has_terminal()))
+
+
+def _control(action: str, done: str, description: str) -> click.Command:
+    @click.command(action, help=description)
+    @click.argument("app")
+    @click.argument("names", nargs=-1, metavar="[SERVICE]...")
+    @options.timeout
+    @options.connection(wait=WAIT)
+    @options.pass_session
+    def command(session: Session, app: str, names: tuple[str, ...], timeout: int) -> None:
+        services.control(session, action, app, names, timeout)
+        session.say(f"{done} {' '.join([app, *names])}")
+
+    return command
+
+
+restart = _control("restart", "restarted", "Restart an app or a stack, or some of its services.")
+start = _control(
+    "start", "started", "Start a stopped app, or some of its services.\n\nA job runs again if you name it."
+)
+stop = _control(
+    "stop", "stopped", "Stop an app or some of its services.\n\nThey stay stopped until `start` or `deploy`."
+)
 
 
 @click.command()

@@ -18,7 +18,7 @@ VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 
 @click.group()
 def volume() -> None:
-    """Move Docker volumes between nodes."""
+    """Move the volumes of stacks between nodes."""
 
 
 @volume.command()

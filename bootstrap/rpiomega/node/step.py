@@ -104,3 +104,25 @@ class Step(Generic[Result]):
         if not (isinstance(kind, type) and issubclass(kind, Step)):
             raise ValueError(f"there is no step {name}")
         return cast("Step[Any]", schema.decode(kind, item.get("args", {}), name))
+
+
+class Action(Step[Result]):
+    """A step that always has work to do, and checks its own result. It has a lock of its own, if it needs one."""
+
+    locks = False
+
+    def run(self) -> Result:
+        """Do the work, and return the step's answer; raise StepError with cause and hint."""
+        raise NotImplementedError
+
+    def check(self) -> Diff:
+        return Diff([self.step_name])
+
+    def apply(self) -> None:
+        self._result = self.run()
+
+    def verify(self) -> None:
+        """Do nothing: `run` has checked its result."""
+
+    def result(self) -> Result:
+        return self._result

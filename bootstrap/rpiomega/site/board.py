@@ -58,6 +58,9 @@ class Node(Section):
         "`master`.",
     )
     packages: list[Package] = Field([], description="Additional Debian packages for this node.")
+    app_data: Folder = Field(
+        "", description="Directory for the data of this node's apps, on a separate disk; empty: /srv/rpiomega-data."
+    )
     docker: NodeDocker = NodeDocker()
     backup: NodeBackup = NodeBackup()
 

@@ -101,7 +101,7 @@ def token_problem(token):
 
 def collect_metrics():
     """Run salt/monitoring/files/collector.py forever. In its own thread, it cannot delay or end the reports."""
-    sys.path.insert(0, str(COLLECTOR_DIR))
+    sys.path[:0] = [str(COLLECTOR_DIR), str(COLLECTOR_DIR.parent)]  # the second has salt/rpiomega/library.sls
     importlib.import_module("collector").run()
 
 

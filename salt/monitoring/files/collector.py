@@ -16,7 +16,7 @@ import time
 from datetime import datetime, timezone
 from pathlib import Path
 
-from omega.core import constraints, dockerd, local_api, quorum
+from omega.core import app_runtime, app_version, constraints, dockerd, local_api, quorum
 
 INTERVAL = 15.0  # seconds
 TIMEOUT = 10.0
@@ -168,6 +168,14 @@ def swarm(settings):
         yield "service_desired_tasks", labels, dockerd.desired_tasks(service, tasks)
 
 
+def apps(settings):
+    """Yield the number of failing services of each app that its supervisor has started on this node."""
+    for name, app in (app_runtime.states() if DOCKER_PID_FILE.exists() else {}).items():
+        if os.path.isdir(app_version.gate_of(name)):
+            failing = [service for service in app.services.values() if service.state in app_runtime.FAILING]
+            yield "app_failing_services", {"app": name}, len(failing)
+
+
 def series(name, labels):
     """Return a metric's name and labels in Prometheus's text format. Unusual characters become underscores."""
     pairs = [(key, re.sub(r"[^A-Za-z0-9_.-]", "_", value[:MAX_LABEL_LENGTH])) for key, value in labels.items()]
@@ -176,7 +184,7 @@ def series(name, labels):
 
 def collect(settings):
     """Return the content of the text file, and {source: error message} of the sources that failed."""
-    sources = [power, system, backups, certificates]
+    sources = [power, system, backups, certificates, apps]
     if settings["manager"]:
         sources += [consul, swarm]
     values, errors = {}, {}

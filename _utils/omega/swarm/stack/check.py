@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from omega.core import constraints
+from omega.core import constraints, routes
 from omega.swarm.stack import routing
 
 if TYPE_CHECKING:
@@ -170,7 +170,7 @@ def _port_conflicts(mutations: list[Mutation], services: list[dict[str, Any]]) -
                 if other == routing.SERVICE and name in in_stack and (mode != "host" or not _avoids_managers(spec)):
                     conflicts.append(
                         f"service {name}: port {number}/{protocol} belongs to the ingress; replace it with "
-                        f"`{routing.EXTENSION}: {{name: NAME, port: {port.get('TargetPort')}}}`, or publish another"
+                        f"`{routes.EXTENSION}: {{name: NAME, port: {port.get('TargetPort')}}}`, or publish another"
                     )
                 # Two services may publish the same port in host mode; the scheduler keeps them on different nodes.
                 elif {mode, others_mode} != {"host"} and {other, name} & in_stack:

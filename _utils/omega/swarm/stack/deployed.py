@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 COMMITS = PREFIX + "deployed/"
 COMMIT_TIMEOUT = 60  # seconds for the workstation to save the record
+SUPERVISOR_TIMEOUT = 300  # seconds; the timeout in an app's record is for its own services
 LOG_LINES = 20
 LOG_LINE_LENGTH = 500
 LOG_TIMEOUT = 15  # seconds; the logs of a task on a dead node never arrive
@@ -80,8 +81,11 @@ class RecordDeployment(StackDeployment):
             lambda source, path: "",  # the record has all files
             placement,
             site=site,
-            timeout=record.timeout,
+            timeout=SUPERVISOR_TIMEOUT if record.app else record.timeout,
             prune=True,
+            # An app may wait for a disk or a long pull, which must not fail an apply. No registry has its supervisor.
+            wait=not record.app,
+            resolve_image="never" if record.app else "changed",
             with_registry_auth=record.with_registry_auth,
             private_values=record.private_values,
             contents={file: base64.b64decode(content) for file, content in record.files.items()},
@@ -177,12 +181,15 @@ class Transaction(StackOperation):
         super().__init__(engine, store, name, timeout, site)
         self._site, self._read_records = site, read_records
 
-    def deploy(self, text: str, previous: str | None, placement: Callable[[], Placement], test: bool) -> dict[str, Any]:
+    def deploy(
+        self, text: str, previous: str | None, placement: Callable[[], Placement], test: bool, wait: bool = True
+    ) -> dict[str, Any]:
         """
         Deploy a record and commit it, or roll back.
 
         :param previous: the record in this job's pillar; the diff must not show its private values either
         :param placement: creates the placement for one deployment
+        :param wait: commit only when the services are healthy
         """
         record = parse(self.name, text)
         with contextlib.suppress(SwarmError):  # a damaged record must not block its own replacement
@@ -196,8 +203,9 @@ class Transaction(StackOperation):
             existed = bool(self._services())
             try:
                 deployment.deploy(lock)
-                job.progress(f"waiting for the services of {self.name}")
-                deployment.wait_healthy(interruptible=True)
+                if wait:
+                    job.progress(f"waiting for the services of {self.name}")
+                    deployment.wait_healthy(interruptible=True)
                 self._commit(lock, text)
             except Failure as error:
                 failure = {"error": deployment.redact(str(error)), "logs": deployment.logs()}
@@ -272,7 +280,7 @@ class Transaction(StackOperation):
             ports = (service.get("Endpoint") or {}).get("Ports") or []
             endpoints[service["Spec"]["Name"]] = {
                 "nodes": sorted(name for node_id, name in hostnames.items() if node_id in node_ids),
-                "hosts": routes.hosts(service["Spec"]),
+                "routes": routes.paths(service["Spec"]),
                 "ports": [port for port in ports if port.get("PublishedPort")],
             }
         return endpoints

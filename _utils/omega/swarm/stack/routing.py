@@ -14,12 +14,12 @@ from typing import Any
 import yaml
 
 from omega.core import routes
+from omega.core.app_version import SUPERVISOR_LABEL
 from omega.core.dockerd import STACK_NAME
-from omega.site import nodes as site_nodes
+from omega.core.routes import EXTENSION, NETWORK
 from omega.swarm.api import SwarmError
 
-EXTENSION = "x-ingress"
-SERVICE, NETWORK = "rpiomega-ingress_traefik", "traefik-public"  # created by salt/ingress/traefik.sls
+SERVICE = "rpiomega-ingress_traefik"  # created by salt/ingress/traefik.sls
 HTTP, HTTPS = "web", "websecure"  # the entry points
 _ENTRY_POINTS = {"http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
 # Traefik ignores the case of a label's key.
@@ -28,6 +28,7 @@ _ENTRY_POINT_LABEL = re.compile(r"traefik\.(http|tcp)\.routers\.[^.]+\.entrypoin
 _RESOLVER_LABEL = re.compile(r"(traefik\.\w+\.routers\.[^.]+\.tls)\.certresolver", re.IGNORECASE)
 _NETWORK_LABEL = re.compile(r"traefik\.(docker|swarm)\.network", re.IGNORECASE)
 _PORT_LABEL = re.compile(r"traefik\.\w+\.services\.[^.]+\.loadbalancer\.server\.(port|url)", re.IGNORECASE)
+_SCHEME_LABEL = re.compile(r"(traefik\.http\.services\.[^.]+\.loadbalancer)\.server\.scheme", re.IGNORECASE)
 _DEFINITION = re.compile(r"traefik\.http\.(router|service)s\.([^.]+)\..+", re.IGNORECASE)
 
 Spec = dict[str, Any]
@@ -47,12 +48,11 @@ class Routing:
         settings = site.get("ingress") or {}
         self.stack, self.enabled = stack, bool(settings.get("address"))
         self._domains = ["local", settings["domain"]] if settings.get("domain") else ["local"]
-        self._extensions = {f"{stack}_{name}": value for name, value in self._read(paths).items()}
+        self._extensions = {f"{stack}_{name}": routes.entries(value) for name, value in self._read(paths).items()}
         owners = {name: f"node {name}" for name in site.get("nodes") or {}}
-        for service, extension in self._extensions.items():
-            if problem := _problem(extension):
-                hint = f"write `{EXTENSION}: {{name: shop, port: 8000}}`"
-                raise self._refused(f"service {service}: {EXTENSION} {problem}", hint)
+        for service, extension in [(name, entry) for name, entries in self._extensions.items() for entry in entries]:
+            if problem := routes.problem(extension):
+                raise self._refused(f"service {service}: {EXTENSION} {problem}", routes.HINT)
             if owner := owners.get(extension["name"]):
                 raise self._refused(f"service {service}: {extension['name']} is the name of {owner}", "choose another")
             owners[extension["name"]] = f"service {service}"
@@ -77,7 +77,7 @@ class Routing:
         labels.update({**self._extension_labels(spec["Name"]), **(spec.get("Labels") or {})})
         if not _has_route(labels):
             return spec
-        networks = task.get("Networks") or []
+        networks = [] if SUPERVISOR_LABEL in labels else task.get("Networks") or []
         if not _joins(spec, NETWORK):
             networks = [*networks, {"Target": NETWORK}]
         labels = {"traefik.enable": "true", **_adapted(labels)}
@@ -109,15 +109,15 @@ class Routing:
         return self.enabled and _has_route(spec.get("Labels") or {})
 
     def _extension_labels(self, service: str) -> dict[str, str]:
-        if service not in self._extensions:
-            return {}
-        extension, router = self._extensions[service], service.replace(".", "-")
-        rule = " || ".join(f"Host(`{extension['name']}.{domain}`)" for domain in self._domains)
-        return {
-            f"traefik.http.routers.{router}.rule": rule,
-            f"traefik.http.routers.{router}.service": router,
-            f"traefik.http.services.{router}.loadbalancer.server.port": str(extension["port"]),
-        }
+        labels = {}
+        for number, extension in enumerate(self._extensions.get(service, ())):
+            router = service.replace(".", "-") + (f"-{number}" if number else "")
+            rule = " || ".join(f"Host(`{extension['name']}.{domain}`)" for domain in self._domains)
+            server = f"traefik.http.services.{router}.loadbalancer.server"
+            labels[f"traefik.http.routers.{router}.rule"] = rule
+            labels[f"traefik.http.routers.{router}.service"] = router
+            labels.update({f"{server}.{key}": str(extension[key]) for key in ("port", "scheme") if key in extension})
+        return labels
 
     def _read(self, paths: Iterable[str]) -> dict[str, Any]:
         """Return {service: its extension}. The Docker CLI drops extensions, so they are read from the files."""
@@ -136,18 +136,6 @@ class Routing:
 
     def _refused(self, cause: str, hint: str) -> SwarmError:
         return SwarmError("refused", f"stack {self.stack}: {cause}", hint)
-
-
-def _problem(extension: Any) -> str:
-    """Return what is wrong with the value of an `x-ingress`, or ""."""
-    if not isinstance(extension, dict) or set(extension) != {"name", "port"}:
-        return "needs exactly the keys name and port"
-    name, port = extension["name"], str(extension["port"])
-    if not (isinstance(name, str) and re.fullmatch(site_nodes.NAME_PATTERN, name)):
-        return "needs a name of lowercase letters, digits and -, without .local"
-    if not (re.fullmatch("[1-9][0-9]*", port) and int(port) <= 65535):
-        return "needs a port from 1 to 65535"
-    return ""
 
 
 def _has_route(labels: dict[str, str]) -> bool:
@@ -170,6 +158,10 @@ def _adapted(labels: dict[str, str]) -> dict[str, str]:
             result[key] = ",".join(_ENTRY_POINTS.get(name, name) for name in value.replace(" ", "").split(","))
         elif not _NETWORK_LABEL.fullmatch(key):
             result[key] = re.sub(r"@docker\b", "@swarm", value) if _ROUTER.fullmatch(key) else value
+    # A service that speaks only HTTPS has a self-signed certificate.
+    for scheme in filter(None, (_SCHEME_LABEL.fullmatch(key) for key, value in labels.items() if value == "https")):
+        if f"{scheme[1]}.serverstransport".lower() not in map(str.lower, labels):
+            result[f"{scheme[1]}.serverstransport"] = routes.SELF_SIGNED
     # Port 80 only redirects, so a service that has no other entry point moves to HTTPS.
     entry_points = [key for key in result if _ENTRY_POINT_LABEL.fullmatch(key)]
     if all(result[key] == HTTP for key in entry_points):

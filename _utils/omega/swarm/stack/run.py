@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from omega.consul import lock as consul_lock
-from omega.core import dockerd, overlay_mtu, remote_placement
+from omega.core import dockerd, overlay_mtu, remote_placement, routes
 from omega.core.constraints import constraints_of
 from omega.core.dockerd import STACK_NAME
 from omega.core.errors import line
@@ -238,7 +238,7 @@ class StackDeployment(StackOperation):
 
     def _deploy(self, planned: dict[str, dict[str, Any]]) -> None:
         is_routed = any(self._routing.is_routed(item.body) for item in self._mutations if item.kind == "services")
-        if is_routed and not self.engine.network_id(routing.NETWORK):
+        if is_routed and not self.engine.network_id(routes.NETWORK):
             raise SwarmError("refused", f"stack {self.name}: the ingress is not deployed", "run `rpiomega apply`")
         try:
             services = self.engine.services()

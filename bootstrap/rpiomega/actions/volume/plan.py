@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.core import consul_agent
+from omega.core.app_version import APP_LABEL
 from rpiomega.errors import BadInput, Refused
 from rpiomega.node.volume.local import VolumeState
 from rpiomega.node.volume.pipe import RESERVE
@@ -80,7 +81,10 @@ def check_move(request: MoveRequest, facts: VolumeFacts, plan: Mapping[str, Any]
         for node, state in ((source, original), (target, copy)):
             if state.exists and (state.driver != "local" or state.options):
                 cause = f"volume {name} on {node} is not stored in Docker's data directory"
-                raise Refused("driver", cause, f"see `docker volume inspect {name}`")
+                app = state.labels.get(APP_LABEL)
+                raise Refused(
+                    "driver", cause, "`rpiomega move` moves an app" if app else f"see `docker volume inspect {name}`"
+                )
             if state.standalone:
                 containers = ", ".join(state.standalone)
                 problems.append(("in_use", f"standalone containers on {node} use {name}, stop them: {containers}"))

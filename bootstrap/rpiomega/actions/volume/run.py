@@ -105,13 +105,73 @@ def move_volumes(session: Session, request: MoveRequest, facts: VolumeFacts) -> 
     return result
 
 
-class Transfer:
+class Copier:
+    """Copies volumes or directories from the node `source` to the node `target`, in several passes.
+
+    :ivar checksums: by name, after the final pass
+    """
+
+    def __init__(self, session: Session, source: str, target: str) -> None:
+        self.session, self.source, self.target = session, source, target
+        self.checksums: dict[str, Checksum] = {}
+        self._since: dict[str, int] = {}  # by volume: the start of its previous pass, by the source node's clock
+
+    def copy_live(self, name: str) -> None:
+        """Copy and verify data that is in use, until little is left for the final pass."""
+        self.copy(name)
+        seconds = self.copy(name, verify=True)
+        for _ in range(MAX_EXTRA_PASSES):
+            if seconds > SHORT_PASS:
+                seconds = self.copy(name)
+
+    def step(self, node: str, step: Step[Result]) -> Result:
+        """Run a step on the source or the target node, and name that node in an error."""
+        try:
+            return self._nodes[node].step(step)
+        except NodeError as error:
+            error.subject = node
+            raise
+
+    @functools.cached_property
+    def _nodes(self) -> dict[str, Node]:
+        return {name: self.session.node(name) for name in (self.source, self.target)}
+
+    def copy(self, name: str, verify: bool = False, final: bool = False) -> float:
+        """Copy the changes since the previous pass; return the duration in seconds. See `CopyPass`."""
+        started_at, since = time.monotonic(), self._since.get(name)
+        changes = self.step(self.source, ListChanges(name, since, final))
+        self._since[name] = changes.time
+        copy = CopyPass(name, None if since is None else changes.files, verify, final)
+        with (
+            contextlib.closing(Peer(self._nodes[self.source].remote, self.source, "send", copy)) as sender,
+            contextlib.closing(Peer(self._nodes[self.target].remote, self.target, "receive", copy)) as receiver,
+        ):
+            relay(sender, receiver)
+        summary = "live copy verified" if verify else "live copy"
+        if final:
+            checksum = self.checksums[name] = self._compare(name, changes.files)
+            summary = f"final copy of {count(checksum.files, 'file')} ({size(checksum.bytes)}) verified"
+        seconds = time.monotonic() - started_at
+        self.session.say(f"{name}: {summary}: {size(sender.sent)} sent, {seconds:.1f} s")
+        return seconds
+
+    def _compare(self, name: str, changed: list[str]) -> Checksum:
+        """Return the checksum of a volume's copy. Raise NodeError if it differs from that of the original."""
+        with ThreadPoolExecutor() as workers:
+            original = workers.submit(self.step, self.source, ChecksumVolume(name, changed, staged=False))
+            copy = self.step(self.target, ChecksumVolume(name, changed, staged=True))
+        if copy != original.result():
+            hint = f"look for a process that writes to it on {self.source} (`lsof`), and for card errors (`dmesg`)"
+            raise NodeError(f"the copy of volume {name} on {self.target} differs from the original", hint)
+        return copy
+
+
+class Transfer(Copier):
     """The workstation's part of a confirmed move. It completes `result`; see `move_volumes`."""
 
     def __init__(self, session: Session, request: MoveRequest, facts: VolumeFacts, result: dict[str, Any]) -> None:
-        self.session, self.request, self.facts, self.result = session, request, facts, result
-        self.source, self.target = request.source, request.target
-        self._since: dict[str, int] = {}  # by volume: the start of its previous pass, by the source node's clock
+        super().__init__(session, request.source, request.target)
+        self.request, self.facts, self.result = request, facts, result
 
     def run(self, job: ManagerJob, was_on_target: bool) -> None:
         """Move the volumes. `was_on_target`: the plan's ``on_target`` when `facts` was gathered."""
@@ -133,11 +193,7 @@ class Transfer:
         services = ", ".join(self.result["services"])
         self._prepare(plan)
         for name in self.request.volumes:
-            self._copy(name)
-            seconds = self._copy(name, verify=True)
-            for _ in range(MAX_EXTRA_PASSES):
-                if seconds > SHORT_PASS:
-                    seconds = self._copy(name)
+            self.copy_live(name)
         job.signal("stop")
         job.wait_for("stopped")
         stopped_at = time.monotonic()
@@ -145,69 +201,31 @@ class Transfer:
             self.session.say(f"stopped {services}")
         try:
             for name in self.request.volumes:
-                self._copy(name, final=True)
+                self.copy(name, final=True)
+                self.result["volumes"][name] = {
+                    "files": self.checksums[name].files,
+                    "bytes": self.checksums[name].bytes,
+                }
         except NodeError:
             job.raise_if_aborted()  # after a rollback, the services themselves have changed the files
             raise
-        self._step(self.target, InstallCopies(list(self.request.volumes), self.source))
+        self.step(self.target, InstallCopies(list(self.request.volumes), self.source))
         job.signal("start")
         self.result["late"] = job.wait_for("started")["late"]
         self.result["stopped"] = round(time.monotonic() - stopped_at, 1) if services else 0.0
         if services:
             self.session.say(f"started {services} on {self.target} after {self.result['stopped']} s")
 
-    def _step(self, node: str, step: Step[Result]) -> Result:
-        """Run a step on the source or the target node, and name that node in an error."""
-        try:
-            return self._nodes[node].step(step)
-        except NodeError as error:
-            error.subject = node
-            raise
-
-    @functools.cached_property
-    def _nodes(self) -> dict[str, Node]:
-        return {name: self.session.node(name) for name in (self.source, self.target)}
-
     def _prepare(self, plan: dict[str, Any]) -> None:
         """Install rsync on both nodes, and create the volumes with the labels that the manager has determined."""
         for node in (self.source, self.target):
-            self._step(node, InstallRsync())
-        for error in self._step(self.target, PrepareTarget(plan["labels"], plan["images"])):
+            self.step(node, InstallRsync())
+        for error in self.step(self.target, PrepareTarget(plan["labels"], plan["images"])):
             self.session.say(f"{self.target}: {error}; if the swarm cannot pull it either, the move is rolled back")
-
-    def _copy(self, name: str, verify: bool = False, final: bool = False) -> float:
-        """Copy the changes since the previous pass; return the duration in seconds. See `CopyPass`."""
-        started_at, since = time.monotonic(), self._since.get(name)
-        changes = self._step(self.source, ListChanges(name, since, final))
-        self._since[name] = changes.time
-        copy = CopyPass(name, None if since is None else changes.files, verify, final)
-        with (
-            contextlib.closing(Peer(self._nodes[self.source].remote, self.source, "send", copy)) as sender,
-            contextlib.closing(Peer(self._nodes[self.target].remote, self.target, "receive", copy)) as receiver,
-        ):
-            relay(sender, receiver)
-        summary = "live copy verified" if verify else "live copy"
-        if final:
-            checksum = self._compare(name, changes.files)
-            self.result["volumes"][name] = {"files": checksum.files, "bytes": checksum.bytes}
-            summary = f"final copy of {count(checksum.files, 'file')} ({size(checksum.bytes)}) verified"
-        seconds = time.monotonic() - started_at
-        self.session.say(f"{name}: {summary}: {size(sender.sent)} sent, {seconds:.1f} s")
-        return seconds
-
-    def _compare(self, name: str, changed: list[str]) -> Checksum:
-        """Return the checksum of a volume's copy. Raise NodeError if it differs from that of the original."""
-        with ThreadPoolExecutor() as workers:
-            original = workers.submit(self._step, self.source, ChecksumVolume(name, changed, staged=False))
-            copy = self._step(self.target, ChecksumVolume(name, changed, staged=True))
-        if copy != original.result():
-            hint = f"look for a process that writes to it on {self.source} (`lsof`), and for card errors (`dmesg`)"
-            raise NodeError(f"the copy of volume {name} on {self.target} differs from the original", hint)
-        return copy
 
     def _retire_source(self, name: str) -> None:
         """Rename the source volume, and make the copy the valid one."""
-        kept = self.result["volumes"][name]["kept"] = self._step(self.source, ChangeVolume("retire", name))
-        self._step(self.target, ChangeVolume("finalize", name))
+        kept = self.result["volumes"][name]["kept"] = self.step(self.source, ChangeVolume("retire", name))
+        self.step(self.target, ChangeVolume("finalize", name))
         if re.fullmatch(rf"{re.escape(name)}\.moved(-[0-9]+)?", kept):  # the user may paste the command
             self.session.say(f"{name}: kept as {kept}; to delete it, on {self.source}: sudo docker volume rm {kept}")

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 
 from omega.core import service_data
+from omega.core.app_runtime import FAILING, RUNNING, STOPPED, AppState, ServiceState
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.health.status.view import ClusterView, NodeEntry
+from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.services import ENDED, Service
 
 
@@ -16,6 +19,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
     for name, service in cluster.services.items():
         if not any(waits_for_maintenance(service, record) for record in cluster.maintenance.values()):
             yield from _missing_tasks(cluster, name, service)
+            yield from _app_services(cluster, name, service)
         yield from _unpinned_data(cluster, name, service)
     yield from _volume_copies(cluster)
     yield from _not_backed_up(cluster)
@@ -43,9 +47,23 @@ def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Iterato
     yield Finding(node, "service", severity, f"{message}: {cause}" if cause else message, hint)
 
 
+def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
+    """Yield a finding for each service of an app that fails, or is stopped, although the app's supervisor runs."""
+    for node in cluster.nodes_of(service) if service.app_services else ():
+        app = cluster.facts.get(node.name, ClusterStatus()).apps.get(name, AppState())
+        for key in service.app_services:
+            state = app.services.get(key, ServiceState(RUNNING))
+            if state.state in FAILING:
+                hint = app.hint or f"rpiomega logs {name}_{key}, then rpiomega restart {name} {key}"
+                message = f"{name}_{key} is {state.state}: {app.problem or state.error}"
+                yield Finding(node.name, "service", "error", message, hint)
+            elif state.state == STOPPED:
+                yield Finding(node.name, "stopped", "note", f"{name}_{key} is stopped", f"rpiomega start {name}")
+
+
 def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, str, str]:
     """Return the node, the cause and the hint for a service that lacks tasks. Unavailable data takes precedence."""
-    manager = cluster.reporting_manager
+    manager, is_app = cluster.reporting_manager, bool(service.app_services)
     for data in service.data:
         if data.kind == ANONYMOUS or data.label not in service.pins:
             continue
@@ -61,7 +79,19 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
             return node, cause, f"rpiomega doctor {node}"
         if holder.data[data.label] == MISSING:
             hint = _other_copy_hint(cluster, data, node) or service_data.missing_hint(data, node)
+            hint = f"rpiomega restore app {name}; or to start empty: rpiomega rm {name} --volumes" if is_app else hint
             return node, f"its {data} is missing on {node}", hint
+        facts = cluster.facts.get(node, ClusterStatus())
+        if is_app and (app := facts.apps.get(name, AppState())).problem:
+            return node, app.problem, app.hint or f"rpiomega logs {name}"
+        if is_app and not service.error:
+            return node, "pulling its images" if app.pulling else "starting", f"rpiomega ps {name}"
+        for disk in [disk for disk in facts.absent_disks if service_data.within(data.path, disk)]:
+            return (
+                node,
+                f"waits for the disk at {disk}",
+                f"connect it, then on {node}: sudo mount --mkdir {shlex.quote(disk)}",
+            )
     remote = [other for other, entry in cluster.site.all_nodes.items() if entry.is_remote]
     if (
         service.needs_remote

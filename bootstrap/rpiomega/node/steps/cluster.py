@@ -10,7 +10,8 @@ import os
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
-from omega.core import dockerd, layout, service_data
+from omega.core import app_runtime, dockerd, layout, mounts, service_data
+from omega.core.app_runtime import AppState
 from omega.core.schema import Keys, Name
 from rpiomega.node import api, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
@@ -106,6 +107,8 @@ class ClusterStatus:
     :param formula_version: with `formula_digest`, of its formula as Salt master; see `rpiomega.node.formula_tree`
     :param volumes: the names of its non-empty volumes
     :param anonymous: service -> container paths of its non-empty anonymous volumes
+    :param apps: the apps on this node
+    :param absent_disks: the mount points of /etc/fstab that are not mounted
     :param busy: "Docker" or "Consul" if it has not responded because the node is overloaded; the rest is then
         incomplete
     """
@@ -125,6 +128,8 @@ class ClusterStatus:
     formula_digest: str = ""
     volumes: list[str] = field(default_factory=list)
     anonymous: dict[str, list[str]] = field(default_factory=dict)
+    apps: dict[Name, AppState] = field(default_factory=dict)
+    absent_disks: list[str] = field(default_factory=list)
     busy: str = ""
 
 
@@ -160,6 +165,7 @@ class ReadClusterStatus(Step[ClusterStatus]):
             file_systems=storage.file_systems(self.board, folders),
             usage=usage.read(self.board),
             **(_volumes(self.board) if info else {}),
+            **(_apps() if info and self.board.live else {}),
             busy=api.busy_daemon(self.board),  # after all queries
         )
 
@@ -224,6 +230,11 @@ def _volumes(board: Board) -> dict[str, Any]:
             if name in full and service_data.is_anonymous(name) and dockerd.SERVICE_NAME in labels and not exempt:
                 anonymous.setdefault(labels[dockerd.SERVICE_NAME], []).append(target)
     return {"volumes": sorted(name for name in full if not service_data.is_anonymous(name)), "anonymous": anonymous}
+
+
+def _apps() -> dict[str, Any]:
+    """Return `apps` and `absent_disks` of ClusterStatus."""
+    return {"apps": app_runtime.states(), "absent_disks": sorted({*mounts.expected()} - mounts.known().keys())}
 
 
 def _b2(command: str) -> str:

@@ -14,6 +14,7 @@ class SaveStack(Step[None]):
     """Writes or deletes a stack's record.
 
     :param record: `omega.core.stack_record.StackRecord` as text; None deletes the record
+    :param version: the ID of an app's version, under which the record is also kept for restores
     """
 
     step_name = "stack"
@@ -21,10 +22,14 @@ class SaveStack(Step[None]):
 
     name: str
     record: Optional[str] = field(repr=False)
+    version: str = ""
 
     def check(self) -> Diff:
         path = stack_record.path(layout.SECRETS, self.name)
         return Diff([] if self.board.read(path) == self.record else [f"update {path}"])
 
     def apply(self) -> None:
-        stack_record.write(self.board.path(layout.SECRETS), self.name, self.record)
+        secrets = self.board.path(layout.SECRETS)
+        if self.record and self.version:
+            stack_record.add_to_history(secrets, self.name, self.version, self.record)
+        stack_record.write(secrets, self.name, self.record)

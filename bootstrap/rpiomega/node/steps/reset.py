@@ -28,7 +28,8 @@ DOCKER_HINT = "repair Docker (`journalctl -u docker`) or uninstall it"
 # Pattern -> description of the owner's data outside Docker.
 DATA = {
     f"{layout.SECRETS}/backup": "keys and passwords of the backups",
-    f"{layout.SECRETS}/stacks": "the stacks of `rpiomega deploy`",
+    f"{layout.SECRETS}/stacks": "the apps and stacks of `rpiomega deploy`",
+    f"{layout.APP_DATA}/*": "the data of an app",
     f"{layout.SECRETS}/b2": "B2 application keys",
     layout.CONSUL_SNAPSHOTS: "Consul snapshots",
     "/var/lib/rpiomega/prometheus": "the history of the metrics",

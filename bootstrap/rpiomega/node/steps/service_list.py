@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import service_data
@@ -39,14 +39,16 @@ class NodeDetails:
     address: str
     down: bool
     data: dict[str, str]
+    drained: bool = False
 
 
 @dataclass(frozen=True)
 class ServiceList:
-    """The swarm's services by name, and its nodes by NodeID."""
+    """The swarm's services by name, its nodes by NodeID, and the names of its overlay networks."""
 
     services: dict[Name, ServiceDetails]
     nodes: dict[Name, NodeDetails]
+    overlays: list[str] = field(default_factory=list)
 
 
 @dataclass
@@ -58,8 +60,9 @@ class ListServices(Step[ServiceList]):
     def result(self) -> ServiceList:
         nodes, entries, tasks = self._get("/nodes"), self._get("/services?status=true"), self._get("/tasks")
         return ServiceList(
-            {entry["Spec"]["Name"]: _service(entry, tasks, nodes) for entry in entries},
+            {services.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
             {node["ID"]: _node(node) for node in nodes},
+            [network["Name"] for network in self._get("/networks") if network["Driver"] == "overlay"],
         )
 
     def _get(self, path: str) -> list[dict[str, Any]]:
@@ -92,5 +95,6 @@ def _node(node: dict[str, Any]) -> NodeDetails:
     return NodeDetails(
         address=advertised or node["Status"].get("Addr", ""),
         down=node["Status"]["State"] == "down",
+        drained=node["Spec"].get("Availability", "active") != "active",
         data={key: value for key, value in labels.items() if service_data.is_node_label(key)},
     )

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import re
 import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import constraints, dockerd, remote_placement, routes, service_data
+from omega.core import app_version, constraints, dockerd, remote_placement, rfc3339, routes, service_data
 from omega.core.constraints import constraints_of
 from omega.core.schema import Name
 from omega.core.service_data import Data
 from rpiomega.node import api
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.step import Diff, Step
+from rpiomega.node.step import Action, Diff, Step
 
 ENDED = "its last task ended with exit code 0"  # `Service.error` of a service that Swarm takes for finished
 MAX_ERROR = 2000  # characters; a worker reports the errors, and must not make the answer of a manager too large
@@ -48,6 +49,9 @@ class Service:
     :param stack: the name of its stack
     :param needs_remote: whether a constraint on the label of remote nodes keeps it off the nodes at home
     :param hosts: its names in Traefik
+    :param error_time: the Unix time of `error`
+    :param pulling: since which Unix time a node, by its NodeID, has been pulling the service's image
+    :param app_services: if it supervises an app, that app's services
     """
 
     running: int
@@ -64,6 +68,9 @@ class Service:
     needs_remote: bool = False
     hosts: list[Name] = field(default_factory=list)
     ports: list[Port] = field(default_factory=list)
+    error_time: float = 0.0
+    pulling: dict[str, float] = field(default_factory=dict)
+    app_services: list[Name] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -143,28 +150,58 @@ class RestartService(Step[None]):
         """Do nothing: `docker service update` has waited for the tasks."""
 
 
+@dataclass
+class LabelData(Action[None]):
+    """Moves the node label of some data (`Data.label`) to the node with a NodeID; "" removes it. On a manager."""
+
+    step_name = "label_data"
+
+    label: str
+    node_id: str
+
+    def run(self) -> None:
+        update = ["docker", "node", "update"]
+        nodes, problem = api.docker(self.board, "/nodes", api.ELECTION_TIMEOUT)
+        if problem:
+            raise StepError(problem, "rpiomega status")
+        for node in nodes:
+            if self.label in (node["Spec"].get("Labels") or {}) and node["ID"] != self.node_id:
+                self.board.shell.must([*update, "--label-rm", self.label, node["ID"]], "rpiomega status")
+        if self.node_id:
+            label = f"{self.label}={service_data.HERE}"
+            self.board.shell.must([*update, "--label-add", label, self.node_id], "rpiomega status")
+
+
 def read(board: Board, nodes: list[dict[str, Any]]) -> dict[str, Service] | None:
     """Return the swarm's services by name, None if this manager's engine does not list them. `nodes`: decoded."""
     found, tasks = api.docker(board, "/services?status=true")[0], api.docker(board, "/tasks")[0]
     if found is None or tasks is None:
         return None
-    return {entry["Spec"]["Name"]: service(entry, tasks, nodes) for entry in found}
+    return {name_of(entry): service(entry, tasks, nodes) for entry in found}
+
+
+def name_of(entry: dict[str, Any]) -> str:
+    """Return the name under which the owner knows a service: a supervisor stands for its app."""
+    return str((entry["Spec"].get("Labels") or {}).get(app_version.SUPERVISOR_LABEL) or entry["Spec"]["Name"])
 
 
 def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> Service:
     """Build a `Service` from its Docker API entry, the tasks of all services, and the nodes."""
     spec, own = entry["Spec"], dockerd.tasks_of(entry, tasks)
     running = dockerd.running_tasks(own, nodes)
-    errors = [task["Status"]["Err"] for task in own if task["Status"].get("Err")]
+    errors = [(task["Status"]["Err"], _changed(task)) for task in own if task["Status"].get("Err")]
     if own and own[-1]["Status"]["State"] == "complete" and own[-1]["DesiredState"] != "running":
-        errors.append(ENDED)
+        errors.append((ENDED, _changed(own[-1])))
     waits = [constraint for constraint in constraints_of(spec) if constraint.startswith(MAINTENANCE_CONSTRAINT)]
     pins, is_global = service_data.pinned_labels(spec), service_data.is_global(spec)
     return Service(
         running=len(running),
         desired=dockerd.desired_tasks(entry, own),
         nodes=sorted({task["NodeID"] for task in running}),
-        error=errors[-1][:MAX_ERROR] if errors else "",
+        error=errors[-1][0][:MAX_ERROR] if errors else "",
+        error_time=errors[-1][1] if errors else 0.0,
+        pulling={task["NodeID"]: _changed(task) for task in own if task["Status"]["State"] == "preparing"},
+        app_services=re.findall("[^,]+", (spec.get("Labels") or {}).get(app_version.SERVICES_LABEL, "")),
         crash_looping=dockerd.is_crash_looping(own, time.time()),
         awaited_node=waits[0].removeprefix(MAINTENANCE_CONSTRAINT) if waits else "",
         data=service_data.of_service(spec),
@@ -180,3 +217,8 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
             if port.get("PublishedPort")
         ],
     )
+
+
+def _changed(task: dict[str, Any]) -> float:
+    """Return the Unix time at which a manager has recorded a task's state."""
+    return rfc3339.seconds(task.get("UpdatedAt") or task["CreatedAt"])

@@ -2,7 +2,8 @@
 A node's local Docker volume: its state, and the operations that install a copy and retire the original.
 
 The copy is written to a staging directory next to the volume's `_data`, then renamed to `_data`. An origin file names
-the source node: until the services run here, the volume on that node is the valid one.
+the source node: until the services run here, the volume on that node is the valid one. A directory of an app
+counts as a volume, with its path as its name.
 """
 
 from __future__ import annotations
@@ -57,6 +58,8 @@ class VolumeState:
 
 def inspect(name: str) -> dict[str, Any] | None:
     """Return a volume as the Engine API describes it, or None if it does not exist."""
+    if name.startswith("/"):
+        return {"Driver": "local", "Options": {}, "Labels": {}, "Mountpoint": os.path.realpath(name)}
     try:
         status, volume = _request("GET", f"/volumes/{quote(name)}", expected=(http.client.NOT_FOUND,))
     except StepError as error:
@@ -95,7 +98,10 @@ def containers(name: str) -> list[dict[str, Any]]:
 
 def read_state(name: str) -> VolumeState:
     """Return the state of a volume on this node."""
-    space = os.statvfs(os.path.join(_request("GET", "/info")[1]["DockerRootDir"], "volumes"))
+    folder = name if name.startswith("/") else os.path.join(_request("GET", "/info")[1]["DockerRootDir"], "volumes")
+    while not os.path.exists(folder):
+        folder = os.path.dirname(folder)
+    space = os.statvfs(folder)
     free, volume = space.f_bavail * space.f_frsize, inspect(name)
     if not volume:
         return VolumeState(free)
@@ -196,6 +202,10 @@ def finalize(name: str) -> None:
 def retire(name: str) -> str:
     """Move a volume's data to a new volume, and remove the empty one. Return the new name; "" if there was no data."""
     volume, new_name = inspect(name), ""
+    if name.startswith("/"):
+        if os.path.exists(old := os.path.realpath(name)):
+            os.rename(old, new_name := files.free_name(f"{old}.moved"))
+        return new_name
     if volume and _has_data(volume["Mountpoint"]):
         require_unused(name)
         number, new_name = 1, f"{name}.moved"
@@ -226,7 +236,8 @@ def _request(method: str, path: str, body: Any = None, expected: tuple[int, ...]
 
 
 def _work_path(mountpoint: str, *names: str) -> str:
-    return os.path.join(os.path.dirname(mountpoint), WORK_DIRECTORY, *names)
+    folder, name = os.path.split(mountpoint)
+    return os.path.join(folder, WORK_DIRECTORY if name == "_data" else f"{WORK_DIRECTORY}-{name}", *names)
 
 
 def _has_data(mountpoint: str) -> bool:

@@ -1,0 +1,368 @@
+"""
+Start, stop and inspect an app on its node, with Docker Compose. Standard library only.
+
+The app's supervisor (salt/apps/files) and the steps of the workstation's commands use this module; the app's lock
+keeps them apart. Containers are stopped but not removed, which keeps their images on the node.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import os
+import re
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+from urllib.parse import quote
+
+from omega.core import app_version, dockerd, files, layout, local_api, mounts, process, rfc3339, service_data
+from omega.core.app_version import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL, AppVersion
+from omega.core.errors import ClassifiedFailure, Failure
+from omega.core.polling import NotYet, until
+
+ENGINE_TIMEOUT = 120.0  # seconds
+STATE_FILE = ".rpiomega.json"  # in the app's folder
+# A container that exits within so many seconds before or after the start of a stop did not end by itself. At a shutdown
+# the supervisor may get its SIGTERM last.
+SHUTDOWN_SKEW, STOP_TIME = 5.0, 600.0
+RUNNING, STARTING, FINISHED, STOPPED = "running", "starting", "finished", "stopped"
+UNHEALTHY, RESTARTING, DOWN = "unhealthy", "restarting", "down"
+FAILING = (UNHEALTHY, RESTARTING, DOWN)
+
+
+class AppError(ClassifiedFailure):
+    """An app cannot be started. `kind`: engine, pull, compose, or unhealthy (a dependency is, which may pass)."""
+
+
+@dataclass(frozen=True)
+class ServiceState:
+    """
+    A service of an app.
+
+    :param state: RUNNING, STARTING, FINISHED (a job), STOPPED (by the owner), or one of FAILING
+    :param error: why it is failing, with the Unix time `since`, if that is known
+    :param ports: the published ports, as [ADDRESS:]PORT/PROTOCOL
+    """
+
+    state: str
+    error: str = ""
+    since: float = 0.0
+    ports: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class AppState:
+    """An app on its node. `problem`, with its `hint`, keeps it from starting; `pulling`: since which Unix time."""
+
+    version: str = ""
+    services: dict[str, ServiceState] = field(default_factory=dict)
+    problem: str = ""
+    hint: str = ""
+    pulling: float = 0.0
+
+
+def engine(method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Any:
+    """Return the response of the Engine API; None for status 404. Raise AppError for any other failure."""
+    try:
+        response = local_api.request(dockerd.SOCKET, method, path, ENGINE_TIMEOUT, body, headers=headers)
+    except ConnectionError as error:
+        raise AppError("engine", f"Docker does not respond: {error}", "see `journalctl -u docker`") from None
+    if response.status >= 400 and response.status != 404:
+        raise AppError("engine", response.message)
+    return None if response.status == 404 else response.data
+
+
+def containers(*labels: str) -> list[dict[str, Any]]:
+    """Return the containers that have all these labels (KEY or KEY=VALUE), running or not."""
+    filters = quote(json.dumps({"label": labels} if labels else {}))
+    return list(engine("GET", f"/containers/json?all=true&filters={filters}"))
+
+
+def image(name: str) -> Any:
+    """Return an image of this node as the Engine API describes it; None if the node does not have it."""
+    return engine("GET", f"/images/{quote(name)}/json")
+
+
+def states() -> dict[str, AppState]:
+    """Return the state of each app of which this node has a version."""
+    apps = map(App, sorted(os.listdir(layout.APP_VERSIONS)) if os.path.isdir(layout.APP_VERSIONS) else [])
+    return {app.name: app.state(version) for app in apps if (version := app.installed())}
+
+
+def absent_disk(path: str, recorded: str = "") -> str:
+    """Return the mount point of a path's disk if it is not mounted, according to `recorded` or /etc/fstab; else ""."""
+    points, mounted = [recorded, *mounts.expected()], mounts.known("1")  # the supervisor has its own mount namespace
+    real = os.path.realpath(path)
+    return next((point for point in points if service_data.within(real, point) and point not in mounted), "")
+
+
+class App:
+    """
+    An app on this node. All methods may raise AppError.
+
+    :param report: shows the status of a long wait
+    :param sleep: replaces time.sleep; may raise to cancel a wait
+    """
+
+    def __init__(
+        self, name: str, report: Callable[[str], object] = print, sleep: Callable[[float], object] = time.sleep
+    ) -> None:
+        self.name, self.folder, self.runtime = name, app_version.folder_of(name), f"{layout.APP_RUNTIME}/{name}"
+        self.version_file = f"{layout.APP_VERSIONS}/{name}/compose.json"
+        self.error_file = f"{self.runtime}/error"  # why the supervisor's last start failed
+        # The Unix times at which containers were stopped, one on each line. The supervisor's script writes it too.
+        self._stops_file = f"{layout.APP_VERSIONS}/{name}/stops"
+        self.report, self._sleep = report, sleep
+
+    def installed(self) -> AppVersion | None:
+        """Return the version that the supervisor starts."""
+        text = files.read(self.version_file)
+        return AppVersion.from_text(text) if text else None
+
+    def containers(self) -> list[dict[str, Any]]:
+        """Return the containers of the app's services."""
+        return containers(f"{APP_LABEL}={self.name}", "com.docker.compose.oneoff=False")
+
+    def wait(self, description: str, probe: Callable[[], Any], timeout: float = math.inf) -> Any:
+        """Call `omega.core.polling.until` with this app's `report` and `sleep`."""
+        return until(probe, timeout, description, pause=0.1, sleep=self._sleep, report=self.report)
+
+    @contextlib.contextmanager
+    def locked(self, name: str = "lock") -> Iterator[None]:
+        """Hold the app's lock, or another lock file in its runtime directory."""
+        os.makedirs(self.runtime, 0o700, exist_ok=True)
+        with open(f"{self.runtime}/{name}", "w", encoding="ascii") as file:
+            self.wait(f"another command that changes {self.name}", lambda: files.try_lock(file))
+            yield
+
+    # -- the state that stays with the data ----------------------------------------------------------------
+
+    def memory(self) -> dict[str, Any]:
+        """
+        Return what the app's folder records.
+
+        :return: version (the ID of the data's last writer), sent ({path: digest} of the project's files), finished
+            ({job: its definition}), stopped (the services that the owner has stopped)
+        """
+        empty: dict[str, Any] = {"version": "", "sent": {}, "finished": {}, "stopped": []}
+        try:
+            saved = json.loads(files.read(f"{self.folder}/{STATE_FILE}") or "{}")
+            return {key: saved[key] if type(saved.get(key)) is type(value) else value for key, value in empty.items()}
+        except (OSError, ValueError, AttributeError):
+            return empty
+
+    def remember(self, **values: Any) -> None:
+        """Change values of `memory`."""
+        memory = self.memory()
+        if os.path.isdir(self.folder) and memory != {**memory, **values}:
+            files.write(f"{self.folder}/{STATE_FILE}", json.dumps({**memory, **values}), 0o600)
+
+    def finished(self, version: AppVersion) -> list[str]:
+        """Return the jobs that have completed as `version` defines them: they ended by themselves, with exit code 0."""
+        return self._finished(version, self.containers())[0]
+
+    def record_finished(self, version: AppVersion) -> list[str]:
+        """Return `finished`, and remember it, so that these jobs do not run again, not even on another node."""
+        names, definitions = self._finished(version, self.containers())
+        self.remember(finished=definitions)
+        return names
+
+    def _finished(self, version: AppVersion, found: list[dict[str, Any]]) -> tuple[list[str], dict[str, str]]:
+        definitions, services = self.memory()["finished"], version.services
+        for container in found:
+            name, definition = container["Labels"][SERVICE_LABEL], container["Labels"].get(DEFINITION_LABEL)
+            is_new = name in services and definitions.get(name) != definition
+            if is_new and container["Status"].startswith("Exited (0)") and _may_be_job(version, name):
+                state = engine("GET", f"/containers/{container['Id']}/json")["State"]
+                started, ended = rfc3339.seconds(state["StartedAt"]), rfc3339.seconds(state["FinishedAt"])
+                stops = map(float, re.findall(r"[\d.]{10,}", files.read(self._stops_file) or ""))
+                if not any(max(started, ended - STOP_TIME) < stop < ended + SHUTDOWN_SKEW for stop in stops):
+                    definitions[name] = definition
+        current = [name for name in services if definitions.get(name) == services[name]["labels"][DEFINITION_LABEL]]
+        return current, definitions
+
+    # -- starting and stopping -----------------------------------------------------------------------------
+
+    def obstacle(self, version: AppVersion) -> Failure | None:
+        """Return the first thing that the app needs and this node lacks: a disk, data, a device or a volume."""
+        for path, use in {self.folder: "data", **version.paths()}.items():
+            if disk := absent_disk(path, version.disks.get(path, "")):
+                return Failure(f"waits for the disk at {disk}", f"connect it, then: sudo mount --mkdir {disk}")
+            if service_data.within(path, self.folder) and not self.contains(path):
+                return Failure(f"{path} is a link that leaves the app's folder", "replace it with a directory")
+            if use != service_data.DISPOSABLE and not os.path.exists(path):
+                empty = "rpiomega deploy" if path in version.files else f"to start empty: sudo mkdir -p {path}"
+                return Failure(
+                    f"waits for its data: {path} is missing", f"rpiomega restore app {self.name}; or {empty}"
+                )
+        for device in version.devices():
+            if not os.path.exists(device):
+                return Failure(f"waits for the device {device}", "connect it")
+        for volume in version.external("volumes"):
+            if not engine("GET", f"/volumes/{quote(volume)}"):
+                return Failure(f"waits for the external volume {volume}", f"rpiomega restore volume {volume}")
+        return None
+
+    def contains(self, path: str) -> bool:
+        """Return whether a path is in the app's folder after resolving links, as Docker does for a mount."""
+        return service_data.within(os.path.realpath(path), os.path.realpath(self.folder))
+
+    def start(self, version: AppVersion, only: Collection[str] = ()) -> None:
+        """
+        Create or update the containers, and start them in the order of `depends_on`. The caller holds the lock.
+
+        :param only: these services; by default all, except finished jobs and the services that the owner has stopped
+        """
+        self.open_gate(version)
+        skipped = [*self.record_finished(version), *self.memory()["stopped"]]
+        names = list(only or (name for name in version.services if name not in skipped))
+        for name in names:
+            self.pull(version, version.services[name])
+        self.wait("a backup to resume the containers", lambda: all(c["State"] != "paused" for c in self.containers()))
+        try:
+            if names:
+                # --no-deps keeps the order among the named services, and does not run a finished job again.
+                self.compose(version, "up", "--detach", "--no-deps", "--no-build", "--remove-orphans", *names)
+        finally:
+            self.record_finished(version)
+        self.connect_supervisor(version)
+        files.remove(self.error_file)
+
+    def open_gate(self, version: AppVersion) -> None:
+        """Let the app's containers start. Raise the `obstacle` if there is one."""
+        if obstacle := self.obstacle(version):
+            raise obstacle
+        for path, use in version.paths().items():
+            if use == service_data.DISPOSABLE and not os.path.lexists(path):
+                os.makedirs(path)
+        for network in version.external("networks"):
+            if not engine("GET", f"/networks/{quote(network)}"):
+                engine("POST", "/networks/create", {"Name": network, "CheckDuplicate": True})
+        zone = os.path.realpath("/etc/localtime").partition("/zoneinfo/")[2] or "Etc/UTC"
+        os.makedirs(app_version.gate_of(self.name), exist_ok=True)
+        files.write(app_version.timezone_of(self.name), f"{zone}\n")
+
+    def stop(self, version: AppVersion, only: Collection[str] = ()) -> None:
+        """Stop these services; by default all, and then nothing starts them before `open_gate`."""
+        self.record_finished(version)
+        files.write(self._stops_file, f"{files.read(self._stops_file) or ''}{time.time()}\n")
+        if not only:
+            files.remove_tree(app_version.gate_of(self.name))
+        self.compose(version, "stop", *only)
+
+    def remove_containers(self, version: AppVersion) -> None:
+        """Stop and remove the app's containers and networks."""
+        self.stop(version)
+        for supervisor in containers(f"{SUPERVISOR_LABEL}={self.name}"):
+            for network in self._forward_networks(version) & supervisor["NetworkSettings"]["Networks"].keys():
+                engine("POST", f"/networks/{network}/disconnect", {"Container": supervisor["Id"], "Force": True})
+        self.compose(version, "down", "--remove-orphans")
+
+    def connect_supervisor(self, version: AppVersion) -> None:
+        """Connect the supervisor to the networks of the routed services."""
+        for supervisor in containers(f"{SUPERVISOR_LABEL}={self.name}"):
+            missing = self._forward_networks(version) - supervisor["NetworkSettings"]["Networks"].keys()
+            for network in missing if supervisor["State"] == "running" else ():
+                engine("POST", f"/networks/{network}/connect", {"Container": supervisor["Id"]})
+
+    def _forward_networks(self, version: AppVersion) -> set[str]:
+        return {app_version.endpoint(version, forward.service)[1] for forward in version.forwards} - {"host"}
+
+    def pull(self, version: AppVersion, service: dict[str, Any]) -> None:
+        """Pull the image of a service unless this node has it."""
+        if image(service["image"]):
+            return
+        name, platform = service["image"].partition("@")[0], [f"--platform={service.get('platform', '')}"]
+        self.report(f"pulling {name}")
+        with self.locked("pulling"), tempfile.TemporaryDirectory(dir=self.runtime) as config:
+            files.write(f"{config}/config.json", json.dumps({"auths": {**own_logins(), **version.logins}}), 0o600)
+            code, output = self.run(["docker", "--config", config, "pull", *platform, "--", service["image"]], name)
+        if code:
+            hint = "check its name and the Internet connection; for a private image see `rpiomega help apps`"
+            raise AppError("pull", f"cannot pull {name}: {process.last_line(output)}", hint)
+
+    def compose(self, version: AppVersion, *arguments: str) -> None:
+        """Run a command of Compose for a version, which need not be the installed one."""
+        os.makedirs(self.runtime, 0o700, exist_ok=True)
+        with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=self.runtime, suffix=".json") as file:
+            file.write(version.to_text())
+            file.flush()
+            code, output = self.run(["docker", "compose", "--file", file.name, *arguments], f"compose {arguments[0]}")
+        if code:
+            cause = process.last_line(output).replace(file.name, "the Compose file")
+            raise AppError("unhealthy" if cause.endswith("is unhealthy") else "compose", cause)
+
+    def run(self, command: Sequence[str], description: str) -> tuple[int, str]:
+        """Run a program for as long as it takes; return (exit code, output). A cancelled wait terminates it."""
+        environment = {"HOME": "/root", "PATH": "/usr/local/bin:/usr/sbin:/usr/bin"}
+        with tempfile.NamedTemporaryFile("r", encoding="utf-8", errors="replace", dir=self.runtime) as output:
+            with open(output.name, "wb") as sink:
+                program = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, env=environment)
+
+            def ended() -> bool:
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    return program.wait(0.4) is not None
+                raise NotYet(" ".join(process.last_line(files.read(output.name) or "").split()))
+
+            try:
+                self.wait(description, ended)
+            finally:
+                program.terminate()
+                program.wait()
+            return program.returncode, output.read()
+
+    # -- inspecting ----------------------------------------------------------------------------------------
+
+    def state(self, version: AppVersion) -> AppState:
+        """Return the state of the app and its services. Changes nothing."""
+        found, stopped = self.containers(), self.memory()["stopped"]
+        finished, services = self._finished(version, found)[0], {}
+        for name in version.services:
+            own = [_service_state(item) for item in found if item["Labels"][SERVICE_LABEL] == name]
+            state = min(own, key=lambda item: item.state not in FAILING, default=ServiceState(DOWN, "not started"))
+            if state.state == DOWN and name in (*finished, *stopped):
+                state = ServiceState(FINISHED if name in finished else STOPPED)
+            services[name] = state
+        result, lock = AppState(version.id, services), f"{self.runtime}/pulling"
+        if files.locked(lock):
+            return replace(result, pulling=os.path.getmtime(lock))
+        if not any(state.state == DOWN for state in services.values()):
+            return result
+        if obstacle := self.obstacle(version):
+            return replace(result, problem=obstacle.message, hint=obstacle.hint)
+        return replace(result, problem=files.read(self.error_file) or "")
+
+
+def own_logins() -> dict[str, Any]:
+    """Return the `auths` of root's `docker login` on this node."""
+    return dict(json.loads(files.read("/root/.docker/config.json") or "{}").get("auths") or {})
+
+
+def _may_be_job(version: AppVersion, name: str) -> bool:
+    service = version.services[name]
+    restarts = service.get("restart") in ("always", "unless-stopped")
+    return not (restarts or service.get("ports") or any(forward.service == name for forward in version.forwards))
+
+
+def _service_state(container: dict[str, Any]) -> ServiceState:
+    ports = {
+        f"{port['IP']}:".removeprefix("0.0.0.0:").removeprefix(":::") + f"{port['PublicPort']}/{port['Type']}"
+        for port in container["Ports"] or []
+        if port.get("PublicPort")
+    }
+    status = container["Status"]
+    # A backup pauses containers, and Docker then reports them as unhealthy until the next probe.
+    if container["State"] == "paused" or (container["State"] == "running" and "(unhealthy)" not in status):
+        return ServiceState(STARTING if "(health: starting)" in status else RUNNING, ports=sorted(ports))
+    if container["State"] == "running":
+        return ServiceState(UNHEALTHY, "its health check fails", ports=sorted(ports))
+    details = (engine("GET", f"/containers/{container['Id']}/json") or {}).get("State")
+    if container["State"] == "created" or not details:
+        return ServiceState(DOWN, (details or {}).get("Error") or "not started")
+    error = details["Error"] or ("out of memory" if details["OOMKilled"] else f"exit code {details['ExitCode']}")
+    return ServiceState(RESTARTING if details["Restarting"] else DOWN, error, rfc3339.seconds(details["FinishedAt"]))

@@ -1,0 +1,302 @@
+"""Deploys an app: chooses its node, sends its files, and makes a version the running one."""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from omega.core import app_version, process, routes
+from omega.core.app_version import ONCE, AppVersion
+from omega.core.stack_record import StackRecord
+from rpiomega.actions.build import Builds, stream
+from rpiomega.actions.deploy import checks, records
+from rpiomega.actions.managers import connect
+from rpiomega.actions.services import Swarm, folder_label
+from rpiomega.apps import app as apps
+from rpiomega.apps import compose, ingress
+from rpiomega.apps.compose import Project
+from rpiomega.errors import NodeError, Refused, about_node, on_interrupt
+from rpiomega.node.app_release import INCOMING
+from rpiomega.node.steps.apps import ActivateApp, ImageFacts, InspectApp, NodeFit, PullImages, RemoveApp
+from rpiomega.node.steps.services import LabelData
+from rpiomega.remote import report
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import shell
+
+
+@dataclass(frozen=True)
+class DeployRequest:
+    """The options of `rpiomega deploy`; "" for one that was not given. `timeout`: seconds."""
+
+    kind: str = ""
+    node: str = ""
+    ingress: str = ""
+    pull: bool = False
+    with_registry_auth: bool = False
+    timeout: int = 300
+
+
+class AppDeployment:
+    """One `rpiomega deploy` of an app. `previous`: its record."""
+
+    def __init__(
+        self, session: Session, swarm: Swarm, project: Project, builds: Builds, previous: StackRecord | None
+    ) -> None:
+        self.session, self.swarm, self.project, self.builds, self.previous = session, swarm, project, builds, previous
+        self.name, self.converted, self.started = project.name, apps.convert(project), time.monotonic()
+        self.old = AppVersion.from_text(previous.app) if previous else None
+
+    def deploy(self, record: StackRecord, chosen_node: str, problems: list[str]) -> None:
+        """Deploy the app, and print the result. Raise as `rpiomega.actions.deploy.run.deploy`.
+
+        :param record: with the options, and the `images` to keep
+        :param problems: of the project, found so far
+        """
+        session, version = self.session, self.converted.version
+        compose.refuse(self.project, [*problems, *self.converted.problems])
+        node, fit = self._choose_node(chosen_node)
+        sources = {path: source for path, source in self.converted.sources.items() if path in fit.send}
+        session.say(*self._notes(node, fit), *self._upload_lines(sources, node))
+
+        names = {key: service["image"] for key, service in version.services.items() if key not in self.builds.users}
+        logins = records.logins(self.swarm.manager, names.values() if record.with_registry_auth else ())
+        pins, unresolved = self._pin(node, record, names, logins)
+        problems = [f"{node}: {problem}" for problem in fit.problems] + unresolved
+        if session.dry_run:
+            built = self.builds.run(node)
+            self._preview(
+                apps.with_images(version, {key: pins.get(name, name) for key, name in names.items()} | built, {})
+            )
+            session.warn(*(f"without --dry-run this is refused: {problem}" for problem in problems))
+            return
+        compose.refuse(self.project, problems)
+
+        built = self.builds.run(node)
+        logins |= records.logins(self.swarm.manager, built.values())
+        version = dataclasses.replace(version, disks=fit.disks, logins=logins)
+        version, facts = pull(session, node, version, {key: pins[name] for key, name in names.items()} | built)
+        routed = ingress.Routes(
+            self.project, {key: facts[entry["image"]].ports for key, entry in version.services.items()}
+        )
+        compose.refuse(self.project, routed.problems)
+        version = dataclasses.replace(version, forwards=routed.forwards)
+        is_remote = session.site.nodes[node].is_remote
+        supervisor = ingress.supervisor_stack(version, routed, node if is_remote else "")
+        record = dataclasses.replace(record, compose=supervisor, images=pins, app=version.to_text(), node=node)
+        record = dataclasses.replace(record, with_registry_auth=False)  # the version has the logins
+
+        if not is_remote and self.swarm.holder(self.name)[0] != node:
+            Node(self.swarm.manager).step(LabelData(folder_label(self.name), self.swarm.node_id(node)))
+        self._upload(node, sources)
+        session.say(*self._changes(version))
+        is_unchanged = fit.installed == version.id and not sources
+        lines = release(session, self.swarm, record, self.previous)
+        outcome = "is up to date" if is_unchanged else f"was deployed in {time.monotonic() - self.started:.0f} s"
+        session.say(f"app {self.name} {outcome} on {node}", *lines)
+        known = [app_version.folder_of(self.name), *self.old.host_data()] if self.old else []
+        has_data = any(use == "data" for use in version.paths().values())
+        paths = {app_version.folder_of(self.name), *version.host_data()} - {*known}
+        checks.announce_backup(session, node, paths if has_data else ())
+        self.builds.collect()
+
+    def _choose_node(self, chosen: str) -> tuple[str, NodeFit]:
+        """Return the node of the app, and how it fits. Raise Refused (``no_node``)."""
+        session, swarm, name = self.session, self.swarm, self.name
+        node, is_missing = swarm.holder(name)
+        reason, hint = "has its data", f"rpiomega move {name} --to {chosen}"
+        if is_missing:
+            hint = f"rpiomega restore app {name}; or to start empty: rpiomega rm {name} --volumes"
+            raise Refused("no_node", f"the data of {name} is missing on {node}", hint)
+        if not node:
+            networks = {entry["name"] for entry in self.converted.version.compose["networks"].values()}
+            for other, record in records.read(session).items():
+                entries = AppVersion.from_text(record.app).compose["networks"].values() if record.app else ()
+                if other != name and (shared := networks & {entry["name"] for entry in entries}):
+                    node, reason, hint = record.node, f"runs {other}, on the same network {min(shared)}", "omit --node"
+        if node and chosen not in ("", node):
+            raise Refused("no_node", f"{name} belongs on {node}, which {reason}", hint)
+        candidates = [node or chosen] if node or chosen else list(filter(swarm.node_id, session.site.home_nodes))
+        if not candidates or not swarm.node_id(candidates[0]):
+            raise Refused("no_node", f"{node or chosen or 'each node'} is down or in maintenance", "rpiomega status")
+        step, fits = InspectApp(self.converted.version.to_text()), {}
+
+        def inspect(row: Row) -> None:
+            fits[row.name] = session.node(row.name, row).step(step, dry_run=True)
+
+        session.run(candidates, inspect, quiet=True).check()
+        node = best_node(swarm, fits)
+        return node, fits[node]
+
+    def _pin(
+        self, node: str, record: StackRecord, names: dict[str, str], logins: dict[str, object]
+    ) -> tuple[dict[str, str], list[str]]:
+        """Return {image: the same with its digest}, and a problem for each image that cannot be had."""
+        always = {
+            service.get("image") for service in self.project.services.values() if service.get("pull_policy") == "always"
+        }
+        pins = {image: record.images[image] for image in {*names.values()} - always if image in record.images}
+        resolved, errors = checks.pin(self.session.node(node), {*names.values()} - pins.keys(), logins)
+        self.session.say(
+            *(f"note: using {node}'s copy of {image}: {errors[image]}" for image in errors if image in resolved)
+        )
+        hint = "check its name and the Internet connection; for a private image see `rpiomega help apps`"
+        return pins | resolved, [f"image {image}: {errors[image]}; {hint}" for image in errors if image not in resolved]
+
+    def _notes(self, node: str, fit: NodeFit) -> Iterator[str]:
+        yield from (f"note: {note}" for note in self.project.notes)
+        yield from (
+            f"note: {path} does not exist on {node}, and starts as an empty directory" for path in fit.new_paths
+        )
+        for path, file in self.converted.version.files.items():
+            if path in fit.kept or (file.policy == ONCE and path not in fit.send):
+                cause = "has changed here and on the node" if path in fit.kept else "was copied once"
+                yield f"note: {self.converted.sources[path]!s} {cause}; the node's copy counts: {node}:{path}"
+
+    def _upload_lines(self, sources: dict[str, Path | bytes], node: str) -> Iterator[str]:
+        for path, source in sources.items():
+            if self.converted.version.files[path].policy == ONCE:
+                size = report.size(apps.upload_size({path: source}))
+                yield f"note: {source!s} ({size}) is copied once; then the node's copy counts: {node}:{path}"
+
+    def _upload(self, node: str, sources: dict[str, Path | bytes]) -> None:
+        """Send the files, which `ActivateApp` then installs."""
+        if not sources:
+            return
+        folder = app_version.folder_of(self.name)
+        incoming = shell(f"{folder}/{INCOMING}")
+        script = f"""set -e; exec 2>&1; mkdir -p {folder}; rm -rf {incoming} {incoming}.part; mkdir {incoming}.part
+            tar --extract --numeric-owner --same-permissions --warning=no-timestamp --directory {incoming}.part
+            mv {incoming}.part {incoming}; sync -f {incoming}"""
+        code, output = stream(
+            self.session, self.session.node(node), script, lambda sink: apps.write_archive(sources, sink)
+        )
+        if code:
+            raise NodeError(
+                f"cannot copy the project's files: {process.last_line(output)}", "see `df -h`", subject=node
+            )
+
+    def _changes(self, version: AppVersion) -> Iterator[str]:
+        """Yield a line for each service that changes, with the keys but not their values, which may be secret."""
+        old, new = self.old.services if self.old else {}, version.services
+        for name in sorted({*old, *new}):
+            if name not in old or name not in new:
+                yield f"{'+' if name in new else '-'} service {name}"
+            elif old[name] != new[name]:
+                keys = [key for key in sorted({*old[name], *new[name]}) if old[name].get(key) != new[name].get(key)]
+                yield f"~ service {name}: {', '.join(key for key in keys if key != 'labels') or 'files or labels'}"
+
+    def _preview(self, version: AppVersion) -> None:
+        if self.old:  # without a pull, the volumes that the images declare are known only from the last deployment
+            volumes = {
+                service["image"]: [
+                    mount["target"] for mount in self.old.services[name]["volumes"] if mount["type"] == "volume"
+                ]
+                for name, service in version.services.items()
+                if name in self.old.services
+            }
+            version = apps.with_images(version, {}, volumes)
+        changes = list(self._changes(version))
+        self.session.say(*changes, f"app {self.name} {'would be deployed' if changes else 'has no changed service'}")
+
+
+def best_node(swarm: Swarm, fits: dict[str, NodeFit]) -> str:
+    """Return the node that has the app's data, then the things that it uses, then room for it, then the fewest apps.
+
+    :raises Refused: ``no_node``: several nodes have the data, or only the report of a worker speaks for that worker
+    """
+    hosts = [swarm.holder(app)[0] for app in swarm.apps]
+
+    def claim(name: str) -> tuple[bool, int]:
+        return fits[name].has_data, len(fits[name].found)
+
+    def rank(name: str) -> tuple[object, ...]:
+        # Rounded, so that a dry run chooses the same node as the deployment after it.
+        return bool(fits[name].problems), hosts.count(name), -(fits[name].free // 2**30), name
+
+    best = [name for name in fits if claim(name) == max(map(claim, fits))]
+    if len(best) > 1 and fits[best[0]].has_data:
+        raise Refused("no_node", f"{' and '.join(sorted(best))} have data of this app", "choose one with --node")
+    # A worker could attract the app's secrets with a false report.
+    managers = [name for name in best if "manager" in swarm.site.nodes[name].roles]
+    if len(best) < len(fits) and not managers:
+        cause = f"the worker {min(best)} reports that it has data or devices of this app"
+        raise Refused("no_node", cause, f"if that is right, add --node {min(best)}")
+    return min(best, key=rank)
+
+
+def pull(
+    session: Session, node: str, version: AppVersion, images: dict[str, str]
+) -> tuple[AppVersion, dict[str, ImageFacts]]:
+    """Pull {service: image} on a node; return the version with these images and their volumes, and their facts."""
+    with about_node(node):
+        facts = connect(session, node).step(PullImages(apps.with_images(version, images, {}).to_text()))
+    return apps.with_images(version, images, {image: fact.volumes for image, fact in facts.items()}), facts
+
+
+def release(
+    session: Session, swarm: Swarm, record: StackRecord, previous: StackRecord | None, may_roll_back: bool = True
+) -> list[str]:
+    """Make a record's version the running one, and save the record; return a line for each service.
+
+    :param previous: the master's record; with `may_roll_back`, the app returns to it if the version does not work
+    :raises Refused: ``not_deployed``, ``no_answer``
+    """
+    version, node = AppVersion.from_text(record.app), connect(session, record.node)
+    name, saved = version.name, previous if version.name in swarm.apps else None
+    with on_interrupt("Unless the new version was ready, it is rolled back: `rpiomega ps` shows the result."):
+        with about_node(record.node):
+            result = node.step(ActivateApp(record.app, record.timeout))
+        if not result.is_active:
+            raise records.failure(session, result.error, result.outcome, result.logs)
+        try:
+            saved = _commit(session, name, record, saved, wait=not result.error)
+            if result.error:
+                raise records.failure(session, result.error, result.outcome, result.logs)
+            shown, error = request_urls(session, swarm, record)
+            if error:
+                raise error
+        except NodeError as failure:
+            if previous and previous.app != record.app and may_roll_back:
+                undone = node.step(ActivateApp(previous.app, record.timeout, revert=True))
+                _commit(session, name, dataclasses.replace(previous, created=time.time()), saved)
+                failure.add_note(f"the rollback failed too: {undone.error}" if undone.error else "rolled back")
+            elif not (previous or saved):
+                node.step(RemoveApp(name))
+            raise
+    return checks.service_lines({key: result.states.get(key, "") for key in version.services}, shown)
+
+
+def _commit(
+    session: Session, name: str, record: StackRecord, current: StackRecord | None, wait: bool = True
+) -> StackRecord:
+    """Save and return a record. If the `current` one has another supervisor, a manager deploys the new one."""
+    if current and current.compose == record.compose:
+        if dataclasses.replace(current, created=record.created) != record:
+            records.save(session, name, record)
+    else:
+        records.deploy_stack(session, name, record, wait)
+    return record
+
+
+def request_urls(session: Session, swarm: Swarm, record: StackRecord) -> tuple[dict[str, list[str]], Refused | None]:
+    """Request the URLs of an app; return the result of `Urls.request`."""
+    version, node = AppVersion.from_text(record.app), connect(session, record.node)
+    urls, supervisor = checks.Urls(), record.compose["services"][ingress.SUPERVISOR]
+    domains = ["local", *filter(None, [session.site.ingress.domain])]
+    for entry in supervisor.get(routes.EXTENSION, []):
+        service = version.forwards[entry["port"] - app_version.FIRST_FORWARD_PORT].service
+        urls.routes |= {f"https://{entry['name']}.{domain}": service for domain in domains}
+    for name, service in version.services.items():
+        labels = {key: value for key, value in service["labels"].items() if key in supervisor["deploy"]["labels"]}
+        urls.routes |= {f"https://{host}{path}": name for host, path in routes.paths({"Labels": labels}).items()}
+        for port in [port for port in service.get("ports", []) if str(port.get("published")).isdigit()]:
+            address = port.get("host_ip", "::")
+            address = session.site.nodes[record.node].address if address in ("0.0.0.0", "::") else address
+            host = f"[{address}]" if ":" in address else address
+            urls.ports[checks.port_url(host, port["published"], port["target"], port.get("protocol", "tcp"))] = name
+    return urls.request(session, Node(swarm.manager, node.on_event), node)

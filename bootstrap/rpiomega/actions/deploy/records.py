@@ -1,0 +1,106 @@
+"""Reads and writes the records of the deployments on the master, and reads the registry logins of a manager."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from collections.abc import Iterable
+from typing import Any
+
+from omega.core import app_version, layout, stack_record
+from omega.core.app_version import AppVersion
+from omega.core.stack_record import StackRecord
+from rpiomega.actions.managers import connect_manager
+from rpiomega.errors import BadInput, NodeError, Refused, about_node
+from rpiomega.node.steps.deployed_stack import SaveStack
+from rpiomega.remote.node import Event, Node
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Remote, shell
+
+INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
+
+
+def require_own(session: Session, name: str) -> None:
+    """Raise BadInput unless `name` is valid, and Refused (``reserved_name``) if it is that of the ingress."""
+    session.require_swarm()
+    if not stack_record.NAME.fullmatch(name):
+        raise BadInput(f"invalid name {name!r}", "a name has lower-case letters, digits, - and _")
+    if name == INGRESS_STACK:
+        hint = f"use another name; the section `ingress` of {session.site_file} controls this stack"
+        raise Refused("reserved_name", f"the name {name} is reserved for the ingress", hint)
+
+
+def read(session: Session, name: str = "*") -> dict[str, StackRecord]:
+    """Return {name: record} of one deployment, or of all. A damaged record counts as absent."""
+    return _read(session, stack_record.path(layout.SECRETS, name))
+
+
+def read_version(session: Session, name: str, version: str) -> StackRecord | None:
+    """Return the record of an app's version with this ID, which may come from a node; None if the master has none."""
+    path = stack_record.history_path(layout.SECRETS, name, version)
+    return _read(session, path).get(version) if re.fullmatch("[0-9a-f]+", version) else None
+
+
+def _read(session: Session, pattern: str) -> dict[str, StackRecord]:
+    remote, records = session.master().remote, {}
+    script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ basename "$file" .json && cat "$file" && echo; }}; done'
+    lines = _output(remote, script).splitlines()
+    for name, text in zip(lines[::2], lines[1::2]):
+        with contextlib.suppress(ValueError, TypeError):
+            records[name] = StackRecord.from_text(text)
+    return records
+
+
+def logins(manager: Remote, images: Iterable[str]) -> dict[str, Any]:
+    """Return root's logins on a manager for the registries of these images, as `auths` of Docker's config.json."""
+    registries, path = {app_version.registry_of(image) for image in images}, "/root/.docker/config.json"
+    text = _output(manager, f"[ ! -e {path} ] || {shell('cat', path)}") if registries else ""
+    return {key: login for key, login in json.loads(text or "{}").get("auths", {}).items() if key in registries}
+
+
+def _output(remote: Remote, script: str) -> str:
+    result = remote.run(remote.as_root(script))
+    if result.returncode:
+        raise NodeError(result.stderr.decode(errors="replace").strip(), "rpiomega doctor", subject=remote.name)
+    return result.stdout.decode()
+
+
+def save(session: Session, name: str, record: StackRecord | None) -> None:
+    """Write or delete a record without a manager's transaction, because the swarm needs no change."""
+    version = AppVersion.from_text(record.app).id if record and record.app else ""
+    with about_node(session.site.master.name):
+        session.master().step(SaveStack(name, record.to_text() if record else None, version))
+
+
+def transaction(session: Session, name: str, record: StackRecord | None) -> Node:
+    """Return a connection to a manager that saves or deletes a record when the manager's transaction asks for it."""
+    manager = connect_manager(session)[1]
+    session.master()  # a master that is down shall fail the command before any change
+
+    def on_event(event: Event) -> None:
+        if event["event"] == "progress" and event.get("commit"):
+            save(session, name, record)
+        else:
+            manager.on_event(event)
+
+    return Node(manager.remote, on_event, session.wait)
+
+
+def deploy_stack(session: Session, name: str, record: StackRecord, wait: bool = True) -> dict[str, Any]:
+    """Return the result of `swarm.deploy_stack`. Raise Refused (``not_deployed``) if it has failed."""
+    arguments = {"name": name, "record": record.to_text(), "test": session.dry_run, "wait": wait}
+    result = transaction(session, name, record).call("swarm.deploy_stack", arguments, read_only=session.dry_run)
+    if "error" in result:
+        raise failure(session, result["error"], result["outcome"], result["logs"])
+    session.warn(*(f"warning: {warning}" for warning in result["warnings"]))
+    return dict(result)
+
+
+def failure(session: Session, cause: str, outcome: str, logs: dict[str, list[str]]) -> Refused:
+    """Print the last log lines of the failing services, and return the error of a deployment."""
+    for service, lines in logs.items():
+        session.warn(f"last log lines of {service}:", *(f"  {line}" for line in lines))
+    error = Refused("not_deployed", cause)
+    error.add_note(outcome)
+    return error

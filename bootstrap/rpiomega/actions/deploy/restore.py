@@ -1,0 +1,73 @@
+"""`rpiomega restore app`: an app's data from one backup, with the version that wrote it."""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+
+from omega.core import app_version
+from omega.core.app_version import AppVersion
+from rpiomega.actions import restore as node_restore
+from rpiomega.actions.deploy import app, records
+from rpiomega.actions.managers import connect
+from rpiomega.actions.services import folder_label, read_swarm
+from rpiomega.backup import restore as restores
+from rpiomega.backup.restore import RestoreRequest
+from rpiomega.errors import BadInput, NodeError, NodesFailed, on_interrupt
+from rpiomega.node.steps.apps import ControlApp, InstallVersion, ReadDataVersion
+from rpiomega.node.steps.services import LabelData
+from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
+
+
+def restore_app(session: Session, name: str, at: float, timeout: int) -> None:
+    """Restore an app after a preview and a confirmation.
+
+    :param at: use the newest backup up to this Unix time; 0: the newest
+    :raises NodeError: the data or the version was not restored
+    """
+    records.require_own(session, name)
+    session.require_confirmable()
+    session.require_backups()
+    swarm, current = read_swarm(session), records.read(session, name).get(name)
+    node = swarm.app_node(name)
+    if not current:
+        raise BadInput(f"the master has no record of {name}", "run `rpiomega deploy` in the project's folder")
+    version, connection = AppVersion.from_text(current.app), connect(session, node)
+    volumes = [
+        volume["name"] for volume in version.compose["volumes"].values()
+    ]  # those with a backup mode of their own
+    paths = [app_version.folder_of(name), *(path for path, use in version.paths().items() if use == "data")]
+    only = [f"volume {item}" for item in (*paths, *volumes)]
+    request = RestoreRequest("node", at=at, dry_run=True, force=True, only=only, app=name)
+    if session.dry_run or not session.yes:
+        preview = node_restore.run(session, node, request)
+        session.say(restores.describe(node, preview)[0], f"{name} stops meanwhile; its current data is kept on {node}")
+        if not session.confirm():
+            return
+        request = dataclasses.replace(request, at=preview["time"])
+
+    with on_interrupt(f"A restore that has started continues on {node}; run the same command again."):
+        connection.step(ControlApp(name, "hold"))
+        try:
+            result = node_restore.run(session, node, dataclasses.replace(request, dry_run=False))
+        except NodesFailed as error:
+            error.add_note(f"{name} is stopped; to start it with the data that it has now: rpiomega start {name}")
+            raise
+    session.say(*restores.describe(node, result))
+    if failed := restores.failures(result):
+        raise NodeError(f"{name} is stopped, because this was not restored: {', '.join(failed)}", "see above")
+
+    record = records.read_version(session, name, connection.step(ReadDataVersion(name), dry_run=True))
+    if not record:
+        session.warn("warning: the master no longer has the version that wrote this data: starting the current one")
+    restored = dataclasses.replace(AppVersion.from_text((record or current).app), disks=version.disks)
+    record = dataclasses.replace(
+        record or current, created=time.time(), node=node, timeout=timeout, app=restored.to_text()
+    )
+    # From now on, no failure may start the newer version on the older data.
+    connection.step(InstallVersion(record.app))
+    if swarm.holder(name)[1]:
+        Node(swarm.manager).step(LabelData(folder_label(name), swarm.node_id(node)))
+    lines = app.release(session, swarm, record, current, may_roll_back=False)
+    session.say(f"app {name} was restored on {node}", *lines)

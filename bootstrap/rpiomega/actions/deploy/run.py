@@ -1,0 +1,193 @@
+"""`rpiomega deploy`: decides between an app and a stack, and deploys a stack."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import sys
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from omega.core import routes
+from omega.core.service_data import BIND
+from omega.core.stack_record import StackRecord
+from rpiomega.actions.build import Builds
+from rpiomega.actions.deploy import app, checks, records
+from rpiomega.actions.deploy.app import DeployRequest
+from rpiomega.actions.services import Swarm, read_swarm
+from rpiomega.apps import compose, ingress, stack
+from rpiomega.apps.compose import Project
+from rpiomega.errors import BadInput, Refused, on_interrupt
+from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
+
+APP, STACK = "app", "stack"
+
+
+def deploy(session: Session, project: Project, request: DeployRequest) -> None:
+    """Deploy a project, and print its changes and URLs. A dry run prints only the changes.
+
+    :raises BadInput: the project cannot run as it is
+    :raises Refused: ``reserved_name``, ``other_kind``; ``not_deployed``: it was refused or rolled back; ``no_answer``:
+        a URL does not work; or as `Builds.run`
+    """
+    name = project.name
+    records.require_own(session, name)
+    previous, swarm = records.read(session, name).get(name), read_swarm(session)
+    kind, source = _choose_kind(session, project, swarm, previous, request.kind), os.path.abspath(project.files[0])
+    if (previous.source != source if previous else name in swarm.stacks) and not session.yes:
+        origin = f"from {previous.source}" if previous else "without `rpiomega deploy`"
+        cause = f"{source} would replace {name}, which was deployed {origin}"
+        if not _agrees(session, cause, "choose another name with --name, or replace it with --yes", default=False):
+            return
+    ingress_name = _ingress_name(session, project, request, previous)
+    project = ingress.with_name(project, ingress_name) if ingress_name else project
+    owners = {
+        host: key for key, other in swarm.services.items() if other.state.stack != name for host in other.state.hosts
+    }
+    taken = {host.removesuffix(".local"): owner for host, owner in owners.items()}
+    builds = Builds(session, project, request.pull)
+    problems = [*ingress.problems(project, taken | dict.fromkeys(session.site.nodes, "a node")), *builds.problems]
+    if not ingress_name and _needs_name(session, project, request.node or (previous.node if previous else "")):
+        problems.append(
+            f"ports 80 and 443 belong to the ingress; add `--ingress {ingress.host_name(name)}` to get a name instead"
+        )
+    pins = {} if request.pull or not previous else previous.images
+    record = StackRecord(
+        time.time(), request.timeout, request.with_registry_auth, {}, {}, [], source, pins, ingress_name
+    )
+    try:
+        if kind == APP:
+            app.AppDeployment(session, swarm, project, builds, previous).deploy(record, request.node, problems)
+        elif request.node:
+            raise BadInput("--node is for apps", "give the stack's services a placement constraint")
+        else:
+            _deploy_stack(session, swarm, project, builds, record, problems)
+    except Refused as error:
+        error.subject = error.subject or project.source
+        raise
+
+
+def _choose_kind(session: Session, project: Project, swarm: Swarm, previous: StackRecord | None, chosen: str) -> str:
+    name, features = project.name, compose.swarm_features(project, {*swarm.overlays} - {routes.NETWORK})
+    current = APP if (previous and previous.app) or swarm.holder(name)[0] else ""
+    current = current or (STACK if previous or name in swarm.stacks else "")
+    if current and chosen not in ("", current):
+        hint = f"use another name, or first run `rpiomega rm {name}{' --volumes' if current == APP else ''}`"
+        raise Refused("other_kind", f"{name} is {'an app' if current == APP else 'a stack'}, with its data", hint)
+    kind = chosen or current or (STACK if features else APP)
+    reason = (
+        "--kind" if chosen else "as before" if current else features[0] if features else "nothing in it needs Swarm"
+    )
+    session.say(f"{name} is {'an app, which Compose runs on one node' if kind == APP else 'a Swarm stack'} ({reason})")
+    if kind == APP and features:
+        project.notes.append(f"{features[0]}, but an app runs on one node")
+    return kind
+
+
+def _needs_name(session: Session, project: Project, node: str) -> bool:
+    """Return whether a project publishes a port of the ingress, and is not meant for a node without the ingress."""
+    has_ingress = session.site.ingress.address and node not in {*session.site.nodes} - {
+        n.name for n in session.site.managers
+    }
+    in_mesh = not compose.swarm_features(project) or "node.role" not in project.text
+    return bool(has_ingress and in_mesh) and any(map(ingress.web_ports, project.services.values()))
+
+
+def _ingress_name(session: Session, project: Project, request: DeployRequest, previous: StackRecord | None) -> str:
+    """Return the name that replaces the ports 80 and 443: from the option, the record, or the user's answer."""
+    if request.ingress and not (
+        session.site.ingress.address and any(map(ingress.web_ports, project.services.values()))
+    ):
+        hint = f"set ingress.address in the site file, or give a service `{routes.EXTENSION}`"
+        raise BadInput("--ingress needs an ingress, and a service that publishes port 80 or 443", hint)
+    if name := request.ingress or (previous.ingress_name if previous else ""):
+        return name
+    name = ingress.host_name(project.name)
+    can_ask = session.yes or session.dry_run or sys.stdin.isatty()
+    if can_ask and _needs_name(session, project, request.node or (previous.node if previous else "")):
+        question = (
+            f"ports 80 and 443 belong to the ingress, which can serve {project.name} at https://{name}.local instead"
+        )
+        return name if session.yes or _agrees(session, question, "add --ingress NAME", default=True) else ""
+    return ""
+
+
+def _agrees(session: Session, statement: str, hint: str, default: bool) -> bool:
+    """Ask whether to go on. A dry run goes on. Raise BadInput if there is no terminal."""
+    if session.dry_run:
+        session.say(f"would ask: {statement}")
+        return True
+    if not sys.stdin.isatty():
+        raise BadInput(statement, hint)
+    session.say(statement)
+    answer = input(f"Continue? [{'Y/n' if default else 'y/N'}] ").strip().lower()
+    return answer in ("y", "yes") if answer else default
+
+
+def _deploy_stack(
+    session: Session, swarm: Swarm, project: Project, builds: Builds, record: StackRecord, problems: list[str]
+) -> None:
+    converted = stack.convert(project)
+    compose.refuse(project, [*problems, *converted.problems])
+    session.say(*(f"note: {note}" for note in (*project.notes, *converted.notes)))
+    images = {name: service["image"] for name, service in project.services.items() if name not in builds.users}
+    pins = {image: record.images[image] for image in images.values() if image in record.images}
+    # Swarm reports an image that it cannot resolve either.
+    pins |= checks.pin(Node(swarm.manager), {*images.values()} - pins.keys(), {})[0]
+    built = builds.run()
+    for name, service in converted.compose["services"].items():
+        service["image"] = built.get(name) or pins.get(images[name], images[name])
+        if name in built:  # Docker's own platform filter is empty for 32-bit ARM
+            placement = service["deploy"].setdefault("placement", {})
+            placement.setdefault("constraints", []).append(f"node.platform.arch == {builds.architecture}")
+    record = dataclasses.replace(record, compose=converted.compose, files=converted.files, images=pins)
+    auth = record.with_registry_auth or bool(built)
+    record = dataclasses.replace(record, private_values=converted.private_values, with_registry_auth=auth)
+    release_stack(session, swarm, project.name, record)
+    if not session.dry_run:
+        builds.collect()
+
+
+def release_stack(session: Session, swarm: Swarm, name: str, record: StackRecord) -> None:
+    """Have a manager deploy the record of a stack, request its URLs, and print the result. Raise as `deploy`."""
+    started = time.monotonic()
+    hint = "Unless the deployment was complete, the manager rolls it back: `rpiomega ps` shows the result."
+    with on_interrupt("Nothing was changed." if session.dry_run else hint):
+        result = records.deploy_stack(session, name, record)
+    session.say(*_change_lines(result["changes"], details=session.dry_run))
+    if session.dry_run:
+        session.say(f"stack {name} would be deployed" if result["changes"] else f"stack {name} is up to date")
+        return
+    site, manager, urls, states = session.site, Node(swarm.manager), checks.Urls(), {}
+    for key, service in result["services"].items():
+        states[key] = f"on {', '.join(service['nodes'])}" if service["nodes"] else "no running task"
+        urls.routes |= {f"https://{host}{path}": key for host, path in service["routes"].items() if service["nodes"]}
+        for port in service["ports"] if service["nodes"] else ():
+            # The routing mesh answers on every node; a port in host mode only where a task runs.
+            nodes = service["nodes"] if port.get("PublishMode") == "host" else [swarm.manager.name]
+            for address in [str(site.nodes[node].address) for node in nodes if node in site.home_nodes]:
+                urls.ports[checks.port_url(address, port["PublishedPort"], port["TargetPort"], port["Protocol"])] = key
+    shown, error = urls.request(session, manager, manager)
+    outcome = f"was deployed in {time.monotonic() - started:.0f} s" if result["changes"] else "is up to date"
+    session.say(f"stack {name} {outcome}", *checks.service_lines(states, shown))
+    placed = {key.removeprefix(f"{BIND} mount "): change.get("new") for key, change in result["changes"].items()}
+    for node in site.nodes:
+        checks.announce_backup(session, node, [path for path, at in placed.items() if path[0] == "/" and at == node])
+    if error:
+        raise error
+
+
+def _change_lines(changes: dict[str, dict[str, Any]], details: bool) -> Iterator[str]:
+    """Yield a line for each changed object; with `details` also one for each changed field."""
+    for name, change in sorted(changes.items()):
+        if "new" not in change:
+            yield f"~ {name}"
+            for key, values in change.items() if details else ():
+                yield f"    {key}: {json.dumps(values['old'])} -> {json.dumps(values['new'])}"
+        elif change["new"] is None:
+            yield f"- {name}"
+        else:
+            yield f"+ {name}" if change["new"] == "present" else f"+ {name} ({change['new']})"

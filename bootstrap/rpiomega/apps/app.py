@@ -1,0 +1,238 @@
+"""Converts a Compose project to a version of an app, whose data is in one folder of its node. Changes no node."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import hashlib
+import io
+import os
+import stat
+import tarfile
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO, Any
+from urllib.parse import quote
+
+from omega.core import app_version, files, routes, service_data
+from omega.core.app_version import ALWAYS, APP_LABEL, DEFINITION_LABEL, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile
+from rpiomega.apps import ingress
+from rpiomega.apps.compose import Project, mount_problem, without_extensions
+from rpiomega.errors import BadInput
+
+GATE = "/.rpiomega"  # where the containers mount `app_version.gate_of`
+HANDLED = ("build", "develop", "profiles", "pull_policy")  # before the node gets the project
+
+
+@dataclass
+class Conversion:
+    """An app before its images are known. `sources`: {path on the node: the file, directory or content to send}."""
+
+    version: AppVersion
+    sources: dict[str, Path | bytes] = field(default_factory=dict, repr=False)
+    notes: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+
+
+def convert(project: Project) -> Conversion:
+    """Return the app of a project. It cannot be deployed if it has `problems`."""
+    return _Converter(project).convert()
+
+
+class _Converter:
+    def __init__(self, project: Project) -> None:
+        self.project, self.folder = project, app_version.folder_of(project.name)
+        self.compose = copy.deepcopy(project.model)
+        self.result = Conversion(AppVersion(self.compose))
+        mounts = [mount for service in project.services.values() for mount in service.get("volumes", [])]
+        sources = [mount["source"] for mount in mounts if mount["type"] == "bind" and not mount.get("read_only")]
+        sources += [_bound(volume) for volume in project.model["volumes"].values() if _bound(volume)]
+        self.written = [path for path in map(project.local_path, sources) if path]
+
+    def convert(self) -> Conversion:
+        for key, network in self.compose["networks"].items():
+            if network["name"] == routes.NETWORK:  # only the supervisor joins it
+                self.compose["networks"][key] = {"name": f"{self.project.name}_{key}"}
+            elif network.get("driver") == "overlay":
+                self.result.problems.append(f"network {key}: an app cannot have an overlay network; remove `driver`")
+        for key, volume in self.compose["volumes"].items():
+            if _bound(volume):
+                volume["driver_opts"]["device"] = self._on_node(_bound(volume), read_only=False)
+            elif not (volume.get("external") or volume.get("driver_opts") or volume.get("driver", "local") != "local"):
+                _keep_in_folder(self.compose, key)
+        for section in ("configs", "secrets"):
+            for key, definition in self.compose[section].items():
+                self.compose[section][key] = self._config(f"{section[:-1]} {key}", definition)
+        for name, service in self.compose["services"].items():
+            self.compose["services"][name] = self._service(name, service)
+        return self.result
+
+    def _service(self, name: str, service: dict[str, Any]) -> dict[str, Any]:
+        service = {key: value for key, value in without_extensions(service).items() if key not in HANDLED}
+        service.setdefault("image", f"{self.project.name}-{name.lower()}")  # until it is built
+        labels = {
+            key: value for key, value in service.get("deploy", {}).get("labels", {}).items() if "rpiomega." in key
+        }
+        service["labels"] = {**labels, **service.get("labels", {}), APP_LABEL: self.project.name}
+        # A name without a value would take that of the node's environment.
+        service["environment"] = {
+            key: value for key, value in service.get("environment", {}).items() if value is not None
+        }
+        mode = service.get("network_mode", "host")
+        if mode == "bridge" and ingress.is_routed(self.project, name):  # Docker's default network has no names
+            del service["network_mode"]
+            service["networks"] = {"default": None}
+            self.compose["networks"].setdefault("default", {"name": f"{self.project.name}_default"})
+        elif mode.partition(":")[0] not in ("host", "service") and ingress.is_routed(self.project, name):
+            self.result.problems.append(f"service {name}: the ingress cannot reach `network_mode: {mode}`; remove it")
+        for mount in service.setdefault("volumes", []):
+            if problem := mount_problem(mount):
+                self.result.problems.append(f"service {name}: {problem}")
+            if mount["type"] == "bind":
+                source = mount["source"] = self._on_node(mount["source"], bool(mount.get("read_only")))
+                # Docker would create a missing source, so a container could start without its data.
+                mount.setdefault("bind", {})["create_host_path"] = service_data.is_system_path(source)
+            elif mount["type"] == "volume" and not mount.get("source"):
+                mount["source"] = _new_volume(self.compose, name, mount["target"])
+        gate = {"type": "bind", "source": app_version.gate_of(self.project.name), "target": GATE, "read_only": True}
+        service["volumes"].append({**gate, "bind": {"create_host_path": False}})
+        return service
+
+    def _on_node(self, source: str, read_only: bool) -> str:
+        """Return the path on the node for the source of a bind mount."""
+        path = self.project.local_path(source)
+        if not path:
+            return app_version.timezone_of(self.project.name) if source == "/etc/timezone" else os.path.normpath(source)
+        outer = [other for other in self.written if path.is_relative_to(other)]
+        is_written = outer or any(other.is_relative_to(path) for other in self.written)
+        if read_only and not is_written and os.path.exists(path):
+            return self._send(f"files/{quote(self._relative(path), safe='')}", path, ALWAYS)
+        if all(other == path for other in outer) and os.path.exists(path):
+            return self._send(self._relative(path), path, ONCE if os.path.isdir(path) else UNLESS_MODIFIED)
+        return os.path.normpath(f"{self.folder}/{self._relative(path)}")
+
+    def _relative(self, path: Path) -> str:
+        """Return where a path of the workstation is in the app's folder."""
+        for name, base in (("project", self.project.folder), ("home", Path.home())):
+            if path.is_relative_to(base):
+                return str(name / path.relative_to(base))
+        return f"parent/{os.path.relpath(path, self.project.folder).replace('../', '')}"
+
+    def _config(self, subject: str, definition: dict[str, Any]) -> dict[str, Any]:
+        try:
+            if definition.get("external"):
+                raise BadInput("only a stack can use an external one", "name a `file`")
+            content = self.project.content(definition)
+        except BadInput as error:
+            self.result.problems.append(f"{subject}: {error}")
+            content = b""
+        return {"file": self._send(f"files/{subject.replace(' ', '-')}", content, ALWAYS)}
+
+    def _send(self, relative: str, source: Path | bytes, policy: str) -> str:
+        target, checksum = f"{self.folder}/{relative}", ""
+        try:
+            if isinstance(source, bytes):
+                checksum = hashlib.sha256(source).hexdigest()
+            elif policy == UNLESS_MODIFIED:  # the node compares it with its copy
+                checksum = _content(str(source.resolve()))
+            elif policy == ALWAYS:
+                top = source.resolve()
+                entries = [(os.path.relpath(path, top), status.st_mode, _content(path)) for path, status in _walk(top)]
+                checksum = app_version.digest(entries)
+        except OSError as error:
+            self.result.problems.append(f"cannot read {error.filename}: {error.strerror}")
+        self.result.sources[target] = source
+        self.result.version.files[target] = ProjectFile(policy, checksum)
+        return target
+
+
+def with_images(version: AppVersion, images: Mapping[str, str], volumes: Mapping[str, list[str]]) -> AppVersion:
+    """Return a version with other images.
+
+    :param images: {service: its image}
+    :param volumes: {image: the paths that it declares as volumes}; each gets a volume in the app's folder
+    """
+    compose = copy.deepcopy(version.compose)
+    for name, service in compose["services"].items():
+        service["image"] = images.get(name, service["image"])
+        mounts = service["volumes"]
+        targets = [mount["target"] for mount in mounts] + [
+            entry.partition(":")[0] for entry in service.get("tmpfs", [])
+        ]
+        for other in service.get("volumes_from", []):
+            shared = compose["services"].get(other.partition(":")[0], {})
+            targets += [mount["target"] for mount in shared.get("volumes", [])] + volumes.get(shared.get("image"), [])
+        for path in sorted(
+            {*map(os.path.normpath, volumes.get(service["image"], []))} - {*map(os.path.normpath, targets)}
+        ):
+            mounts.append({"type": "volume", "source": _new_volume(compose, name, path), "target": path})
+        # Compose replaces a container whose labels change, and so also one whose files have changed.
+        service["labels"].pop(DEFINITION_LABEL, None)
+        contents = [
+            version.files[path].digest for path in AppVersion(compose).mounted_by(name) if path in version.files
+        ]
+        service["labels"][DEFINITION_LABEL] = app_version.digest([service, contents])
+    return dataclasses.replace(version, compose=compose)
+
+
+def upload_size(sources: Mapping[str, Path | bytes]) -> int:
+    """Return the bytes of the files to send. Raise BadInput if one cannot be read."""
+    size = 0
+    try:
+        for source in sources.values():
+            for path, status in _walk(source) if isinstance(source, Path) else ():
+                if stat.S_ISREG(status.st_mode):
+                    size += status.st_size
+                    os.close(os.open(path, os.O_RDONLY))
+    except OSError as error:
+        hint = "to copy the data of another user, run the command with `sudo --preserve-env`"
+        raise BadInput(f"cannot read {error.filename}: {error.strerror}", hint) from None
+    return size
+
+
+def write_archive(sources: Mapping[str, Path | bytes], target: IO[bytes]) -> None:
+    """Write a tar archive with each source under `app_version.staged_name`, with its owners and modes."""
+    with tarfile.open(fileobj=target, mode="w|") as archive:
+        for path, source in sources.items():
+            if isinstance(source, Path):
+                archive.add(os.path.realpath(source), app_version.staged_name(path))
+            else:
+                member = tarfile.TarInfo(app_version.staged_name(path))
+                member.size, member.mode = len(source), 0o444
+                archive.addfile(member, io.BytesIO(source))
+
+
+def _bound(volume: dict[str, Any]) -> str:
+    """Return the directory that a volume binds, or ""."""
+    options = volume.get("driver_opts") or {}
+    return str(options.get("device", "")) if {"bind", "rbind"} & {*options.get("o", "").split(",")} else ""
+
+
+def _keep_in_folder(compose: dict[str, Any], key: str) -> None:
+    volume, device = compose["volumes"][key], f"{app_version.folder_of(compose['name'])}/volumes/{key}"
+    volume.update(driver="local", driver_opts={"type": "none", "o": "bind", "device": device})
+    volume.setdefault("labels", {})[APP_LABEL] = compose["name"]
+
+
+def _new_volume(compose: dict[str, Any], service: str, target: str) -> str:
+    """Add a named volume in place of an anonymous one, and return its key."""
+    key = f"{service}_{service_data.slug(target)}"
+    compose["volumes"][key] = {"name": f"{compose['name']}_{key}"}
+    _keep_in_folder(compose, key)
+    return key
+
+
+def _content(path: str) -> str:
+    """Return the target of a link, or the SHA-256 of a file."""
+    return os.readlink(path) if os.path.islink(path) else files.sha256(path) if os.path.isfile(path) else ""
+
+
+def _walk(source: Path) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the paths of a file or tree with their status, in a fixed order. Raise OSError."""
+    pending = [os.path.realpath(source)]
+    while pending:
+        status = os.lstat(path := pending.pop())
+        yield path, status
+        if stat.S_ISDIR(status.st_mode):
+            pending += sorted(os.path.join(path, name) for name in os.listdir(path))

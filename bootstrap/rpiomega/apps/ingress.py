@@ -1,0 +1,158 @@
+"""A project's routes: names in place of the ports 80 and 443, and the service that supervises an app."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import difflib
+import re
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
+
+from omega.core import app_version, routes
+from omega.core.app_version import AppVersion, Forward
+from rpiomega.apps.compose import Project
+from rpiomega.apps.stack import FORMAT, escaped
+
+SUPERVISOR = "supervisor"  # the service in an app's stack
+SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
+# The task counts as running once the app has started. The second probe never ends: each one writes to the card.
+HEALTH_CHECK = "until [ -e /started ]; do sleep 1; done; mkdir /reported || exec sleep infinity"
+_ROUTER = re.compile(r"traefik\.(http|tcp)\.routers\.([^.]+)\.(.+)", re.IGNORECASE)
+_SERVICE = re.compile(r"traefik\.(http|tcp)\.services\.([^.]+)\.(.+)", re.IGNORECASE)
+_PORT = "loadbalancer.server.port"
+
+
+def web_ports(service: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return a service's published ports that the ingress has: 80 first, then 443."""
+    ports = [port for port in service.get("ports", []) if port.get("protocol", "tcp") == "tcp"]
+    return [port for number in ("80", "443") for port in ports if port.get("published") == number]
+
+
+def with_name(project: Project, name: str) -> Project:
+    """Return a project with routes in place of its `web_ports`. Further services get NAME-SERVICE."""
+    model, notes = copy.deepcopy(project.model), list(project.notes)
+    services = [(key, service, ports) for key, service in model["services"].items() if (ports := web_ports(service))]
+    for number, (key, service, ports) in enumerate(sorted(services, key=lambda item: item[2][0]["published"] != "80")):
+        route = {"name": f"{name}-{host_name(key)}" if number else name, "port": ports[0]["target"]}
+        route |= {"scheme": "https"} if ports[0]["published"] == "443" else {}
+        service["ports"] = [port for port in service["ports"] if port not in ports]
+        service[routes.EXTENSION] = [*routes.entries(service.get(routes.EXTENSION, [])), route]
+        notes.append(f"service {key}: https://{route['name']}.local replaces port {ports[0]['published']}")
+    return dataclasses.replace(project, model=model, notes=notes)
+
+
+def host_name(name: str) -> str:
+    """Return the name of a project or service as a label of a host name."""
+    return re.sub("[^a-z0-9]+", "-", name.lower()).strip("-")
+
+
+def problems(project: Project, taken: Mapping[str, str]) -> Iterator[str]:
+    """Yield what is wrong with the project's `x-ingress` keys. `taken`: {name without .local: its owner}."""
+    owners = dict(taken)
+    for name, service in project.services.items():
+        if routes.EXTENSION not in service and (typos := difflib.get_close_matches(routes.EXTENSION, service, 1, 0.8)):
+            project.notes.append(f"service {name}: {typos[0]} is ignored; did you mean {routes.EXTENSION}?")
+        for entry in routes.entries(service.get(routes.EXTENSION, [])):
+            if problem := routes.problem(entry):
+                yield f"service {name}: {routes.EXTENSION} {problem}; {routes.HINT}"
+            elif entry["name"] in owners:
+                yield f"service {name}: the name {entry['name']} belongs to {owners[entry['name']]}; choose another"
+            else:
+                owners[entry["name"]] = f"service {name}"
+
+
+def traefik_labels(project: Project, name: str) -> dict[str, str]:
+    """Return the labels with which a service asks the ingress for a route; none if the project has its own Traefik."""
+    service = project.services[name]
+    labels = {**service.get("labels", {}), **(service.get("deploy") or {}).get("labels", {})}
+    has_own = any(re.search(r"(^|/)traefik(:|@|$)", other.get("image", "")) for other in project.services.values())
+    if has_own or labels.get("traefik.enable", "true").lower() != "true":
+        return {}
+    return {key: value for key, value in labels.items() if key.startswith("traefik.")}
+
+
+def is_routed(project: Project, name: str) -> bool:
+    """Return whether a service has a route."""
+    return routes.EXTENSION in project.services[name] or any(map(_ROUTER.fullmatch, traefik_labels(project, name)))
+
+
+class Routes:
+    """The routes of an app, moved to its supervisor, which has a port for each target.
+
+    :param exposed: {service: the TCP ports of its image}; Traefik uses the lowest port if no label names one
+    :ivar problems: why a route cannot work
+    """
+
+    def __init__(self, project: Project, exposed: Mapping[str, Collection[int]]) -> None:
+        self.forwards: list[Forward] = []
+        self.labels: dict[str, str] = {}
+        self.extension: list[dict[str, Any]] = []
+        self.problems: list[str] = []
+        for name, service in sorted(project.services.items()):
+            for entry in routes.entries(service.get(routes.EXTENSION, [])):
+                self.extension.append({**entry, "port": self._port(name, entry["port"])})
+            ports = {port["target"] for port in service.get("ports", [])} | {*exposed.get(name, ())}
+            ports |= {int(port) for port in service.get("expose", []) if str(port).isdigit()}
+            self._add_labels(f"{project.name}-{name}", name, traefik_labels(project, name), min(ports, default=0))
+
+    def _add_labels(self, default: str, service: str, labels: dict[str, str], port: int) -> None:
+        """Add a container's labels. Beside those of other containers, each router must name its Traefik service."""
+        self.labels |= labels
+        known = {key.lower() for key in labels}
+        routers = {(match[1].lower(), match[2]) for match in map(_ROUTER.fullmatch, labels) if match}
+        targets = {(match[1].lower(), match[2]) for match in map(_SERVICE.fullmatch, labels) if match}
+        for protocol, router in sorted(routers):
+            if (key := f"traefik.{protocol}.routers.{router}.service").lower() not in known:
+                self.labels[key] = min((name for kind, name in targets if kind == protocol), default=host_name(default))
+                targets.add((protocol, self.labels[key]))
+        for protocol, target in sorted(targets):
+            key = f"traefik.{protocol}.services.{target}.{_PORT}"
+            key = next((given for given in labels if given.lower() == key.lower()), key)
+            number = labels.get(key, str(port))
+            if not number.isdigit() or not int(number):
+                self.problems.append(f"service {service}: its image exposes no port; add the label {key}")
+            else:
+                self.labels[key] = str(self._port(service, number))
+
+    def _port(self, service: str, port: int | str) -> int:
+        if (forward := Forward(service, int(port))) not in self.forwards:
+            self.forwards.append(forward)
+        return app_version.FIRST_FORWARD_PORT + self.forwards.index(forward)
+
+
+def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "") -> dict[str, Any]:
+    """Return the stack that supervises an app. It is the same for all versions that have the same services and routes.
+
+    :param remote_node: the app's node if it is remote; at home, the label of the app's folder pins the service
+    """
+    app = version.name
+    targets = [(app_version.endpoint(version, forward.service), forward.port) for forward in version.forwards]
+    service: dict[str, Any] = {
+        "image": SUPERVISOR_IMAGE,
+        "entrypoint": ["/bin/sh", "/usr/local/lib/rpiomega/supervisor.sh", app],
+        "environment": {"FORWARDS": app_version.digest(targets)},  # a change replaces the task
+        "volumes": [
+            {"type": "bind", "source": "/", "target": "/host", "bind": {"propagation": "rslave"}},
+            {"type": "bind", "source": app_version.folder_of(app), "target": "/data"},
+        ],
+        "healthcheck": {"test": ["CMD-SHELL", HEALTH_CHECK], "interval": "1s", "timeout": "100000h"},
+        "stop_grace_period": "10m",
+        "labels": {app_version.SUPERVISOR_LABEL: app},
+        "networks": ["host"],  # with a route, `omega.swarm.stack.routing` replaces it with the ingress's
+        "deploy": {
+            "endpoint_mode": "dnsrr",
+            "update_config": {"order": "start-first", "monitor": "1s"},
+            "labels": {
+                **routed.labels,
+                app_version.SUPERVISOR_LABEL: app,
+                app_version.SERVICES_LABEL: ",".join(sorted(version.services)),
+            },
+        },
+    }
+    if routed.extension:
+        service[routes.EXTENSION] = routed.extension
+    if remote_node:
+        service["deploy"]["placement"] = {"constraints": [f"node.hostname == {remote_node}"]}
+    networks = {"host": {"external": True, "name": "host"}}
+    return dict(escaped({"version": FORMAT, "services": {SUPERVISOR: service}, "networks": networks}))

@@ -1,0 +1,263 @@
+"""Replaces the running version of an app on its node, and returns to the previous one unless it becomes ready."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import socket
+import time
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import quote
+
+from omega.core import app_runtime, app_version, files, process, rfc3339, service_data
+from omega.core.app_runtime import DOWN, FAILING, FINISHED, RUNNING, STOPPED, App, AppError, engine
+from omega.core.app_version import APP_LABEL, SERVICE_LABEL, AppVersion
+from omega.core.errors import Failure
+from omega.core.polling import NotYet, TimedOut
+from omega.core.timer import Timer
+from rpiomega.node.errors import Cancelled, StepError
+
+INCOMING, PREVIOUS = ".incoming", ".previous"  # in the app's folder: uploaded files, and those that they have replaced
+# Seconds for which a service must run to count as ready if it has no health check, and does not accept connections.
+SETTLE_TIME, SETTLE_TIME_WITH_PORTS = 10.0, 60.0
+# A service may exit until its database is ready. It is in a crash loop after so many restarts, if all other services
+# have been ready for so many seconds.
+CRASH_LOOP_RESTARTS, CRASH_LOOP_TIME = 5, 30.0
+LOG_LINES, LOG_LINE_LENGTH = 20, 500
+
+
+@dataclass(frozen=True)
+class Activation:
+    """The result of `activate`.
+
+    :param error: why the version is not ready; "" if it is
+    :param is_active: it keeps running; also after an error, if it is the first version and only slow
+    :param outcome: what was done after the error
+    :param logs: {failing service: its last lines}
+    :param states: {service: its state} of a version that is ready
+    """
+
+    error: str = ""
+    is_active: bool = True
+    outcome: str = ""
+    logs: dict[str, list[str]] = field(default_factory=dict)
+    states: dict[str, str] = field(default_factory=dict)
+
+
+def activate(app: App, version: AppVersion, timeout: float, revert: bool) -> Activation:
+    """Install the uploaded files, start a version, and wait until it is ready. The caller holds the app's lock.
+
+    The supervisor gets the version only then, so after a power cut it starts the previous one.
+
+    :param timeout: seconds for the services to become ready, after the jobs that they depend on have finished
+    :param revert: put back the files that the last activation has replaced, instead of installing uploaded files
+    """
+    previous, memory = app.installed(), app.memory()
+    try:
+        _switch(app, previous, version, _revert_files(app, version) if revert else _install_files(app, version))
+        app.remember(stopped=[])
+        start(app, version, timeout)
+        result = Activation(states={name: state.state for name, state in app.state(version).services.items()})
+    except (Failure, Cancelled) as error:
+        cause = "the deployment was interrupted" if isinstance(error, Cancelled) else str(error)
+        is_slow, logs = isinstance(error, TimedOut), _logs(app, version)
+        if previous or not is_slow:
+            patient = App(app.name, app.report)  # a rollback goes on after Ctrl-C
+            return Activation(cause, False, _roll_back(patient, version, previous, memory["stopped"], timeout), logs)
+        result = Activation(cause, True, "it keeps running: `rpiomega ps` shows when it is ready", logs)
+    files.write(app.version_file, version.to_text(), 0o600)
+    return result
+
+
+def start(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
+    """Call `App.start`, and wait until the services are ready. Raise TimedOut, or Failure if a service has failed."""
+    timer: Timer | None = None
+    while True:
+        try:
+            app.start(version, only)
+            break
+        except AppError as error:
+            # Compose gives up on a dependency that is slower than its health check allows, although it may recover.
+            if error.kind != "unhealthy":
+                raise
+            timer = timer or Timer()
+            started = [name for name, state in app.state(version).services.items() if state.state != DOWN]
+            app.wait(app.name, Readiness(app, version, started).probe, timer.remaining(timeout))
+            if timer.remaining(timeout) <= 0:
+                raise
+    app.wait(app.name, Readiness(app, version, only or version.services).probe, timeout)
+    app.record_finished(version)
+
+
+class Readiness:
+    """Decides whether services are ready: healthy, and listening on the ports of their routes."""
+
+    def __init__(self, app: App, version: AppVersion, names: Collection[str]) -> None:
+        self._app, self._version, self._names = app, version, names
+        self._restarts: dict[str, int] = {}
+        self._others_starting = -math.inf  # when a service that does not restart was last seen starting
+
+    def probe(self) -> bool:
+        """Return True if all are ready. Raise NotYet, or StepError if a service has failed for good."""
+        states, problems, crashing = self._app.state(self._version).services, {}, []
+        details = {
+            item["Names"][0][1:]: engine("GET", f"/containers/{item['Id']}/json") for item in self._app.containers()
+        }
+        for container in filter(None, details.values()):
+            name = container["Config"]["Labels"][SERVICE_LABEL]
+            if name not in self._names or states[name].state in (FINISHED, STOPPED):
+                continue
+            if states[name].state == DOWN:
+                raise StepError(f"service {name} has ended: {states[name].error}", "")
+            restarts = container["RestartCount"] - self._restarts.setdefault(container["Id"], container["RestartCount"])
+            if problem := states[name].error or self._problem(name, states[name].state, container, details):
+                problems[name] = problem
+                if restarts >= CRASH_LOOP_RESTARTS:
+                    crashing.append(name)
+                elif not container["RestartCount"] and len(states) > 1:
+                    self._others_starting = time.monotonic()
+        if crashing and time.monotonic() - self._others_starting > CRASH_LOOP_TIME:
+            raise StepError(f"service {crashing[0]} keeps restarting: {problems[crashing[0]]}", "")
+        if problems:
+            raise NotYet("; ".join(f"{name}: {problem}" for name, problem in sorted(problems.items())))
+        return True
+
+    def _problem(self, name: str, state: str, container: dict[str, Any], details: dict[str, Any]) -> str:
+        if state != RUNNING or not container["State"]["Running"]:
+            return "starting"
+        holder, network = app_version.endpoint(self._version, name)
+        networks = (details.get(holder) or container)["NetworkSettings"]["Networks"]
+        address = networks.get(network, {}).get("IPAddress") or engine("GET", "/info")["Swarm"]["NodeAddr"]
+        routed = [forward.port for forward in self._version.forwards if forward.service == name]
+        if closed := [port for port in routed if not _accepts(address, port)]:
+            return f"does not listen on port {closed[0]}"
+        if (
+            routed
+            or "Health" in container["State"]
+            or any(_accepts(address, p) for p in tcp_ports(container["Config"]))
+        ):
+            return ""
+        published = [port for port in self._version.services[name].get("ports", []) if port.get("protocol") != "udp"]
+        age = time.time() - rfc3339.seconds(container["State"]["StartedAt"])
+        return "" if age > (SETTLE_TIME_WITH_PORTS if published else SETTLE_TIME) else "starting"
+
+
+def tcp_ports(config: dict[str, Any]) -> list[int]:
+    """Return the exposed TCP ports in the `Config` of an image or container."""
+    ports = [port.partition("/") for port in config.get("ExposedPorts") or ()]
+    return sorted(int(number) for number, _, protocol in ports if protocol != "udp" and number.isdigit())
+
+
+def plain_volumes(version: AppVersion) -> dict[str, tuple[str, str]]:
+    """Return {name: (its directory, its place in the app's folder)} of the app's volumes that Docker itself stores.
+
+    They are from `docker compose` or a stack. Docker would silently ignore our options for them.
+    """
+    found = {}
+    for volume in version.compose["volumes"].values():
+        existing = engine("GET", f"/volumes/{quote(volume['name'])}") if APP_LABEL in volume.get("labels", {}) else None
+        if existing and not existing["Options"]:
+            found[volume["name"]] = (existing["Mountpoint"], volume["driver_opts"]["device"])
+    return found
+
+
+def remove(app: App, version: AppVersion | None) -> None:
+    """Remove all of an app from this node but its data."""
+    if version:
+        app.remove_containers(version)
+    for container in app_runtime.containers(f"{APP_LABEL}={app.name}"):
+        engine("DELETE", f"/containers/{container['Id']}?force=true")
+    for volume in engine("GET", "/volumes")["Volumes"] or []:
+        if (volume["Labels"] or {}).get(APP_LABEL) == app.name and service_data.bound_folder(volume["Options"] or {}):
+            with contextlib.suppress(AppError):  # another app uses it
+                engine("DELETE", f"/volumes/{quote(volume['Name'])}")  # leaves the bound directory alone
+    files.remove_tree(os.path.dirname(app.version_file))
+
+
+def _switch(app: App, old: AppVersion | None, new: AppVersion, replaced: Collection[str]) -> None:
+    """Prepare the node for another version. `replaced`: the paths of the files that were just replaced."""
+    for name, (directory, target) in plain_volumes(new).items():
+        if service_data.has_content(directory):
+            if service_data.has_content(target):
+                raise StepError(f"both volume {name} and {target} have data", "remove the one that is outdated")
+            files.remove_tree(f"{target}.new")
+            os.makedirs(os.path.dirname(target), exist_ok=True)
+            if app.run(["cp", "--archive", "--reflink=auto", directory, f"{target}.new"], f"the copy of {name}")[0]:
+                raise StepError(f"cannot copy volume {name} to {target}", "check the free space")
+            os.sync()
+            os.rename(f"{target}.new", target)
+        engine("DELETE", f"/volumes/{quote(name)}")
+    for path in new.paths():
+        is_own = service_data.within(path, app.folder)
+        if not os.path.lexists(path) and path not in new.files and (app.contains(path) or not is_own):
+            os.makedirs(path)
+    if old and any(new.compose["networks"].get(key, entry) != entry for key, entry in old.compose["networks"].items()):
+        app.remove_containers(old)  # Compose before 2.31 keeps a network whose settings have changed
+    elif old and (users := [name for name in old.services if {*old.mounted_by(name)} & {*replaced}]):
+        app.stop(old, users)  # a running container keeps the old file
+    app.remember(version=new.id)
+
+
+def _install_files(app: App, version: AppVersion) -> list[str]:
+    incoming, previous, sent = f"{app.folder}/{INCOMING}", f"{app.folder}/{PREVIOUS}", app.memory()["sent"]
+    os.makedirs(app.folder, 0o700, exist_ok=True)
+    os.chmod(app.folder, 0o700)  # it has the project's secrets
+    files.remove_tree(previous)
+    paths = [path for path in version.files if os.path.lexists(f"{incoming}/{app_version.staged_name(path)}")]
+    for path in paths:
+        if not app.contains(os.path.dirname(path)):
+            raise StepError(f"a link on the way to {path} leaves the app's folder", "replace it with a directory")
+        if os.path.lexists(path):
+            os.makedirs(previous, exist_ok=True)
+            os.rename(path, f"{previous}/{app_version.staged_name(path)}")
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        os.rename(f"{incoming}/{app_version.staged_name(path)}", path)
+    files.remove_tree(incoming)
+    app.remember(sent=sent | {path: version.files[path].digest for path in paths})
+    return paths
+
+
+def _revert_files(app: App, version: AppVersion) -> list[str]:
+    kept = {path: f"{app.folder}/{PREVIOUS}/{app_version.staged_name(path)}" for path in version.files}
+    paths = [path for path in kept if os.path.lexists(kept[path]) and app.contains(os.path.dirname(path))]
+    for path in paths:
+        files.remove_tree(path)
+        os.rename(kept[path], path)
+    app.remember(sent=app.memory()["sent"] | {path: version.files[path].digest for path in paths})
+    return paths
+
+
+def _roll_back(app: App, failed: AppVersion, previous: AppVersion | None, stopped: list[str], timeout: float) -> str:
+    try:
+        if not previous:
+            remove(app, failed)
+            return f"its containers were removed; its data is kept: `rpiomega rm {app.name} --volumes` deletes it"
+        app.report(f"the deployment of {app.name} failed: rolling back")
+        _switch(app, failed, previous, _revert_files(app, previous))
+        app.remember(stopped=stopped)
+        start(app, previous, timeout)
+    except Failure as error:
+        return f"the rollback failed too: {error}"
+    return "rolled back: the previous version is running"
+
+
+def _logs(app: App, version: AppVersion) -> dict[str, list[str]]:
+    """Return the last log lines of the failing services; if none is failing, of all that are not finished."""
+    states = app.state(version).services
+    names = [name for name, state in states.items() if state.state in FAILING and state.error != "not started"]
+    names, logs = names or [name for name, state in states.items() if state.state != FINISHED], {}
+    for container in app.containers():
+        if (name := container["Labels"][SERVICE_LABEL]) in names:
+            result = process.run(["docker", "logs", f"--tail={LOG_LINES}", container["Id"]], 15)
+            if lines := (result.stdout + result.stderr).splitlines()[-LOG_LINES:]:
+                logs[name] = [line[:LOG_LINE_LENGTH] for line in lines]
+    return logs
+
+
+def _accepts(address: str, port: int) -> bool:
+    with contextlib.suppress(OSError), socket.create_connection((address, port), 1):
+        return True
+    return False

@@ -1,0 +1,62 @@
+{#- What a node needs to run apps: Compose, the supervisor, and the data folder. See docs/explanation/apps.md. -#}
+{% from 'rpiomega/map.jinja' import omega, node, docker with context %}
+{% set apps = omega.apps %}
+
+include:
+  - docker
+  - packages.dpkg
+  - apps.haproxy
+  - rpiomega.library
+
+{#- Debian 12 has only Compose 1, and `rpiomega deploy` then says that the node needs Docker's packages. #}
+{% if docker.source == 'vendor' or grains['oscodename'] != 'bookworm' %}
+apps.compose:
+  pkg.installed:
+    - name: {{ apps.compose.get(docker.source) or apps.compose.get(grains['os'], apps.compose.Debian) }}
+    - install_recommends: False
+    - unless: docker compose version
+    - require:
+      - docker_engine: docker.install
+{% endif %}
+
+apps.supervisor:
+  file.managed:
+    - names:
+      - {{ omega.consul.programs }}/supervisor.sh:
+        - source: salt://apps/files/supervisor.sh
+      - {{ omega.consul.programs }}/supervise-app:
+        - source: salt://apps/files/supervise_app.py
+    - mode: '0755'
+    - require:
+      - file: rpiomega.library
+
+apps.supervisor.image:
+  cmd.run:
+    - name: |
+        set -e
+        cd "$(mktemp -d)" && trap 'rm -r "$PWD"' EXIT && chmod 755 .
+        for folder in bin lib lib64 sbin usr; do ln -s /host/$folder $folder; done
+        tar -c . | docker import - {{ apps.supervisor_image }}
+    - unless: docker image inspect {{ apps.supervisor_image }}
+    - require:
+      - service: docker.service
+
+{% if node.get('app_data') %}
+apps.data:
+  cmd.script:
+    - source: salt://apps/files/use-disk.sh
+    - args: {{ (apps.data ~ ' ' ~ node.app_data | quote) | json }}
+    - unless: {{ ('test "$(readlink ' ~ apps.data ~ ')" = ' ~ node.app_data | quote) | json }}
+{% endif %}
+
+{#- The apps of a new card. Afterwards `rpiomega deploy` writes these files, and an older pillar must not revert them. #}
+{% for name in pillar.get('rpiomega_secrets', {}).get('apps', {}) %}
+apps.version.{{ name }}:
+  file.managed:
+    - name: {{ apps.versions }}/{{ name }}/compose.json
+    - contents_pillar: rpiomega_secrets:apps:{{ name }}
+    - replace: False
+    - show_changes: False
+    - mode: '0600'
+    - makedirs: True
+{% endfor %}
