@@ -121,6 +121,27 @@ unpack_alert_programs() {
     unpack_program "$1" prometheus-alertmanager prometheus-alertmanager
 }
 
+# `rpiomega deploy` reads its files with Compose 2. Debian 12 has only Compose 1, so the program is that of Debian 13,
+# which apt downloads and verifies with a package index of its own.
+unpack_compose() {
+    if [ -x "$1/bin/docker-compose" ] || docker compose version >/dev/null 2>&1; then return 0; fi
+    keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+    [ -e $keyring ] || { say "missing: Docker Compose - on Ubuntu: apt-get install docker-compose-v2"; exit 1; }
+    say "unpacking docker-compose"
+    download=$(mktemp -d)
+    mirror=${RPIOMEGA_DEBIAN_MIRROR:-http://deb.debian.org/debian}
+    mkdir "$download/sources" "$download/lists"
+    echo "deb [signed-by=$keyring] $mirror trixie main" > "$download/sources/trixie.list"
+    (
+        cd "$download"
+        set -- -qq -o Dir::Etc::SourceList=/dev/null -o Dir::Etc::SourceParts="$download/sources" -o Dir::State::Lists="$download/lists" \
+            -o Dir::Cache="$download" -o Dir::State::Status=/dev/null -o APT::Sandbox::User="$(id -un)"
+        apt-get "$@" update && apt-get "$@" download docker-compose && dpkg-deb --extract ./*.deb files
+    ) >/dev/null && cp "$download/files/usr/libexec/docker/cli-plugins/docker-compose" "$1/bin/"
+    rm -rf "$download"
+    [ -x "$1/bin/docker-compose" ] || { say "cannot download docker-compose: install Docker Compose"; exit 1; }
+}
+
 # systemd-binfmt does this at boot, but not every machine runs systemd.
 register_emulator() {
     emulator_registered && return 0
@@ -206,6 +227,7 @@ case ${1:-} in
         install_packages "$1"
         install_docker_command "$1"
         make_venv .venv "$1"
+        unpack_compose .venv
         [ "$1" = lab ] || unpack_alert_programs .venv
         start_docker
         ;;
@@ -223,6 +245,7 @@ case ${1:-} in
         # Compiling all of Ansible's collections takes minutes, and the playbook uses one of them.
         export PIP_COMPILE=false
         make_venv .venv-bench bench
+        unpack_compose .venv-bench
         ;;
     screenshots)
         sh bootstrap/workstation.sh lab

@@ -44,9 +44,10 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     with phases.phase("Test published ports and the overlay network"), smoke.service(lab):
         smoke.answers(lab)
         smoke.overlay_traffic(lab)
-    with phases.phase("rpiomega deploy examples/household/compose.yml"):
-        _rpiomega(lab, shlex.join(["deploy", *map(str, household.prepare(lab))]), APPLY_TIMEOUT, log)
-    with phases.phase("Test the household stack"):
+    with phases.phase("rpiomega deploy examples/household/compose.yml, and front.yml"):
+        for arguments in household.prepare(lab):
+            _rpiomega(lab, shlex.join(["deploy", *arguments]), APPLY_TIMEOUT, log)
+    with phases.phase("Test the household"):
         household.check(lab)
         if lab.ingress:
             _rpiomega(lab, shlex.join(["ca", "--out", str(lab.ca_file)]), 120, log)

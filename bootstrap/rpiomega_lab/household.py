@@ -1,50 +1,55 @@
-"""The household stack (examples/household) in a lab: its deployment, and a check for data loss."""
+"""The household (examples/household) in a lab: the deployment of its app and its stack, and a check for data loss."""
 
 from __future__ import annotations
 
 import json
 import secrets
+import shutil
 import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
 
-import yaml
+import dotenv
 
 from omega.core.polling import PAUSE, NotYet, until
-from rpiomega_lab import ingress, remote
+from rpiomega_lab import ingress
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
-STACK = "household"
-EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / STACK
+APP, STACK = "household", "front"
+EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / APP
 PORT = 8080
 HOST_NAME = "household.local"
 REQUEST_TIMEOUT = 10  # seconds
 # The services that store entries: in PostgreSQL, and in SQLite on a volume, in a bind mount, on an anonymous volume.
 STORES = ("orders", "notes", "sensors", "inbox")
-_SECRET = "household_db_password"
+WITHOUT_IPVS = """\
+services:
+  web:
+    ports: !override [{{mode: host, published: {port}, target: 8000}}]
+    deploy: {{endpoint_mode: dnsrr, replicas: {replicas}}}
+"""
 
 
 class _RequestFailed(LabError):
     """An HTTP request has failed."""
 
 
-def prepare(lab: Lab, manager: str | None = None) -> list[Path]:
-    """Copy the stack's files beside the site file, and create its secret; return the files for `rpiomega deploy`.
-
-    :param manager: the node that creates the secret, if the master is not a manager
-    """
-    master, folder = lab.node_names()[0], lab.site_file.parent / "files" / STACK
-    files = {name: (EXAMPLE / name).read_text() for name in ("compose.yml", "app.py")}
-    if "ipvs" in lab.limits:
-        files["without-ipvs.yml"] = yaml.safe_dump(_without_ipvs(lab))
-    folder.mkdir(parents=True, exist_ok=True)
-    for name, text in files.items():
-        (folder / name).write_text(text)
-    create = f"head -c 18 /dev/urandom | base64 | sudo docker secret create {_SECRET} -"
-    remote.run(lab, manager or master, f"sudo docker secret inspect {_SECRET} || {create}")
-    return [folder / name for name in files if name.endswith(".yml")]
+def prepare(lab: Lab) -> list[list[str]]:
+    """Copy the files beside the site file; return the arguments of `rpiomega deploy` for the app and for the stack."""
+    folder = lab.site_file.parent / "files" / APP
+    shutil.copytree(EXAMPLE, folder, ignore=shutil.ignore_patterns(".env"), dirs_exist_ok=True)
+    password = dotenv.dotenv_values(folder / ".env").get("DB_PASSWORD") or secrets.token_hex(16)
+    (folder / ".env").touch(0o600)
+    addresses = " ".join(map(lab.node_address, lab.node_names()))
+    (folder / ".env").write_text(f"DB_PASSWORD={password}\nNODES={addresses}\n")
+    front = [str(folder / "front.yml")]
+    if "ipvs" in lab.limits:  # virtual IPs and the routing mesh do not work
+        override = WITHOUT_IPVS.format(port=PORT, replicas=_replicas(lab))
+        (folder / "without-ipvs.yml").write_text(override)
+        front += [str(folder / "without-ipvs.yml"), "--kind=stack"]
+    return [[str(folder / "compose.yml")], front]
 
 
 def check(lab: Lab, timeout: float = 120) -> str:
@@ -57,7 +62,7 @@ def check(lab: Lab, timeout: float = 120) -> str:
     :return: the URL of a web replica
     :raises LabError: naming the service that does not respond, or the entries that a store has lost
     """
-    path = lab.folder / f"{STACK}-ledger.json"
+    path = lab.folder / f"{APP}-ledger.json"
     ledger = json.loads(path.read_text()) if path.exists() else {store: {} for store in STORES}
     replicas: dict[str, str] = {}
     initial_ticks: dict[str, int] = {}
@@ -78,7 +83,7 @@ def check(lab: Lab, timeout: float = 120) -> str:
         lost = {store: sorted(dict(ledger[store].items() - contents[store]["entries"].items())) for store in STORES}
         if any(lost.values()):
             names = "; ".join(f"{store} lacks {', '.join(keys)}" for store, keys in lost.items() if keys)
-            raise LabError(f"{STACK}: acknowledged writes are lost: {names}")
+            raise LabError(f"{APP}: acknowledged writes are lost: {names}")
         idle = [
             store
             for store in STORES
@@ -91,7 +96,7 @@ def check(lab: Lab, timeout: float = 120) -> str:
     url = until(
         healthy,
         lab.timeout(timeout),
-        f"the {STACK} stack",
+        f"the {APP}",
         _RequestFailed,
         pause=lab.timeout(PAUSE),
         failure=lambda error: LabError(error.message),
@@ -123,15 +128,6 @@ def check_by_name(lab: Lab, timeout: float = 60) -> str:
 def _replicas(lab: Lab) -> int:
     """Return the number of web replicas: a node's host port can serve only one replica."""
     return 1 if lab.nodes == 1 and "ipvs" in lab.limits else 2
-
-
-def _without_ipvs(lab: Lab) -> dict[str, Any]:
-    """Return the compose override for a kernel without IPVS, where virtual IPs and the ingress mesh do not work."""
-    compose = yaml.safe_load((EXAMPLE / "compose.yml").read_text())
-    services: dict[str, Any] = {name: {"deploy": {"endpoint_mode": "dnsrr"}} for name in compose["services"]}
-    services["web"]["ports"] = [{"mode": "host", "published": PORT, "target": 8000}]
-    services["web"]["deploy"]["replicas"] = _replicas(lab)
-    return {"version": compose["version"], "services": services}
 
 
 def request(method: str, url: str, timeout: float = REQUEST_TIMEOUT) -> Any:

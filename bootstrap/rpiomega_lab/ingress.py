@@ -68,23 +68,37 @@ def resolve(lab: Lab, name: str) -> str:
 
 
 def get(address: str, name: str, ca_file: Path, path: str = "/", timeout: float = 10) -> bytes:
+    """Return the result of `request` with the method GET."""
+    return request(address, name, ca_file, "GET", path, timeout=timeout)
+
+
+def request(
+    address: str,
+    name: str,
+    ca_file: Path,
+    method: str,
+    path: str,
+    content: str | None = None,
+    headers: dict[str, str] | None = None,
+    timeout: float = 10,
+) -> bytes:
     """Return the body of https://NAME/PATH from the server at `address`, whose certificate must be of that CA.
 
     :param timeout: seconds for each step of the request
-    :raises LabError: if the request fails, or its status is not 200
+    :raises LabError: if the request fails, or its status is not 200 or 201
     """
     context = ssl.create_default_context(cafile=ca_file)
     connection = http.client.HTTPConnection(name)
     try:
         with socket.create_connection((address, 443), timeout) as plain:
             connection.sock = context.wrap_socket(plain, server_hostname=name)
-        connection.request("GET", path)
+        connection.request(method, path, content, headers or {})
         response = connection.getresponse()
         body = response.read()
     except (OSError, http.client.HTTPException) as error:
         raise LabError(f"https://{name}{path}: {error}") from None
     finally:
         connection.close()
-    if response.status != http.client.OK:
+    if response.status not in (http.client.OK, http.client.CREATED):
         raise LabError(f"https://{name}{path}: status {response.status}")
     return body

@@ -1,7 +1,7 @@
 """A stand-in for Docker Hub, for machines without access to a registry: the nodes use it as their mirror.
 
-It serves stand-ins for the images of the household stack (files/registry_images.py), so that a virtual Pi pulls its
-images as a real board does.
+It serves stand-ins for the images of the household and the journey (files/registry_images.py), so that a virtual Pi
+pulls its images as a real board does.
 """
 
 from __future__ import annotations
@@ -57,6 +57,12 @@ def add_platform(client: docker.DockerClient, lab: Lab, card: str, arch: str) ->
                 raise LabError(f"cannot add {arch} to the registry: {log}")
         finally:
             container.remove(force=True)
+
+
+def publish_release(client: docker.DockerClient, lab: Lab, name: str, script: str) -> None:
+    """Move the tag `name` to a new image, which has the files that a shell script writes to the directory $out."""
+    container = client.containers.get(f"{lab.network}-registry")
+    engine.run(container, ["python3", "/lab/registry_images.py", name, script])
 
 
 def add_traefik(client: docker.DockerClient, lab: Lab) -> None:

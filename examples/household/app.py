@@ -3,14 +3,16 @@
 app.py sqlite FILE, app.py postgres HOST    a store that writes all the time
     GET /                {"ticks": number of its own writes, "entries": {id: value}}
     POST /ID/VALUE       adds an entry; answers after the commit
-app.py web STORE...                         the front end
+app.py web STORE...                         the API; with the variable NODES the front end, which calls the API
     GET /                its hostname and the stores' ticks; /STORE/... is passed on to that store
 """
 
 import base64
+import contextlib
 import hashlib
 import hmac
 import json
+import os
 import re
 import secrets
 import signal
@@ -24,6 +26,7 @@ import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+API_PORT = 8081  # published by compose.yml
 SLOTS = 2000  # rows of 1 kB that the writer overwrites in turn, so the database stops growing
 
 
@@ -143,10 +146,10 @@ class Store:
 
 
 class Web:
-    """The front end; it reaches the stores by their names on the stack's network."""
+    """The API reaches the stores by their names. The front end reaches the API's port on one of NODES."""
 
     def __init__(self, stores):
-        self.stores = stores
+        self.stores, self.nodes = stores, os.environ.get("NODES", "").split()
 
     def answer(self, method, path):
         """Return the answer to a request."""
@@ -154,12 +157,19 @@ class Web:
         if store not in self.stores:
             ticks = {name: self.answer("GET", f"/{name}")["ticks"] for name in self.stores}
             return {"web": socket.gethostname(), "ticks": ticks}
-        request = urllib.request.Request(f"http://{store}:8000/{rest}", method=method)
         try:
-            with urllib.request.urlopen(request, timeout=8) as response:
+            url = f"http://{self._api_node()}:{API_PORT}{path}" if self.nodes else f"http://{store}:8000/{rest}"
+            with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=8) as response:
                 return json.load(response)
         except OSError as error:
             raise OSError(f"{store}: {error.read().decode() if hasattr(error, 'read') else error}") from None
+
+    def _api_node(self):
+        for node in self.nodes:
+            with contextlib.suppress(OSError), socket.create_connection((node, API_PORT), 1):
+                self.nodes = sorted(self.nodes, key=lambda other: other != node)  # the next request tries it first
+                return node
+        raise OSError("no node has the API")
 
 
 class Handler(BaseHTTPRequestHandler):

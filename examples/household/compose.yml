@@ -1,22 +1,20 @@
-# What a household runs, written as people write it: nothing here says on which node a service runs.
-# The lab deploys this stack, and its tests check that no acknowledged write is lost (`rpiomega help lab`).
+# What a household runs, written as people write it: nothing here says on which node it runs. front.yml has its web
+# service. The lab deploys both, and its tests check that no acknowledged write is lost (`rpiomega help lab`).
 #
-#   on a manager:       openssl rand -hex 16 | sudo docker secret create household_db_password -
-#   on the workstation: rpiomega deploy examples/household/compose.yml
-version: "3.8"
-
+#   echo "DB_PASSWORD=$(openssl rand -hex 16)" > examples/household/.env
+#   rpiomega deploy examples/household/compose.yml
 x-app: &app
   image: python:3-slim
   configs: [{source: app, target: /app.py}]
+  expose: [8000]
+  restart: unless-stopped
 
 services:
-  web:
+  api:
     <<: *app
     command: python /app.py web orders notes sensors inbox
-    ports: ["8080:8000"]
-    x-ingress: {name: household, port: 8000}
-    deploy:
-      replicas: 2
+    ports: ["8081:8000"]
+    x-ingress: {name: household-api, port: 8000}
 
   db:
     image: postgres:17
@@ -25,6 +23,7 @@ services:
       POSTGRES_PASSWORD_FILE: /run/secrets/db_password
     secrets: [db_password]
     volumes: ["db:/var/lib/postgresql/data"]
+    restart: unless-stopped
     labels:
       rpiomega.backup: dump
       rpiomega.backup.dump: pg_dump -U postgres --clean --if-exists --create app
@@ -39,13 +38,13 @@ services:
     <<: *app
     command: python /app.py postgres db
     secrets: [db_password]
+    depends_on: [db]
 
   notes:  # SQLite on a volume
     <<: *app
     command: python /app.py sqlite /data/notes.db
     volumes: ["notes:/data"]
-    deploy:
-      restart_policy: {condition: on-failure}
+    restart: "no"
 
   sensors:  # SQLite in a folder of the node
     <<: *app
@@ -67,5 +66,4 @@ configs:
 
 secrets:
   db_password:
-    external: true
-    name: household_db_password
+    environment: DB_PASSWORD

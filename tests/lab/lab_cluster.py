@@ -107,18 +107,20 @@ class Cluster:
         self.must("apply")
         return self
 
-    def deploy(self, manager=None):
-        """Deploy the household stack and check it. `manager`: as for `household.prepare`."""
-        self.must("deploy", *map(str, household.prepare(self.lab, manager)))
+    def deploy(self, node=None):
+        """Deploy the household, its app on `node`, and check it; return the output."""
+        app, front = household.prepare(self.lab)
+        output = self.must("deploy", *app, *(["--node", node] if node else [])) + self.must("deploy", *front)
         household.check(self.lab)
+        return output
 
     def running(self, service, nodes=None):
-        """Return those of `nodes`, by default of all, whose own engine runs a service of the household stack."""
-        command = f"docker ps -q --filter label=com.docker.swarm.service.name={household.STACK}_{service}"
-        return [node for node in nodes or self.names if self.on(node, command)]
+        """Return those of `nodes`, by default of all, whose own engine runs a service of the household."""
+        name = f"{household.STACK}_web" if service == "web" else f"{household.APP}-{service}-"
+        return [node for node in nodes or self.names if self.on(node, f"docker ps -q --filter name=^{name}")]
 
     def node_of(self, service):
-        """Return the one node that runs a service of the household stack."""
+        """Return the one node that runs a service of the household."""
         (node,) = self.running(service)
         return node
 

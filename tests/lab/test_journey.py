@@ -11,6 +11,7 @@ The tests are the steps, in their order; after one that fails the others are ski
 On nodes as slow as a Raspberry Pi 3: `make test-cluster CPUS=0.2 TESTS=tests/lab/test_journey.py`.
 """
 
+import base64
 import json
 import os
 import subprocess
@@ -28,7 +29,7 @@ from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
 from ntfy import TOPIC, Ntfy
 
 from rpiomega import site as sites
-from rpiomega_lab import demo, engine, everywhere, household, ingress, remote, state
+from rpiomega_lab import demo, engine, everywhere, household, ingress, registry, remote, state
 
 pytestmark = pytest.mark.cluster
 MASTER, MONITOR, VICTIM = "rpiomega-master", "rpiomega-2", "rpiomega-3"
@@ -45,7 +46,6 @@ services:
     environment: [GREETING]
     volumes: [data:/data]
     x-ingress: {name: shop, port: 8000}
-    deploy: {endpoint_mode: dnsrr}
 volumes: {data: {}}
 """,
     ".env": "GREETING='hello $USER'\n",
@@ -56,6 +56,36 @@ CMD ["sh", "/start.sh"]
 """,
 }
 SHOP_PROGRAM = 'cd /data && echo "$GREETING, version {}" > index.html && exec python -m http.server 8000'
+
+MOSQUITTO = {
+    "compose.yaml": """\
+services:
+  broker:
+    image: eclipse-mosquitto:2
+    network_mode: host
+    devices: ["/dev/zero:/dev/ttyUSB0"]
+    volumes: ["./mosquitto.conf:/mosquitto/config/mosquitto.conf"]
+    restart: unless-stopped
+""",
+    "mosquitto.conf": """\
+listener 1883
+allow_anonymous true
+persistence true
+persistence_location /mosquitto/data/
+autosave_interval 1
+""",
+}
+# A stack with data, which is pinned and restored by other code than an app.
+PINNED = """\
+services:
+  store:
+    image: python:3-slim
+    command: sleep infinity
+    init: true
+    volumes: [data:/data]
+    deploy: {endpoint_mode: dnsrr, placement: {constraints: [node.role == manager]}}
+volumes: {data: {}}
+"""
 
 
 class InstalledCluster(Cluster):
@@ -145,15 +175,28 @@ def test_an_edit_enables_backups_and_alerts(cluster):
     assert [message["title"] for message in phone.take_messages(1)] == ["Test alert"]
 
 
+def project(cluster, name, files):
+    """Write a project to the lab's folder; return its Compose file."""
+    folder = cluster.lab.folder / name
+    folder.mkdir(exist_ok=True)
+    for file, text in files.items():
+        (folder / file).write_text(text)
+    return str(folder / "compose.yaml")
+
+
 def test_deploy(cluster):
-    """The second apply changes nothing, not even the stack that has been deployed since the first."""
-    # A service goes where its volume is. The later steps need data on these nodes.
-    cluster.on(MASTER, "docker volume create household_notes")
-    cluster.on(MONITOR, "docker volume create household_db")
-    output = cluster.must("deploy", *map(str, household.prepare(cluster.lab)))
+    """The second apply changes nothing, not even what has been deployed since the first."""
+    output = cluster.deploy(MONITOR)
     assert f":{household.PORT}" in output and f"https://{household.HOST_NAME}" in output, output
-    household.check(cluster.lab)
-    assert (cluster.node_of("notes"), cluster.node_of("db")) == (MASTER, MONITOR)
+    cluster.on(VICTIM, "docker volume create pinned_data")  # a service goes where its volume is
+    cluster.must("deploy", project(cluster, "pinned", {"compose.yaml": PINNED}))
+    cluster.must("exec", "store", "--", "touch", "/data/kept")
+    rows = commands.parsed(cluster.rpiomega("ps", "--json"))
+    assert [(row["name"], row["kind"], len(row["nodes"])) for row in rows[:3]] == [
+        ("household", "app", 1),
+        ("front_web", "service", 2),
+        ("pinned_store", "service", 1),
+    ]
     output = cluster.must("apply")
     assert [line for line in output.splitlines() if line.startswith("changed ")] == [], output
 
@@ -187,11 +230,7 @@ def test_a_browser_loads_the_app_by_name(cluster, tmp_path):
 
 def deploy_shop(cluster, program):
     """Deploy the project `shop` with this shell script as its program; return the finished process."""
-    folder = cluster.lab.folder / "shop"
-    folder.mkdir(exist_ok=True)
-    for name, text in (SHOP | {"start.sh": program}).items():
-        (folder / name).write_text(text)
-    return cluster.rpiomega("deploy", str(folder / "compose.yaml"))
+    return cluster.rpiomega("deploy", project(cluster, "shop", SHOP | {"start.sh": program}))
 
 
 def wait_for_shop(cluster, version):
@@ -226,7 +265,43 @@ def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
             assert {"22/tcp"} <= port_scan.open_ports(cluster, node, address) <= always | {web}
 
 
-def test_back_up_and_restore_a_volume(cluster):
+def miniflux(cluster, method, path, body=None):
+    """Return the response of Miniflux's API, through the ingress."""
+    login = base64.b64encode(b"admin:correct-horse").decode()
+    address, headers = cluster.lab.address(ingress.HOST), {"Authorization": f"Basic {login}"}
+    return json.loads(ingress.request(address, "miniflux.local", cluster.lab.ca_file, method, path, body, headers))
+
+
+def check_programs(cluster):
+    """Check that Miniflux and Mosquitto run, with their data and the update."""
+    assert "Boards" in [
+        item["title"] for item in cluster.wait("Miniflux", lambda: miniflux(cluster, "GET", "/v1/categories"))
+    ]
+    script = f"head -c 1 /dev/ttyUSB0 && cat /release && mosquitto_sub -h {cluster.lab.node_address(MONITOR)} -t door -C 1 -W 20"
+    assert cluster.must("exec", "broker", "--", "sh", "-c", script).split() == ["\0new", "open"]
+
+
+def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
+    """Two programs that we did not write. Mosquitto's data is in a volume that only its image declares."""
+    example = (household.EXAMPLE.parent / "miniflux/compose.yaml").read_text()
+    passwords = "DB_PASSWORD=battery\nADMIN_PASSWORD=correct-horse\n"
+    cluster.must("deploy", project(cluster, "miniflux", {"compose.yaml": example, ".env": passwords}), "--node", MASTER)
+    miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "Boards"}))
+    cluster.must("deploy", project(cluster, "mosquitto", MOSQUITTO), "--node", MONITOR)
+    cluster.must("run", "mosquitto", "broker", "--", "mosquitto_pub", "-t", "door", "-m", "open", "-r", "-q", "1")
+
+    cluster.must("stop", "mosquitto")
+    assert cluster.on(MONITOR, "docker ps -q --filter name=mosquitto-broker") == ""
+    cluster.must("start", "mosquitto")
+    registry.publish_release(engine.connect(), cluster.lab, "eclipse-mosquitto:2", "echo new > $out/release")
+    outdated = [line for line in cluster.must("update", "--dry-run").splitlines() if "->" in line]
+    assert [line.partition(":")[0] for line in outdated] == ["mosquitto"]
+    cluster.must("update", "mosquitto")
+    cluster.must("restart", "miniflux", "app")
+    check_programs(cluster)
+
+
+def test_back_up_and_restore_an_app(cluster):
     cluster.must("backup", "now")
     cluster.must("backup", "drill")
     cluster.must("backup", "kit", "--out", cluster.kit)
@@ -238,8 +313,7 @@ def test_back_up_and_restore_a_volume(cluster):
     cluster.must("exec", "notes", "--", "python", "-c", mistake)
     with pytest.raises(engine.LabError, match="notes lacks"):
         household.check(cluster.lab)
-    assert cluster.rpiomega("restore", "volume", "household_notes", "--yes").returncode == 1, "it is in use"
-    cluster.must("restore", "volume", "household_notes", "--force", "--yes")
+    cluster.must("restore", "app", household.APP, "--yes")
     household.check(cluster.lab)
 
 
@@ -248,7 +322,7 @@ def test_verify_doctor_and_status_find_nothing(cluster):
     cluster.must("doctor")
     status = commands.parsed(cluster.rpiomega("status", "--json"))
     assert status["findings"] == []
-    assert {service["name"]: service["running"] for service in status["services"]}["household_db"] == 1
+    assert {service["name"]: service["running"] for service in status["services"]}["household"] == 1
     assert (status["swarm"]["voters"], status["swarm"]["up"], status["swarm"]["quorum"]) == (3, 3, True)
 
 
@@ -261,19 +335,18 @@ def dashboard(cluster, folder):
 def test_dashboard(cluster, tmp_path):
     sections = dashboard(cluster, tmp_path)
     assert [name for name in cluster.names if name not in sections["nodes"]] == []
-    for text in ("household_db", "household_web", f"https://{household.HOST_NAME}"):
+    for text in ("household", "front_web", f"https://{household.HOST_NAME}"):
         assert text in sections["services"]
 
 
 def test_ps_logs_exec_and_ssh(cluster):
-    node = cluster.node_of("db")
-    (db,) = commands.parsed(cluster.rpiomega("ps", "db", "--json"))
-    assert (db["name"], db["running"], db["nodes"]) == ("household_db", 1, [node])
-    assert [(data["source"], data["nodes"]) for data in db["data"]] == [("household_db", [node])]
+    (app,) = commands.parsed(cluster.rpiomega("ps", "notes", "--json"))
+    assert (app["name"], app["running"], app["nodes"]) == ("household", 6, [cluster.node_of("db")])
     assert f"https://{household.HOST_NAME}" in cluster.must("ps", household.STACK)
+    assert "GET /" in cluster.must("logs", "notes")
 
     # Each web replica has logged the requests of `household.check`.
-    lines = cluster.must("logs", "household_web").splitlines()
+    lines = cluster.must("logs", "front_web").splitlines()
     assert {line.partition("@")[2].split()[0] for line in lines if "GET /" in line} >= set(cluster.running("web"))
 
     def attach(*arguments, stdin=""):
@@ -284,9 +357,9 @@ def test_ps_logs_exec_and_ssh(cluster):
         )
         return done.returncode, done.stdout
 
-    assert attach("exec", "db", "--", "psql", "-U", "postgres", "-At", stdin="SELECT 6 * 7") == (0, "42\n")
+    assert attach("exec", "household_db", "--", "psql", "-U", "postgres", "-At", stdin="SELECT 6 * 7") == (0, "42\n")
     other = cluster.running("web")[-1]
-    assert attach("exec", "household_web", "--node", other, stdin="exit 7") == (7, "")
+    assert attach("exec", "front_web", "--node", other, stdin="exit 7") == (7, "")
     assert attach("ssh", other, "--", "hostname; exit 3") == (3, f"{other}\n")
 
 
@@ -306,8 +379,8 @@ def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
     household.check(cluster.lab)
 
 
-def test_the_database_moves_with_its_volume(cluster):
-    cluster.must("volume", "move", "household_db", "--to", VICTIM, "--yes")
+def test_an_app_moves_with_its_data(cluster):
+    cluster.must("move", household.APP, "--to", VICTIM, "--yes")
     household.check(cluster.lab)
     assert cluster.node_of("db") == VICTIM
 
@@ -328,8 +401,8 @@ def test_a_power_cut_of_the_databases_node_sends_an_alert_and_its_recovery(clust
     assert VICTIM in alert["title"]
     assert status.returncode == 1
     findings = json.loads(status.stdout)["findings"]
-    assert any("household_db" in finding["message"] for finding in findings), findings
-    assert "household_db" in sections["findings"] and VICTIM in sections["findings"], sections
+    assert any("household is down" in finding["message"] for finding in findings), findings
+    assert "household" in sections["findings"] and VICTIM in sections["findings"], sections
     household.check(cluster.lab, timeout=240)
     assert cluster.node_of("db") == VICTIM
     cluster.wait_healthy()
@@ -337,10 +410,9 @@ def test_a_power_cut_of_the_databases_node_sends_an_alert_and_its_recovery(clust
 
 
 def test_maintenance(cluster):
-    node = cluster.node_of("inbox")
-    stay = [service for service in ("db", "notes", "sensors", "inbox") if cluster.node_of(service) == node]
+    node = cluster.node_of("db")
     cluster.must("maintenance", node)
-    assert [service for service in stay if cluster.running(service)] == []
+    assert cluster.on(node, "docker ps -q --filter label=rpiomega.app") == ""
     cluster.wait("web to run on the other nodes", lambda: cluster.running("web") == cluster.others(node))
     cluster.must("maintenance", node, "--end")
     household.check(cluster.lab)
@@ -381,6 +453,7 @@ def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     assert renewed(cluster, VICTIM, before) == {"repository", "password", "aws"}
     household.check(cluster.lab)
     assert cluster.node_of("db") == VICTIM
+    cluster.must("exec", "store", "--", "test", "-e", "/data/kept")
 
     old_ca = cluster.lab.ca_file.read_text()
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
@@ -411,7 +484,7 @@ def test_the_master_is_replaced_from_its_archive(cluster, tmp_path):
     assert (cluster.swarm_id(), cluster.on(MASTER, keys)) == (swarm, old_keys)
     assert renewed(cluster, MASTER, before) == {"aws"}
     household.check(cluster.lab)
-    assert cluster.node_of("notes") == MASTER
+    check_programs(cluster)
     cluster.must("backup", "drill", MASTER)  # of the old board's snapshots
     cluster.wait_healthy()
 
@@ -439,6 +512,8 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     household.check(cluster.lab)
     household.check_by_name(cluster.lab)  # the devices still trust the CA
     wait_for_shop(cluster, 2)
+    check_programs(cluster)
+    cluster.must("exec", "store", "--", "test", "-e", "/data/kept")
     cluster.must("backup", "init", *cluster.admin_key)
     assert sites.load(home / "site/site.sls").nodes == sites.load(cluster.lab.site_file).nodes
     assert cluster.swarm_id() == swarm
@@ -446,8 +521,10 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     cluster.assert_converged()
 
 
-def test_rm_keeps_the_data(cluster):
-    (shop,) = commands.parsed(cluster.rpiomega("ps", "shop", "--json"))
+def test_rm_keeps_the_data_until_volumes_is_given(cluster):
+    (node,) = commands.parsed(cluster.rpiomega("ps", "shop", "--json"))[0]["nodes"]
     cluster.must("rm", "shop", "--yes")
-    assert "shop_web" not in cluster.on(MASTER, "docker service ls")
-    assert "version 2" in cluster.on(*shop["nodes"], "cat /var/lib/docker/volumes/shop_data/_data/index.html")
+    assert "shop" not in cluster.on(MASTER, "docker service ls") + cluster.on(node, "docker ps -a")
+    assert "version 2" in cluster.on(node, "cat /srv/rpiomega-data/shop/volumes/data/index.html")
+    cluster.must("rm", "shop", "--volumes", "--yes")
+    cluster.on(node, "test ! -e /srv/rpiomega-data/shop")

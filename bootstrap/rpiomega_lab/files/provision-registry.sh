@@ -6,7 +6,10 @@ here=$(dirname "$0")
 
 mkdir -p /etc/postgresql-common
 echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.conf
-install_packages python3 docker-registry busybox-static postgresql
+install_packages python3 python3-pip ca-certificates docker-registry busybox-static postgresql mosquitto mosquitto-clients
+trust_extra_certificates
+# Only its program is needed, and Debian 12 does not have it.
+(cd /tmp && apt-get download -qq miniflux && dpkg-deb --extract miniflux_*.deb /) || true
 cat > /etc/docker/registry/config.yml <<'CONFIG'
 version: 0.1
 log: {level: warn}

@@ -9,7 +9,9 @@ from __future__ import annotations
 import gzip
 import hashlib
 import json
+import os
 import subprocess
+import sys
 import tempfile
 import urllib.request
 from typing import Any
@@ -40,6 +42,8 @@ PYTHON = """
 python=$(readlink -f /usr/bin/python3)
 add $python /usr/lib/$(basename $python)
 for name in python python3; do ln -s $python $out/usr/local/bin/$name; done
+add /usr/bin/pip /usr/lib/python3/dist-packages/pip /etc/ssl/certs/ca-certificates.crt
+ln -s $python $out/usr/bin/python3 && rm $out/usr/lib/python3*/EXTERNALLY-MANAGED
 """
 POSTGRES = """
 add /usr/lib/postgresql /usr/share/postgresql
@@ -49,6 +53,11 @@ ln -s /usr/lib/postgresql/*/bin/* $out/usr/local/bin/
 echo "listen_addresses = '*'" | tee -a $out/usr/share/postgresql/*/postgresql.conf.sample
 install -d -o 999 -g 999 -m 1777 $out/var/lib/postgresql $out/var/lib/postgresql/data $out/run/postgresql
 mkdir $out/docker-entrypoint-initdb.d
+"""
+MOSQUITTO = """
+add /usr/sbin/mosquitto /usr/bin/mosquitto_pub /usr/bin/mosquitto_sub
+mkdir -p $out/etc $out/mosquitto/config && install -d -o 1883 -g 1883 $out/mosquitto/data $out/mosquitto/log
+printf 'root:x:0:0::/root:/bin/sh\\nmosquitto:x:1883:1883::/mosquitto:/bin/sh\\n' > $out/etc/passwd
 """
 IMAGES: dict[str, tuple[str, dict[str, Any]]] = {
     "python:3-slim": (PYTHON, {"Env": [PATH, "LANG=C.UTF-8"], "Cmd": ["python3"]}),
@@ -63,7 +72,26 @@ IMAGES: dict[str, tuple[str, dict[str, Any]]] = {
             "StopSignal": "SIGINT",
         },
     ),
+    "eclipse-mosquitto:2": (
+        MOSQUITTO,
+        {
+            "Env": [PATH],
+            "Cmd": ["/usr/sbin/mosquitto", "-c", "/mosquitto/config/mosquitto.conf"],
+            "Volumes": {"/mosquitto/data": {}, "/mosquitto/log": {}},
+            "ExposedPorts": {"1883/tcp": {}},
+        },
+    ),
 }
+if os.path.exists("/usr/bin/miniflux"):
+    IMAGES["miniflux/miniflux:latest"] = (
+        "add /usr/bin/miniflux",
+        {
+            "Env": [PATH, "LISTEN_ADDR=0.0.0.0:8080"],
+            "User": "65534",
+            "Cmd": ["/usr/bin/miniflux"],
+            "ExposedPorts": {"8080/tcp": {}},
+        },
+    )
 
 
 def layer(script: str) -> bytes:
@@ -92,7 +120,7 @@ def upload(repository: str, kind: str, data: bytes) -> dict[str, Any]:
 
 def push(image: str, layers: list[bytes], settings: dict[str, Any]) -> None:
     name, _, tag = image.partition(":")
-    repository = f"http://127.0.0.1/v2/library/{name}"
+    repository = f"http://127.0.0.1/v2/{name if '/' in name else f'library/{name}'}"
     config = {
         "architecture": subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip(),
         "os": "linux",
@@ -111,5 +139,7 @@ def push(image: str, layers: list[bytes], settings: dict[str, Any]) -> None:
 
 if __name__ == "__main__":
     base = layer(BASE)
-    for reference, (recipe, defaults) in IMAGES.items():
-        push(reference, [base, layer(recipe)], defaults)
+    # With the arguments IMAGE and SCRIPT, push only a new release of that image, with a further layer.
+    for reference in sys.argv[1:2] or IMAGES:
+        recipe, defaults = IMAGES[reference]
+        push(reference, [base, layer(recipe), *map(layer, sys.argv[2:])], defaults)

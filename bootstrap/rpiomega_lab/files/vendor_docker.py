@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pathlib
 import shutil
 import subprocess
@@ -13,7 +14,7 @@ import vendor_apt as apt
 # As Docker numbers its packages. The programs inside are Debian's and say so.
 VERSIONS = ("28.5.1", "28.5.2", "29.7.2")
 CONTAINERD = ("1.7.28-1", "1.7.29-1", "2.2.1-1")
-BUILDX = "0.29.1-1"
+PLUGINS = {"docker-buildx": "0.29.1-1", "docker-compose": "2.40.3-1"}
 NUMBERS = {"bookworm": "12", "trixie": "13"}
 # What docker-ce depends on, by its major version (deb/common/control of docker-ce-packaging, branches 28.x and master).
 NEEDS = {
@@ -28,6 +29,7 @@ RELATIONS = {
     },
     "docker-ce-cli": {"Conflicts": "docker-engine, docker-cli", "Replaces": OLD},
     "docker-buildx-plugin": {"Conflicts": "docker-buildx", "Replaces": "docker-buildx"},
+    "docker-compose-plugin": {"Conflicts": "docker-compose", "Replaces": "docker-compose"},
     "containerd.io": {
         "Provides": "containerd, runc",
         "Conflicts": "containerd, runc",
@@ -66,10 +68,12 @@ def main(release: str, root: pathlib.Path) -> None:
         for version in CONTAINERD:
             control = {"Package": "containerd.io", "Version": version + vendor, **described("containerd.io", needs)}
             apt.build(containerd, control, pool)
-        if has("docker-buildx"):
-            control = {"Package": "docker-buildx-plugin", "Version": BUILDX + vendor}
-            control |= described("docker-buildx-plugin", needs)
-            apt.build(apt.download("docker-buildx", work / "buildx"), control, pool)
+        if release == "bookworm":  # it has neither plugin, and those of its successor run there too
+            pathlib.Path("/etc/apt/sources.list.d/plugins.list").write_text(f"deb {os.environ['MIRROR']} trixie main\n")
+            subprocess.run(["apt-get", "update", "-q"], check=True)
+        for plugin, version in PLUGINS.items():
+            control = {"Package": f"{plugin}-plugin", "Version": version + vendor}
+            apt.build(apt.download(plugin, work / plugin), control | described(f"{plugin}-plugin", needs), pool)
     versions = [f"5:{version}-1{vendor}" for version in VERSIONS]
     apt.publish(linux, release, "stable", linux / "gpg", {"versions": versions})
 

@@ -1,0 +1,487 @@
+"""Apps behave as under Compose, and never start without their data. The journey has the daily commands.
+
+Each test has an app of its own. To run some on an existing lab: RPIOMEGA_LAB=NAME pytest tests/lab/test_apps.py -k ...
+"""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import textwrap
+
+import commands
+import pytest
+from lab_cluster import Cluster, reboot
+
+from rpiomega_lab import engine, household, ingress, registry, state
+
+pytestmark = pytest.mark.long
+NODE, OTHER = "rpiomega-3", "rpiomega-2"
+# The stand-in has no init, and a shell as PID 1 ignores SIGTERM.
+HEADER = """\
+x-base: &base {image: "python:3-slim", init: true}
+x-web: &web {<<: *base, command: python -m http.server -d /www 8000}
+x-idle: &idle {<<: *base, command: sleep infinity, healthcheck: {test: "true", interval: 1s}}
+"""
+
+
+class Project:
+    """A Compose project in a folder, and the commands for its app."""
+
+    def __init__(self, cluster, folder):
+        self.cluster, self.folder, self.name = cluster, folder, folder.name
+        self.data = f"/srv/rpiomega-data/{self.name}"
+
+    def write(self, compose="", **files):
+        """Write compose.yaml, and other files, in whose names `__` stands for a slash."""
+        for name, text in (
+            {"compose.yaml": HEADER + textwrap.dedent(compose)} if compose else {}
+        ).items() | files.items():
+            path = self.folder / name.replace("__", "/")
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+        return self
+
+    def deploy(self, *options, node=NODE):
+        return self.cluster.rpiomega(
+            "deploy", str(self.folder / "compose.yaml"), *options, *["--node", node] * bool(node)
+        )
+
+    def must_deploy(self, *options, node=NODE):
+        done = self.deploy(*options, node=node)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def run(self, service, script):
+        return self.cluster.must("exec", f"{self.name}_{service}", "--", "sh", "-c", script).strip()
+
+    def row(self):
+        return commands.parsed(self.cluster.rpiomega("ps", self.name, "--json"))[0]
+
+    def get(self, name, path="/"):
+        lab = self.cluster.lab
+        return ingress.get(lab.address(ingress.HOST), f"{name}.local", lab.ca_file, path).decode().strip()
+
+    def started(self):
+        """Return the start times of the running containers on NODE."""
+        containers = f"docker ps -q --filter label=rpiomega.app={self.name}"
+        return self.cluster.on(NODE, f"{containers} | xargs -r docker inspect -f '{{{{.State.StartedAt}}}}' | sort")
+
+    def wait_running(self):
+        self.cluster.wait(self.name, lambda: (row := self.row())["running"] == row["desired"] and not row["status"])
+
+
+@pytest.fixture(scope="module")
+def cluster(make_lab):
+    name = os.environ.get("RPIOMEGA_LAB")
+    cluster = Cluster(state.existing(name)) if name else Cluster(make_lab("apps", 3, b2=True, ingress=True)).set_up()
+    cluster.must("ca", "--out", str(cluster.lab.ca_file))
+    return cluster
+
+
+@pytest.fixture
+def project(cluster, tmp_path):
+    """`project(name)` returns a Project, which is removed with its data after a test."""
+    names = []
+
+    def create(name):
+        names.append(name)
+        return Project(cluster, tmp_path / name)
+
+    yield create
+    for name in reversed(names):
+        cluster.rpiomega("rm", name, "--volumes", "--yes")
+
+
+def findings(cluster, check="service"):
+    result = json.loads(cluster.rpiomega("status", "--json").stdout)
+    return [finding["message"] for finding in result["findings"] if finding["check"] == check]
+
+
+def test_what_swarm_lacks_works(cluster, project):
+    app = project("lacks").write(
+        """
+        services:
+          radio:
+            <<: *idle
+            devices: ["/dev/zero:/dev/ttyUSB0"]
+            group_add: ["4711"]
+            environment: {TEMPLATE: "{{ x }} $$HOME"}
+            volumes: ["/etc/timezone:/etc/timezone:ro"]
+          vpn:
+            <<: *idle
+            privileged: true
+            ports: ["127.0.0.1:8101:8000"]
+          client:
+            <<: *web
+            network_mode: service:vpn
+            volumes: ["./www:/www:ro"]
+            x-ingress: {name: tunnelled, port: 8000}
+          hub:
+            <<: *base
+            command: python -m http.server -d /www 8102
+            network_mode: host
+            volumes: ["./www:/www:ro"]
+            x-ingress: {name: hub, port: 8102}
+          panel:
+            <<: *idle
+            network_mode: host
+        """,
+        www__page="hello",
+    )
+    app.must_deploy()
+    assert app.run("radio", 'head -c 3 /dev/ttyUSB0 | wc -c; id -G; echo "$TEMPLATE"').split("\n") == [
+        "3",
+        "0 4711",
+        "{{ x }} $HOME",
+    ]
+    assert re.fullmatch(r"[\w/]+", app.run("radio", "cat /etc/timezone"))
+    app.run("vpn", "mount -t tmpfs none /tmp")
+    assert app.run("panel", "wget -qO- http://localhost:8102/page") == "hello"
+    assert [app.get(name, "/page") for name in ("tunnelled", "hub")] == ["hello"] * 2
+    cluster.on(NODE, "python3 -c \"import socket; socket.create_connection(('127.0.0.1', 8101))\"")
+    with pytest.raises(engine.LabError):
+        household.request("GET", f"http://{cluster.lab.node_address(NODE)}:8101")
+
+
+def test_files_follow_the_project_and_data_is_copied_once(cluster, project):
+    app = project("files").write(
+        """
+        services:
+          web:
+            <<: *idle
+            volumes: ["./data:/data", "./static:/static:ro", "./own.conf:/own.conf", "./plain.conf:/plain.conf"]
+        """,
+        data__db="first",
+        static__page="first",
+        **{"own.conf": "first", "plain.conf": "first"},
+    )
+    os.chown(app.folder / "data/db", 1234, 99)
+    (app.folder / "data/db").chmod(0o640)
+    app.must_deploy()
+    assert app.run("web", "stat -c '%u %g %a' /data/db; echo -n app | tee /data/db > /own.conf") == "1234 99 640"
+
+    app.write(data__db="second", static__page="second", **{"own.conf": "second", "plain.conf": "second"})
+    output = app.must_deploy()
+    assert (
+        app.run("web", "grep -h . /data/db /own.conf /static/page /plain.conf").split() == ["app"] * 2 + ["second"] * 2
+    )
+    assert f"{NODE}:{app.data}/project/data" in output and f"{NODE}:{app.data}/project/own.conf" in output
+    before = app.started()
+    app.must_deploy()
+    assert app.started() == before
+
+
+JOBS = """
+services:
+  migrate:
+    <<: *base
+    command: sh /migrate.sh
+    volumes: ["data:/www", "./migrate.sh:/migrate.sh:ro"]
+  seed:
+    <<: *base
+    command: sh -c "sleep 15; echo seed >> /www/log"
+    volumes: ["data:/www"]
+  web:
+    <<: *web
+    environment: {VERSION: "${VERSION}"}
+    volumes: ["data:/www"]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    x-ingress: {name: jobs, port: 8000}
+  quiet:  # exits with 0 when it is stopped, like a job
+    <<: *idle
+    command: sh -c "trap 'exit 0' TERM; sleep infinity & wait"
+volumes: {data: {}}
+"""
+
+
+def test_a_job_runs_once_and_a_failed_migration_rolls_back(cluster, project):
+    app = project("jobs").write(JOBS, **{"migrate.sh": "echo migrate >> /www/log", ".env": "VERSION=1"})
+    app.must_deploy()
+    cluster.wait("the seed job", lambda: app.row()["services"]["seed"] == "finished")
+
+    before = app.started()
+    cluster.on(cluster.master, "docker service update --force --quiet jobs_supervisor")
+    cluster.on(NODE, "docker kill $(docker ps -q --filter label=rpiomega.supervisor=jobs)")
+    cluster.wait("a new supervisor", lambda: app.get("jobs", "/log"))
+    assert app.started() == before
+
+    reboot(cluster.lab, NODE)
+    app.wait_running()
+    cluster.must("maintenance", NODE)
+    assert app.started() == ""
+    cluster.must("maintenance", NODE, "--end")
+    app.wait_running()
+    cluster.must("restart", "jobs")
+    cluster.must("move", "jobs", "--to", OTHER, "--yes")
+    assert app.row()["services"] == {"migrate": "finished", "seed": "finished", "web": "running", "quiet": "running"}
+
+    done = app.write(**{"migrate.sh": "sleep 5; echo no such table; exit 3", ".env": "VERSION=2"}).deploy(node="")
+    assert (done.returncode, "no such table" in done.stderr) == (1, True)
+    assert app.run("web", "echo $VERSION; cat /www/log").split() == ["1", "migrate", "seed"]
+    assert findings(cluster) == []
+
+
+def test_a_slow_start_is_not_killed(cluster, project):
+    compose = """
+        services:
+          db:
+            <<: *base
+            command: sh -c "echo start >> /data/log; sleep ${SECONDS}; touch /ready; sleep infinity"
+            healthcheck: {test: test -e /ready, interval: 1s, retries: 2}
+            volumes: ["/data"]
+          web:
+            <<: *idle
+            depends_on: {db: {condition: service_healthy}}
+        """
+    app = project("slow").write(compose, **{".env": "SECONDS=8"})
+    app.must_deploy()
+    assert app.run("db", "cat /data/log") == "start"
+
+    slower = project("slower").write(compose, **{".env": "SECONDS=25"})
+    assert slower.deploy("--timeout", "3").returncode == 1
+    slower.wait_running()
+    assert slower.run("db", "cat /data/log") == "start"
+
+
+def test_a_url_that_does_not_work_fails_the_deployment(cluster, project):
+    compose = """
+        services:
+          web:
+            <<: *web
+            volumes: ["./www:/www:ro"]
+            x-ingress: {name: urls, port: "${PORT}"}
+        """
+    app = project("urls").write(compose, www__page="one", **{".env": "PORT=8000"})
+    assert "https://urls.local" in app.must_deploy()
+    done = app.write(www__page="two", **{".env": "PORT=8001"}).deploy("--timeout", "5")
+    assert (done.returncode, "8001" in done.stderr) == (1, True)
+    assert app.get("urls", "/page") == "one"
+
+
+def test_an_interrupted_deployment_is_rolled_back(cluster, project):
+    compose = (
+        "services: {web: {<<: *idle, environment: [VERSION], healthcheck: {test: 'test $$VERSION = 1', interval: 1s}}}"
+    )
+    app = project("interrupted").write(compose, **{".env": "VERSION=1"})
+    app.must_deploy()
+    app.write(**{".env": "VERSION=2"})
+    with subprocess.Popen(cluster.command("deploy", str(app.folder / "compose.yaml"))) as process:
+        cluster.wait("the new version", lambda: app.row()["services"]["web"] == "unhealthy")
+        process.send_signal(signal.SIGINT)
+        assert process.wait(cluster.lab.timeout(120)) == 130
+    app.wait_running()
+    assert app.run("web", "echo $VERSION") == "1"
+
+
+TLS_SERVER = """\
+import http.server, ssl
+server = http.server.HTTPServer(("", 8443), http.server.SimpleHTTPRequestHandler)
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+context.load_cert_chain("/srv/both.pem")
+server.socket = context.wrap_socket(server.socket, server_side=True)
+server.serve_forever()
+"""
+
+
+def test_traefiks_labels_and_a_name_for_port_443(cluster, project):
+    generate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x -keyout - 2>/dev/null"
+    app = project("proxied").write(
+        """
+        services:
+          secure:
+            <<: *base
+            command: python /srv/server.py
+            working_dir: /srv
+            ports: ["443:8443"]
+            volumes: ["./srv:/srv:ro"]
+          first: &labelled
+            <<: *web
+            expose: [8000]
+            networks: [proxy]
+            volumes: ["./first:/www:ro"]
+            labels: ["traefik.enable=true", "traefik.http.routers.first.rule=Host(`first.local`)"]
+          second:
+            <<: *labelled
+            volumes: ["./second:/www:ro"]
+            labels:
+              traefik.http.routers.second.rule: Host(`second.local`) && PathPrefix(`/page`)
+              traefik.http.routers.second.tls.certresolver: letsencrypt
+              traefik.http.services.second.loadbalancer.server.port: "8000"
+        networks: {proxy: {external: true}}
+        """,
+        first__page="first",
+        second__page="second",
+        srv__page="secure",
+        **{"srv__server.py": TLS_SERVER, "srv__both.pem": cluster.on(NODE, generate)},
+    )
+    assert app.deploy().returncode == 2
+    app.must_deploy("--ingress", "secure")
+    assert [app.get(name, "/page") for name in ("first", "second", "secure")] == ["first", "second", "secure"]
+    app.must_deploy()  # the name is remembered
+
+    neighbour = project("neighbour").write(
+        "services: {a: {<<: *idle, networks: [proxy]}}\nnetworks: {proxy: {external: true}}"
+    )
+    neighbour.must_deploy(node="")
+    assert neighbour.run("a", "wget -qO- http://first:8000/page") == "first"
+    assert cluster.rpiomega("move", "proxied", "--to", OTHER, "--yes").returncode == 1
+
+
+def test_a_published_port_keeps_the_clients_address(cluster, project):
+    app = project("client").write("services: {web: {<<: *web, ports: ['8103:8000']}}")
+    app.must_deploy()
+    cluster.on(
+        OTHER,
+        f"python3 -c \"import socket; socket.create_connection(('{cluster.lab.node_address(NODE)}', 8103)).send(b'x\\n')\"",
+    )
+    cluster.wait("the log line", lambda: cluster.lab.node_address(OTHER) in cluster.must("logs", "client"))
+
+
+def test_no_container_starts_without_its_disk(cluster, project):
+    """The disk is a directory with a bind mount, which /etc/fstab lists."""
+    disk = (
+        "mkdir -p /disk /mnt/ssd && echo '/disk /mnt/ssd none bind,nofail,x-systemd.requires=/disk 0 0' >> /etc/fstab"
+    )
+    cluster.on(NODE, f"{disk} && mount /mnt/ssd && echo data > /mnt/ssd/file")
+    service = "services: {a: {<<: *idle, restart: always, volumes: ['/mnt/ssd:/data']%s}}"
+    app, stack = (
+        project("disk").write(service % ""),
+        project("diskstack").write(service % ", deploy: {endpoint_mode: dnsrr}"),
+    )
+    try:
+        assert "/mnt/ssd" in app.must_deploy(node="")
+        assert "/mnt/ssd" in stack.must_deploy("--kind", "stack", node="")
+        cluster.on(NODE, "sed -i 's#^/disk #/dev/absent #' /etc/fstab")
+        reboot(cluster.lab, NODE)
+        cluster.wait(
+            "both to name the disk", lambda: sum("disk at /mnt/ssd" in text for text in findings(cluster)) == 2
+        )
+        assert cluster.on(NODE, "docker ps -q --filter name=^disk- --filter name=^diskstack") == ""
+        assert app.deploy().returncode == 2
+
+        cluster.on(NODE, "sed -i 's#^/dev/absent #/disk #' /etc/fstab && mount --mkdir /mnt/ssd")
+        cluster.wait("both to run", lambda: findings(cluster) == [])
+        assert [each.run("a", "cat /data/file") for each in (app, stack)] == ["data"] * 2
+    finally:
+        cluster.on(NODE, "sed -i '\\#/mnt/ssd#d' /etc/fstab")
+
+
+def test_the_site_file_puts_app_data_on_a_disk(cluster, project):
+    cluster.on(OTHER, "mkdir -p /usb /mnt/usb && mount --bind /usb /mnt/usb; rmdir /srv/rpiomega-data; true")
+    cluster.edit_site(nodes={OTHER: {"app_data": "/mnt/usb/apps"}})
+    cluster.must("apply", OTHER)
+    app = project("ondisk").write("services: {a: {<<: *idle, volumes: ['/data']}}")
+    app.must_deploy(node=OTHER)
+    app.run("a", "echo first > /data/file")
+    cluster.must("backup", "now", OTHER)
+    app.run("a", "echo second > /data/file")
+    cluster.must("restore", "app", "ondisk", "--yes")
+    assert cluster.on(OTHER, "cat /usb/apps/ondisk/volumes/a_data/file") == "first"
+    cluster.must("move", "ondisk", "--to", NODE, "--yes")
+    assert app.run("a", "cat /data/file") == "first"
+
+
+@pytest.mark.parametrize("kind", ["app", "stack"])
+def test_a_missing_external_volume_is_not_created(cluster, project, kind):
+    app = project(f"external{kind}").write(
+        "services: {a: {<<: *idle, volumes: ['old:/data'], deploy: {endpoint_mode: dnsrr}}}\n"
+        f"volumes: {{old: {{external: true, name: old{kind}}}}}"
+    )
+    assert app.deploy("--kind", kind, node="").returncode in (1, 2)
+    assert [node for node in cluster.names if f"old{kind}" in cluster.on(node, "docker volume ls")] == []
+    cluster.on(cluster.master, f"docker volume create old{kind}")
+    app.must_deploy("--kind", kind, node="")
+    assert app.row()["nodes"] == [cluster.master]
+
+
+def test_the_volume_of_an_earlier_compose_project_moves_in(cluster, project):
+    cluster.on(
+        OTHER, "echo kept > $(docker volume inspect -f '{{.Mountpoint}}' $(docker volume create movein_data))/file"
+    )
+    app = project("movein").write("services: {a: {<<: *idle, volumes: ['data:/data']}}\nvolumes: {data: {}}")
+    app.must_deploy(node="")
+    assert cluster.on(OTHER, f"cat {app.data}/volumes/data/file") == app.run("a", "cat /data/file") == "kept"
+
+
+def test_another_project_of_the_same_name_needs_consent(cluster, project, tmp_path):
+    project("twin").write("services: {a: {<<: *idle}}").must_deploy()
+    other = Project(cluster, tmp_path / "elsewhere/twin").write("services: {b: {<<: *idle}}")
+    assert other.deploy().returncode == 2
+    assert other.deploy("--kind", "stack", "--yes", node="").returncode == 1
+    assert list(other.row()["services"]) == ["a"]
+    other.must_deploy("--yes")
+    assert list(other.row()["services"]) == ["b"]
+
+
+def test_a_failed_update_names_the_restore_that_undoes_it(cluster, project):
+    app = project("updated").write(
+        """
+        services:
+          a:
+            image: eclipse-mosquitto:2
+            init: true
+            command: sh -c "[ ! -e /release ] || . /release; sleep infinity"
+            healthcheck: {test: test ! -e /broken, interval: 1s, retries: 1}
+            restart: always
+        """
+    )
+
+    def publish(script):
+        registry.publish_release(
+            engine.connect(), cluster.lab, "eclipse-mosquitto:2", f"echo '{script}' > $out/release"
+        )
+
+    publish("echo 1 >> /mosquitto/data/schema")
+    app.must_deploy()
+    publish("echo 2 >> /mosquitto/data/schema; exit 1")
+    app.must_deploy()
+    assert "->" in cluster.must("update", "updated", "--dry-run")
+    done = cluster.rpiomega("update", "updated")
+    assert done.returncode == 1
+    assert "2" in app.run("a", "cat /mosquitto/data/schema") and "echo 1" in app.run("a", "cat /release")
+
+    publish("echo 3 >> /mosquitto/data/schema")
+    app.must_deploy("--pull")
+    assert "echo 3" in app.run("a", "cat /release")
+    cluster.must(
+        "restore", "app", "updated", "--at", re.search("restore app updated --at '(.*)'", done.stderr)[1], "--yes"
+    )
+    assert app.run("a", "cat /mosquitto/data/schema").split() == ["1", "1"]
+    assert "echo 1" in app.run("a", "cat /release")
+
+
+def test_a_stack_is_updated_too(cluster, project):
+    app = project("replicas").write(
+        "services: {a: {<<: *idle, image: 'eclipse-mosquitto:2', deploy: {replicas: 2, endpoint_mode: dnsrr}}}"
+    )
+    app.must_deploy(node="")
+    registry.publish_release(engine.connect(), cluster.lab, "eclipse-mosquitto:2", "echo new > $out/stack")
+    cluster.must("update", "replicas")
+    assert app.run("a", "cat /stack") == "new"
+    cluster.must("restart", "replicas")
+    cluster.assert_converged()
+
+
+def test_an_app_starts_without_any_registry_and_a_stopped_service_stays_stopped(cluster, project):
+    app = project("offline").write(
+        "services: {a: {<<: *idle, image: own, build: .}, b: {<<: *idle}, c: {<<: *idle, restart: always}}",
+        Dockerfile="FROM python:3-slim\nRUN touch /built",
+    )
+    app.must_deploy()
+    cluster.must("stop", "offline", "c")
+    hub = engine.connect().containers.get(f"{cluster.lab.network}-registry")
+    hub.pause()
+    try:
+        cluster.on(NODE, "docker image prune --all --force")
+        with cluster.powered_off(cluster.master):
+            with cluster.powered_off(NODE):
+                pass
+            cluster.wait("the app", lambda: len(app.started().split()) == 2, timeout=180)
+    finally:
+        hub.unpause()
+    assert app.row()["services"]["c"] == "stopped"
+    cluster.must("start", "offline")
+    cluster.on(NODE, "docker kill offline-b-1")
+    cluster.wait("a finding", lambda: any("offline_b" in text for text in findings(cluster)))
