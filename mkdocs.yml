@@ -19,10 +19,12 @@ validation:
 nav:
   - Home: index.md
   - Tutorial: tutorial.md
+  - Computing tutorial: computing.md
   - How-to guides:
       - how-to/boards.md
       - how-to/network.md
       - how-to/firewall.md
+      - how-to/apps.md
       - how-to/stacks.md
       - how-to/build.md
       - how-to/ci.md
@@ -49,6 +51,7 @@ nav:
       - reference/lab.md
   - Explanation:
       - explanation/architecture.md
+      - explanation/apps.md
       - explanation/data.md
       - explanation/reliability.md
       - security.md

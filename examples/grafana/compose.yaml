@@ -1,7 +1,9 @@
 # Grafana, with the cluster's Prometheus as its data source, and a dashboard. Needs `monitoring` and `ingress`.
 #
-#   cp examples/grafana/.env.example examples/grafana/.env    # and set both values
-#   rpiomega deploy examples/grafana/compose.yaml             # then log in as admin at https://grafana.local
+#   cp examples/grafana/.env.example examples/grafana/.env    # and set the password
+#   rpiomega deploy examples/grafana/compose.yaml --node rpiomega-master    # the node that has the monitoring
+#
+# Then log in as admin at https://grafana.local.
 services:
   app:
     image: grafana/grafana:12.2.0
@@ -20,10 +22,11 @@ services:
     healthcheck:
       test: [CMD, wget, -q, --spider, "http://127.0.0.1:3000/api/health"]
       start_period: 10m    # the first start creates the database, which is slow on an SD card
+    restart: unless-stopped
     x-ingress: {name: grafana, port: 3000}
 
   # Prometheus listens only on its node's loopback interface, and on a UNIX socket. This service passes the socket to the
-  # stack's own network. Give it no `ports` and no `x-ingress`: Prometheus has no login.
+  # app's own network. Give it no `ports` and no `x-ingress`: Prometheus has no login.
   prometheus:
     image: alpine/socat:1.8.0.3
     entrypoint: [socat]
@@ -31,10 +34,7 @@ services:
     volumes: ["/run/rpiomega-prometheus:/run/rpiomega-prometheus:ro"]
     read_only: true
     cap_drop: [ALL]
-    deploy:
-      endpoint_mode: dnsrr
-      placement:
-        constraints: ["node.hostname == ${MONITORING_NODE:?set it in .env}"]
+    restart: unless-stopped
 
 volumes:
   data:
