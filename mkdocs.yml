@@ -51,7 +51,7 @@ nav:
       - reference/lab.md
   - Explanation:
       - explanation/architecture.md
-      - explanation/apps.md
+      - explanation/supervisor.md
       - explanation/data.md
       - explanation/reliability.md
       - security.md

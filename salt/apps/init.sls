@@ -1,4 +1,4 @@
-{#- What a node needs to run apps: Compose, the supervisor, and the data folder. See docs/explanation/apps.md. -#}
+{#- What a node needs to run apps: Compose, the supervisor, and the data folder. See docs/explanation/supervisor.md. -#}
 {% from 'rpiomega/map.jinja' import omega, node, docker with context %}
 {% set apps = omega.apps %}
 

@@ -332,10 +332,7 @@ def test_traefiks_labels_and_a_name_for_port_443(cluster, project):
 def test_a_published_port_keeps_the_clients_address(cluster, project):
     app = project("client").write("services: {web: {<<: *web, ports: ['8103:8000']}}")
     app.must_deploy()
-    cluster.on(
-        OTHER,
-        f"python3 -c \"import socket; socket.create_connection(('{cluster.lab.node_address(NODE)}', 8103)).send(b'x\\n')\"",
-    )
+    cluster.on(OTHER, f"bash -c 'echo x > /dev/tcp/{cluster.lab.node_address(NODE)}/8103'")
     cluster.wait("the log line", lambda: cluster.lab.node_address(OTHER) in cluster.must("logs", "client"))
 
 

@@ -277,7 +277,8 @@ def check_programs(cluster):
     assert "Boards" in [
         item["title"] for item in cluster.wait("Miniflux", lambda: miniflux(cluster, "GET", "/v1/categories"))
     ]
-    script = f"head -c 1 /dev/ttyUSB0 && cat /release && mosquitto_sub -h {cluster.lab.node_address(MONITOR)} -t door -C 1 -W 20"
+    subscribe = f"mosquitto_sub -h {cluster.lab.node_address(MONITOR)} -t door -C 1 -W 20"
+    script = f"head -c 1 /dev/ttyUSB0 && cat /release && {subscribe}"
     assert cluster.must("exec", "broker", "--", "sh", "-c", script).split() == ["\0new", "open"]
 
 

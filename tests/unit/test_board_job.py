@@ -20,7 +20,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.files import FileStep
 from rpiomega.node.network.stack import Wifi
 from rpiomega.node.salt_onedir import Repository
-from rpiomega.node.step import Step
+from rpiomega.node.step import Action, Step
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
@@ -290,7 +290,7 @@ def test_annotations_of_all_steps_can_be_evaluated_by_python_39():
 
     for module in pkgutil.iter_modules(step_package.__path__):
         importlib.import_module(f"{step_package.__name__}.{module.name}")
-    for step in {*Step.__subclasses__(), *FileStep.__subclasses__()} - {FileStep}:
+    for step in {step for base in (Step, FileStep, Action) for step in base.__subclasses__()} - {FileStep, Action}:
         assert dataclasses.is_dataclass(step) and step.step_name
         visit(step)
         visit(step.result_type())

@@ -15,13 +15,11 @@ from omega.removal import node as removal_node
 from omega.secrets.store import Store
 from omega.swarm.stack import built
 from omega.swarm.stack.run import with_platforms
-from rpiomega.actions.build import use_image
 from rpiomega.apps import context
 from rpiomega.errors import BadInput
 from rpiomega.node.board import Board
 from rpiomega.node.steps.registry import REPOSITORIES, CollectImages, EnableRegistry
 
-VARIABLES = {"SET": "yes"}
 SITE = {
     "nodes": {
         "master": {"address": "10.0.0.1", "roles": ["master", "worker"]},
@@ -33,7 +31,7 @@ SITE = {
 
 def archived(section, folder):
     stream = io.BytesIO()
-    context.write_archive(context.parse(section, folder, "web", VARIABLES), stream)
+    context.write_archive(context.parse({"context": str(folder), **section}, "web"), stream)
     stream.seek(0)
     with tarfile.open(fileobj=stream) as archive:
         return set(archive.getnames())
@@ -49,26 +47,13 @@ def test_the_context_honours_dockerignore_but_keeps_the_dockerfile(tmp_path):
 def test_a_dockerfile_outside_the_context_is_added(tmp_path):
     (tmp_path / "app").mkdir()
     (tmp_path / "Dockerfile").touch()
-    assert archived({"context": "app", "dockerfile": "../Dockerfile"}, tmp_path) == {context.EXTERNAL_DOCKERFILE}
+    assert archived({"dockerfile": "../Dockerfile"}, tmp_path / "app") == {context.EXTERNAL_DOCKERFILE}
 
 
-def test_an_argument_without_a_value_comes_from_the_variables(tmp_path):
-    section = {"dockerfile_inline": "FROM scratch", "args": ["A=b=c", "EMPTY=", "SET", "UNSET"]}
-    assert context.parse(section, tmp_path, "web", VARIABLES).args == {"A": "b=c", "EMPTY": "", "SET": "yes"}
-
-
-@pytest.mark.parametrize(
-    "section", [{}, {"context": "https://example.org/app.git"}, {"dockerfile_inline": "", "ssh": ["default"]}]
-)
+@pytest.mark.parametrize("section", [{}, {"dockerfile_inline": "", "ssh": ["default"]}])
 def test_an_unusable_build_section_is_refused(tmp_path, section):
     with pytest.raises(BadInput):
-        context.parse(section, tmp_path, "web", VARIABLES)
-
-
-def test_a_built_service_is_constrained_to_the_architecture_of_its_image():
-    service = {"build": ".", "deploy": {"placement": {"constraints": ["node.role == worker"]}}}
-    use_image(service, "image", "aarch64")
-    assert service["deploy"]["placement"]["constraints"] == ["node.role == worker", "node.platform.arch == aarch64"]
+        archived(section, tmp_path)
 
 
 def test_a_redeployment_keeps_the_platforms_of_an_unchanged_image():

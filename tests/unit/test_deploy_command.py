@@ -1,5 +1,6 @@
-"""`rpiomega deploy` and `rm`: what goes to which node, what the user sees, and the master's record."""
+"""`rpiomega deploy` and `rm` of a stack: what goes to which node, what the user sees, and the master's record."""
 
+import dataclasses
 from types import SimpleNamespace
 
 import pytest
@@ -8,14 +9,18 @@ from fake_node import FakeNode
 
 from omega.core import stack_record
 from omega.swarm.stack import tasks
+from rpiomega.actions.deploy import records
 from rpiomega.commands import cli
 from rpiomega.node.steps.deployed_stack import SaveStack
+from rpiomega.node.steps.endpoints import Answer, RequestUrls, Resolution, ResolveImages
+from rpiomega.node.steps.service_list import ListServices, ServiceList
 from rpiomega.node.steps.services import IsManager
 from rpiomega.remote import reach
 
 SITE = """\
 rpiomega:
   cluster: omega
+  ingress: {address: 192.168.1.20}
   nodes:
     m: {address: 192.168.1.10, roles: [master, worker]}
     a: {address: 192.168.1.11, roles: [manager]}
@@ -24,8 +29,9 @@ PORT = {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode
 DEPLOYED = {
     "changes": {"service shop_web": {"old": None, "new": "nginx"}},
     "warnings": [],
-    "services": {"shop_web": {"nodes": ["m"], "hosts": ["shop.local"], "ports": [PORT]}},
+    "services": {"shop_web": {"nodes": ["m"], "routes": {"shop.local": ""}, "ports": [PORT]}},
 }
+DIGEST = "sha256:" + "1" * 64
 FAILED = {"error": "tasks keep failing", "logs": {"shop_web": ["no such table"]}, "outcome": "rolled back"}
 REMOVED = {"removed": ["service shop_web"], "kept": {"volume shop_db": ["a"]}}
 
@@ -33,22 +39,31 @@ REMOVED = {"removed": ["service shop_web"], "kept": {"volume shop_db": ["a"]}}
 @pytest.fixture
 def run(tmp_path, monkeypatch):
     """run(*arguments, answer, commit) returns the result, with `calls` and `saved` as lists of (node, request)."""
-    (tmp_path / "compose.yaml").write_text("name: shop\nservices: {web: {image: nginx, environment: [KEY=hunter2]}}")
+    (tmp_path / "compose.yaml").write_text(
+        "name: shop\nservices: {web: {image: nginx, environment: [KEY=hunter2], deploy: {replicas: 2}}}"
+    )
     (tmp_path / "site.sls").write_text(SITE)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr(reach, "connected", lambda pool, site, name, *_: SimpleNamespace(name=name))
 
-    def invoke(*arguments, answer=None, commit=False):
+    def invoke(*arguments, answer=None, commit=False, previous=None, urls_work=True):
         calls, saved = [], []
+        monkeypatch.setattr(records, "read", lambda *_: {"shop": previous} if previous else {})
 
         def call(node, request):
             calls.append((node.remote.name, request))
-            if commit:
+            if commit and not request.get("test"):
                 node.on_event({"event": "progress", "what": "", "commit": True})
             return answer
 
-        answers = {IsManager: True, SaveStack: lambda node, step: saved.append((node.remote.name, step))}
+        answers = {
+            IsManager: True,
+            ListServices: ServiceList({}, {}),
+            ResolveImages: {"nginx": Resolution(DIGEST)},
+            RequestUrls: lambda node, step: dict.fromkeys(step.routes + step.ports, Answer(urls_work)),
+            SaveStack: lambda node, step: saved.append((node.remote.name, step)),
+        }
         FakeNode({**answers, "swarm.deploy_stack": call, "swarm.remove_stack": call}).install(monkeypatch)
         result = CliRunner().invoke(cli.main, [*arguments, "--site", "site.sls"])
         result.calls, result.saved = calls, saved
@@ -64,6 +79,30 @@ def test_a_deployment_is_one_call_and_saves_the_record_on_the_master(run):
     assert (manager, result.saved) == ("a", [("m", SaveStack("shop", request["record"]))])
     assert {"http://192.168.1.11:8080", "https://shop.local"} <= set(result.output.split())
     assert "hunter2" not in result.output
+
+
+def test_a_url_that_does_not_answer_fails_the_command(run):
+    result = run("deploy", answer=DEPLOYED, urls_work=False)
+    assert (result.exit_code, result.exception.__cause__.kind) == (1, "no_answer")
+
+
+def test_a_redeployment_keeps_the_digests_unless_it_pulls(run):
+    def deployed(*options, previous=None):
+        result = run("deploy", *options, answer=DEPLOYED, previous=previous)
+        return stack_record.StackRecord.from_text(result.calls[0][1]["record"])
+
+    old = dataclasses.replace(deployed(), images={"nginx": "nginx@old"})
+    records = [deployed(*options, previous=old) for options in ([], ["--pull"])]
+    assert [record.compose["services"]["web"]["image"] for record in records] == ["nginx@old", f"nginx@{DIGEST}"]
+
+
+def test_neither_the_project_nor_the_kind_changes_without_consent(run):
+    first = stack_record.StackRecord.from_text(run("deploy", answer=DEPLOYED).calls[0][1]["record"])
+    other = dataclasses.replace(first, source="/elsewhere/compose.yaml")
+    results = [
+        run("deploy", *options, answer=DEPLOYED, previous=other) for options in ([], ["--yes", "--kind=app"], ["--yes"])
+    ]
+    assert [(result.exit_code, len(result.calls)) for result in results] == [(2, 0), (1, 0), (0, 1)]
 
 
 def test_a_failed_deployment_prints_the_log_and_saves_nothing(run):

@@ -53,7 +53,7 @@ def test_a_narrow_terminal_cuts_no_table_cell_and_breaks_no_command():
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("rpiomega sta", ["status"]),
+        ("rpiomega stat", ["status"]),
         ("rpiomega help troubleshooting quo", ["quorum-lost"]),
         ("rpiomega site use h", ["home"]),
         ("rpiomega status --site h", ["home"]),

@@ -51,7 +51,7 @@ def test_a_service_is_reported_with_its_last_error():
     ]
     # Global: while its tasks wait to be started again the engine wants none.
     found = services.service({**entry, "ServiceStatus": {}}, tasks, [])
-    assert found == Service(running=0, desired=1, error="No such image: own:1", is_global=True)
+    assert found == Service(running=0, desired=1, error="No such image: own:1", is_global=True, error_time=1767312000)
 
 
 @pytest.mark.parametrize(

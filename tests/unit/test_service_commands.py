@@ -65,7 +65,7 @@ def service(name, replicas=1, labels=(), ports=(), **template):
 def task(name, slot, at, state="running", error=""):
     status = {"State": state, "Err": error, "ContainerStatus": {"ContainerID": "--privileged"}}
     identity = {"ID": f"task{slot}", "ServiceID": name, "Slot": slot, "NodeID": f"id-{at}"}
-    return {**identity, "CreatedAt": str(slot), "DesiredState": "running", "Status": status}
+    return {**identity, "CreatedAt": f"2026-01-01T00:00:0{slot}Z", "DesiredState": "running", "Status": status}
 
 
 @pytest.fixture
@@ -101,6 +101,7 @@ def listed(tmp_path, monkeypatch):
             service("blog_web", 2, ports=[{"PublishedPort": 53, "Protocol": "udp", "PublishMode": "host"}]),
             service("blog_console", ContainerSpec={"TTY": True}),
         ],
+        "/networks": [],
         "/tasks": [
             task("shop_web", 1, "far"),
             task("shop_web", 2, "w"),

@@ -272,7 +272,7 @@ def test_a_rollback_is_reported_instead_of_the_file_changes_that_it_causes(monke
 
     fake = FakeNode({"swarm.volume_move": manager, Signal: lambda node, step: stop.set()}).install(monkeypatch)
     monkeypatch.setattr(volumes.Transfer, "_prepare", lambda self, plan: None)
-    monkeypatch.setattr(volumes.Transfer, "_copy", copy)
+    monkeypatch.setattr(volumes.Transfer, "copy", copy)
     with pytest.raises(CallError) as failed:
         transfer(types.SimpleNamespace(say=print)).run(ManagerJob("m", None, {}), was_on_target=False)
     assert failed.value.kind == "refused"

@@ -28,7 +28,10 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
     session.require_confirmable()
     swarm, manager = read_swarm(session), records.transaction(session, name, None)
     mounts = [data for service in swarm.services.values() if service.state.stack == name for data in service.state.data]
-    volumes = [data.source for data in mounts if data.kind == VOLUME and data.source.startswith(f"{name}_")]
+    record = records.read(session, name).get(name)
+    defined = record.compose.get("volumes", {}).values() if record else ()
+    own = {data.source for data in mounts if data.kind == VOLUME and data.source.startswith(f"{name}_")}
+    volumes = sorted(own - {entry["name"] for entry in defined if entry.get("external")})
     holder, found, arguments = swarm.holder(name)[0], dict[str, dict[str, int]](), {"name": name, "timeout": timeout}
 
     def find(row: Row) -> None:

@@ -89,9 +89,9 @@ class _Updater:
                 release_stack(session, self.swarm, name, record)
         except NodeError as error:
             if backed_up:
-                restore = f"app {name}" if version else "volume VOLUME --force"
+                restore = f"rpiomega restore app {name}" if version else "rpiomega restore volume VOLUME --force"
                 at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(backed_up))
-                error.add_note(f"if the new version has changed the data: rpiomega restore {restore} --at '{at}'")
+                error.add_note(f"if the new version has changed the data: {restore} --at '{at}'")
             raise
 
     def _back_up(self, nodes: set[str]) -> float:

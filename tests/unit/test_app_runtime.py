@@ -1,0 +1,108 @@
+"""Decisions about an app: its node, what keeps it from starting, and which of its services are finished jobs."""
+
+import dataclasses
+from types import SimpleNamespace
+
+import pytest
+
+from omega.core import app_runtime, layout, mounts
+from omega.core.app_version import DEFINITION_LABEL, SERVICE_LABEL, AppVersion
+from rpiomega.actions.deploy.app import best_node
+from rpiomega.errors import Refused
+from rpiomega.node.steps.apps import NodeFit
+
+EMPTY = NodeFit([], False, [], [], {}, [], [], [], "", 2**30)
+ENDED = 1767225600  # 2026-01-01T00:00:00Z
+
+
+def choose(**changes):
+    """Return the best of the managers a, which runs an app, and b, and the worker w."""
+    roles = {"a": ["manager"], "b": ["manager"], "w": ["worker"]}
+    site = SimpleNamespace(nodes={name: SimpleNamespace(roles=own) for name, own in roles.items()})
+    swarm = SimpleNamespace(site=site, apps=["other"], holder=lambda app: ("a", False))
+    return best_node(swarm, {name: dataclasses.replace(EMPTY, **changes.get(name, {})) for name in roles})
+
+
+@pytest.mark.parametrize(
+    ("changes", "node"),
+    [
+        ({}, "b"),
+        ({"w": {"free": 2**32}}, "w"),
+        ({"b": {"problems": ["port in use"]}}, "w"),
+        ({"a": {"found": ["/dev/ttyUSB0"]}}, "a"),
+        ({"a": {"has_data": True, "problems": ["port in use"]}, "b": {"found": ["/mnt"]}}, "a"),
+    ],
+)
+def test_an_app_goes_to_its_data_then_to_its_devices_then_where_there_is_room(changes, node):
+    assert choose(**changes) == node
+
+
+@pytest.mark.parametrize("changes", [{"a": {"has_data": True}, "b": {"has_data": True}}, {"w": {"has_data": True}}])
+def test_two_copies_or_only_the_word_of_a_worker_need_the_owners_choice(changes):
+    with pytest.raises(Refused) as refusal:
+        choose(**changes)
+    assert refusal.value.kind == "no_node"
+
+
+@pytest.fixture
+def app(tmp_path, monkeypatch):
+    for name in ("APP_DATA", "APP_VERSIONS", "APP_RUNTIME"):
+        (tmp_path / name / "shop").mkdir(parents=True)
+        monkeypatch.setattr(layout, name, str(tmp_path / name))
+    monkeypatch.setattr(app_runtime.service_data, "is_system_path", lambda path: False)  # /tmp is one
+    return app_runtime.App("shop")
+
+
+def version(definition="1", **service):
+    return AppVersion(
+        {"name": "shop", "services": {"a": {"labels": {DEFINITION_LABEL: definition}, "volumes": [], **service}}}
+    )
+
+
+@pytest.mark.parametrize(
+    ("service", "code", "stopped_at", "is_finished"),
+    [
+        ({}, 0, None, True),
+        ({}, 0, ENDED + 60, True),
+        ({}, 0, ENDED - 1, False),
+        ({}, 3, None, False),
+        ({"restart": "always"}, 0, None, False),
+        ({"ports": [{"target": 80}]}, 0, None, False),
+    ],
+)
+def test_a_job_is_finished_if_it_has_succeeded_by_itself(app, monkeypatch, service, code, stopped_at, is_finished):
+    container = {"Id": "1", "Status": f"Exited ({code})", "Labels": {SERVICE_LABEL: "a", DEFINITION_LABEL: "1"}}
+    times = {"StartedAt": "2025-12-31T00:00:00Z", "FinishedAt": "2026-01-01T00:00:00Z"}
+    monkeypatch.setattr(app_runtime, "engine", lambda method, path: {"State": times})
+    monkeypatch.setattr(app, "containers", lambda: [container])
+    if stopped_at:
+        with open(f"{layout.APP_VERSIONS}/shop/stops", "w", encoding="ascii") as file:
+            file.write(f"{stopped_at}.0\n")
+    assert app.record_finished(version(**service)) == ["a"] * is_finished
+
+    monkeypatch.setattr(app, "containers", list)  # as on another node
+    assert app.finished(version(**service)) == ["a"] * is_finished
+    assert app.finished(version("2", **service)) == []
+
+
+def test_an_app_waits_for_its_disk_its_data_and_its_device(app, tmp_path, monkeypatch):
+    disk, mounted = tmp_path / "ssd", []
+    monkeypatch.setattr(mounts, "expected", lambda: [str(disk)])
+    monkeypatch.setattr(mounts, "known", lambda pid: mounted)
+    mount = {"type": "bind", "source": f"{disk}/photos", "target": "/data"}
+    needy = version(volumes=[mount], devices=[f"{tmp_path}/ttyUSB0:/dev/ttyUSB0"])
+
+    (disk / "photos").mkdir(parents=True)  # on the card, below the mount point
+    assert "mount" in app.obstacle(needy).hint
+    mounted.append(str(disk))
+    (disk / "photos").rmdir()
+    assert "rpiomega restore app shop" in app.obstacle(needy).hint
+    (disk / "photos").mkdir()
+    assert "ttyUSB0" in app.obstacle(needy).message
+    (tmp_path / "ttyUSB0").touch()
+    assert app.obstacle(needy) is None
+
+
+def test_a_container_cannot_lead_a_mount_out_of_the_apps_folder(app, tmp_path):
+    (tmp_path / "APP_DATA/shop/data").symlink_to("/etc")
+    assert app.obstacle(version(volumes=[{"type": "bind", "source": f"{app.folder}/data", "target": "/data"}]))
