@@ -1,4 +1,4 @@
-"""Regenerates docs/images from a running lab with the household stack: `make screenshots`, or `LAB=NAME` for another.
+"""Regenerates docs/images from a running lab with the household: `make screenshots`, or `LAB=NAME` for another.
 
 The recording shows real commands with their real output. Only the typing is simulated, and long waits are shortened.
 """
@@ -19,7 +19,7 @@ IMAGES = Path(__file__).resolve().parents[1] / "docs" / "images"
 WIDTH = 1100  # pixels
 COLOUR_SCHEMES = {"dark": 0, "light": 1}  # Blink's PreferredColorScheme
 TERMINAL = "140x32"  # `status` needs this width with backups
-COMMANDS = ("rpiomega deploy", "rpiomega ps db", "rpiomega status")
+COMMANDS = ("rpiomega deploy", "rpiomega ps", "rpiomega status")
 TYPIST = r"""
 set -e
 for command in "$@"; do
@@ -44,16 +44,13 @@ def screenshot_dashboard(folder, environment):
         browser.load(page.as_uri(), folder, *options)
 
 
-def record_terminal(lab, folder, environment):
-    """Deploy the household stack again, and write terminal.svg."""
-    project = folder / household.STACK
-    compose, *overrides = household.prepare(lab)
-    shutil.copytree(compose.parent, project)
-    for override in overrides:  # under the name that `deploy` reads by default
-        shutil.copy(override, project / "compose.override.yml")
+def record_terminal(lab, environment):
+    """Deploy the household again, and write terminal.svg."""
+    project = Path(household.prepare(lab)[0][0]).parent
     script = shlex.join(["sh", "-c", TYPIST, "sh", *COMMANDS])
     options = ["--screen-geometry", TERMINAL, "--template", "window_frame", "--theme", "base16_default_dark"]
     options += ["--min-frame-duration", "300", "--max-frame-duration", "2000", "--loop-delay", "6000"]
+    (project / "succeeded").unlink(missing_ok=True)
     # termtosvg stops recording at the end of its input, and does not pass on the script's exit code.
     command = ["termtosvg", "terminal.svg", "--command", script, *options]
     with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=project, env=environment) as recorder:
@@ -71,7 +68,7 @@ def main():
     IMAGES.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as folder:
         screenshot_dashboard(Path(folder), environment)
-        record_terminal(lab, Path(folder), environment)
+        record_terminal(lab, environment)
 
 
 if __name__ == "__main__":

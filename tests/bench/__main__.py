@@ -30,10 +30,8 @@ def main(only: str, nodes: int | None, output: Path | None) -> None:
         raise click.UsageError(f"unknown section {', '.join(unknown)}: choose from {', '.join(SECTIONS)}")
     if nodes and not output:
         raise click.UsageError("--nodes needs --output, so that a trial does not replace the published results")
-    if os.environ.get("RPIOMEGA_LAB") and not set(names) <= {"apps", "monitoring"}:
-        raise click.UsageError(
-            "RPIOMEGA_LAB needs --only apps or monitoring: the other sections start with blank nodes"
-        )
+    if os.environ.get("RPIOMEGA_LAB") and not set(names) <= {"apps", "computing", "compose", "monitoring"}:
+        raise click.UsageError("RPIOMEGA_LAB needs --only apps, computing, compose or monitoring")
     results_file, page = report.RESULTS, report.PAGE
     if output:
         output.mkdir(parents=True, exist_ok=True)
@@ -58,7 +56,7 @@ def run_section(name: str, nodes: int | None) -> dict:
     if existing:
         lab = state.existing(existing)
     else:
-        lab = state.Lab(f"bench{name}", nodes=nodes or default_nodes, ingress=name == "apps")
+        lab = state.Lab(f"bench{name}", nodes=nodes or default_nodes, ingress=name in ("apps", "compose"))
     section = Section(
         date=time.strftime("%Y-%m-%d"),
         commit=subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], text=True).strip(),

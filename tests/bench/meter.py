@@ -29,6 +29,8 @@ DAEMONS = ("salt-master", "salt-minion", "consul agent", "dockerd", "containerd"
 class Meter:
     """Runs and measures commands on a lab. Their output goes to `bench.log` in the lab's results folder."""
 
+    program = (sys.executable, "-m", "rpiomega")
+
     def __init__(self, lab: Lab) -> None:
         self.lab, self.master = lab, lab.node_names()[0]
         client = engine.connect()
@@ -63,7 +65,7 @@ class Meter:
     def rpiomega(self, *arguments: str, **environment: str) -> list[tuple[float, str]]:
         """Run `rpiomega ARGUMENTS` for the lab, like `run`. The nodes' logs go to the lab's results folder."""
         options = ["--site", str(self.lab.site_file), "--log-dir", str(self.lab.results)]
-        return self.run([sys.executable, "-m", "rpiomega", *arguments, *options], **environment)
+        return self.run([*self.program, *arguments, *options], **environment)
 
     def ssh(self, command: str) -> None:
         """Run a command on the bootstrapped master over a new connection, without the lab's slower ProxyCommand."""

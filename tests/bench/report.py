@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import json
 import math
 import operator
@@ -52,6 +53,19 @@ APPS = {
     "`ssh MANAGER docker service ls`": "service ls",
     "`rpiomega ps`": "ps",
 }
+COMPOSE = {
+    "Redeployment with `rpiomega deploy`, s": "app redeploy",
+    "With `docker compose up --build --wait` on the node, s": "plain redeploy",
+    "Downtime with `rpiomega deploy`, s": "app downtime",
+    "Downtime with plain Compose, s": "plain downtime",
+    "Small responses per second from an app": "app small",
+    "Small responses per second from a stack": "stack small",
+    "Responses of 20 MiB per second from an app": "app large",
+    "Responses of 20 MiB per second from a stack": "stack large",
+    "Memory of a supervisor with a route, MB": "supervisor",
+    "Twenty apps answer after a power cut of all nodes, s": "return",
+}
+COMPUTING = {"The Dask job on one node, s": "one node", "On three nodes, s": "all nodes"}
 DASHBOARD = {
     "`rpiomega status`": "status",
     "`rpiomega dashboard --export`": "dashboard",
@@ -104,6 +118,26 @@ def goals(results: dict) -> list[tuple[str, float | None, str, str, float]]:
         ("A remote task answers after its link has returned", tunnel.get("recovery", MISSING), "s", "at most", 30),
         *_monitoring_goals(results),
         *_app_goals(results),
+        *_compose_goals(results),
+    ]
+
+
+def _values(results: dict, section: str, rows: dict[str, str]) -> str:
+    values = results.get(section, {}).get("values", {})
+    return _columns("", {"Result": {label: values[key] for label, key in rows.items() if key in values}})
+
+
+def _compose_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
+    values = collections.defaultdict(lambda: MISSING, results.get("compose", {}).get("values", {}))
+    longer = {key: values[f"app {key}"] - values[f"plain {key}"] for key in ("redeploy", "downtime")}
+    ratio = {key: values[f"app {key}"] / values[f"stack {key}"] for key in ("small", "large")}
+    return [
+        ("An app's redeployment, against plain Compose", longer["redeploy"], "s longer", "at most", 5),
+        ("Its downtime, against plain Compose", longer["downtime"], "s longer", "at most", 2),
+        ("An app's throughput against a stack's, small responses", ratio["small"], "times", "at least", 0.8),
+        ("An app's throughput against a stack's, large responses", ratio["large"], "times", "at least", 0.8),
+        ("Memory of an app's supervisor", values["supervisor"], "MB", "at most", 15),
+        ("Apps that return after a power cut, of twenty", values["returned"], "apps", "at least", 20),
     ]
 
 
@@ -225,7 +259,13 @@ def markdown(results: dict) -> str:
         "Commands at 0.2 CPU": [times(of("slow", SLOW))],
         "Memory": [images.get("memory"), _columns("MiB", memory)],
         "A cloud node": [times({"`rpiomega cloud up` to a task": ("cloud", "cloud up")}), _columns("", tunnel)],
-        "Apps": [times(of("apps", APPS)), _columns("Requests", requests), _columns("Memory of the ingress", ingress)],
+        "Apps under Compose": [_values(results, "compose", COMPOSE)],
+        "Computing": [_values(results, "computing", COMPUTING)],
+        "A stack and the ingress": [
+            times(of("apps", APPS)),
+            _columns("Requests", requests),
+            _columns("Memory of the ingress", ingress),
+        ],
         "Monitoring": [
             times(of("monitoring", DASHBOARD)),
             _columns("Memory, MB", results.get("monitoring", {}).get("memory", {})),

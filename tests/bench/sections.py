@@ -25,6 +25,7 @@ from rpiomega_lab import lifecycle, sitefile
 from rpiomega_lab.engine import LabError
 from tests.bench.apps import apps
 from tests.bench.cloud import cloud
+from tests.bench.compose import compose, computing
 from tests.bench.meter import Meter
 from tests.bench.monitoring import monitoring
 
@@ -136,6 +137,8 @@ SECTIONS = {
     "slow": (slow, 3),
     "cloud": (cloud, 3),
     "apps": (apps, 3),
+    "computing": (computing, 3),
+    "compose": (compose, 3),
     "monitoring": (monitoring, 3),
 }
 

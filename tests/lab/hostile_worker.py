@@ -215,7 +215,7 @@ def _forge_snapshots(master):
     setuid.chmod(0o4755)
     for tags in (
         "group=salt,run=20360101T000000Z-abcdef,mode=hot",
-        f"group=volume:household_notes,volume=household_notes,run={PAYLOADS[0]},mode={ESCAPES}",
+        f"group=volume:spare,volume=spare,run={PAYLOADS[0]},mode={ESCAPES}",
     ):
         options = ["--time", "2036-01-01 00:00:00", "--host", master, "--tag", f"rpiomega,{tags}"]
         subprocess.run(["restic", "backup", "-q", *options, *FORGED_FILES, setuid], env=environment, check=True)

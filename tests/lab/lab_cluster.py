@@ -119,9 +119,9 @@ class Cluster:
         name = f"{household.STACK}_web" if service == "web" else f"{household.APP}-{service}-"
         return [node for node in nodes or self.names if self.on(node, f"docker ps -q --filter name=^{name}")]
 
-    def node_of(self, service):
+    def node_of(self, service, nodes=None):
         """Return the one node that runs a service of the household."""
-        (node,) = self.running(service)
+        (node,) = self.running(service, nodes)
         return node
 
     def others(self, node):

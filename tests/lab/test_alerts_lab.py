@@ -1,4 +1,4 @@
-"""Alerts on three managers with the household stack and Debian's ntfy server. The tests are steps, in their order.
+"""Alerts on three managers with the household and Debian's ntfy server. The tests are steps, in their order.
 
 The journey has the alert for a dead node.
 RPIOMEGA_LAB may name such a cluster on trixie, with backups. It is left healthy, and keeps sending to the ntfy server.
@@ -29,7 +29,7 @@ systemctl restart rpiomega-node-exporter
 KEY_FILE = "/etc/rpiomega/backup/aws"
 BREAK_KEY = f"sed -i.good '/^aws_access_key_id/s/$/0/' {KEY_FILE}; systemctl start --no-block rpiomega-backup"
 # No node can run the new task. A service that is scaled to 0 would not be down.
-STOP_DATABASE = "docker service update --detach --reserve-memory 100T household_db"
+STOP_WEB = "docker service update --detach --update-parallelism 0 --reserve-memory 100T front_web"
 
 
 class MonitoredCluster(Cluster):
@@ -96,7 +96,9 @@ def assert_one_message_each(alerts, recoveries, subjects):
     assert sorted(each["title"] for each in recoveries) == sorted(f"Resolved: {each['title']}" for each in alerts)
 
 
-def test_a_maintenance_sends_nothing_but_a_stopped_database_a_full_disk_and_a_broken_backup_key_do(cluster):
+def test_a_maintenance_sends_nothing_but_a_stopped_service_a_failing_app_a_full_disk_and_a_broken_backup_key_do(
+    cluster,
+):
     node, victim = cluster.third, cluster.victim
     with contextlib.ExitStack() as repairs:
         repairs.callback(cluster.must, "backup", "now", node)
@@ -108,14 +110,16 @@ def test_a_maintenance_sends_nothing_but_a_stopped_database_a_full_disk_and_a_br
         repairs.callback(cluster.on, node, "umount /mnt/full; rmdir /mnt/full")
         cluster.on(node, FILL_DISK)
         started = time.time()
-        cluster.wait("the update of the database", lambda: cluster.on(node, STOP_DATABASE))
-        repairs.callback(cluster.on, node, "docker service rollback --detach household_db")
-        alerts = cluster.ntfy.take_messages(3)
+        cluster.wait("the update of the web service", lambda: cluster.on(node, STOP_WEB))
+        repairs.callback(cluster.on, node, "docker service rollback --detach front_web")
+        repairs.callback(cluster.must, "start", "household")
+        cluster.on(home := cluster.node_of("notes", cluster.others(victim)), "docker kill household-notes-1")
+        alerts = cluster.ntfy.take_messages(4)
         cluster.wait_for_query("count_over_time(alert:NodeDown:condition[2m]) >= 8", DEADLINE)
         cluster.on(cluster.monitor, "systemctl restart rpiomega-prometheus rpiomega-alertmanager")
-    subjects = {"disk": node, "backup": node, "household_db": "household_db"}
-    assert_one_message_each(alerts, cluster.ntfy.take_messages(3), subjects)
-    assert all(alert["time"] - started < cluster.lab.timeout(DEADLINE) for alert in alerts if "_db" in alert["title"])
+    subjects = {"disk": node, "backup": node, "front_web": "front_web", "An app": home}
+    assert_one_message_each(alerts, cluster.ntfy.take_messages(4), subjects)
+    assert all(alert["time"] - started < cluster.lab.timeout(DEADLINE) for alert in alerts if "_web" in alert["title"])
     cluster.wait_healthy()
 
 

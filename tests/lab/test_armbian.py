@@ -1,4 +1,4 @@
-"""From a blank board to the household stack on the lab's stand-ins for Armbian's minimal and full image."""
+"""From a blank board to the household on the lab's stand-ins for Armbian's minimal and full image."""
 
 import pytest
 from lab_cluster import Cluster, failed, reboot
@@ -22,7 +22,7 @@ def cluster(request, make_lab):
     return cluster.set_up()
 
 
-def test_the_household_stack_runs_at_the_static_address_after_a_reboot(cluster):
+def test_the_household_runs_at_the_static_address_after_a_reboot(cluster):
     cluster.deploy()
     reboot(cluster.lab, cluster.master)
     addresses = cluster.on(cluster.master, "ip -4 -brief address show dev eth0").split()[2:]

@@ -36,7 +36,7 @@ class Backups(Cluster):
 
 @pytest.fixture(scope="module")
 def backups(make_lab):
-    """A cluster with the household stack. `node` has the volume of `notes`, a file, and a volume that is not saved."""
+    """A cluster with the household. `node` has the volume of `notes`, a file, and a volume that is not saved."""
     made = Backups(make_lab("backup", 3, b2=True))
     made.edit_site(backup={"volumes": {"cache": "no"}})
     made.set_up().deploy()

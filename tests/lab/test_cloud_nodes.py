@@ -1,4 +1,4 @@
-"""Cloud nodes and a VPS behind the home's NAT router, with the household stack. The tests are steps, in their order.
+"""Cloud nodes and a VPS behind the home's NAT router, with the household. The tests are steps, in their order.
 
 The providers are stand-ins; the instances, WireGuard and the swarm are real. The journey has the short version. To work
 on one step, keep the lab with RPIOMEGA_KEEP_LAB=1, and use it again with RPIOMEGA_LAB=cloudnodes.
@@ -38,7 +38,7 @@ print(len(urllib.request.urlopen(f"http://{sys.argv[1]}:8000/large", timeout=120
 
 @pytest.fixture(scope="module")
 def cluster(make_lab):
-    """A master and a worker at home, with backups and the household stack."""
+    """A master and a worker at home, with backups and the household."""
     if name := os.environ.get("RPIOMEGA_LAB"):
         return Cluster(state.existing(name))
     cluster = Cluster(make_lab("cloudnodes", 2, b2=True, cloud=True, vps=True)).set_up()

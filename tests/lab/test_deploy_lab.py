@@ -27,23 +27,22 @@ name: shop
 services:
   web:
     image: python:3-slim
-    container_name: storefront
     command: [python, /app.py, "${PASSWORD}"]
-    restart: unless-stopped
     init: true
-    shm_size: 32m
     environment: [PASSWORD]
     secrets: [password]
     ports: [{published: "8090", target: 8000, mode: host}]
-    volumes: ["./app.py:/app.py:ro", "./data:/data"]
-    deploy: {endpoint_mode: dnsrr}
+    configs: [{source: app, target: /app.py}]
+    volumes: ["/srv/shop:/data"]
+    deploy: {endpoint_mode: dnsrr, placement: {max_replicas_per_node: 1}}
   extra:
     image: python:3-slim
     command: python -m http.server 8091
     init: true
-    network_mode: host
     profiles: [extra]
     deploy: {endpoint_mode: dnsrr}
+configs:
+  app: {file: app.py}
 secrets:
   password: {environment: PASSWORD}
 """
@@ -161,18 +160,18 @@ def test_an_apply_reverts_a_manual_change_without_showing_a_secret(cluster):
 def test_rm_keeps_the_data_and_names_its_node(cluster):
     node = cluster.web_node()
     output = cluster.must("rm", "shop", "--yes")
-    assert f"/srv/rpiomega-data/shop/data on {node}" in output
+    assert f"/srv/shop on {node}" in output
     assert cluster.objects("service") + cluster.objects("config") + cluster.objects("secret") == []
     cluster.on(cluster.master, f"test ! -e {RECORD}")
-    cluster.on(node, "test -s /srv/rpiomega-data/shop/data/versions")
+    cluster.on(node, "test -s /srv/shop/versions")
     assert cluster.rpiomega("rm", "shop", "--yes").returncode == 1
 
 
 # -- the Git hook -------------------------------------------------------------------------------------------
 
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/how-to/ci.md").read_text()
-HOOK_COMPOSE = "services: {web: {build: ., stop_grace_period: 1s, deploy: {endpoint_mode: dnsrr}}}\n"
-CONTAINER = "$(docker ps -q --filter label=com.docker.swarm.service.name=shop_web)"
+HOOK_COMPOSE = "services: {web: {build: ., stop_grace_period: 1s}}\n"
+CONTAINER = "$(docker ps -q --filter label=rpiomega.app=shop)"
 REQUEST = """
 import http.client, ssl, sys
 registry, method, path, login = sys.argv[1:]
@@ -282,7 +281,7 @@ def deploy(cluster, folder, stack, version):
     (folder / "Dockerfile").write_text(DOCKERFILE)
     (folder / "compose.yaml").write_text(BUILD_COMPOSE.format(stack=stack, role=ROLES[stack]))
     (folder / "version").write_text(version)
-    return cluster.rpiomega("deploy", str(folder / "compose.yaml")).returncode
+    return cluster.rpiomega("deploy", str(folder / "compose.yaml"), "--yes").returncode
 
 
 def in_container(cluster, stack, command):

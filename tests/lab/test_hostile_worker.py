@@ -26,6 +26,7 @@ MASTER, HONEST, HOSTILE = "rpiomega-master", "rpiomega-2", "rpiomega-3"
 PROGRAM = f"{FOLDER}/hostile_worker.py"
 CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 TRACEBACK = re.compile(r"^Traceback \(most recent call last\)", re.MULTILINE)
+BAIT = "services: {a: {image: 'python:3-slim', command: sleep infinity, init: true, volumes: [/data]}}"
 
 # Lies as (kind, seed). Fast commands get all of them.
 ALL = (("text", 0), ("text", 1), ("text", 2), ("types", 0), ("types", 1), ("types", 2), ("roles", 0))
@@ -38,7 +39,17 @@ COMMANDS = {
     "status --json": TEXT,
     "dashboard --export {tmp}/dashboard.html": ALL,
     "ps": TEXT + ROLES,
-    "logs household_web --tail 20": TEXT,
+    "logs front_web --tail 20": TEXT,
+    "deploy {lab}/bait/compose.yaml --dry-run": ALL,
+    "deploy {lab}/bait/compose.yaml --pull --timeout 30": TEXT,
+    "update --dry-run": ALL,
+    "stop bait": TEXT,
+    "start bait --timeout 30": TYPES,
+    "restart bait --timeout 30": TEXT,
+    f"move bait --to {HONEST} --dry-run": EACH_KIND,
+    f"move household --to {HOSTILE} --dry-run": EACH_KIND,
+    "restore app bait --dry-run": EACH_KIND,
+    "rm bait --volumes --dry-run": EACH_KIND,
     "doctor": ALL,
     f"verify {HOSTILE}": TEXT,
     "scan --network {subnet} --timeout 0.5": TEXT,
@@ -53,7 +64,7 @@ COMMANDS = {
     f"maintenance {HOSTILE} --end --timeout 30": TEXT,
     "rebalance --timeout 30": TEXT,
     f"volume move loot --to {HONEST} --dry-run": ALL,
-    f"volume move household_notes --to {HOSTILE} --dry-run": EACH_KIND,
+    f"volume move spare --to {HOSTILE} --dry-run": EACH_KIND,
     "backup init --admin-key-file {lab}/b2-admin": ROLES,
     f"backup now {HOSTILE}": TEXT + TYPES,
     f"backup drill {HOSTILE}": TEXT,
@@ -64,7 +75,7 @@ COMMANDS = {
     "backup master {tmp}/master.age --passphrase-file {lab}/passphrase": ROLES,
     f"backup past {HOSTILE} --at {{now}} --into {{tmp}}/past": TEXT,
     f"restore file {HOSTILE}:/home/pi --to /tmp/restored --yes": TEXT,
-    "restore volume household_notes --dry-run": ROLES,
+    "restore volume spare --dry-run": ROLES,
     f"restore node {HOSTILE} --yes": TEXT + TYPES,
     "restore cluster --from {lab}/kit.txt --dry-run": ROLES,
     f"replace {HOSTILE} --dry-run": EACH_KIND,
@@ -81,12 +92,11 @@ EXEMPT = {
     "check": "contacts no node",
     "roster": "contacts no node",
     "exec": "passes the node's output on unchanged, as docs/security.md says",
+    "run": "passes the node's output on unchanged, as docs/security.md says",
     "ssh": "passes the node's output on unchanged, as docs/security.md says",
     "ca": "contacts only the master; test_local_names.py has a master that lies",
     "alerts": "contacts only the monitoring node, and prints only validated names and escaped text",
     "cloud": "runs the phases of `up` and `remove`; test_cloud_nodes.py has a hostile remote node",
-    "deploy": "contacts only the master and a manager",
-    "rm": "contacts only the master and a manager",
     "lab": "manages containers, not nodes",
 }
 
@@ -118,8 +128,12 @@ class HostileCluster(Cluster):
         self.edit_site(nodes={name: {"roles": ["worker"]} for name in (HONEST, HOSTILE)})
         self.set_up()
         self.must("maintenance", HOSTILE)
-        self.deploy()
+        self.deploy(HONEST)
         self.must("maintenance", HOSTILE, "--end")
+        (bait := self.lab.folder / "bait/compose.yaml").parent.mkdir()
+        bait.write_text(BAIT)
+        self.must("deploy", str(bait), "--node", HOSTILE)
+        self.on(HONEST, "docker volume create spare && echo data >/var/lib/docker/volumes/spare/_data/file")
         self.on(HOSTILE, "docker volume create loot && echo data >/var/lib/docker/volumes/loot/_data/file")
         self.must("backup", "now")
         self.must("backup", "kit", "--out", self.kit)

@@ -1,6 +1,6 @@
 """The master loses its secrets, and is then replaced while it runs (docs/how-to/restore.md).
 
-One lab with the household stack, whose data is on the other nodes. The journey replaces a dead master.
+One lab with the household, whose data is on another node. The journey replaces a dead master.
 """
 
 import re
@@ -19,11 +19,9 @@ SUMS = "sudo sh -c 'cd /etc && sha256sum rpiomega/secrets/consul/ca.pem salt/pki
 
 @pytest.fixture(scope="module")
 def cluster(make_lab, tmp_path_factory):
-    """Three managers with backups and the household stack, and a copy of the master's secrets."""
+    """Three managers with backups and the household, and a copy of the master's secrets."""
     cluster = Cluster(make_lab("lostmaster", 3, b2=True)).set_up()
-    cluster.on(cluster.master, f"docker node update --availability pause {cluster.master}")
-    cluster.deploy()
-    cluster.on(cluster.master, f"docker node update --availability active {cluster.master}")
+    cluster.deploy(cluster.names[1])
     cluster.must("backup", "now")
     cluster.wait_healthy()  # until then the master is the only voter, and its loss the loss of Consul
     cluster.id, cluster.task, cluster.record = cluster.swarm_id(), task(cluster), record(cluster)
@@ -56,7 +54,7 @@ def record(cluster):
 
 def task(cluster):
     """The database's container, and when it started."""
-    command = "docker ps -q --filter name=household_db | xargs docker inspect -f '{{.Id}} {{.State.StartedAt}}'"
+    command = "docker ps -q --filter name=household-db | xargs docker inspect -f '{{.Id}} {{.State.StartedAt}}'"
     return cluster.on(cluster.node_of("db"), command)
 
 
@@ -90,7 +88,7 @@ def test_without_its_secrets_no_second_cluster_begins(cluster):
 def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster):
     """By the commands that the refusal names. The service writes its last line while it stops."""
     master, archive, sums = cluster.master, cluster.saved, cluster.on_master(SUMS)
-    image = cluster.on(master, "docker service inspect -f '{{.Spec.TaskTemplate.ContainerSpec.Image}}' household_db")
+    image = cluster.on(master, "docker service inspect -f '{{.Spec.TaskTemplate.ContainerSpec.Image}}' front_web")
     script = "trap 'echo last >> /data/log; exit' INT TERM; echo started >> /data/log; sleep 86400 & wait"
     options = f"--name writer --constraint node.hostname=={master} --mount source=log,target=/data --entrypoint sh"
     cluster.on(master, f"docker service create --quiet {options} {image} -c {shlex.quote(script)}", timeout=300)

@@ -7,13 +7,14 @@ import http.server
 import ipaddress
 import re
 import subprocess
+import sys
 import threading
 from pathlib import Path
 
 import pytest
 from lab_cluster import Cluster, failed
 
-from rpiomega_lab import household
+from rpiomega_lab import household, remote
 from tests import restic_program
 
 pytestmark = pytest.mark.long
@@ -48,7 +49,11 @@ def test_each_node_gets_the_new_release_and_its_data(make_lab, mirror):
     lab = make_lab("newrelease", 3, b2=True, release=OLD, vendor="")
     cluster = Cluster(lab)
     cluster.edit_site(backup={"restic": publish_restic(lab, *mirror)})
-    cluster.set_up().deploy()
+    cluster.set_up()
+    for node in cluster.names:  # Debian 12 has no Compose 2
+        remote.send(lab, node, Path(sys.executable).with_name("docker-compose"), "/tmp/docker-compose")
+        cluster.on(node, "install -D -t /usr/local/lib/docker/cli-plugins /tmp/docker-compose")
+    cluster.deploy()
     swarm, lab.release = cluster.swarm_id(), NEW
     for node in reversed(cluster.names):
         cluster.must("maintenance", node, "--stop", "--reason", f"{OLD} to {NEW}")

@@ -13,12 +13,12 @@ CONSUL = (
 
 
 def saved_cluster(lab, manager):
-    """Return a cluster of two with the household stack, a key in Consul, a backup and a kit; `manager`: that node."""
+    """Return a cluster of two with the household, a key in Consul, a backup and a kit; `manager`: that node."""
     cluster = Cluster(lab)
     roles = {name: ["manager" if name == manager else "worker"] for name in cluster.names}
     roles[cluster.master].insert(0, "master")
     cluster.edit_site(nodes={name: {"roles": own} for name, own in roles.items()})
-    cluster.set_up().deploy(manager=manager)
+    cluster.set_up().deploy(manager)
     cluster.on(cluster.master, CONSUL.format("put home/light on"))
     cluster.id = cluster.swarm_id(manager)
     cluster.must("backup", "now")

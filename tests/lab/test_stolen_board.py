@@ -19,13 +19,11 @@ MANAGER, WORKER = "rpiomega-3", "rpiomega-4"
 
 @pytest.fixture(scope="module")
 def cluster(make_lab):
-    """Three managers and a worker with backups. The household's data is on WITNESS and WORKER."""
+    """Three managers and a worker with backups. The household's data is on WORKER."""
     if name := os.environ.get("RPIOMEGA_LAB"):
         return Cluster(state.existing(name))
     cluster = Cluster(make_lab("stolen", 4, b2=True)).set_up()
-    cluster.on(MASTER, f"for node in {MASTER} {MANAGER}; do docker node update --availability pause $node; done")
-    cluster.deploy()
-    cluster.on(MASTER, f"for node in {MASTER} {MANAGER}; do docker node update --availability active $node; done")
+    cluster.deploy(WORKER)
     cluster.must("backup", "now")
     cluster.must("backup", "kit", "--out", cluster.kit)
     return cluster
@@ -60,8 +58,6 @@ def assert_healthy(cluster):
 
 def test_a_worker_that_keeps_running(cluster):
     still_valid, site = steal(cluster, WORKER), cluster.lab.site_file.read_text()
-    services = [service for service in ("db", "notes", "sensors", "inbox") if cluster.running(service, [WORKER])]
-    assert services
     before_the_theft = cluster.on(MASTER, "date -u +%FT%TZ").strip()
     cluster.on(WORKER, "touch /home/pi/planted")
     cluster.must("backup", "now", WORKER)
@@ -71,8 +67,7 @@ def test_a_worker_that_keeps_running(cluster):
 
     output = follow(cluster, "A worker")
     assert still_valid() == []
-    assert [service for service in services if f"household_{service}: " not in output] == []
-    assert "secret household_db_password" in output
+    assert "/srv/rpiomega-data/household" in output
     assert [line.split()[0] for line in cluster.swarm_nodes()] == [WITNESS, MANAGER, MASTER]
     new_key = read_card(cluster, MASTER)[f"{SECRETS}/consul/gossip.key"]
     search = remote.quote("grep", "-rlF", "-e", new_key, "/etc", "/var/cache/salt", "/var/lib/docker/volumes")

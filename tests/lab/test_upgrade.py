@@ -27,7 +27,7 @@ VOTERS = {"swarm": 2377, "Consul": 8300}
 
 @pytest.fixture(scope="module")
 def pinned(make_lab):
-    """Five nodes with the older engine, the household stack, and the services that must stay available."""
+    """Five nodes with the older engine, the household, and the services that must stay available."""
     cluster = Cluster(make_lab("upgrade", NODES))
     # This machine probes the ports in VOTERS.
     cluster.edit_site(docker={"version": OLDER}, firewall={"trusted": [cluster.lab.address(1)]})
@@ -159,7 +159,7 @@ def test_every_node_is_upgraded_without_a_failed_request(pinned, wait):
     assert len({node for _, node in steps}) == NODES
     assert dry_run.stdout.count("clock, engine, swarm, Consul, published ports") == NODES
     ports = {port: name for node in lab.node_names() for port, name in open_ports(pinned, node).items()}
-    assert ports.pop(str(household.PORT)) == "household_web"
+    assert ports.pop(str(household.PORT)) == "front_web"
     assert ports == {str(port): name for name, (port, _) in SERVICES.items()}
     assert all(OLDER in version for version in engines(pinned))
     with Monitor(lab) as monitor:

@@ -26,7 +26,7 @@ from tests.lab.lab_cluster import Cluster
 from tests.vm import foreign_salt
 
 MASTER, WORKER, MACHINE = "rpiomega-master", "rpiomega-2", "rpiomega-3"
-WEB_PORT = 8081
+WEB_PORT = 8082
 # The README's service, with the settings of docs/how-to/maintenance.md for a move without failed requests. Its tasks
 # avoid the machine, so every request that enters there crosses the overlay network.
 WEB = {
@@ -45,8 +45,6 @@ WEB = {
         "placement": {"constraints": [f"node.hostname != {MACHINE}"]},
     },
 }
-# The household's services with data. The machine gets one: each of them writes all the time.
-PLACEMENT = {"notes": MACHINE, "db": MASTER, "orders": MASTER, "sensors": MASTER, "inbox": MASTER}
 
 
 class Figures:
@@ -131,20 +129,12 @@ def test_the_arm64_worker_joins(cluster, figures):
 
 
 def test_the_arm64_worker_runs_a_task(cluster, figures):
-    files = household.prepare(cluster.lab)
-    cluster.on(PLACEMENT["sensors"], "mkdir -p /srv/household/sensors")  # its own constraint leaves this to the owner
     folder = cluster.lab.folder
-    placement = {
-        service: {"deploy": {"placement": {"constraints": [f"node.hostname == {node}"]}}}
-        for service, node in PLACEMENT.items()
-    }
-    (folder / "placement.yml").write_text(yaml.safe_dump({"services": placement}))
     (folder / "web.yml").write_text(yaml.safe_dump({"name": "web", "services": {"web": WEB}}))
     with figures.timed("deploy the stacks"):
-        cluster.must("deploy", *map(str, files), str(folder / "placement.yml"))
+        cluster.deploy(MACHINE)
         cluster.must("deploy", str(folder / "web.yml"))
-    household.check(cluster.lab)
-    assert cluster.on(MACHINE, "docker exec $(docker ps -qf name=household_notes) uname -m") == "aarch64"
+    assert cluster.on(MACHINE, "docker exec household-notes-1 uname -m") == "aarch64"
 
 
 def test_the_mesh_answers_during_maintenance_and_rebalance(cluster, figures):

@@ -1,0 +1,192 @@
+"""The sections `compose` and `computing` of `make bench`: an app against plain Compose and a stack, and Dask."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import itertools
+import re
+import socket
+import ssl
+import time
+import urllib.request
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING
+
+from omega.core.polling import until
+from rpiomega_lab import cache, engine, ingress, lifecycle, pi
+from rpiomega_lab.engine import LabError
+from tests.bench.meter import PROCESSES, Meter
+
+if TYPE_CHECKING:
+    from tests.bench.sections import Section
+
+RUNS, APPS, CLIENTS, LOAD_TIME = 3, 20, 4, 4  # the last in seconds
+DASK, DASK_CPUS = Path(__file__).parents[2] / "examples/dask/compose.yaml", 0.5
+DOCKERFILE = "FROM python:3-slim\nCOPY code /www/\n"
+BUILT = """\
+services:
+  web:
+    build: .
+    command: python -m http.server -d /www 8000
+    init: true
+    ports: ["{port}:8000"]
+    healthcheck: {{test: "wget -q --spider http://127.0.0.1:8000", interval: 1s, start_period: 30s}}
+"""
+SERVER = """\
+services:
+  web:
+    image: python:3-slim
+    command: sh -c "cd /data && echo small > small && truncate -s 20M large && exec httpd -f -p 8000"
+    init: true
+    restart: unless-stopped
+    volumes: [/data]
+    x-ingress: {{name: {name}, port: 8000}}
+    deploy: {{endpoint_mode: dnsrr, placement: {placement}}}
+"""
+
+
+def compose(meter: Meter, section: Section) -> None:
+    """Measure an app's redeployment, its throughput and its supervisor, and twenty apps after a power cut."""
+    _set_up(meter)
+    meter.rpiomega("ca", "--out", str(meter.lab.ca_file))
+    section.data["values"] = values = {}
+    with section.attempt("redeploy"):
+        values |= _redeploy(meter)
+    with section.attempt("throughput"):
+        values |= _throughput(meter)
+    with section.attempt("power cut"):
+        values |= _power_cut(meter)
+
+
+def computing(meter: Meter, section: Section) -> None:
+    """Run the job of docs/computing.md on one node and on all, with a CPU quota."""
+    lab = meter.lab
+    _set_up(meter)
+    meter.rpiomega("deploy", str(DASK), PIP_INDEX_URL=cache.sources(lab)["pip_index"], PIP_TRUSTED_HOST=lab.address(3))
+    lifecycle.bring_up(lambda line: None, lab.name, None, None, cpus=DASK_CPUS)
+    try:
+        job = ["exec", "dask_scheduler", "--site", str(lab.site_file), "--", "python", "primes.py"]
+        output = "\n".join(line for _, line in meter.run([*meter.program, *job]))
+    finally:
+        lifecycle.bring_up(lambda line: None, lab.name, None, None, cpus=0)
+    (primes, alone), (again, together) = re.findall(r"(\d+) primes in ([\d.]+) s", output)
+    if primes != again or f"{lab.nodes} nodes" not in output:
+        raise LabError(f"the job has not run correctly on all nodes: {output}")
+    section.data["values"] = {"one node": float(alone), "all nodes": float(together)}
+    meter.rpiomega("rm", "dask", "--yes")
+
+
+def _set_up(meter: Meter) -> None:
+    if not meter.on(meter.master, "command -v salt || true"):
+        meter.rpiomega("up")
+
+
+def _deploy(meter: Meter, name: str, files: dict[str, str], *options: str) -> None:
+    folder = meter.lab.folder / name
+    folder.mkdir(exist_ok=True)
+    for file, text in files.items():
+        (folder / file).write_text(text)
+    meter.rpiomega("deploy", str(folder / "compose.yaml"), *options)
+
+
+def _redeploy(meter: Meter) -> dict[str, float]:
+    """Return the median seconds of a redeployment and of its downtime, with rpiomega and with plain Compose."""
+    versions, values = map(str, itertools.count()), {}
+
+    def app() -> None:
+        files = {"compose.yaml": BUILT.format(port=8201), "Dockerfile": DOCKERFILE, "code": next(versions)}
+        _deploy(meter, "built", files, "--node", meter.master)
+
+    def plain() -> None:
+        write = f"echo '{BUILT.format(port=8202)}' > compose.yaml; echo '{DOCKERFILE}' > Dockerfile"
+        meter.ssh(f"mkdir -p plain; cd plain; {write}; echo {next(versions)} > code; docker compose up --build --wait")
+
+    for name, action, port in (("app", app, 8201), ("plain", plain, 8202)):
+        action()
+        url = f"http://{meter.lab.node_address(meter.master)}:{port}/code"
+        seconds, downtimes = zip(*(_watched(action, url) for _ in range(RUNS)))
+        values |= {f"{name} redeploy": round(median(seconds), 2), f"{name} downtime": round(median(downtimes), 2)}
+    meter.ssh("cd plain; docker compose down")
+    meter.rpiomega("rm", "built", "--volumes", "--yes")
+    return values
+
+
+def _watched(action: Callable[[], None], url: str) -> tuple[float, float]:
+    """Return the seconds that an action takes, and the longest time in which a URL gave no answer meanwhile."""
+    opener, answers = urllib.request.build_opener(urllib.request.ProxyHandler({})), [time.monotonic()]
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(action)
+        while not running.done():
+            with contextlib.suppress(OSError), opener.open(url, timeout=0.2):
+                answers.append(time.monotonic())
+            time.sleep(0.05)
+    running.result()
+    answers.append(time.monotonic())
+    return answers[-1] - answers[0], max(later - earlier for earlier, later in itertools.pairwise(answers))
+
+
+def _throughput(meter: Meter) -> dict[str, float]:
+    """Return the responses per second of the same server on the same node, as an app and as a stack."""
+    node, values = meter.lab.node_names()[-1], {}
+    _deploy(meter, "app", {"compose.yaml": SERVER.format(name="app", placement="{}")}, "--node", node)
+    placement = f"{{constraints: [node.hostname == {node}]}}"
+    _deploy(meter, "stack", {"compose.yaml": SERVER.format(name="stack", placement=placement)})
+    for path in ("small", "large"):
+        rates = [[_rate(meter, f"{name}.local", f"/{path}") for name in ("app", "stack")] for _ in range(RUNS)]
+        values |= {f"{name} {path}": round(median(own), 1) for name, own in zip(("app", "stack"), zip(*rates))}
+    container = meter.on(node, "docker ps -q --filter label=rpiomega.supervisor=app")
+    sizes = re.findall(rf"^(\d+) kB \S*{container}", meter.on(node, PROCESSES), re.MULTILINE)
+    for name in ("app", "stack"):
+        meter.rpiomega("rm", name, "--volumes", "--yes")
+    return values | {"supervisor": round(sum(map(int, sizes)) * 1024 / 1e6, 1)}
+
+
+def _rate(meter: Meter, host: str, path: str) -> float:
+    """Return the responses per second that CLIENTS persistent connections get through the ingress."""
+    context, started = ssl.create_default_context(cafile=meter.lab.ca_file), time.monotonic()
+
+    def client(_: int) -> int:
+        with contextlib.closing(http.client.HTTPConnection(host)) as connection:
+            plain, count = socket.create_connection((meter.lab.address(ingress.HOST), 443)), 0
+            connection.sock = context.wrap_socket(plain, server_hostname=host)
+            while time.monotonic() - started < LOAD_TIME:
+                connection.request("GET", path)
+                if not (response := connection.getresponse()).read() or response.status != 200:
+                    raise LabError(f"{host}{path}: status {response.status}")
+                count += 1
+            return count
+
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        return sum(pool.map(client, range(CLIENTS))) / (time.monotonic() - started)
+
+
+def _power_cut(meter: Meter) -> dict[str, float]:
+    """Cut the power of all nodes; return how many of APPS apps answer again, and after how many seconds."""
+    lab, waiting = meter.lab, {f"app{number}" for number in range(APPS)}
+
+    def deploy(name: str, node: str) -> None:
+        _deploy(meter, name, {"compose.yaml": SERVER.format(name=name, placement="{}")}, "--node", node)
+
+    with ThreadPoolExecutor(lab.nodes) as pool:
+        list(pool.map(deploy, sorted(waiting), itertools.cycle(lab.node_names())))
+    boards = [pi.find(engine.connect(), lab, node) for node in lab.node_names()]
+    for board in boards:
+        pi.kill(board)
+    started = time.monotonic()
+    for board in boards:
+        board.start()
+
+    def all_answer() -> bool:
+        for name in sorted(waiting):
+            with contextlib.suppress(LabError):
+                ingress.get(lab.address(ingress.HOST), f"{name}.local", lab.ca_file, "/small", timeout=1)
+                waiting.remove(name)
+        return not waiting
+
+    with contextlib.suppress(LabError):
+        until(all_answer, 600, "all apps", pause=2, failure=LabError("timeout"))
+    return {"returned": APPS - len(waiting), "return": round(time.monotonic() - started)}
