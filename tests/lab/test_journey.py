@@ -256,10 +256,11 @@ def test_build_and_rollback(cluster):
 
 def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
     """The scan also sends a VXLAN packet to each UDP port, 4789 included."""
-    web, always = f"{household.PORT}/tcp", {"22/tcp", "80/tcp", "443/tcp"}
+    web = f"{household.PORT}/tcp"
     with_web = cluster.running("web") if "ipvs" in cluster.lab.limits else cluster.names
     for node in cluster.names:
         ipv4, *ipv6 = port_scan.addresses(cluster, node)
+        always = {"22/tcp", "80/tcp", "443/tcp", *["8081/tcp"] * (node == MONITOR)}  # the app's port, on its node
         assert port_scan.open_ports(cluster, node, ipv4) == (always | {web} if node in with_web else always)
         for address in ipv6:
             assert {"22/tcp"} <= port_scan.open_ports(cluster, node, address) <= always | {web}
