@@ -26,7 +26,8 @@ ingress.middlewares:
             rpiomega-retry:
               retry: {attempts: 4, initialInterval: 100ms}
             rpiomega-routed:
-              headers: {customResponseHeaders: {X-Rpiomega-Routed: "1"}}
+              headers:
+                customResponseHeaders: {X-Rpiomega-Routed: "1"}
           serversTransports:
             rpiomega-self-signed: {insecureSkipVerify: true}
     - require:
