@@ -33,7 +33,8 @@ class Cluster:
 
     def command(self, *arguments):
         """Return the argv of `rpiomega ARGUMENTS` for this lab."""
-        return [sys.executable, "-m", "rpiomega", *arguments, "--site", str(self.lab.site_file)]
+        end = arguments.index("--") if "--" in arguments else len(arguments)
+        return [sys.executable, "-m", "rpiomega", *arguments[:end], "--site", str(self.lab.site_file), *arguments[end:]]
 
     @property
     def environment(self):

@@ -16,6 +16,7 @@ from rpiomega_lab import b2_container, remote
 pytestmark = pytest.mark.long
 
 STATE = "/var/lib/rpiomega/backup/state.json"
+APP_FOLDER = "volume:/srv/rpiomega-data/household"  # the name of its group
 SEARCH = Path(__file__).parents[1] / "faults" / "secrets_search.py"
 # Where the secrets of backups belong; everywhere else they are leaks.
 PLACES = ("/etc/rpiomega/backup/", "/etc/rpiomega/secrets/backup/", "/var/cache/salt/master/pillar/")
@@ -83,11 +84,11 @@ def test_now_saves_every_group_of_every_node(saved):
     master = {group["name"] for group in results[saved.master]["groups"]}
     assert master >= {"files", "swarm", "consul", "salt"}
     mine = {group["name"]: group for group in results[saved.node]["groups"]}
-    assert set(mine) >= {"files", "swarm", "volume:household_notes"}
+    assert set(mine) >= {"files", "swarm", APP_FOLDER}
     assert {name: group["message"] for name, group in mine.items() if not group["ok"]} == {}
     modes = {group["name"]: group["mode"] for result in results.values() for group in result["groups"]}
-    assert (modes["volume:household_notes"], modes["volume:household_db"]) == ("pause", "dump")
-    assert 0 < mine["volume:household_notes"]["paused_seconds"] < 5
+    assert (modes[APP_FOLDER], modes["volume:household_db"]) == ("pause", "dump")
+    assert 0 < mine[APP_FOLDER]["paused_seconds"] < 5
     assert {item["name"]: item["hint"] for item in results[saved.node]["skipped"]}["volume:cache"] == ""
     assert saved.on(saved.node, "docker ps -q --filter status=paused") == ""
 
