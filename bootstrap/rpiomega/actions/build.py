@@ -46,6 +46,7 @@ class Builds:
         self.specs: dict[str, context.BuildSpec] = {}
         self.problems: list[str] = []
         self._tags: dict[str, str] = {}
+        self._host: Node | None = None  # the builder, if it also runs the images
         for name, service in project.services.items():
             try:
                 if "build" in service:
@@ -72,7 +73,7 @@ class Builds:
         if not self.session.dry_run:
             self._prepare_registry()
         builder, node, self.architecture = choose_builder(self.session, target)
-        images = {}
+        images, self._host = {}, node if builder == target else None
         for name, spec in self.specs.items():
             self.session.say(f"{'would build' if self.session.dry_run else 'building'} {name} on {builder}")
             version = NOT_BUILT
@@ -85,6 +86,10 @@ class Builds:
 
     def collect(self) -> None:
         """Delete the project's old images. Call this after the deployment has become healthy."""
+        if self._host:
+            # `docker image prune --all` leaves an image in use only one of its names, maybe not the one that runs.
+            remote, names = self._host.remote, [self._repository("push", name) for name in self.specs]
+            remote.run(remote.as_root(shell("docker", "image", "rm", *names)))
         if self.specs:
             collect_images(self.session, self.project.name, self._tags)
 
