@@ -169,7 +169,7 @@ def test_files_follow_the_project_and_data_is_copied_once(cluster, project):
     )
     assert f"{NODE}:{app.data}/project/data" in output and f"{NODE}:{app.data}/project/own.conf" in output
     before = app.started()
-    app.must_deploy()
+    app.write(data__db="third").must_deploy()
     assert app.started() == before
 
 
@@ -243,6 +243,12 @@ def test_a_slow_start_is_not_killed(cluster, project):
     assert slower.deploy("--timeout", "3").returncode == 1
     slower.wait_running()
     assert slower.run("db", "cat /data/log") == "start"
+
+
+def test_a_service_may_crash_until_its_database_is_ready(project):
+    crash = "echo >> /data/starts; [ $$(wc -l < /data/starts) -gt 3 ] && exec sleep infinity"
+    service = f"<<: *idle, restart: always, volumes: [/data], command: [sh, -c, '{crash}']"
+    project("crashes").write(f"services: {{a: {{{service}}}}}").must_deploy()
 
 
 def test_a_url_that_does_not_work_fails_the_deployment(cluster, project):
@@ -334,6 +340,7 @@ def test_a_published_port_keeps_the_clients_address(cluster, project):
     app.must_deploy()
     cluster.on(OTHER, f"bash -c 'echo x > /dev/tcp/{cluster.lab.node_address(NODE)}/8103'")
     cluster.wait("the log line", lambda: cluster.lab.node_address(OTHER) in cluster.must("logs", "client"))
+    assert cluster.must("logs", "client").startswith("web-1")
 
 
 def test_no_container_starts_without_its_disk(cluster, project):
@@ -372,11 +379,19 @@ def test_the_site_file_puts_app_data_on_a_disk(cluster, project):
     app = project("ondisk").write("services: {a: {<<: *idle, volumes: ['/data']}}")
     app.must_deploy(node=OTHER)
     app.run("a", "echo first > /data/file")
+    assert cluster.rpiomega("restore", "app", "ondisk", "--yes").returncode == 1  # no backup yet
+    assert app.row()["running"] == 1
     cluster.must("backup", "now", OTHER)
     app.run("a", "echo second > /data/file")
     cluster.must("restore", "app", "ondisk", "--yes")
     assert cluster.on(OTHER, "cat /usb/apps/ondisk/volumes/a_data/file") == "first"
     cluster.must("move", "ondisk", "--to", NODE, "--yes")
+    assert app.run("a", "cat /data/file") == "first"
+    cluster.must("rm", "ondisk", "--volumes", "--yes")
+    assert "ondisk" not in cluster.on(OTHER, "ls /usb/apps")
+
+    app.must_deploy(node=OTHER)
+    cluster.must("restore", "app", "ondisk", "--yes")
     assert app.run("a", "cat /data/file") == "first"
 
 

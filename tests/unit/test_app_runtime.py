@@ -106,3 +106,12 @@ def test_an_app_waits_for_its_disk_its_data_and_its_device(app, tmp_path, monkey
 def test_a_container_cannot_lead_a_mount_out_of_the_apps_folder(app, tmp_path):
     (tmp_path / "APP_DATA/shop/data").symlink_to("/etc")
     assert app.obstacle(version(volumes=[{"type": "bind", "source": f"{app.folder}/data", "target": "/data"}]))
+
+
+def test_a_container_that_restarts_between_two_requests_has_not_ended(app, monkeypatch):
+    labels = {SERVICE_LABEL: "a", DEFINITION_LABEL: "1"}
+    listed = {"Id": "1", "State": "restarting", "Status": "Restarting (1)", "Ports": [], "Labels": labels}
+    state = {"Running": True, "Restarting": False, "ExitCode": 0, "Error": "", "OOMKilled": False}
+    monkeypatch.setattr(app, "containers", lambda: [listed])
+    monkeypatch.setattr(app_runtime, "engine", lambda *_: {"State": {**state, "FinishedAt": "2026-01-01T00:00:00Z"}})
+    assert app.state(version()).services["a"].state == app_runtime.RESTARTING

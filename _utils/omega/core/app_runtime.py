@@ -364,5 +364,7 @@ def _service_state(container: dict[str, Any]) -> ServiceState:
     details = (engine("GET", f"/containers/{container['Id']}/json") or {}).get("State")
     if container["State"] == "created" or not details:
         return ServiceState(DOWN, (details or {}).get("Error") or "not started")
+    if details["Running"] and not details["Restarting"]:  # the request has waited for its restart
+        return ServiceState(RESTARTING, "it has just been restarted")
     error = details["Error"] or ("out of memory" if details["OOMKilled"] else f"exit code {details['ExitCode']}")
     return ServiceState(RESTARTING if details["Restarting"] else DOWN, error, rfc3339.seconds(details["FinishedAt"]))

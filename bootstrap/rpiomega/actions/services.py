@@ -261,7 +261,7 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
     output = boundary.Output(process, remote.name, math.inf if follow else timeout, sys.maxsize)
     try:
         for line in filter(None, output.lines()):
-            yield line
+            yield line.removeprefix(b"\x1b[2K")  # Compose 2.26 erases each line first, despite --ansi=never
             output.reset_timeout()
     except SshError as error:
         if error.kind != "timeout":
@@ -368,7 +368,8 @@ def _app_service(swarm: Swarm, app: str, service: str) -> str:
     services = swarm.apps[app].app_services
     if service not in services and (service or len(services) > 1):
         cause = f"{app} has no service {service}" if service else f"{app} has several services"
-        raise BadInput(cause, f"choose one of {', '.join(services)}")
+        names = services if service else [f"{app}_{each}" for each in services]
+        raise BadInput(cause, f"choose one of {', '.join(names)}")
     return service or services[0]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import dataclasses
 import hashlib
@@ -140,6 +141,10 @@ class _Converter:
                 top = source.resolve()
                 entries = [(os.path.relpath(path, top), status.st_mode, _content(path)) for path, status in _walk(top)]
                 checksum = app_version.digest(entries)
+            else:  # only to warn about edits, and the data may be large or belong to another user
+                checksum = "unreadable"
+                with contextlib.suppress(OSError):
+                    checksum = app_version.digest([status.st_mtime_ns for _, status in _walk(source)])
         except OSError as error:
             self.result.problems.append(f"cannot read {error.filename}: {error.strerror}")
         self.result.sources[target] = source
@@ -169,9 +174,8 @@ def with_images(version: AppVersion, images: Mapping[str, str], volumes: Mapping
             mounts.append({"type": "volume", "source": _new_volume(compose, name, path), "target": path})
         # Compose replaces a container whose labels change, and so also one whose files have changed.
         service["labels"].pop(DEFINITION_LABEL, None)
-        contents = [
-            version.files[path].digest for path in AppVersion(compose).mounted_by(name) if path in version.files
-        ]
+        sent = [version.files[path] for path in AppVersion(compose).mounted_by(name) if path in version.files]
+        contents = [file.digest for file in sent if file.policy != ONCE]
         service["labels"][DEFINITION_LABEL] = app_version.digest([service, contents])
     return dataclasses.replace(version, compose=compose)
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from omega.core import app_version, process, routes
 from omega.core.app_version import ONCE, AppVersion
+from omega.core.service_data import within
 from omega.core.stack_record import StackRecord
 from rpiomega.actions.build import Builds, stream
 from rpiomega.actions.deploy import checks, records
@@ -68,7 +69,8 @@ class AppDeployment:
         pins, unresolved = self._pin(node, record, names, logins)
         problems = [f"{node}: {problem}" for problem in fit.problems] + unresolved
         if session.dry_run:
-            built = self.builds.run(node)
+            old = self.old.services if self.old else {}  # only a build would show whether its image changes
+            built = {key: old[key]["image"] if key in old else image for key, image in self.builds.run(node).items()}
             self._preview(
                 apps.with_images(version, {key: pins.get(name, name) for key, name in names.items()} | built, {})
             )
@@ -152,10 +154,14 @@ class AppDeployment:
         yield from (
             f"note: {path} does not exist on {node}, and starts as an empty directory" for path in fit.new_paths
         )
-        for path, file in self.converted.version.files.items():
-            if path in fit.kept or (file.policy == ONCE and path not in fit.send):
-                cause = "has changed here and on the node" if path in fit.kept else "was copied once"
-                yield f"note: {self.converted.sources[path]!s} {cause}; the node's copy counts: {node}:{path}"
+        version, folder = self.converted.version, app_version.folder_of(self.name)
+        if any(file.policy == ONCE and path not in fit.send for path, file in version.files.items()):
+            yield f"note: the writable directories were copied once; the node's copies count: {node}:{folder}"
+        for path in sorted({*fit.kept} & version.files.keys()):
+            yield f"warning: your changes to {self.converted.sources[path]!s} are not deployed; edit {node}:{path}"
+        for path, use in self.old.paths().items() if self.old else ():
+            if use == "data" and not any(within(path, other) for other in version.paths()):
+                yield f"warning: no service will see the data in {node}:{path}, which is kept"
 
     def _upload_lines(self, sources: dict[str, Path | bytes], node: str) -> Iterator[str]:
         for path, source in sources.items():
@@ -201,7 +207,8 @@ class AppDeployment:
             }
             version = apps.with_images(version, {}, volumes)
         changes = list(self._changes(version))
-        self.session.say(*changes, f"app {self.name} {'would be deployed' if changes else 'has no changed service'}")
+        outcome = "would be deployed" if changes or self.builds.specs else "has no changed service"
+        self.session.say(*changes, f"app {self.name} {outcome}")
 
 
 def best_node(swarm: Swarm, fits: dict[str, NodeFit]) -> str:

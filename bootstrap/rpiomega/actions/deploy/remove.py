@@ -38,7 +38,9 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
         found[row.name] = session.node(row.name, row).step(FindData(name, volumes), dry_run=True)
 
     if with_data:
-        session.run([holder] if holder else session.site.nodes, find, quiet=True).check()
+        # The former nodes of an app have copies too.
+        nodes = [node for node in session.site.nodes if holder in ("", node) or swarm.node_id(node)]
+        session.run(nodes, find, quiet=True).check()
     try:
         plan = manager.call("swarm.remove_stack", arguments, test=True, read_only=True)
     except CallError as error:

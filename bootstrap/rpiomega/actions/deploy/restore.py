@@ -30,27 +30,32 @@ def restore_app(session: Session, name: str, at: float, timeout: int) -> None:
     session.require_confirmable()
     session.require_backups()
     swarm, current = read_swarm(session), records.read(session, name).get(name)
-    node = swarm.app_node(name)
     if not current:
-        raise BadInput(f"the master has no record of {name}", "run `rpiomega deploy` in the project's folder")
+        hint = "deploy it with `--node` set to the node that has its backups (`rpiomega backup list`), then restore it"
+        raise BadInput(f"the master has no record of {name}", hint)
+    node = swarm.app_node(name)
     version, connection = AppVersion.from_text(current.app), connect(session, node)
-    volumes = [
-        volume["name"] for volume in version.compose["volumes"].values()
-    ]  # those with a backup mode of their own
+    # A volume with a backup mode of its own is not in the snapshot of the app's folder.
+    volumes = [volume["name"] for volume in version.compose["volumes"].values()]
     paths = [app_version.folder_of(name), *(path for path, use in version.paths().items() if use == "data")]
     only = [f"volume {item}" for item in (*paths, *volumes)]
     request = RestoreRequest("node", at=at, dry_run=True, force=True, only=only, app=name)
-    if session.dry_run or not session.yes:
+    try:
         preview = node_restore.run(session, node, request)
-        session.say(restores.describe(node, preview)[0], f"{name} stops meanwhile; its current data is kept on {node}")
-        if not session.confirm():
-            return
-        request = dataclasses.replace(request, at=preview["time"])
+    except NodesFailed as error:
+        error.add_note(f"nothing was changed; for the backups of a former node: rpiomega move {name} --to NODE")
+        raise
+    session.say(
+        restores.describe(node, preview)[0],
+        f"{name} stops meanwhile, and returns to the version that wrote that data; its current data is kept on {node}",
+    )
+    if not session.confirm():
+        return
 
     with on_interrupt(f"A restore that has started continues on {node}; run the same command again."):
         connection.step(ControlApp(name, "hold"))
         try:
-            result = node_restore.run(session, node, dataclasses.replace(request, dry_run=False))
+            result = node_restore.run(session, node, dataclasses.replace(request, at=preview["time"], dry_run=False))
         except NodesFailed as error:
             error.add_note(f"{name} is stopped; to start it with the data that it has now: rpiomega start {name}")
             raise

@@ -66,7 +66,7 @@ class _Updater:
         newer = {old.images[image]: pin for image, pin in pins.items() if pin != old.images[image]}
         session.say(*(f"{name}: {checks.short(before)} -> {checks.short(after)}" for before, after in newer.items()))
         if not newer or is_stopped:
-            session.say(f"{name}: {'skipped, because it is stopped' if newer else 'up to date'}")
+            session.say(f"{name}: {'skipped, because a service is stopped' if newer else 'up to date'}")
         if not newer or is_stopped or session.dry_run:
             return
 

@@ -43,7 +43,7 @@ class NodeFit:
     :param found: the paths with content, devices and external volumes that the node has
     :param new_paths: the directories outside the app's folder that would be created
     :param send: the project's files that the node needs
-    :param kept: those that have changed in the project and on the node
+    :param kept: those that have changed in the project, but whose copy on the node counts
     :param partners: the other containers that use the app's host paths, volumes or networks
     :param installed: the ID of the app's version on the node
     :param free: bytes, where the app's folder is
@@ -85,9 +85,9 @@ class InspectApp(Step[NodeFit]):
         for path, file in version.files.items():
             if not os.path.lexists(path) or (file.policy == ALWAYS and sent.get(path) != file.digest):
                 send.append(path)
-            elif file.policy != ONCE and sent.get(path) != file.digest:
+            elif sent.get(path) != file.digest:
                 current = files.sha256(path) if os.path.isfile(path) else ""
-                (send if current in (sent.get(path), file.digest) else kept).append(path)
+                (send if file.policy != ONCE and current in (sent.get(path), file.digest) else kept).append(path)
         disks = {path: _mount_point(path) for path in (app.folder, *host_paths)}
         return NodeFit(
             problems=problems,
