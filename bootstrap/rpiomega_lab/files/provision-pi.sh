@@ -72,6 +72,10 @@ plugins=keyfile
 [device-eth0]
 match-device=interface-name:eth0
 managed=1
+# As udev's rule does on a board. Otherwise NetworkManager now and then takes a container's veth out of its bridge.
+[device-docker]
+match-device=interface-name:veth*
+managed=0
 NM
 systemctl disable --quiet systemd-networkd.service systemd-networkd.socket 2>/dev/null || true
 

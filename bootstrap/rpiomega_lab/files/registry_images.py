@@ -43,6 +43,7 @@ python=$(readlink -f /usr/bin/python3)
 add $python /usr/lib/$(basename $python)
 for name in python python3; do ln -s $python $out/usr/local/bin/$name; done
 add /usr/bin/pip /usr/lib/python3/dist-packages/pip /etc/ssl/certs/ca-certificates.crt
+add /usr/lib/*/libpthread.so.0 /usr/lib/*/librt.so.1 /usr/lib/*/libdl.so.2  # for compiled wheels
 ln -s $python $out/usr/bin/python3 && rm $out/usr/lib/python3*/EXTERNALLY-MANAGED
 """
 POSTGRES = """

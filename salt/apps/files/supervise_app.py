@@ -26,8 +26,10 @@ global
     gid 65534
     nbthread 1
     maxconn 1000
+    tune.pipesize 1048576
 defaults
     mode tcp
+    option splice-auto
     timeout connect 2s
     timeout client 1d
     timeout server 1d
