@@ -9,12 +9,12 @@ include:
   - rpiomega.library
 
 {#- Debian 12 has only Compose 1, and `rpiomega deploy` then says that the node needs Docker's packages. #}
-{% if docker.source == 'vendor' or grains['oscodename'] != 'bookworm' %}
+{% set has_compose = salt['cmd.retcode']('docker compose version', python_shell=True, ignore_retcode=True) == 0 %}
+{% if not has_compose and (docker.source == 'vendor' or grains['oscodename'] != 'bookworm') %}
 apps.compose:
   pkg.installed:
     - name: {{ apps.compose.get(docker.source) or apps.compose.get(grains['os'], apps.compose.Debian) }}
     - install_recommends: False
-    - unless: docker compose version
     - require:
       - docker_engine: docker.install
 {% endif %}
@@ -30,23 +30,27 @@ apps.supervisor:
     - require:
       - file: rpiomega.library
 
+{% set has_image = 'docker image inspect ' ~ apps.supervisor_image ~ ' >/dev/null 2>&1' %}
 apps.supervisor.image:
   cmd.run:
     - name: |
         set -e
+        if {{ has_image }}; then exit; fi
         cd "$(mktemp -d)" && trap 'rm -r "$PWD"' EXIT && chmod 755 .
         for folder in bin lib lib64 sbin usr; do ln -s /host/$folder $folder; done
         tar -c . | docker import - {{ apps.supervisor_image }}
-    - unless: docker image inspect {{ apps.supervisor_image }}
+        echo "changed=yes comment='Created {{ apps.supervisor_image }}'"
+    - shell: /bin/sh
+    - stateful:
+      - test_name: {{ has_image }} || echo "changed=yes comment='Would create {{ apps.supervisor_image }}'"
     - require:
       - service: docker.service
 
-{% if node.get('app_data') %}
+{% if node.get('app_data') and not (salt['file.is_link'](apps.data) and salt['file.readlink'](apps.data) == node.app_data) %}
 apps.data:
   cmd.script:
     - source: salt://apps/files/use-disk.sh
     - args: {{ (apps.data ~ ' ' ~ node.app_data | quote) | json }}
-    - unless: {{ ('test "$(readlink ' ~ apps.data ~ ')" = ' ~ node.app_data | quote) | json }}
 {% endif %}
 
 {#- The apps of a new card. Afterwards `rpiomega deploy` writes these files, and an older pillar must not revert them. #}
