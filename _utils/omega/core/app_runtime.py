@@ -88,6 +88,11 @@ def image(name: str) -> Any:
     return engine("GET", f"/images/{quote(name)}/json")
 
 
+def is_routed(supervisor: dict[str, Any]) -> bool:
+    """Return whether the container of a supervisor is on the ingress's network. Without an ingress, none is."""
+    return bool(supervisor["HostConfig"]["NetworkMode"] != "host")
+
+
 def states() -> dict[str, AppState]:
     """Return the state of each app of which this node has a version."""
     apps = map(App, sorted(os.listdir(layout.APP_VERSIONS)) if os.path.isdir(layout.APP_VERSIONS) else [])
@@ -267,7 +272,7 @@ class App:
         """Connect the supervisor to the networks of the routed services."""
         for supervisor in containers(f"{SUPERVISOR_LABEL}={self.name}"):
             missing = self._forward_networks(version) - supervisor["NetworkSettings"]["Networks"].keys()
-            for network in missing if supervisor["State"] == "running" else ():
+            for network in missing if supervisor["State"] == "running" and is_routed(supervisor) else ():
                 engine("POST", f"/networks/{network}/connect", {"Container": supervisor["Id"]})
 
     def _forward_networks(self, version: AppVersion) -> set[str]:

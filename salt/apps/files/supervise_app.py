@@ -81,7 +81,10 @@ def start(app):
 
 def proxy_configuration(version):
     """Return HAProxy's configuration for the routes of a version; "" if it has none."""
-    text = PROXY if version.forwards else ""
+    own = app_runtime.containers(f"{app_version.SUPERVISOR_LABEL}={version.name}")[0]  # the newest
+    if not (version.forwards and app_runtime.is_routed(own)):
+        return ""
+    text = PROXY
     for port, forward in enumerate(version.forwards, app_version.FIRST_FORWARD_PORT):
         container, network = app_version.endpoint(version, forward.service)
         text += f"listen port-{port}\n    bind :{port}\n"
