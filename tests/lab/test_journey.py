@@ -15,6 +15,7 @@ import base64
 import json
 import os
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import browser
@@ -101,7 +102,9 @@ class InstalledCluster(Cluster):
     @property
     def environment(self):
         inherited = {name: value for name, value in super().environment.items() if name != "RPIOMEGA_SITE"}
-        return inherited | {"XDG_CONFIG_HOME": str(self.lab.folder / "config")}
+        # An owner has installed Compose. `make test` may have only the one beside this Python, as on Debian 12.
+        path = os.pathsep.join([inherited["PATH"], os.path.dirname(sys.executable)])
+        return inherited | {"XDG_CONFIG_HOME": str(self.lab.folder / "config"), "PATH": path}
 
 
 @pytest.fixture(scope="module")
