@@ -105,6 +105,8 @@ def test_concurrent_managers_deploy_a_stack_exactly_once(site, minions, engine, 
         predicted = deploy(minions["pi1"], "web", test=True, **wanted)
     assert SECRET not in caplog.text
     assert (predicted["result"], writes(site)) == (None, before), predicted["comment"]
+    # The nodes share one disk with other tests, so either may report more free space.
+    assert predicted["changes"].pop("volume web_data")["new"] in MANAGERS
     assert predicted["changes"] == {
         "service web_web": {"old": None, "new": IMAGE},
         "service web_each": {"old": None, "new": IMAGE},
@@ -112,12 +114,13 @@ def test_concurrent_managers_deploy_a_stack_exactly_once(site, minions, engine, 
         "network web_default": {"old": None, "new": "present"},
         "config web_conf": {"old": None, "new": "present"},
         "secret web_sec": {"old": None, "new": "present"},
-        "volume web_data": {"old": None, "new": "pi1"},
     }
     with ThreadPoolExecutor(2) as pool:
         results = list(pool.map(lambda name: deploy(minions[name], "web", **wanted), MANAGERS))
     assert [result["result"] for result in results] == [True, True], results
-    assert [result["changes"] for result in results if result["changes"]] == [predicted["changes"]]
+    (changes,) = [result["changes"] for result in results if result["changes"]]
+    assert changes.pop("volume web_data")["new"] in MANAGERS
+    assert changes == predicted["changes"]
     assert not any("warnings" in result for result in results), results
     assert spec(engine, "web_web")["TaskTemplate"]["ContainerSpec"]["Env"] == ["MODE=on", f"PASSWORD={SECRET}"]
     running = engine.listed("tasks", {"desired-state": "running"})
