@@ -32,7 +32,7 @@ def interrupted(moving, monkeypatch, where, then=lambda: None):
     method = getattr(Transfer, where)
 
     def stopped(self, *arguments, **options):
-        if where != "_copy" or options.get("final"):  # the final pass, while the service is stopped
+        if where != "copy" or options.get("final"):  # the final pass, while the service is stopped
             then()
             raise KeyboardInterrupt
         return method(self, *arguments, **options)
@@ -51,7 +51,7 @@ def test_the_same_command_goes_on_after_an_interruption(moving, monkeypatch):
         assert moving.swarm.engine.inspect_service(service)["Spec"]["Mode"]["Replicated"]["Replicas"] == 0
 
     before = moving.swarm.specs()["services"]["db"]
-    interrupted(moving, monkeypatch, "_copy", at_rest)
+    interrupted(moving, monkeypatch, "copy", at_rest)
     assert moving.swarm.specs()["services"]["db"] == before
     moving.swarm.runs()
     assert list(moving.swarm.tasks("db").values()) == ["pi2"]
@@ -74,7 +74,7 @@ def test_the_managers_start_the_service_again_when_all_who_move_it_died(moving, 
         moving.kill()
         moving.swarm.site.dockerds["pi2"].restart()
 
-    interrupted(moving, monkeypatch, "_copy", killed)
+    interrupted(moving, monkeypatch, "copy", killed)
     mode = moving.swarm.specs()["services"]["db"]["Mode"]
     assert mode == {"Replicated": {"Replicas": 0}}
 
