@@ -28,8 +28,12 @@ systemctl restart rpiomega-node-exporter
 """
 KEY_FILE = "/etc/rpiomega/backup/aws"
 BREAK_KEY = f"sed -i.good '/^aws_access_key_id/s/$/0/' {KEY_FILE}; systemctl start --no-block rpiomega-backup"
-# No node can run the new task. A service that is scaled to 0 would not be down.
-STOP_WEB = "docker service update --detach --update-parallelism 0 --reserve-memory 100T front_web"
+# No node can run the new tasks. A service that is scaled to 0 would not be down, and one that is not pinned gets ten
+# minutes to move off a node that has left.
+STOP_WEB = (
+    "docker service update --detach --update-parallelism 0 --reserve-memory 100T "
+    "--constraint-add node.hostname==$(hostname) front_web"
+)
 
 
 class MonitoredCluster(Cluster):
