@@ -1,6 +1,7 @@
 """`swarm.stack` and `swarm.stack_absent` with the docker CLI, daemons that run real containers, and a real Consul."""
 
 import json
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -96,7 +97,10 @@ def change_by_hand(engine, name, change):
     answer.raise_for_status()
 
 
-def test_concurrent_managers_deploy_a_stack_exactly_once(site, minions, engine, caplog):
+def test_concurrent_managers_deploy_a_stack_exactly_once(site, minions, engine, caplog, monkeypatch):
+    # Free space chooses the volume's node, and the nodes share a disk to which other tests write.
+    usage = shutil.disk_usage(site.root)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
     (site.root / "sec.txt").write_text(SECRET[::-1])
     env = {**ENV, "FOLDER": str(site.root)}
     wanted = {"compose": "web/compose.yml", "env": env}
@@ -105,8 +109,6 @@ def test_concurrent_managers_deploy_a_stack_exactly_once(site, minions, engine, 
         predicted = deploy(minions["pi1"], "web", test=True, **wanted)
     assert SECRET not in caplog.text
     assert (predicted["result"], writes(site)) == (None, before), predicted["comment"]
-    # The nodes share one disk with other tests, so either may report more free space.
-    assert predicted["changes"].pop("volume web_data")["new"] in MANAGERS
     assert predicted["changes"] == {
         "service web_web": {"old": None, "new": IMAGE},
         "service web_each": {"old": None, "new": IMAGE},
@@ -114,13 +116,12 @@ def test_concurrent_managers_deploy_a_stack_exactly_once(site, minions, engine, 
         "network web_default": {"old": None, "new": "present"},
         "config web_conf": {"old": None, "new": "present"},
         "secret web_sec": {"old": None, "new": "present"},
+        "volume web_data": {"old": None, "new": "pi1"},
     }
     with ThreadPoolExecutor(2) as pool:
         results = list(pool.map(lambda name: deploy(minions[name], "web", **wanted), MANAGERS))
     assert [result["result"] for result in results] == [True, True], results
-    (changes,) = [result["changes"] for result in results if result["changes"]]
-    assert changes.pop("volume web_data")["new"] in MANAGERS
-    assert changes == predicted["changes"]
+    assert [result["changes"] for result in results if result["changes"]] == [predicted["changes"]]
     assert not any("warnings" in result for result in results), results
     assert spec(engine, "web_web")["TaskTemplate"]["ContainerSpec"]["Env"] == ["MODE=on", f"PASSWORD={SECRET}"]
     running = engine.listed("tasks", {"desired-state": "running"})
