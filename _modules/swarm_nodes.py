@@ -4,12 +4,15 @@ Reconcile and remove the nodes of this node's Docker Swarm, and recover the swar
 Part of the execution module `swarm` (see swarm.py). Only `swarm.evict` and `swarm.force_new_cluster` use force.
 """
 
+import fcntl
 import functools
+import os
+import time
 
 from salt.exceptions import CommandExecutionError
 
 from omega.consul import client, engine_lock
-from omega.core import execution
+from omega.core import execution, files
 from omega.core import pillar as salt_pillar
 from omega.services import pinning
 from omega.site import nodes as site_nodes
@@ -180,14 +183,16 @@ def restore_labels(node, labels):
 
 
 @execution.errors_of_node
-def reconcile_nodes():
+def reconcile_nodes(delay=0):
     """
     Promote waiting nodes, then run `swarm.worker_token_published`, `swarm.nodes_managed` and
     `swarm.join_tokens_rotated` without waiting.
 
     The master's reactor calls this on the managers when a node has joined or its token was rejected. Safe to call at
-    any time: the tokens are not rotated while other nodes are still joining.
+    any time: the tokens are not rotated while other nodes are still joining. One call runs at a time, and one more may
+    wait; any further call returns at once, because the waiting one does its work.
 
+    :param delay: seconds to wait first
     :return: dict: result (False on failure), promoted and waiting (names), changes (dict), comment
     :raises CommandExecutionError: as `swarm.promote_waiting`
 
@@ -197,6 +202,17 @@ def reconcile_nodes():
 
         salt '*' swarm.reconcile_nodes
     """
+    path = os.path.join(__opts__["cachedir"], "reconcile_nodes")
+    with open(f"{path}.waiting", "wb") as waiting, open(f"{path}.running", "wb") as running:
+        if not files.try_lock(waiting):
+            return {"result": True, "promoted": [], "waiting": [], "changes": {}, "comment": "another call is waiting"}
+        time.sleep(delay)
+        fcntl.flock(running, fcntl.LOCK_EX)
+        waiting.close()
+        return _reconcile()
+
+
+def _reconcile():
     done = promote_waiting()
     if not _engine().local().control:
         return {"result": True, **done, "changes": {}}

@@ -15,7 +15,7 @@ from omega.services.volume.restart import restart_abandoned
 from omega.site import nodes as site_nodes
 from omega.swarm import confinement, minion, owner
 from omega.swarm import maintenance as swarm_maintenance
-from omega.swarm.nodes.labels import ACTIVE, HELD, MAINTENANCE, REMOTE
+from omega.swarm.nodes.labels import ACTIVE, HELD, MAINTENANCE, MEMBER, REMOTE
 from omega.swarm.stack import deployed
 from omega.swarm.stack.tasks import restart_stopped
 
@@ -140,8 +140,8 @@ def end_maintenance():
     restarted services are those of an abandoned volume move, those whose missing data has been restored, and those of
     stacks with `restart_policy: on-failure` that a reboot stopped after more than an hour of uptime.
 
-    This also calls `swarm.reconcile_nodes` if an active node has another node's hostname, if a service must be kept off
-    the remote nodes, or if a new remote node can be activated.
+    This also calls `swarm.reconcile_nodes` if an active node is unknown or has another node's hostname, if a service
+    lacks its constraint, or if a new node can be admitted.
 
     :return: the names of the nodes that are back in service
     :raises CommandExecutionError: the engine or Consul is unreachable
@@ -172,14 +172,16 @@ def _needs_reconciling(engine, store):
         return False
     published, site, nodes = store.snapshot().published, salt_pillar.site(__pillar__), engine.nodes()
     names = site_nodes.nodes(site)
-    if any(node.availability == ACTIVE and owner.impersonated(published, node, names) for node in nodes):
+    active = [node for node in nodes if node.availability == ACTIVE]
+    if any(MEMBER not in node.labels or owner.impersonated(published, node, names) for node in active):
         return True
     # The minion's pillar may be older than a remote node, so the node's label counts too.
-    remote = {*site_nodes.remote(site), *(node.hostname for node in nodes if REMOTE in node.labels)}
+    remote = {*site_nodes.remote(site), *(node.hostname for node in nodes if node.labels.get(REMOTE) == "true")}
     services = confinement.read_plan(engine, nodes, remote)
-    labels = [node.labels for node in nodes if node.hostname in remote and MAINTENANCE not in node.labels]
-    awaits_activation = any(HELD in own or REMOTE not in own for own in labels)
-    return bool(services.confine) or (awaits_activation and not services.blocked)
+    known = [node for node in nodes if owner.current(published, node, names) in {*names, *remote}]
+    is_held = any(node.hostname in remote and HELD in node.labels and MAINTENANCE not in node.labels for node in known)
+    is_new = any(MEMBER not in node.labels and not owner.impersonated(published, node, names) for node in known)
+    return bool(services.confine) or is_new or (is_held and not services.blocked)
 
 
 def _volume_move(volumes, source, target):

@@ -221,15 +221,14 @@ def nodes_managed(name, gather_timeout=20, timeout=manager.TIMEOUT):
     - An unknown node is paused, and a node that was deleted from the site file is drained. Both are reported.
     - A node that has another node's hostname is drained and reported.
     - A node whose entry is missing is marked in Consul, so that its `swarm.member` rejoins. The state fails there.
-    - If the site has remote nodes, every service that does not ask for them gets the constraint
-      `node.labels.rpiomega.remote != true`. A remote node gets that label, and stays drained until no service lacks the
-      constraint.
+    - Each node of the site gets the labels `rpiomega.member` and `rpiomega.remote`, and each service a constraint that
+      requires one of them. A new remote node stays drained until no service lacks it.
 
     :param name: name of the cluster; informational
     :param gather_timeout: seconds to wait for nodes that are still joining, so that one apply covers all of them
     :param timeout: seconds to retry while the engine or Consul is unreachable
     :return: state return; changes can have availability and labels by node, `removed`, `promoted`, `forgotten in
-        Consul`, `not in the node list` and `confined to home nodes`
+        Consul`, `not in the node list` and `confined`
 
     .. code-block:: yaml
 

@@ -35,12 +35,13 @@ def stack(
     A service with a local volume or a writable bind mount is pinned to the node that has its data. A
     stopped service with `restart_policy: on-failure` is restarted.
 
-    If the site has remote nodes, a service runs there only if it has the label `rpiomega.remote: allow`, or a
-    constraint that selects remote nodes. A service that waits for an unavailable remote node is a warning, not a
-    failure. New overlay networks get the tunnel's MTU.
+    A service runs only on nodes that `swarm.nodes_managed` has labelled, and on remote nodes only if it has the label
+    `rpiomega.remote: allow`, or a constraint that selects them. A service that waits for an unavailable remote node is
+    a warning, not a failure. New overlay networks get the tunnel's MTU. Services lack the capability NET_RAW unless
+    `cap_add` has it.
 
-    If the site has an ingress, a service with `x-ingress` or Traefik's labels joins its network; see
-    `rpiomega help ingress`.
+    If the site has an ingress, a service with `x-ingress` or Traefik's labels joins a network that only its stack
+    shares with Traefik; see `rpiomega help ingress`.
 
     :param name: the stack's name: lower-case letters, digits, - and _
     :param compose: a compose file, or a list in which later files override earlier ones. Each is a path on the manager,

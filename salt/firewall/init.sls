@@ -1,19 +1,20 @@
 {#- An nftables table of our own. The bootstrap adds new addresses to it: see rpiomega.node.steps.firewall. -#}
-{% from 'rpiomega/map.jinja' import omega, node, roles with context %}
+{% from 'rpiomega/map.jinja' import omega, master, node, roles with context %}
 {% set ruleset = '/etc/rpiomega/firewall.nft' %}
-{% set cache_ports = [] %}
-{% if 'master' in roles and omega.cache.packages %}{% do cache_ports.append(omega.cache.packages_port) %}{% endif %}
-{% if 'master' in roles and omega.cache.images %}{% do cache_ports.append(omega.image_cache.port) %}{% endif %}
+{% set master_ports = omega.registry.ports.values() | list %}
+{% if omega.cache.packages %}{% do master_ports.append(omega.cache.packages_port) %}{% endif %}
+{% if omega.cache.images %}{% do master_ports.append(omega.image_cache.port) %}{% endif %}
+{% set pools = [] %}
+{% for pool in omega.swarm.default_addr_pool or ['10.0.0.0/8'] %}
+{% set address, _, length = pool.partition('/') %}
+{% set bytes, size = address.split('.') | map('int') | list, 2 ** (32 - length | int) %}
+{% set number = ((bytes[0] * 256 + bytes[1]) * 256 + bytes[2]) * 256 + bytes[3] %}
+{% do pools.append({'network': '%#x' % (number - number % size), 'mask': '%#x' % (2 ** 32 - size)}) %}
+{% endfor %}
 {#- The routing mesh would publish every port on a remote node's public address, so its default is to drop. SSH stays
     open to all, because the address at home changes. 51900 is omega.core.wireguard.PORT. #}
 {% set remote = true if node.get('remote') or node.get('cloud') else false %}
 {% set firewall = dict(omega.firewall) %}
-{#- Remote nodes pull built images through the tunnel, but cannot reach the port for pushes. #}
-{% if 'master' in roles and 'registry' in pillar.get('rpiomega_secrets', {}) %}
-{% set tcp = firewall.cluster_ports.tcp + [omega.registry.ports.pull] %}
-{% do firewall.update({'cluster_ports': dict(firewall.cluster_ports, tcp=tcp)}) %}
-{% do cache_ports.append(omega.registry.ports.push) %}
-{% endif %}
 {% if remote %}
 {% set anywhere = ['0.0.0.0/0', '::/0'] %}
 {% set public = {omega.users.port ~ '/tcp': anywhere, '51900/udp': anywhere, 'default': []} %}
@@ -49,7 +50,11 @@ firewall.ruleset:
         firewall: {{ firewall | json }}
         remote: {{ remote | json }}
         addresses: {{ omega.get('nodes', {}).values() | map(attribute='address') | list | json }}
-        cache_ports: {{ cache_ports | json }}
+        is_master: {{ ('master' in roles) | json }}
+        master_address: {{ master.get('address', '') | json }}
+        master_ports: {{ master_ports | json }}
+        pull_port: {{ omega.registry.ports.pull }}
+        pools: {{ pools | json }}
         ingress_address: {{ omega.ingress.address | json }}
         exporter_port: {{ omega.monitoring.exporter_port }}
         scraper: {{ (omega.nodes[omega.monitoring.node].address if omega.monitoring.node else '') | json }}

@@ -22,7 +22,7 @@ names.avahi:
     - require:
       - pkg: names.packages
 
-{% for part in ['cert', 'key'] %}
+{% for part in ['root', 'cert', 'key'] %}
 names.ca.{{ part }}:
   file.managed:
     - name: {{ authority }}/{{ part }}.pem

@@ -64,8 +64,9 @@ swarm.cluster:
     - {{ key }}: {{ value | json }}
     {%- endfor %}
     - default_addr_pool: {{ swarm.default_addr_pool | json }}
+    {#- Stacks require this state, and their services run only on nodes that have their labels. #}
     - require:
-      - swarm: swarm.member
+      - swarm: swarm.nodes_managed
 {%- endif %}
 {#- Ends each maintenance at its scheduled time, and drains a node with a stolen hostname, between applies. #}
 {%- if 'manager' in roles and opts.file_client != 'local' %}

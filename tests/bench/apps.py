@@ -63,7 +63,7 @@ def apps(meter: Meter, section: Section) -> None:
     versions = map(str, itertools.count())
 
     def deploy() -> None:
-        meter.rpiomega("deploy", str(compose), "--name", "bench", VERSION=next(versions))
+        meter.rpiomega("deploy", str(compose), "--name", "bench", "--allow=env:VERSION", VERSION=next(versions))
 
     def bare_deploy() -> None:
         command = f"VERSION={next(versions)} docker stack deploy --detach=false --compose-file - bare"

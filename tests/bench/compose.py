@@ -66,7 +66,13 @@ def computing(meter: Meter, section: Section) -> None:
     """Run the job of docs/computing.md on one node and on all, with a CPU quota."""
     lab = meter.lab
     _set_up(meter)
-    meter.rpiomega("deploy", str(DASK), PIP_INDEX_URL=cache.sources(lab)["pip_index"], PIP_TRUSTED_HOST=lab.address(3))
+    meter.rpiomega(
+        "deploy",
+        str(DASK),
+        "--allow=all",
+        PIP_INDEX_URL=cache.sources(lab)["pip_index"],
+        PIP_TRUSTED_HOST=lab.address(3),
+    )
     lifecycle.bring_up(lambda line: None, lab.name, None, None, cpus=DASK_CPUS)
     try:
         job = ["exec", "dask_scheduler", "--site", str(lab.site_file), "--", "python", "primes.py"]
@@ -90,7 +96,7 @@ def _deploy(meter: Meter, name: str, files: dict[str, str], *options: str) -> No
     folder.mkdir(exist_ok=True)
     for file, text in files.items():
         (folder / file).write_text(text)
-    meter.rpiomega("deploy", str(folder / "compose.yaml"), *options)
+    meter.rpiomega("deploy", str(folder / "compose.yaml"), "--allow=all", *options)
 
 
 def _redeploy(meter: Meter) -> dict[str, float]:

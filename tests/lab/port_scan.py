@@ -1,4 +1,4 @@
-"""Scans a node's ports from this machine, which is on the lab's network and is not a node.
+"""Scans a node's ports from this machine, which is on the lab's network and is not a node, or from inside the cluster.
 
 Only a port with a socket or a DNAT rule can be open, so the scan takes its candidates from the node. A sweep of all
 ports would fill the connection tracking table that the lab shares with this machine.
@@ -9,6 +9,7 @@ import re
 import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from rpiomega_lab import remote
 
@@ -47,6 +48,37 @@ def addresses(cluster, node):
 
 def open_ports(cluster, node, address):
     """Return the ports that this machine reaches at an address of a node, such as ``22/tcp``."""
+    ports = _candidates(cluster, node)
+    with ThreadPoolExecutor(len(ports["tcp"])) as pool:
+        results = {port: pool.submit(connects, address, port) for port in ports["tcp"]}
+        udp = _delivered(cluster, node, address, ports["udp"])
+    return {f"{port}/tcp" for port, result in results.items() if result.result()} | {f"{port}/udp" for port in udp}
+
+
+def open_ports_from(cluster, source, container, node, address):
+    """Return the TCP ports at an address of `node` that a container on the node `source` reaches; see `intrude`."""
+    targets = [f"{address}:{port}" for port in _candidates(cluster, node)["tcp"]]
+    return {f"{target.partition(':')[2]}/tcp" for target in scan_from(cluster, source, container, targets)}
+
+
+def scan_from(cluster, node, container, targets):
+    """Return each ADDRESS:PORT of `targets` to which a container can connect; see `intrude`."""
+    return set(intrude(cluster, node, container, "scan", *targets).split())
+
+
+def intrude(cluster, node, container, *arguments):
+    """Return the output of intruder.py in the container whose name begins like this; for "", on the node itself."""
+    prefix = f"docker exec -i $(docker ps -ql --filter status=running --filter name=^{container})" if container else ""
+    return cluster.on(node, intruder_script(prefix, *arguments))
+
+
+def intruder_script(prefix, *arguments):
+    """Return a shell script that runs intruder.py behind a prefix such as `nsenter`."""
+    program = Path(__file__).with_name("intruder.py").read_text()
+    return f"{prefix} python3 - {remote.quote(*arguments)} <<'END'\n{program}END"
+
+
+def _candidates(cluster, node):
     sockets = [line.split() for line in cluster.on(node, "ss -Hltunp").splitlines()]
     ports = {"tcp": set(), "udp": set()}
     for protocol, _, _, _, local, _, *program in sockets:
@@ -55,10 +87,7 @@ def open_ports(cluster, node, address):
     for protocol, port in re.findall(r"-m (tcp|udp) --dport (\d+) -j DNAT", cluster.on(node, "iptables -t nat -S")):
         if port != "53":  # the lab's own Docker redirects DNS on the loopback interface
             ports[protocol].add(int(port))
-    with ThreadPoolExecutor(len(ports["tcp"])) as pool:
-        results = {port: pool.submit(connects, address, port) for port in ports["tcp"]}
-        udp = _delivered(cluster, node, address, ports["udp"])
-    return {f"{port}/tcp" for port, result in results.items() if result.result()} | {f"{port}/udp" for port in udp}
+    return ports
 
 
 def connects(address, port):

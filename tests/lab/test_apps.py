@@ -45,7 +45,7 @@ class Project:
 
     def deploy(self, *options, node=NODE):
         return self.cluster.rpiomega(
-            "deploy", str(self.folder / "compose.yaml"), *options, *["--node", node] * bool(node)
+            "deploy", str(self.folder / "compose.yaml"), "--allow=all", *options, *["--node", node] * bool(node)
         )
 
     def must_deploy(self, *options, node=NODE):

@@ -58,6 +58,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(json.dumps(answer).encode())
 http.server.HTTPServer(("", 8000), Handler).serve_forever()
 """
+ALLOW = "--allow=path:/srv/shop"  # later deployments do not repeat it
 CRASH = "raise SystemExit('no such table: orders')"
 
 
@@ -92,7 +93,7 @@ def cluster(make_lab):
 
 
 def test_a_first_deployment_that_crashes_is_removed(cluster):
-    done = cluster.rpiomega("deploy", cluster.project(CRASH), "--timeout", "3000", timeout=400)
+    done = cluster.rpiomega("deploy", cluster.project(CRASH), ALLOW, "--timeout", "3000", timeout=400)
     assert done.returncode == 1
     assert "no such table: orders" in done.stderr
     assert cluster.objects("service") + cluster.objects("config") + cluster.objects("secret") == []
@@ -100,7 +101,7 @@ def test_a_first_deployment_that_crashes_is_removed(cluster):
 
 
 def test_a_deployment_prints_a_url_that_answers(cluster):
-    output = cluster.must("deploy", cluster.version("one"), "--profile", "extra")
+    output = cluster.must("deploy", cluster.version("one"), ALLOW, "--profile", "extra")
     assert f"http://{cluster.lab.node_address(cluster.web_node())}:8090" in output
     assert cluster.answer()["passwords"] == [PASSWORD] * 3
     assert len(cluster.objects("service")) == 2

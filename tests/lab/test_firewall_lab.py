@@ -66,8 +66,8 @@ def admitted(cluster, node):
 def test_the_cache_accepts_only_nodes_and_a_published_port_stays_open(cluster):
     assert scan(cluster, MASTER) == {"22/tcp"}
     assert scan(cluster, WORKER) == PUBLISHED
-    cluster.on(WORKER, f"docker exec web {connect(cluster.lab.node_address(MASTER), 3142)}")
-    cluster.on(WORKER, f"docker exec web {connect(cluster.lab.node_address(WORKER), 8301)}")
+    for node, expected in ((MASTER, {"22/tcp"}), (WORKER, PUBLISHED)):
+        assert port_scan.open_ports_from(cluster, WORKER, "web", node, cluster.lab.node_address(node)) == expected
     assert cluster.on(WORKER, "systemctl is-enabled nftables", check=False) == "disabled"
 
 

@@ -269,6 +269,13 @@ def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
             assert {"22/tcp"} <= port_scan.open_ports(cluster, node, address) <= always | {web}
 
 
+def test_a_container_reaches_no_port_of_the_cluster(cluster):
+    """The master has the registry by now. test_isolation.py has the other attacks."""
+    for node in (MONITOR, MASTER):
+        found = port_scan.open_ports_from(cluster, MONITOR, "household-api", node, cluster.lab.node_address(node))
+        assert found - {f"{household.PORT}/tcp", "8081/tcp"} == {"22/tcp", "80/tcp", "443/tcp"}
+
+
 def miniflux(cluster, method, path, body=None):
     """Return the response of Miniflux's API, through the ingress."""
     login = base64.b64encode(b"admin:correct-horse").decode()
@@ -292,7 +299,9 @@ def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
     passwords = "DB_PASSWORD=battery\nADMIN_PASSWORD=correct-horse\n"
     cluster.must("deploy", project(cluster, "miniflux", {"compose.yaml": example, ".env": passwords}), "--node", MASTER)
     miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "Boards"}))
-    cluster.must("deploy", project(cluster, "mosquitto", MOSQUITTO), "--node", MONITOR)
+    deploy = "deploy", project(cluster, "mosquitto", MOSQUITTO), "--node", MONITOR
+    assert cluster.rpiomega(*deploy, "--yes").returncode == 2
+    cluster.must(*deploy, "--allow=device:/dev/zero", "--allow=network_mode:host")
     cluster.must("run", "mosquitto", "broker", "--", "mosquitto_pub", "-t", "door", "-m", "open", "-r", "-q", "1")
 
     cluster.must("stop", "mosquitto")
@@ -377,6 +386,10 @@ def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
     everywhere.check(cluster.lab, name, [*cluster.names, name])
     assert cluster.on(name, f"docker ps -aq --filter name={household.STACK}") == ""
     cluster.must("status")
+    master = MASTER, cluster.lab.node_address(MASTER)
+    of_cluster = {f"{port}/tcp" for port in (2377, 4505, 4506, 5490, 7946, 8300, 8301, 8302)}
+    assert port_scan.open_ports_from(cluster, name, "", *master) == of_cluster
+    assert port_scan.open_ports_from(cluster, name, everywhere.SERVICE, *master) == set()
 
     cluster.must("cloud", "down", name, "--yes")
     assert commands.parsed(cluster.rpiomega("cloud", "list", "--json")) == []

@@ -44,6 +44,7 @@ def running(folder):
             client = dockerds[name].client(timeout=60)
             client.api.tag(tiny_image.build(client), REPOSITORY, "1")
         site.form()
+        site.vouch()
         yield site
 
 

@@ -22,6 +22,7 @@ from omega.core import polling
 from omega.swarm.api import Engine
 from omega.swarm.member import loop
 from omega.swarm.member import run as member_run
+from omega.swarm.nodes import labels
 from omega.swarm.record import PREFIX, Store
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -159,6 +160,12 @@ class Site:
         with ThreadPoolExecutor(len(self.roles)) as pool:
             for done, comment in pool.map(lambda name: self._form(name, settings), self.roles):
                 assert done, comment
+
+    def vouch(self) -> None:
+        """Give the nodes the labels of `swarm.nodes_managed`, which a stack's services require."""
+        engine = Engine(self.dockerds[next(iter(self.roles))].base_url)
+        for node in engine.nodes():
+            engine.update_node(node.id, labels.from_site(self.pillar["rpiomega"], node.hostname))
 
     def _form(self, name: str, settings: dict) -> tuple[bool, str]:
         store = Store(consul_client.connect(self.consul_url, self.tokens[name]), name)

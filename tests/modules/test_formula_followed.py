@@ -9,6 +9,7 @@ import textwrap
 import time
 
 import pytest
+import salt.cache
 import salt.config
 import salt.fileserver
 
@@ -226,6 +227,13 @@ def test_a_revision_that_does_not_render_for_every_node_is_not_used(follow, remo
     refused(follow(), new[:12], named, f"{tree} stays at {remote.first[:12]}")
     assert head(tree) == remote.first
     assert not tree.is_symlink()
+
+
+def test_the_grains_of_a_node_cannot_block_a_revision(follow, remote, tree, master):
+    forged = {"id": "w", "oscodename": "a: ["}
+    salt.cache.factory(salt.config.master_config(str(master))).store("grains", "w", forged)
+    new = remote.commit({"salt/unused.sls": "a:\n  test.nop:\n    - name: {{ grains['oscodename'] }}\n"})
+    assert (follow()["result"], head(tree)) == (True, new)
 
 
 @pytest.mark.long

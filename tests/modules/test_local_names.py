@@ -5,9 +5,12 @@ import runpy
 import subprocess
 import time
 import types
+from datetime import datetime
 
 import formula_minion
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from omega.core import arp, pki
 from omega.secrets.store import Store
@@ -35,9 +38,16 @@ def authority(store):
     return store.root / "local-ca"
 
 
-def verify(authority, certificate, *options):
-    command = ["openssl", "verify", "-x509_strict", "-purpose", "sslserver", "-trusted", authority / "cert.pem"]
-    return subprocess.run([*command, *options], input=certificate, capture_output=True, text=True, check=False)
+def verify(authority, certificate, *options, root="root.pem"):
+    command = ["openssl", "verify", "-x509_strict", "-purpose", "sslserver", "-trusted", authority / root]
+    (authority / "chain.pem").write_text(certificate)
+    return subprocess.run(
+        [*command, "-untrusted", authority / "chain.pem", *options],
+        input=certificate,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
 
 
 def certificate_in(path):
@@ -63,6 +73,23 @@ def test_a_certificate_is_valid_for_its_name_and_within_apples_limit(authority):
 def test_the_ca_cannot_vouch_for_other_names_or_addresses(authority, name):
     certificate, _ = names.issue(name, authority, time.time())
     assert "subtree violation" in verify(authority, certificate).stderr
+
+
+def test_the_limits_hold_for_a_client_that_ignores_those_of_a_root(authority):
+    """Java takes only the name and the key of a root. Nobody checks a root's own signature."""
+    root = x509.load_pem_x509_certificate((authority / "root.pem").read_bytes())
+    builder = x509.CertificateBuilder(
+        root.subject, root.subject, root.public_key(), 1, datetime(2000, 1, 1), datetime(2099, 1, 1)
+    )
+    for extension in root.extensions:
+        if not isinstance(extension.value, x509.NameConstraints):
+            builder = builder.add_extension(extension.value, extension.critical)
+    key = serialization.load_pem_private_key((authority / "key.pem").read_bytes(), None)
+    (authority / "bare.pem").write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    chains = [names.issue(name, authority, time.time())[0] for name in ("shop.local", "bank.example.com")]
+    assert [verify(authority, chain, root="bare.pem").returncode == 0 for chain in chains] == [True, False]
+    assert key.public_key() != root.public_key()
+    assert [path.name for path in authority.iterdir() if "PRIVATE KEY" in path.read_text()] == ["key.pem"]
 
 
 def test_certificates_follow_the_names_and_leave_other_files(authority, tmp_path):

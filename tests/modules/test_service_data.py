@@ -18,7 +18,7 @@ from swarm_minion import Minion
 from swarm_site import Site, until
 
 from omega.consul import client as consul_client
-from omega.core import overlay_mtu, remote_placement
+from omega.core import overlay_mtu
 from omega.core.service_data import BIND, HERE, MISSING, VOLUME, Data
 from omega.services import view
 from omega.swarm import network_mtu, probe
@@ -89,6 +89,7 @@ def formed(consul, tmp_path_factory):
             consul.client().request("put", "/v1/catalog/register", data=body)
             swarm.load_image(name)
         swarm.site.form()
+        swarm.site.vouch()
         swarm.engine.update_swarm(lambda spec: {**spec, "Dispatcher": {"HeartbeatPeriod": 2 * 10**9}})
         yield swarm
 
@@ -172,10 +173,11 @@ def remote(swarm):
     """Make pi3 a remote node that has just joined, and yield the manager's Store."""
     node_id = swarm.engine.find("pi3").id
     swarm.site.set_node("pi3", remote=True)
-    swarm.engine.update_node(node_id, lambda spec: {**spec, "Availability": "drain"})
+    swarm.engine.update_node(node_id, lambda spec: {**spec, "Availability": "drain", "Labels": {}})
     yield Store(consul_client.connect(swarm.site.consul_url, swarm.site.tokens["pi1"]), "pi1")
     swarm.site.set_node("pi3", remote=None)
     swarm.engine.update_node(node_id, lambda spec: {**spec, "Availability": "active", "Labels": {}})
+    swarm.site.vouch()
 
 
 @pytest.mark.long
@@ -201,13 +203,9 @@ def test_the_ingress_network_is_recreated_for_the_tunnel_even_after_an_interrupt
     until(lambda: list(map(overlay_mtu.of_network, current("pi2"))) == [1380], 60, "a worker to use the new network")
 
 
-@pytest.mark.parametrize(
-    ("stack", "labels", "mtu"), [("home", {}, 1500), ("any", {remote_placement.LABEL: "allow"}, 1380)]
-)
-def test_a_stack_that_allows_remote_nodes_gets_their_mtu_before_the_first_one_joins(swarm, stack, labels, mtu):
-    web = {"networks": ["default"], "deploy": {"labels": labels, "endpoint_mode": "dnsrr"}}
-    swarm.deploy(stack, compose(web=web))
-    assert overlay_mtu.of_network(swarm.daemons["pi1"].client().api.inspect_network(f"{stack}_default")) == mtu
+def test_a_stack_gets_the_tunnels_mtu_before_the_first_remote_node_joins(swarm):
+    swarm.deploy("home", compose(web={"networks": ["default"], "deploy": {"endpoint_mode": "dnsrr"}}))
+    assert overlay_mtu.of_network(swarm.daemons["pi1"].client().api.inspect_network("home_default")) == 1380
 
 
 @pytest.mark.long

@@ -3,12 +3,12 @@
 import inspect
 from pathlib import Path
 
-import jinja2
 import pytest
 import salt.config
 import salt.loader
 import salt.template
 import yaml
+from salt.utils.reactor import Reactor
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = {
@@ -105,14 +105,12 @@ def test_every_function_and_state_is_documented(states, load_modules):
     ("sent", "target"),
     [({"node": "w", "managers": ["pi1", "pi2"]}, (["pi1", "pi2"], "list")), ({"node": "w"}, ("*", "glob"))],
 )
-def test_a_join_is_reported_only_to_the_managers(sent, target):
+def test_a_join_is_reported_only_to_the_managers_and_a_flood_once(tmp_path, sent, target):
     """Regression: each joining worker started a job on every node, 57 times 60 jobs for 60 nodes."""
-    text = (ROOT / "salt/reactor/swarm_joined.sls").read_text()
-    template = jinja2.Environment(autoescape=False).from_string(text.replace("| json", "| tojson"))
-    made = yaml.safe_load(template.render(data={"data": sent}))
-    options = {
-        key: value
-        for one in made["reconcile_the_swarms_nodes"]["local.swarm.reconcile_nodes"]
-        for key, value in one.items()
-    }
-    assert (options["tgt"], options["tgt_type"]) == target
+    opts = salt.config.master_config(None) | {"cachedir": str(tmp_path), "file_client": "local"}
+    reactor = Reactor(opts)
+    first, second = (
+        reactor.reactions("tag", {"data": sent}, [str(ROOT / "salt/reactor/swarm_joined.sls")]) for _ in "12"
+    )
+    assert [(chunk["tgt"], chunk["tgt_type"]) for chunk in first] == [target]
+    assert second == []

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.shell import Result
-from rpiomega.node.steps import sshd
+from rpiomega.node.shell import Result, Shell
+from rpiomega.node.steps import sshd as sshd_step
 from rpiomega.node.steps.locale import Locale, edit_default, edit_gen
 from rpiomega.node.steps.machineid import MachineId
 from rpiomega.node.steps.sshd import Sshd
@@ -187,7 +187,7 @@ def test_interrupted_sshd_reload_is_repeated(tmp_path, monkeypatch):
     for passwords in ("off", "keep"):
         step = Sshd(passwords=passwords, proven=True).on(tree)
         with monkeypatch.context() as once:
-            once.setattr(sshd.os, "unlink", lambda path: 1 / 0 if "reload" in path else os.remove(path))
+            once.setattr(sshd_step.os, "unlink", lambda path: 1 / 0 if "reload" in path else os.remove(path))
             with pytest.raises(ZeroDivisionError):
                 step.apply()
         assert step.check()
@@ -205,6 +205,25 @@ def test_an_overridden_sshd_setting_is_reported(tmp_path, monkeypatch, value):
     monkeypatch.setattr(tree, "root", "/")
     with pytest.raises(StepError, match="PasswordAuthentication") if value == "yes" else contextlib.nullcontext():
         assert not Sshd("off").on(tree).check()
+
+
+@pytest.mark.parametrize(("match", "warnings"), [("User pi", 1), ("Address 192.168.1.0/24", 1), ("User guest", 0)])
+def test_a_match_block_that_keeps_our_password_login_is_reported(tmp_path, monkeypatch, sshd, match, warnings):
+    tree, run = plant(tmp_path / "board", "trixie"), Shell.run
+    settle(Sshd, tree, passwords="off", proven=True)
+    config = tmp_path / "config"
+    config.write_text(
+        f"{sshd_step.TEXT}{(sshd.folder / 'sshd_config').read_text()}Match {match}\nPasswordAuthentication yes\n"
+    )
+    monkeypatch.setattr(
+        tree.shell, "run", lambda argv, **_: run(tree.shell, ["/usr/sbin/sshd", "-f", str(config), *argv[1:]])
+    )
+    monkeypatch.setattr(tree, "path", lambda absolute: f"{tmp_path}/board{absolute}")
+    monkeypatch.setattr(tree, "root", "/")
+    monkeypatch.setattr(sshd_step.links, "ssh_connection", lambda: ["192.168.1.5", "1", "192.168.1.10", "22"])
+    monkeypatch.setenv("SUDO_USER", "pi")
+    step = Sshd("off").on(tree)
+    assert (bool(step.check()), len(step.notes)) == (False, warnings)
 
 
 def test_unique_identity_is_preserved(tree):

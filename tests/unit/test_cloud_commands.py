@@ -152,6 +152,12 @@ def test_no_instance_is_created_while_the_master_is_unreachable(world):
     assert (world.run("up").exit_code, world.events) == (1, [])
 
 
+def test_no_instance_is_created_for_a_name_that_is_still_blocked(world):
+    world.node.answers[ReadMembership] = Membership(["m"], accepted=["m"], evicted=["c1"])
+    done = world.run("up")
+    assert (done.exit_code, done.exception.__cause__.kind, world.events) == (1, "evicted", [])
+
+
 def test_a_failure_after_the_creation_says_how_to_delete_the_instance(world):
     world.node.answers["swarm.probe_node"] = NodeError("no task")
     done = world.run("up")

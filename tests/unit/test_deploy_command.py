@@ -105,6 +105,23 @@ def test_neither_the_project_nor_the_kind_changes_without_consent(run):
     assert [(result.exit_code, len(result.calls)) for result in results] == [(2, 0), (1, 0), (0, 1)]
 
 
+def test_a_permission_is_needed_once_and_yes_does_not_give_it(run, tmp_path):
+    def deploy(service, *options, previous=None):
+        (tmp_path / "compose.yaml").write_text(f"name: shop\nservices: {{web: {{image: nginx, {service}}}}}")
+        return run("deploy", "--kind=stack", *options, answer=DEPLOYED, previous=previous)
+
+    photos, more = "volumes: ['/mnt/photos:/a']", "volumes: ['/mnt/photos:/a'], cap_add: [ALL]"
+    assert "path:/mnt/photos" in deploy(photos, "--dry-run").output
+    first = stack_record.StackRecord.from_text(deploy(photos, "--allow=path:/mnt/photos").calls[0][1]["record"])
+    results = [
+        deploy(photos),
+        deploy(photos, previous=first),
+        deploy(more, "--yes", previous=first),
+        deploy(more, "--allow=cap_add:ALL", previous=first),
+    ]
+    assert [(result.exit_code, len(result.calls)) for result in results] == [(2, 0), (0, 1), (2, 0), (0, 1)]
+
+
 def test_a_failed_deployment_prints_the_log_and_saves_nothing(run):
     result = run("deploy", answer=FAILED)
     assert (result.exit_code, result.saved) == (1, [])

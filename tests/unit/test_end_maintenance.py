@@ -7,10 +7,10 @@ from unittest.mock import MagicMock
 import pytest
 from salt.exceptions import CommandExecutionError
 
-from omega.core.remote_placement import CONFINEMENT
+from omega.core.remote_placement import AT_HOME
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
-from omega.swarm.nodes.labels import HELD, REMOTE
+from omega.swarm.nodes.labels import HELD, MEMBER, REMOTE
 from omega.swarm.record import Membership
 
 MODULE = Path(__file__).parents[2] / "_modules" / "swarm_tasks.py"
@@ -47,7 +47,7 @@ def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(module, m
 )
 def test_the_schedule_reconciles_the_nodes_if_a_hostname_is_stolen(module, monkeypatch, hostname, availability, calls):
     engine, store, reconcile = MagicMock(), MagicMock(), MagicMock()
-    engine.nodes.return_value = [Node("id", hostname, "worker", availability, "ready")]
+    engine.nodes.return_value = [Node("id", hostname, "worker", availability, "ready", labels={MEMBER: "true"})]
     store.snapshot().published = {"evil": Membership("id")}
     module.__pillar__ = {"rpiomega": {"nodes": {"db": {}, "evil": {}}}}
     module.__salt__ = {"swarm.reconcile_nodes": reconcile}
@@ -60,19 +60,23 @@ def test_the_schedule_reconciles_the_nodes_if_a_hostname_is_stolen(module, monke
 
 
 @pytest.mark.parametrize(
-    ("labels", "constraints", "due"),
+    ("labels", "availability", "published", "constraints", "due"),
     [
-        ({REMOTE: "true"}, [], True),
-        ({REMOTE: "true"}, [CONFINEMENT], False),
-        ({REMOTE: "true", HELD: "drain:active"}, [CONFINEMENT], True),
-        ({}, [], False),
+        ({MEMBER: "true", REMOTE: "false"}, "active", "id", [], True),
+        ({MEMBER: "true", REMOTE: "true"}, "drain", "id", [AT_HOME], False),
+        ({MEMBER: "true", REMOTE: "true", HELD: "drain:active"}, "drain", "id", [AT_HOME], True),
+        ({}, "active", "former", [AT_HOME], True),
+        ({HELD: "pause:active"}, "pause", "former", [AT_HOME], False),
+        ({HELD: "pause:active"}, "pause", "id", [AT_HOME], True),
     ],
 )
-def test_the_schedule_confines_services_and_activates_remote_nodes(module, labels, constraints, due):
-    engine = MagicMock()
-    engine.nodes.return_value = [Node("id", "vps", "worker", "drain", "ready", labels=labels)]
+def test_the_schedule_confines_services_and_admits_or_pauses_nodes(
+    module, labels, availability, published, constraints, due
+):
+    engine, store = MagicMock(), MagicMock()
+    engine.nodes.return_value = [Node("id", "vps", "worker", availability, "ready", labels=labels)]
     spec = {"Name": "web", "Mode": {"Replicated": {}}, "TaskTemplate": {"Placement": {"Constraints": constraints}}}
     engine.services.return_value = [{"ID": "web", "Spec": spec}]
-    module.__pillar__ = {}  # older than the remote node
-    assert module._needs_reconciling(engine, MagicMock()) == due
-    assert engine.services.called == bool(labels)
+    store.snapshot().published = {"vps": Membership(published)}
+    module.__pillar__ = {"rpiomega": {"nodes": {"vps": {}}}}  # older than the node's role
+    assert module._needs_reconciling(engine, store) == due

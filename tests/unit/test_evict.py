@@ -13,6 +13,8 @@ from omega.secrets.store import Store
 from omega.swarm import removal
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.record import Membership as Published
+from rpiomega.cloud import driver
+from rpiomega.cloud.driver import CloudError, Instance
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
 from rpiomega.node.steps.eviction import BlockNode, ReadEviction, WriteEviction
@@ -112,6 +114,21 @@ def test_new_secrets_are_created_only_after_the_node_has_lost_their_channels(clu
     assert cluster.served == site_file.read_text()
     for item in ("secret pw", "config c", "photos.key", "db: v"):
         assert item in done.output
+
+
+def test_a_cloud_nodes_name_is_free_only_once_its_instance_is_deleted(cluster, site_file, monkeypatch):
+    entry = "cloud: {provider: aws, region: eu-central-1, type: t4g.small, lifetime: 8h}"
+    cluster.served = SITE.replace("address: 192.168.1.11", entry).partition("  b2:")[0]
+    site_file.write_text(cluster.served)
+    instance, provider = Instance("aws", "eu-central-1", "stolen", "running", "i-1"), Mock()
+    provider.list.side_effect = [CloudError("credentials", "expired"), [instance]]
+    monkeypatch.setenv("RPIOMEGA_CACHE", str(site_file.parent))
+    monkeypatch.setattr(driver, "load", lambda *_: provider)
+    assert evict(site_file, "--yes").exit_code == 1
+    assert "swarm.rotate_tokens" in cluster.changes and BlockNode("stolen", blocked=False) not in cluster.sent
+    assert evict(site_file, "--yes").exit_code == 0
+    provider.delete.assert_called_once_with(instance)
+    assert [step for step in cluster.sent if isinstance(step, BlockNode)][-1] == BlockNode("stolen", blocked=False)
 
 
 @pytest.mark.parametrize("evidence", ["site", "swarm", "consul"])

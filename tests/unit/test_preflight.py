@@ -56,6 +56,11 @@ def test_matching_cluster_and_blank_boards_pass():
     assert refusals(site(described()), {name: Membership(start=[name]) for name in PLACES}) == {}
 
 
+def test_an_evicted_node_is_refused_alone():
+    conflicts = refusals(site(described()), boards(pi_1={"evicted": ["pi-3"]}))
+    assert {name: conflict.site_wide for name, conflict in conflicts.items()} == {"pi-3": False}
+
+
 RENAMED = dict(zip(["pi-1", "pi-2", "kitchen"], PLACES.values(), strict=True))
 GONE = {name: at for name, at in PLACES.items() if name != "pi-3"}
 SWAPPED = {**PLACES, "pi-2": PLACES["pi-3"], "pi-3": PLACES["pi-2"]}

@@ -11,8 +11,8 @@ from test_drain_plan import node, service, view
 from test_placement import placed, spec
 
 from omega.core import overlay_mtu
-from omega.core.constraints import constraints_of
-from omega.core.remote_placement import CONFINEMENT, LABEL
+from omega.core.constraints import constraints_of, meets
+from omega.core.remote_placement import AT_HOME, LABEL, MEMBER, ON_MEMBERS
 from omega.docker import marks
 from omega.services import placement
 from omega.services.drain_plan import plan_drain
@@ -44,26 +44,31 @@ def allowed(service_spec, value="allow"):
 
 
 @pytest.mark.parametrize(
-    ("service_spec", "gets_constraint"),
+    ("service_spec", "nodes"),
     [
-        (spec("s"), True),
-        (spec("s", constraints=["node.hostname == a"]), True),
-        (spec("s", constraints=["node.hostname != cloud"]), True),
-        (allowed(spec("s"), "yes"), True),
-        (allowed(spec("s", "db:/x")), True),
-        (allowed(spec("s", "db:/x", replicas=0)), True),
-        (allowed(spec("s")), False),
-        (allowed(spec("s", "db:/x", label="disposable")), False),
-        (spec("s", constraints=[ONLY_REMOTE]), False),
-        (spec("s", "db:/x", constraints=["node.hostname == VPS"]), False),
-        (spec("s", constraints=[f"node.labels.{LABEL}!=true"]), False),
+        (spec("s"), ["a"]),
+        (spec("s", constraints=["node.hostname != cloud"]), ["a"]),
+        (spec("s", constraints=[f"node.labels.{LABEL}!=true"]), ["a"]),
+        (allowed(spec("s"), "yes"), ["a"]),
+        (allowed(spec("s", "db:/x")), ["a"]),
+        (allowed(spec("s", "db:/x", replicas=0)), ["a"]),
+        (allowed(spec("s")), ["a", "cloud", "vps"]),
+        (allowed(spec("s", "db:/x", label="disposable")), ["a", "cloud", "vps"]),
+        (spec("s", constraints=[ONLY_REMOTE]), ["cloud", "vps"]),
+        (spec("s", "db:/x", constraints=["node.hostname == VPS"]), ["vps"]),
     ],
 )
-def test_a_service_is_confined_unless_it_asks_for_remote_nodes(service_spec, gets_constraint):
-    after = confinement.confined(service_spec, REMOTE)
-    assert (CONFINEMENT in constraints_of(after)) == gets_constraint
+def test_a_service_runs_only_on_vouched_nodes_and_at_home_unless_it_asks(service_spec, nodes):
+    def eligible(entries):
+        return [name for name, entry in entries.items() if all(meets(item, entry) for item in constraints_of(after))]
+
+    after, blank = confinement.confined(service_spec, REMOTE), {"Availability": "active"}
+    assert (
+        eligible({name: node(name, **labels.from_site(SITE, name)(blank)["Labels"]) for name in SITE["nodes"]}) == nodes
+    )
+    assert eligible({name: node(name) for name in SITE["nodes"]}) == []
     assert confinement.confined(after, REMOTE) == after
-    assert confinement.confined(service_spec, []) == service_spec
+    assert {AT_HOME, ON_MEMBERS, ONLY_REMOTE} & {*constraints_of(confinement.confined(service_spec, []))}
 
 
 @pytest.mark.parametrize(
@@ -89,9 +94,9 @@ def test_an_unknown_label_value_and_data_on_any_remote_node_are_refused(service_
 
 
 def test_a_remote_node_is_no_candidate_for_new_data_or_for_a_drain():
-    nodes = [node("a", **{LABEL: "true"}), node("b")]
+    nodes = [node("a", **{LABEL: "true"}), node("b", **{LABEL: "false"})]
     assert placed(confinement.confined(allowed(spec("s", "db:/x")), ["a"]), swarm=view(nodes)) == {"s": "b"}
-    web = service("web", "b", template={"Placement": {"Constraints": [CONFINEMENT]}})
+    web = service("web", "b", template={"Placement": {"Constraints": [AT_HOME]}})
     assert list(plan_drain(view(nodes, web), "id-b").refused) == ["web"]
 
 
@@ -128,7 +133,7 @@ def deployed(*mounts, on="home", state="running", update="", **changed):
     ],
 )
 def test_an_existing_service_is_updated_only_if_that_is_safe(existing, confine, blocked, warnings):
-    plan = confinement.plan([existing], {"remote"})
+    plan = confinement.plan([existing], REMOTE, {"remote"})
     assert (plan.confine, plan.blocked, len(plan.warnings)) == (confine, blocked, warnings)
 
 
@@ -156,7 +161,7 @@ def test_a_remote_node_stays_drained_until_the_services_are_confined(availabilit
 @pytest.mark.parametrize("availability", ["active", "drain"])
 @pytest.mark.parametrize("services_confined", [True, False])
 def test_an_admitted_node_keeps_its_availability_and_passes_it_on(availability, services_confined):
-    admitted = {"Availability": availability, "Labels": {LABEL: "true"}}
+    admitted = {"Availability": availability, "Labels": {LABEL: "true", MEMBER: "true"}}
     assert reconciled(admitted, services_confined) == admitted
     former = [Node("old", "vps", "worker", availability, "down", labels={LABEL: "true"})]
     successor = reconciled({"Availability": "drain", "Labels": {}}, services_confined, former)
@@ -174,7 +179,7 @@ def test_an_admitted_node_keeps_its_availability_and_passes_it_on(availability, 
         (ONLY_REMOTE, REMOTE, {"State": "preparing"}, "updating", True),
         (ONLY_REMOTE, REMOTE, {"State": "pending"}, "", False),
         (ONLY_REMOTE, [], {"State": "pending", "Err": "no suitable node"}, "", False),
-        (CONFINEMENT, REMOTE, {"State": "pending", "Err": "no suitable node"}, "", False),
+        (AT_HOME, REMOTE, {"State": "pending", "Err": "no suitable node"}, "", False),
         ("node.hostname==vps", REMOTE, {"State": "pending", "Err": "no suitable node"}, "", False),
     ],
 )

@@ -210,6 +210,16 @@ def test_logs_fails_if_docker_hangs_or_fails_for_a_node_that_is_down(manager, mo
     assert "off-line" in result.stderr
 
 
+@pytest.mark.parametrize(("node_id", "code"), [("replaced", 0), ("id-off-line", 1)])
+def test_logs_are_complete_without_those_of_a_former_node(manager, node_id, code):
+    error = (
+        "error from daemon in stream: Error grabbing logs: rpc error: code = Unknown desc = warning: incomplete log "
+    )
+    error += f"stream. some logs could not be retrieved for the following reasons: node {node_id} is not available"
+    result = invoke("logs", "db", docker=f"echo '{error}'; echo; exit 1")
+    assert (result.exit_code, node_id in result.stdout) == (code, bool(code))
+
+
 @pytest.mark.parametrize(("end", "code"), [("interrupt", 130), ("head", 0)])
 def test_the_remote_command_ends_with_logs(start, tmp_path, end, code):
     os.mkfifo(tmp_path / "alive")

@@ -1,20 +1,23 @@
 """The labels and networks with which a stack's services are deployed while the site has an ingress."""
 
+import contextlib
 from types import SimpleNamespace
 
 import pytest
 import yaml
 
 from omega.core import routes
+from omega.core.app_version import SUPERVISOR_LABEL
 from omega.core.dockerd import STACK_NAME
 from omega.swarm.api import SwarmError
-from omega.swarm.stack import check
+from omega.swarm.stack import check, run
 from omega.swarm.stack.proxy import Mutation
 from omega.swarm.stack.routing import NETWORK, SERVICE, Routing
 
 SITE = {"nodes": {"pi1": {}}, "ingress": {"address": "192.168.1.20"}}
 SHOP = {"name": "shop", "port": 8000}
 ROUTER = "traefik.http.routers.app"
+OWN_NETWORK = "rpiomega-route-shop"
 PORT = {"traefik.http.services.app.loadbalancer.server.port": "80"}
 
 
@@ -45,7 +48,7 @@ def test_the_extension_gives_a_service_its_names_its_port_and_the_network(routin
     assert routes.hosts(routed) == ["shop.example.org", "shop.local"]
     assert routed["Labels"]["traefik.http.services.shop_web.loadbalancer.server.port"] == "8000"
     assert routed["Labels"]["traefik.enable"] == "true"
-    assert networks(routed) == ["shop_default", NETWORK]
+    assert networks(routed) == ["shop_default", OWN_NETWORK]
 
 
 def test_a_service_without_a_route_is_unchanged(routing):
@@ -89,8 +92,27 @@ def test_labels_for_another_installation_are_adapted(routing):
         f"{ROUTER}.entrypoints": "websecure",
         f"{ROUTER}.tls": "true",
         f"{ROUTER}.middlewares": "auth@swarm,limit@file",
+        "traefik.swarm.network": OWN_NETWORK,
     }
-    assert networks(routed) == [NETWORK]
+    assert networks(routed) == [OWN_NETWORK]
+
+
+def test_only_the_supervisors_at_home_share_a_network(routing):
+    site = {**SITE, "nodes": {"vps": {"remote": True}}}
+    at_home, remote = (spec({SUPERVISOR_LABEL: "shop"}, network="host") for _ in range(2))
+    remote["TaskTemplate"]["Placement"] = {"Constraints": ["node.hostname == vps"]}
+    assert [networks(routing(site, web=SHOP).routed(item)) for item in (at_home, remote, spec(network=NETWORK))] == [
+        [routes.APPS_NETWORK],
+        [OWN_NETWORK],
+        [OWN_NETWORK],
+    ]
+    assert networks(routing().routed(spec(network=NETWORK))) == [OWN_NETWORK], "also without a route"
+
+
+@pytest.mark.parametrize(("added", "dropped"), [([], ["CAP_NET_RAW"]), (["CAP_NET_RAW"], None)])
+def test_a_service_has_raw_sockets_only_if_it_asks(added, dropped):
+    service = run.without_raw_sockets({"TaskTemplate": {"ContainerSpec": {"CapabilityAdd": added}}})
+    assert service["TaskTemplate"]["ContainerSpec"].get("CapabilityDrop") == dropped
 
 
 def test_a_service_with_only_plain_http_moves_to_https(routing):
@@ -102,7 +124,9 @@ def test_a_service_with_only_plain_http_moves_to_https(routing):
     [
         ("blog_web", {f"{ROUTER}.rule": "Host(`SHOP.local`)"}, True),
         ("blog_web", {"traefik.http.routers.shop_web.rule": "Host(`blog.local`)"}, True),
-        ("blog_web", {f"{ROUTER}.rule": "Host(`shop.local`) && PathPrefix(`/blog`)"}, False),
+        ("blog_web", {f"{ROUTER}.rule": "Host(`shop.local`) && PathPrefix(`/blog`)"}, True),
+        ("blog_web", {"traefik.tcp.routers.app.rule": "HostSNI(`shop.local.`)"}, True),
+        ("blog_web", {"TRAEFIK.http.services.shop_web.loadbalancer.server.port": "80", "traefik.enable": "1"}, True),
         ("blog_web", {f"{ROUTER}.rule": "Host(`shop.local`)", "traefik.enable": "false"}, False),
         ("shop_old", {f"{ROUTER}.rule": "Host(`shop.local`)"}, False),
     ],
@@ -115,6 +139,39 @@ def test_a_name_or_router_of_another_stack_is_refused(routing, name, labels, is_
             shop.check(*arguments)
     else:
         shop.check(*arguments)
+
+
+@pytest.mark.parametrize(
+    ("labels", "is_refused"),
+    [
+        ({f"{ROUTER}.rule": "(Host(`a.local`) || Host(`b.local`)) && !PathPrefix(`/admin`)"}, False),
+        ({"traefik.tcp.routers.ssh.rule": "HostSNI(`*`)", "traefik.tcp.routers.ssh.entrypoints": "ssh"}, False),
+        ({f"{ROUTER}.rule": "Host(`a.local`)", f"{ROUTER}.service": "app@docker"}, False),
+        ({f"{ROUTER}.rule": "PathPrefix(`/`)"}, True),
+        ({f"{ROUTER}.rule": "Host(`a.local`) || Method(`POST`)"}, True),
+        ({f"{ROUTER}.rule": "Host(`a.local`) && Path(`/a`) || Path(`/login`)"}, True),
+        ({f"{ROUTER}.rule": "!Host(`a.local`)"}, True),
+        ({f"{ROUTER}.rule": "HostRegexp(`.+`)"}, True),
+        ({f"{ROUTER}.rule": "Host(`*.local`)"}, True),
+        ({f"{ROUTER}.rule": r'Host("v\x61ult.local")'}, True),
+        ({f"{ROUTER}.rule": "Path(`/`) // && Host(`a.local`)"}, True),
+        ({"traefik.tcp.routers.app.rule": "HostSNI(`*`)"}, True),
+        ({"traefik.http.routers[app].rule": "Host(`vault.local`)"}, True),
+        ({f"{ROUTER}.rule": "Host(`a.local`)", f"{ROUTER}.service": "vault_supervisor"}, True),
+        ({"traefik.http.middlewares.a.errors.service": "vault_supervisor"}, True),
+    ],
+)
+def test_a_route_that_reaches_beyond_its_names_and_services_is_refused(routing, labels, is_refused):
+    shop = routing()
+    with pytest.raises(SwarmError, match="shop_web") if is_refused else contextlib.nullcontext():
+        shop.check([shop.routed(spec(labels | PORT))], [])
+
+
+@pytest.mark.parametrize(("users", "is_refused"), [("a:1", False), ("b:2", True)])
+def test_a_middleware_of_another_stack_can_only_be_repeated(routing, users, is_refused):
+    key = "traefik.http.middlewares.auth.basicauth.users"
+    with pytest.raises(SwarmError, match="vault_web") if is_refused else contextlib.nullcontext():
+        routing().check([spec({key: users})], [{"Spec": spec({key: "a:1"}, "vault_web")}])
 
 
 @pytest.mark.parametrize(("labels", "network"), [({}, "shop_default"), (PORT, "host")])

@@ -88,6 +88,12 @@ def image(name: str) -> Any:
     return engine("GET", f"/images/{quote(name)}/json")
 
 
+def supervisors(app: str) -> list[dict[str, Any]]:
+    """Return the containers of an app's supervisor, the newest first. An image can set its label, but no mount."""
+    found = containers(f"{SUPERVISOR_LABEL}={app}")
+    return [item for item in found if any(mount.get("Source") == "/" for mount in item["Mounts"])]
+
+
 def is_routed(supervisor: dict[str, Any]) -> bool:
     """Return whether the container of a supervisor is on the ingress's network. Without an ingress, none is."""
     return bool(supervisor["HostConfig"]["NetworkMode"] != "host")
@@ -263,14 +269,14 @@ class App:
     def remove_containers(self, version: AppVersion) -> None:
         """Stop and remove the app's containers and networks."""
         self.stop(version)
-        for supervisor in containers(f"{SUPERVISOR_LABEL}={self.name}"):
+        for supervisor in supervisors(self.name):
             for network in self._forward_networks(version) & supervisor["NetworkSettings"]["Networks"].keys():
                 engine("POST", f"/networks/{network}/disconnect", {"Container": supervisor["Id"], "Force": True})
         self.compose(version, "down", "--remove-orphans")
 
     def connect_supervisor(self, version: AppVersion) -> None:
         """Connect the supervisor to the networks of the routed services."""
-        for supervisor in containers(f"{SUPERVISOR_LABEL}={self.name}"):
+        for supervisor in supervisors(self.name):
             missing = self._forward_networks(version) - supervisor["NetworkSettings"]["Networks"].keys()
             for network in missing if supervisor["State"] == "running" and is_routed(supervisor) else ():
                 engine("POST", f"/networks/{network}/connect", {"Container": supervisor["Id"]})

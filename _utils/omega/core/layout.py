@@ -3,7 +3,7 @@
 # On the master.
 SECRETS = "/etc/rpiomega/secrets"
 EVICTED = "evicted.{}"  # in SECRETS: exists from the eviction of a node until `rpiomega replace`
-LOCAL_CA = "local-ca"  # in SECRETS: cert.pem and key.pem of the CA for .local names
+LOCAL_CA = "local-ca"  # in SECRETS: the CA for .local names; see omega.secrets.store
 FORMULA = "/srv/rpiomega/formula"
 PILLAR = "/srv/rpiomega/pillar"
 SITE_FILE = f"{PILLAR}/site.sls"

@@ -56,11 +56,23 @@ def new_ca(cluster: str) -> tuple[bytes, bytes]:
     return _authority(_name(f"rpiomega CA {cluster}"), key), _pem_key(key)
 
 
-def new_local_ca(cluster: str) -> tuple[bytes, bytes]:
-    """Create a CA that is valid only for TLS servers with .local names. Return ``(certificate, key)`` as PEM bytes."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = _name(f"rpiomega .local CA {cluster}"[:64])  # the limit of a common name
-    return _authority(subject, key, LOCAL_CA_DAYS, LOCAL_CA_LIMITS), _pem_key(key)
+def new_local_ca(cluster: str) -> tuple[bytes, bytes, bytes]:
+    """
+    Create a CA that is valid only for TLS servers with .local names.
+
+    Java ignores the limits of a root, as RFC 5937 allows. So an intermediate with the same limits issues all
+    certificates, and the root's key is discarded.
+
+    :return: ``(root certificate, intermediate certificate, the intermediate's key)`` as PEM bytes
+    """
+    root_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
+    # 64 is the limit of a common name.
+    root, issuer = (_name(f"rpiomega .local {kind} {cluster}"[:64]) for kind in ("CA", "issuer"))
+    return (
+        _authority(root, root_key, LOCAL_CA_DAYS, LOCAL_CA_LIMITS, path_length=1),
+        _authority(issuer, key, LOCAL_CA_DAYS, LOCAL_CA_LIMITS, signer=(root, root_key)),
+        _pem_key(key),
+    )
 
 
 def validate_local_ca(pem: bytes) -> tuple[bytes, str]:
@@ -108,8 +120,10 @@ def _authority(
     key: ec.EllipticCurvePrivateKey,
     days: int = CA_DAYS,
     limits: Sequence[tuple[x509.ExtensionType, bool]] = (),
+    path_length: int = 0,
+    signer: tuple[x509.Name, ec.EllipticCurvePrivateKey] | None = None,
 ) -> bytes:
-    now = _utcnow()
+    now, (issuer, issuer_key) = _utcnow(), signer or (subject, key)
     usage = x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=True,
@@ -124,18 +138,22 @@ def _authority(
     builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
-        .issuer_name(subject)
+        .issuer_name(issuer)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - BACKDATE)
         .not_valid_after(now + datetime.timedelta(days=days))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
     for extension, critical in limits:
         builder = builder.add_extension(extension, critical)
-    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    if signer:
+        builder = builder.add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), False
+        )
+    return builder.sign(issuer_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
 def new_certificate(

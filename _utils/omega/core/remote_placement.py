@@ -1,8 +1,9 @@
 """
-Decide from a service's spec whether it may run on remote nodes. Pure functions.
+Decide from a service's spec on which nodes it may run. Pure functions.
 
-Managers give each remote node the label LABEL. Every service that does not ask for remote nodes is *confined*: it has a
-placement constraint that excludes nodes with this label.
+Anyone with the worker token can join the swarm, under any hostname. Managers therefore *vouch* for the entry whose
+NodeID a node of the site has published: they give it the labels MEMBER and LABEL. Every service is *confined*: it has a
+placement constraint that requires one of these labels, so any other entry gets no task.
 """
 
 from __future__ import annotations
@@ -12,14 +13,15 @@ from typing import Any
 
 from omega.core import constraints, service_data
 
-LABEL = "rpiomega.remote"  # TRUE on a remote node; ALLOW on a service that may run on any node
-TRUE, ALLOW = "true", "allow"
-CONFINEMENT = f"node.labels.{LABEL} != {TRUE}"
+MEMBER = "rpiomega.member"  # TRUE; a constraint cannot ask whether a label exists
+LABEL = "rpiomega.remote"  # TRUE or FALSE on a node; ALLOW on a service that may run on any node
+TRUE, FALSE, ALLOW = "true", "false", "allow"
+AT_HOME, ON_MEMBERS = f"node.labels.{LABEL} == {FALSE}", f"node.labels.{MEMBER} == {TRUE}"
 
 
-def is_confined(spec: Mapping[str, Any]) -> bool:
-    """Return whether a service has the constraint CONFINEMENT, in any spelling."""
-    return TRUE in constraints.values(spec, f"node.labels.{LABEL}", "!=")
+def stays_home(spec: Mapping[str, Any]) -> bool:
+    """Return whether a service has the constraint AT_HOME, in any spelling."""
+    return FALSE in constraints.values(spec, f"node.labels.{LABEL}", "==")
 
 
 def allows_remote(spec: Mapping[str, Any]) -> bool:
@@ -43,13 +45,17 @@ def may_run_remotely(spec: Mapping[str, Any], remote: Collection[str]) -> bool:
 
     :param remote: the names of the site's remote nodes
     """
-    if is_confined(spec):
+    if stays_home(spec):
         return False
     if requires_label(spec) or pinned_node(spec, remote):
         return True
     return allows_remote(spec) and not service_data.of_service(spec)
 
 
-def needs_confinement(spec: Mapping[str, Any], remote: Collection[str]) -> bool:
-    """Return whether CONFINEMENT must be added to a service; never if `remote`, the remote nodes' names, is empty."""
-    return bool(remote) and not is_confined(spec) and not may_run_remotely(spec, remote)
+def missing_constraint(spec: Mapping[str, Any], remote: Collection[str]) -> str:
+    """Return the constraint that a service lacks, AT_HOME or ON_MEMBERS; "" if it is confined."""
+    if stays_home(spec) or requires_label(spec):
+        return ""
+    if not may_run_remotely(spec, remote):
+        return AT_HOME
+    return "" if TRUE in constraints.values(spec, f"node.labels.{MEMBER}", "==") else ON_MEMBERS

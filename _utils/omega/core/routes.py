@@ -5,19 +5,32 @@ Rule syntax: https://doc.traefik.io/traefik/reference/routing-configuration/http
 
 from __future__ import annotations
 
+import ast
 import re
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 EXTENSION = "x-ingress"  # of a service: a route, or a list of routes
 HINT = f"write `{EXTENSION}: {{name: shop, port: 8000}}`"
-# From salt/ingress: Traefik's network, a servers transport, and the header of each response that a router has handled.
-NETWORK, SELF_SIGNED, ROUTED_HEADER = "traefik-public", "rpiomega-self-signed@file", "X-Rpiomega-Routed"
+# From salt/ingress: a servers transport, and the header of each response that a router has handled.
+SELF_SIGNED, ROUTED_HEADER = "rpiomega-self-signed@file", "X-Rpiomega-Routed"
+# Traefik's networks: for services that were created by hand, for the supervisors of apps, and one for each stack.
+NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps", "rpiomega-route-"
+HTTP, HTTPS = "web", "websecure"  # the entry points
+ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
 MAX_NAME_LENGTH = 253  # RFC 1035, section 2.3.4, as text
 # Traefik ignores the case of a label's key, except for the router's name.
 _RULE_LABEL = re.compile(r"traefik\.http\.routers\.[^.]+\.rule", re.IGNORECASE)
-_STRING = r'`[^`]*`|"[^"]*"'
-# A matcher with its arguments, or one of the operators that decide whether a matcher is negated.
-_TOKEN = re.compile(rf"(?P<matcher>\w+)\s*\((?P<arguments>(?:{_STRING}|[\s,])*)\)|[!()]")
+_ROUTER_LABEL = re.compile(r"traefik\.(http|tcp)\.routers\.([^.]+)\.(rule|entrypoints)", re.IGNORECASE)
+_SERVICE_LABEL = re.compile(r"traefik\.(?:http|tcp)\.services\.([\w-]+)\..+", re.IGNORECASE)
+_REFERENCE_LABEL = re.compile(
+    r"traefik\.(http|tcp)\.\w+\.[^.]+\.((errors\.)?service|(weighted|mirroring|failover).*\.(service|fallback|name))",
+    re.IGNORECASE,
+)
+_STRING = r'`[^`]*`|"(?:\\.|[^"\\])*"'
+_MATCHER = re.compile(rf"(?P<matcher>\w+)\s*\((?P<arguments>(?:{_STRING}|[\s,])*)\)")
+_TOKEN = re.compile(rf"{_MATCHER.pattern}|[!()]")  # the operators decide whether a matcher is negated
+_HOST_MATCHERS = ("host", "hostheader", "hostsni")
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _HOST_NAME = re.compile(rf"(?:{_DNS_LABEL}\.)*(?![0-9]+$){_DNS_LABEL}")
 
@@ -58,12 +71,76 @@ def hosts(spec: dict[str, Any]) -> list[str]:
     :param spec: the service's ``Spec`` in the Docker API; only ``Labels`` is read
     """
     rules = [rule for key, rule in (spec.get("Labels") or {}).items() if _RULE_LABEL.fullmatch(key)]
-    names = {name.lower().removesuffix(".") for rule in rules for name in _host_arguments(rule)}
+    names = {name for rule in rules for name in _host_arguments(rule)}
     return sorted(name for name in names if len(name) <= MAX_NAME_LENGTH and _HOST_NAME.fullmatch(name))
 
 
+def is_disabled(labels: Mapping[str, str]) -> bool:
+    """Return whether a service's labels tell Traefik to ignore it, in every spelling that they use."""
+    values = [value.lower() for key, value in labels.items() if key.casefold() == "traefik.enable"]
+    return bool(values) and all(value in ("false", "f", "0") for value in values)
+
+
+def claimed_hosts(labels: Mapping[str, str]) -> set[str]:
+    """Return the names, in lower case, whose requests the HTTP and TCP routers in these labels can receive."""
+    return {name for _, rule in _rules(labels) for name in _host_arguments(rule)} - {""}
+
+
+def label_problems(services: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
+    """
+    Yield a message with a hint for each label that reaches beyond a deployment's `claimed_hosts` and its own services.
+
+    :param services: {service: its labels}
+    """
+    enabled = {name: labels for name, labels in services.items() if not is_disabled(labels)}
+    own = {match[1] for labels in enabled.values() for match in map(_SERVICE_LABEL.fullmatch, labels) if match}
+    for name, labels in enabled.items():
+        for key, value in labels.items():
+            # Traefik also reads `routers[NAME]`, and folds the case of other alphabets.
+            if key.casefold().startswith("traefik") and (not key.isascii() or "[" in "".join(key.split(".")[:5])):
+                yield f"service {name}: the label {key} is not supported; write traefik.PROTOCOL.SECTION.NAME.OPTION"
+            target = re.sub("@(docker|swarm)$", "", value)
+            if _REFERENCE_LABEL.fullmatch(key) and target not in own and not target.endswith("@internal"):
+                hint = f"add the label traefik.http.services.{target}.loadbalancer.server.port"
+                yield f"service {name}: {key} names a Traefik service that this project does not define; {hint}"
+        for router, rule in _rules(labels):
+            if not _requires_host(rule):
+                hint = "begin its rule with Host(`NAME.local`) &&"
+                yield f"service {name}: router {router} could match the host names of other apps; {hint}"
+
+
+def _rules(labels: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield (router, rule), except for routers that only have entry points of another installation."""
+    found = [(match, value) for key, value in labels.items() if (match := _ROUTER_LABEL.fullmatch(key))]
+    for match, rule in () if is_disabled(labels) else found:
+        own = f"{match[0].rpartition('.')[0]}.entrypoints".lower()
+        names = {name.strip() for other, value in found if other[0].lower() == own for name in value.split(",")}
+        if match[3].lower() == "rule" and (not names or names & {*ENTRY_POINTS, ""}):
+            yield match[2], rule
+
+
+def _requires_host(rule: str) -> bool:
+    """Return whether a rule can match only if one of its matchers for literal host names does."""
+
+    def kind(matcher: re.Match[str]) -> str:
+        is_literal = all(re.fullmatch(r".[\w.:-]*.", text, re.ASCII) for text in re.findall(_STRING, matcher[2]))
+        return " host " if matcher[1].lower() in _HOST_MATCHERS and is_literal else " other "
+
+    def requires(node: ast.expr) -> bool:
+        if isinstance(node, ast.BoolOp):
+            return (any if isinstance(node.op, ast.And) else all)(map(requires, node.values))
+        return isinstance(node, ast.Name) and node.id == "host"
+
+    # A rule is an expression of Go, whose three operators have the precedence of Python's.
+    text = _MATCHER.sub(kind, rule).replace("&&", " and ").replace("||", " or ").replace("!", " not ")
+    try:
+        return bool(re.fullmatch(r"[\w\s()]+", text)) and requires(ast.parse(f"({text})", mode="eval").body)
+    except (SyntaxError, RecursionError, MemoryError):
+        return False
+
+
 def _host_arguments(rule: str) -> list[str]:
-    """Return the arguments of the ``Host`` matchers (in v2 also ``HostHeader``) that are not negated."""
+    """Return the arguments of the matchers for host names that are not negated, as Traefik normalises them."""
     names = []
     groups = [False]  # for each open parenthesis, whether its content is negated
     negated = False
@@ -75,7 +152,7 @@ def _host_arguments(rule: str) -> list[str]:
             groups.append(negated)
         elif token[0] == ")":
             groups = groups[:-1] or [False]
-        elif token["matcher"].lower() in ("host", "hostheader") and not negated:
-            names += [string[1:-1] for string in re.findall(_STRING, token["arguments"])]
+        elif token["matcher"].lower() in _HOST_MATCHERS and not negated:
+            names += [string[1:-1].lower().removesuffix(".") for string in re.findall(_STRING, token["arguments"])]
         negated = groups[-1]
     return names

@@ -40,6 +40,7 @@ class StackRecord:
     :param ingress_name: the name that has replaced the project's ports 80 and 443
     :param app: `omega.core.app_version.AppVersion` as text; "" for a stack
     :param node: the node of an app
+    :param permissions: what the owner has allowed; see rpiomega.apps.permissions
     """
 
     created: float
@@ -53,6 +54,7 @@ class StackRecord:
     ingress_name: str = ""
     app: str = field(default="", repr=False)
     node: str = ""
+    permissions: dict[str, str] = field(default_factory=dict)
 
     def to_text(self) -> str:
         """Return the record as JSON. It travels as one string, which Salt neither merges nor converts."""

@@ -9,7 +9,6 @@ generated in a temporary directory; the cluster's real secrets are not touched.
 from __future__ import annotations
 
 import ast
-import contextlib
 import copy
 import importlib.machinery
 import json
@@ -58,7 +57,7 @@ def problems(tree: str, candidate: str, master_config: str) -> list[str]:
             return errors
         names, errors = _nodes(opts)
         for name in names:
-            errors += [f"{name}: {problem}" for problem in _render(opts, master, name, candidate)]
+            errors += [f"{name}: {problem}" for problem in _render(opts, name, candidate)]
     return errors
 
 
@@ -145,23 +144,13 @@ def _nodes(opts: dict[str, Any]) -> tuple[list[str], list[str]]:
     return names, problems or ([] if names else ["the pillar names no nodes (rpiomega:nodes)"])
 
 
-def _grains(opts: dict[str, Any], master: dict[str, Any], name: str) -> dict[str, Any]:
-    """Return the minion's grains from the master's cache; without any, this machine's with the minion's name."""
-    import salt.cache
-    from salt.exceptions import SaltCacheError
-
-    with contextlib.suppress(SaltCacheError):
-        cached = salt.cache.factory(master).fetch("grains", name) or {}
-        if cached.get("id") == name:
-            return cached
-    return {**opts["grains"], "id": name, "host": name, "nodename": name, "localhost": name, "fqdn": name}
-
-
-def _render(opts: dict[str, Any], master: dict[str, Any], name: str, candidate: str) -> list[str]:
+def _render(opts: dict[str, Any], name: str, candidate: str) -> list[str]:
     import salt.state
     from salt.exceptions import SaltException
 
-    opts = {**copy.deepcopy(opts), "id": name, "grains": _grains(opts, master, name)}
+    # The master's own grains: with those that a node reports, it could fail this check, or run Jinja here.
+    grains = opts["grains"] | dict.fromkeys(("id", "host", "nodename", "localhost", "fqdn"), name)
+    opts = {**copy.deepcopy(opts), "id": name, "grains": grains}
     try:
         high = salt.state.HighState(opts)
         high.push_active()

@@ -6,7 +6,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       consul/gossip.key  ca.pem  ca-key.pem  management.token
       consul/revoked.json        digests of former gossip keys
       consul/nodes/<name>/token  cert.pem  key.pem
-      local-ca/cert.pem  key.pem the CA for .local names
+      local-ca/                  the CA for .local names: root.pem, and the intermediate's cert.pem and key.pem
       registry/                  the CA, certificate and passwords of the registry for built images
       b2/<file>                  written by the owner
       acme/<file>                the DNS provider's credentials, written by the owner
@@ -132,16 +132,16 @@ class Store:
             return path.read_bytes().decode()
 
     def local_ca_for(self, site: dict[str, Any], name: str) -> dict[str, str] | None:
-        """Return ``{cert, key}`` (PEM) of the CA for .local names; None unless node ``name`` runs the ingress."""
+        """Return ``{root, cert, key}`` of `pki.new_local_ca`; None unless node ``name`` runs the ingress."""
         if not (site.get("ingress") or {}).get("address") or "manager" not in site_nodes.roles(site, name):
             return None
+        paths = {part: self.root / layout.LOCAL_CA / f"{part}.pem" for part in ("root", "cert", "key")}
         with self.locked():
-            cert, key = self._pair(
-                f"{layout.LOCAL_CA}/cert.pem",
-                f"{layout.LOCAL_CA}/key.pem",
-                lambda: pki.new_local_ca(site.get("cluster", "omega")),
-            )
-        return {"cert": cert.decode(), "key": key.decode()}
+            if not all(path.exists() for path in paths.values()):
+                core_files.remove_tree(str(self.root / layout.LOCAL_CA))  # an interruption must not leave a mix
+                for path, content in zip(paths.values(), pki.new_local_ca(site.get("cluster", "omega"))):
+                    _write(path, content)
+            return {part: path.read_text() for part, path in paths.items()}
 
     def delete_local_ca(self) -> None:
         """Delete the CA for .local names, so that a new CA is generated."""

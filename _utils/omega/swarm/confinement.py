@@ -1,5 +1,5 @@
 """
-Keep the services that do not ask for remote nodes at home (see omega.core.remote_placement).
+Keep services off unknown nodes, and at home unless they ask for remote nodes (see omega.core.remote_placement).
 
 Adding the constraint restarts no task at home: when only the constraints change, the engine replaces just the tasks
 whose node violates them (swarmkit orchestrator/task.go, IsTaskDirty; measured on 20.10).
@@ -13,7 +13,6 @@ from typing import Any
 
 from omega.core import dockerd, remote_placement, service_data
 from omega.core.constraints import constraints_of
-from omega.core.remote_placement import ALLOW, CONFINEMENT, LABEL
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node
 from omega.swarm.stack import diff
@@ -27,7 +26,7 @@ class ConfinementPlan:
 
     :param confine: the names of the services that get it now
     :param blocked: whether a service cannot get it now, so that new remote nodes must stay drained
-    :param warnings: one for each service that is left unchanged and may start on a remote node
+    :param warnings: one for each service that is left unchanged and may start on any node
     """
 
     confine: list[str] = field(default_factory=list)
@@ -43,23 +42,22 @@ def confined(spec: dict[str, Any], remote: Collection[str]) -> dict[str, Any]:
 
     :param remote: the names of the site's remote nodes
     """
-    if not remote_placement.needs_confinement(spec, remote):
-        return spec
-    return maintenance.with_constraints(spec, [CONFINEMENT, *constraints_of(spec)])
+    missing = remote_placement.missing_constraint(spec, remote)
+    return maintenance.with_constraints(spec, [missing, *constraints_of(spec)]) if missing else spec
 
 
 def read_plan(engine: Engine, nodes: Sequence[Node], remote: Collection[str]) -> ConfinementPlan:
-    """Return the plan for the services of a manager's engine. No request is sent if `remote` is empty."""
-    services = engine.services() if remote else []
-    services = [item for item in services if remote_placement.needs_confinement(item["Spec"], remote)]
+    """Return the plan for the services of a manager's engine. `remote`: the names of the site's remote nodes."""
+    services = [item for item in engine.services() if remote_placement.missing_constraint(item["Spec"], remote)]
     tasks, by_id = engine.listed("tasks") if services else [], {node.id: node for node in nodes}
     return plan(
         [Service(item, [task for task in tasks if task["ServiceID"] == item["ID"]], by_id) for item in services],
+        remote,
         {node.id for node in nodes if node.hostname in remote},
     )
 
 
-def plan(services: Sequence[Service], remote_ids: Collection[str]) -> ConfinementPlan:
+def plan(services: Sequence[Service], remote: Collection[str], remote_ids: Collection[str]) -> ConfinementPlan:
     """Return the plan for services that need the constraint. `remote_ids` are the NodeIDs of the remote nodes."""
     result = ConfinementPlan()
     for service in services:
@@ -68,7 +66,8 @@ def plan(services: Sequence[Service], remote_ids: Collection[str]) -> Confinemen
         if (service.is_job or service.one_shot) and not active and not service_data.is_global(service.spec):
             continue
         placed = {task.get("NodeID") for task in active if task["DesiredState"] != "shutdown"}
-        if service_data.of_service(service.spec) and placed.intersection(remote_ids):
+        missing = remote_placement.missing_constraint(service.spec, remote)
+        if missing == remote_placement.AT_HOME and service_data.of_service(service.spec) and placed & {*remote_ids}:
             result.warnings.append(
                 f"service {service.name} has local data on a remote node, so it is not moved home; move the data with "
                 "`rpiomega volume move`, or pin the service with the constraint `node.hostname == NODE`"
@@ -76,8 +75,8 @@ def plan(services: Sequence[Service], remote_ids: Collection[str]) -> Confinemen
         elif obstacle := _obstacle(service):
             result.blocked = True
             result.warnings.append(
-                f"new remote nodes stay drained, because service {service.name} lacks the constraint `{CONFINEMENT}` "
-                f"and {obstacle}"
+                f"{'new remote nodes stay drained' if remote else 'any node may run it'}, because service "
+                f"{service.name} lacks the constraint `{missing}` and {obstacle}"
             )
         else:
             result.confine.append(service.name)
@@ -86,7 +85,7 @@ def plan(services: Sequence[Service], remote_ids: Collection[str]) -> Confinemen
 
 def _obstacle(service: Service) -> str:
     """Return why a service must not be updated now, with a hint; "" if it can be updated."""
-    recreate = f"remove it, or deploy it again with that constraint or the label `{LABEL}={ALLOW}`"
+    recreate = "remove it, or deploy it again with that constraint"
     if service.is_job:
         return f"is a job, which an update would run again; {recreate}"
     if "Placement" not in service.spec["TaskTemplate"]:  # see omega.swarm.maintenance.add_constraint

@@ -75,7 +75,7 @@ def _run_job(engine: Engine, node: Node, image: str, timeout: float) -> str:
         "Mode": {"ReplicatedJob": {}},
         "TaskTemplate": {
             "ContainerSpec": {"Image": image, "Command": ["consul", "version"]},
-            "Placement": {"Constraints": [f"node.id=={node.id}"]},
+            "Placement": {"Constraints": [remote_placement.ON_MEMBERS, f"node.id=={node.id}"]},
             "RestartPolicy": {"Condition": "none"},
         },
     }

@@ -99,8 +99,7 @@ class SettingsRun(ManagerRun):
         else:
             before, after = self.engine.update_swarm(lambda spec: merged(spec, self.desired))
         self.changes = differences(before, after)
-        if remote := site_nodes.remote(self.site):
-            self._fit_networks(remote, test)
+        self._fit_networks(site_nodes.remote(self.site), test)
         pool = swarm.get("DefaultAddrPool") or []
         if self.address_pool and set(self.address_pool) != set(pool):
             self.warnings.append(
@@ -114,9 +113,9 @@ class SettingsRun(ManagerRun):
         return True, f"{self.store.node} changed: {', '.join(self.changes)}"
 
     def _fit_networks(self, remote: Collection[str], test: bool) -> None:
-        """Fit an unused ingress network to the tunnel, and warn about the networks that the owner must re-create."""
+        """Fit the ingress network to the tunnel while it is unused, and warn about the networks that do not fit."""
         mtu = site_nodes.tunnel_mtu(self.site)
         if change := network_mtu.fit_ingress(self.engine, self.store, mtu, test):
             self.changes["ingress MTU"] = change
-        oversized = network_mtu.oversized_networks(self.engine, remote, mtu)
+        oversized = network_mtu.oversized_networks(self.engine, remote, mtu) if remote else []
         self.warnings += [line(network.message, network.hint) for network in oversized if network.services]

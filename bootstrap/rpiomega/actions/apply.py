@@ -15,7 +15,7 @@ from rpiomega.node.steps.membership import Membership
 from rpiomega.provision import keys, upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
-from rpiomega.provision.preflight import Preflight, warn_about_pool
+from rpiomega.provision.preflight import Preflight, require_not_evicted, warn_about_pool
 from rpiomega.remote.bulk import Log, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase, run_phases
@@ -102,10 +102,11 @@ def changed_keys(old: dict[str, Any], new: dict[str, Any], patterns: Sequence[st
 
 
 def require_bootstrapped(session: Session, names: Sequence[str], master: Membership) -> None:
-    """Raise Refused (``needs_bootstrap``) if a node is new, or if the site file has an edit that no state implements.
+    """Raise Refused if a node is new or evicted, or if the site file has an edit that no state implements.
 
     :param master: the facts of the master, with the site file that it currently serves
     """
+    require_not_evicted(session.site, names, master)
     new_nodes = [name for name in names if name not in master.accepted]
     if new_nodes:
         cause = f"not in the cluster yet: {', '.join(new_nodes)}"

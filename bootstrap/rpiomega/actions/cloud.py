@@ -80,6 +80,7 @@ class CloudUp:
             membership = preflight.membership(master.remote)
             for error, _ in preflight.refusals(session.site, {session.site.master.name: membership}).values():
                 raise error
+        preflight.require_not_evicted(session.site, self.names, membership)
         apply.require_bootstrapped(session, list(session.site.home_nodes), membership)
         keys = master.step(ReadKeys(dict.fromkeys(new, "")), dry_run=True)
         self._ended = [name for name in new if keys[name]]
@@ -176,10 +177,10 @@ def down(session: Session, name: str, force: bool) -> bool:
         hint = f"`rpiomega cloud list` shows the instances; `rpiomega remove {name}` removes other nodes"
         raise BadInput(f"{name} is not a cloud node", hint)
     title = "Delete the instance, its disk and its firewall rule"
-    delete = Phase(title, lambda: _delete(session, doomed), done=lambda: not doomed)
+    deletion = Phase(title, lambda: delete(session, doomed), done=lambda: not doomed)
     try:
         with about_node(name):
-            phases = [delete, *removal.phases()] if force else removal.phases(after_leaving=[delete])
+            phases = [deletion, *removal.phases()] if force else removal.phases(after_leaving=[deletion])
             return run_phases(session, phases, confirm=True)
     except BaseException as error:
         if any(instance.state != "ended" for instance in doomed):
@@ -191,10 +192,10 @@ def down(session: Session, name: str, force: bool) -> bool:
 def delete_orphans(session: Session, orphans: list[Instance]) -> bool:
     """Delete instances after a confirmation, without contacting the cluster; return whether they were deleted."""
     title = "Delete these instances, their disks and their firewall rules"
-    return run_phases(session, [Phase(title, lambda: _delete(session, orphans))], confirm=True)
+    return run_phases(session, [Phase(title, lambda: delete(session, orphans))], confirm=True)
 
 
-def _delete(session: Session, doomed: list[Instance]) -> None:
+def delete(session: Session, doomed: list[Instance]) -> None:
     """Delete instances, and remove each from the list once it is gone."""
     while doomed:
         instance, cluster = doomed[0], session.site.cluster

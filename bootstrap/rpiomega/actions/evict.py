@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rpiomega.actions import states
+from rpiomega.actions import cloud, states
 from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.remove import entry_in_site_file
 from rpiomega.backup.account import AdminKey
+from rpiomega.cloud import inventory as inventories
+from rpiomega.cloud.driver import CloudError
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.node.steps.eviction import BlockNode, EvictionRecord, Exposure, ReadEviction, WriteEviction
 from rpiomega.node.steps.formula import SiteFile
@@ -72,6 +74,7 @@ class Eviction:
     def phases(self) -> list[Phase]:
         """Return the phases, and remove the node from `session.site`, so that no phase can connect to it."""
         session, phases = self.session, [Phase("Read the master's records", self._preflight, read_only=True)]
+        may_be_in_cloud = self.name in session.site.cloud_nodes or self.name not in session.site.all_nodes
         if self.name in session.site.all_nodes:
             self._new_site_text, session.site = self._site_without_node()
             phases.append(Phase(f"Comment out its entry in {session.site_file}", self._edit_site_file))
@@ -80,6 +83,9 @@ class Eviction:
             *self.keys.phases(),
             Phase("Revoke its Consul token", self._revoke_consul_token, done=self._is_rotating),
         ]
+        if may_be_in_cloud:
+            title = "Delete its cloud instance with its disk, and free its name"
+            phases.append(Phase(title, self._delete_instance, done=lambda: not self.record.provider))
         return phases + self.rotation_phases()
 
     def rotation_phases(self) -> list[Phase]:
@@ -121,9 +127,10 @@ class Eviction:
     def next_steps(self) -> list[str]:
         """Return the commands that the user must run after the eviction, one per line."""
         site, steps = self.session.site, []
+        has_backups = site.backup.bucket and not self.record.provider
         if not (self.record.exposure and self.record.exposure.data):
             steps.append("rpiomega up   # removes its name from the other nodes")
-        elif site.backup.bucket:
+        elif has_backups:
             steps.append(f"rpiomega replace {self.name}   # restores the data on a new board; first see {GUIDE}")
         else:
             steps.append("rpiomega status   # shows how to start the services with empty volumes")
@@ -131,7 +138,7 @@ class Eviction:
             steps.append("two managers tolerate no failure: give a third node that role")
         backup = "backup now" if site.backup.bucket else "backup master FILE"
         steps.append(f"rpiomega {backup}   # older copies of the master contain the revoked secrets")
-        if site.backup.bucket:
+        if has_backups:
             steps.append(f"rpiomega backup delete {self.name}   # later, when you no longer need its retired backups")
         return steps
 
@@ -195,6 +202,17 @@ class Eviction:
             self.record.manager = True
             self._save()
 
+    def _delete_instance(self) -> None:
+        session, providers = self.session, [self.record.provider]
+        try:
+            inventory = inventories.survey(session, providers)
+            inventory.require(providers)
+            cloud.delete(session, [instance for instance in inventory.all if instance.node == self.name])
+        except CloudError as error:
+            self.problems.append(f"the instance of {self.name} may still be running: {error}")
+            return
+        session.master().step(BlockNode(self.name, blocked=False))
+
     def _evict(self) -> None:
         _, manager = connect_manager(self.session)
         if self.record.exposure is None:
@@ -251,4 +269,5 @@ def first_record(site: Site, name: str) -> EvictionRecord:
     credentials = site.b2.credentials
     files = credentials.values() if name == site.master.name else [credentials.get(name, credentials.get("*", ""))]
     manager = "manager" in site.all_nodes[name].roles or name in site.consul_servers
-    return EvictionRecord(manager, sorted(set(filter(None, files))))
+    provider = site.cloud_nodes[name].provider if name in site.cloud_nodes else ""
+    return EvictionRecord(manager, sorted(set(filter(None, files))), provider=provider)

@@ -40,6 +40,10 @@ kill $watcher 2>/dev/null
 echo
 exit $code"""
 _COLOUR = re.compile(r"(\x1b\[[0-9;]*m)")  # ECMA-48: Select Graphic Rendition
+# The last line of `docker service logs` (swarmkit, manager/logbroker/subscription.go).
+_MISSING_LOGS = re.compile(
+    rb"error from daemon in stream: .* following reasons: ((?:node \S+ is not available(?:, )?)+)"
+)
 _RESET = "\x1b[0m"
 
 
@@ -259,8 +263,14 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
 
     process = remote.start(remote.as_root(LOG_SCRIPT.format(command=shell(*command))), read_only=True)
     output = boundary.Output(process, remote.name, math.inf if follow else timeout, sys.maxsize)
+    lacks_only_former_nodes = False
     try:
         for line in filter(None, output.lines()):
+            missing = _MISSING_LOGS.fullmatch(line.strip())
+            # The swarm keeps the tasks of a node that was removed or replaced, but their logs are gone with it.
+            absent = re.findall(r"node (\S+)", missing[1].decode()) if missing else []
+            if lacks_only_former_nodes := bool(absent) and swarm.nodes.keys().isdisjoint(absent):
+                continue
             yield line.removeprefix(b"\x1b[2K")  # Compose 2.26 erases each line first, despite --ansi=never
             output.reset_timeout()
     except SshError as error:
@@ -274,7 +284,7 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
         remote.ended(process)
     if process.returncode == 255:
         raise classify(output.stderr.decode(errors="replace"), remote.at, session.pool.settings)
-    if process.returncode:
+    if process.returncode and not lacks_only_former_nodes:
         cause = f"Docker on {remote.name} exited with code {process.returncode}"
         raise Refused("incomplete_logs", f"the logs of {name} are incomplete: {cause}", "see the last line of output")
 

@@ -19,11 +19,19 @@ from urllib.parse import quote
 from omega.core import app_version, files, routes, service_data
 from omega.core.app_version import ALWAYS, APP_LABEL, DEFINITION_LABEL, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile
 from rpiomega.apps import ingress
-from rpiomega.apps.compose import Project, mount_problem, without_extensions
+from rpiomega.apps.compose import Project, bound_directory, mount_problem, without_extensions
 from rpiomega.errors import BadInput
 
 GATE = "/.rpiomega"  # where the containers mount `app_version.gate_of`
-HANDLED = ("build", "develop", "profiles", "pull_policy")  # before the node gets the project
+HANDLED = (
+    "build",
+    "develop",
+    "env_file",
+    "extends",
+    "label_file",
+    "profiles",
+    "pull_policy",
+)  # before the node gets the project
 
 
 @dataclass
@@ -48,7 +56,7 @@ class _Converter:
         self.result = Conversion(AppVersion(self.compose))
         mounts = [mount for service in project.services.values() for mount in service.get("volumes", [])]
         sources = [mount["source"] for mount in mounts if mount["type"] == "bind" and not mount.get("read_only")]
-        sources += [_bound(volume) for volume in project.model["volumes"].values() if _bound(volume)]
+        sources += [bound_directory(volume) for volume in project.model["volumes"].values() if bound_directory(volume)]
         self.written = [path for path in map(project.local_path, sources) if path]
 
     def convert(self) -> Conversion:
@@ -58,8 +66,8 @@ class _Converter:
             elif network.get("driver") == "overlay":
                 self.result.problems.append(f"network {key}: an app cannot have an overlay network; remove `driver`")
         for key, volume in self.compose["volumes"].items():
-            if _bound(volume):
-                volume["driver_opts"]["device"] = self._on_node(_bound(volume), read_only=False)
+            if bound_directory(volume):
+                volume["driver_opts"]["device"] = self._on_node(bound_directory(volume), read_only=False)
             elif not (volume.get("external") or volume.get("driver_opts") or volume.get("driver", "local") != "local"):
                 _keep_in_folder(self.compose, key)
         for section in ("configs", "secrets"):
@@ -81,7 +89,7 @@ class _Converter:
             key: value for key, value in service.get("environment", {}).items() if value is not None
         }
         mode = service.get("network_mode", "host")
-        if mode == "bridge" and ingress.is_routed(self.project, name):  # Docker's default network has no names
+        if mode == "bridge":  # all apps would share Docker's default network, which also has no names
             del service["network_mode"]
             service["networks"] = {"default": None}
             self.compose["networks"].setdefault("default", {"name": f"{self.project.name}_default"})
@@ -180,6 +188,21 @@ def with_images(version: AppVersion, images: Mapping[str, str], volumes: Mapping
     return dataclasses.replace(version, compose=compose)
 
 
+def without_settings(version: AppVersion) -> AppVersion:
+    """Return what `InspectApp` needs of a version. Nodes that are only candidates must not see its passwords."""
+    keys = ("configs", "container_name", "devices", "network_mode", "networks", "ports", "secrets", "volumes")
+    services = {
+        name: {key: service[key] for key in keys if key in service}
+        | {"labels": {key: value for key, value in service["labels"].items() if key == service_data.LABEL}}
+        for name, service in version.services.items()
+    }
+    volumes = copy.deepcopy(version.compose["volumes"])
+    for volume in volumes.values():
+        if not bound_directory(volume):
+            volume.get("driver_opts", {}).pop("o", None)  # the login of a share
+    return dataclasses.replace(version, compose={**version.compose, "services": services, "volumes": volumes})
+
+
 def upload_size(sources: Mapping[str, Path | bytes]) -> int:
     """Return the bytes of the files to send. Raise BadInput if one cannot be read."""
     size = 0
@@ -205,12 +228,6 @@ def write_archive(sources: Mapping[str, Path | bytes], target: IO[bytes]) -> Non
                 member = tarfile.TarInfo(app_version.staged_name(path))
                 member.size, member.mode = len(source), 0o444
                 archive.addfile(member, io.BytesIO(source))
-
-
-def _bound(volume: dict[str, Any]) -> str:
-    """Return the directory that a volume binds, or ""."""
-    options = volume.get("driver_opts") or {}
-    return str(options.get("device", "")) if {"bind", "rbind"} & {*options.get("o", "").split(",")} else ""
 
 
 def _keep_in_folder(compose: dict[str, Any], key: str) -> None:

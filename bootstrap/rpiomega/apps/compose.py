@@ -7,7 +7,7 @@ import re
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -22,6 +22,9 @@ DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-co
 SECTIONS = ("services", "networks", "volumes", "configs", "secrets")
 TIMEOUT = 60  # seconds
 DOCKER_VOLUMES = "/var/lib/docker/volumes"
+CLOCK_FILES = ("/etc/localtime", "/etc/timezone")  # of the node; always mounted read-only
+# A project may read these variables of the shell without a permission. Compose needs the first four.
+PLAIN_VARIABLES = re.compile("COMPOSE_.*|DOCKER_CONFIG|HOME|PATH|PWD|LANG|TZ|USER|P?[UG]ID")
 _WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
 
 
@@ -35,6 +38,8 @@ class Project:
     :param variables: the values of the variables that the files mention
     :param text: of the files and the env files
     :param notes: for the user
+    :param inputs: the files that the project makes Compose read. A path may still have a variable
+    :param shell_variables: the variables that it takes from the shell, except PLAIN_VARIABLES
     """
 
     files: list[Path]
@@ -42,6 +47,8 @@ class Project:
     variables: dict[str, str] = field(repr=False)
     text: str = field(repr=False)
     notes: list[str]
+    inputs: list[Path] = field(default_factory=list)
+    shell_variables: list[str] = field(default_factory=list)
 
     @property
     def name(self) -> str:
@@ -91,18 +98,34 @@ def load(
 
     :raises BadInput: Compose is not installed, or rejects the project
     """
+    found = [] if files else _default_files(environment)
+    files = list(files or found)
     options = [f"--file={path}" for path in files] + [f"--env-file={path}" for path in env_files]
     options += [f"--profile={profile}" for profile in profiles] + ([f"--project-name={name}"] if name else [])
-    files = list(files or _default_files())
     source, home = ", ".join(map(str, files)), environment.get("HOME") or str(Path.home())
-    with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
+    folder = Path(os.path.abspath(files[0])).parent
+    inputs = [*map(Path.absolute, found[1:]), *[folder / ".env"] * (not env_files), *_inputs(files, folder)]
+    command, private = (
+        [*_program(), *options, "config"],
+        [key for key in environment if not PLAIN_VARIABLES.fullmatch(key)],
+    )
+    with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
         # Under this other name, `~` stays recognisable after Compose has expanded it.
-        os.symlink(home, alias := f"{folder}/home")
-        result = process.run([*_program(), *options, "config"], TIMEOUT, env={**environment, "HOME": alias})
-    messages = result.stderr.replace(alias, home).splitlines()
-    if result.returncode:
-        cause = " ".join(line.strip() for line in messages if not _WARNING.search(line))
-        raise BadInput(cause or result.error, "correct it; `docker compose config` checks the files", subject=source)
+        os.symlink(home, alias := f"{scratch}/home")
+
+        def config(names: list[str]) -> process.Result:
+            given = {key: value for key, value in environment.items() if key in names or key not in private}
+            return process.run(command, TIMEOUT, env={**given, "HOME": alias})
+
+        result = config(private)
+        messages = result.stderr.replace(alias, home).splitlines()
+        if result.returncode:
+            cause = " ".join(line.strip() for line in messages if not _WARNING.search(line))
+            hint = "correct it; `docker compose config` checks the files"
+            raise BadInput(cause or result.error, hint, subject=source)
+        # A search of the text would miss included files and YAML's escapes. Compose does not sort all lists.
+        expected = sorted(result.stdout.splitlines())
+        used = _needed(private, lambda names: sorted(config(names).stdout.splitlines()) == expected)
     text = re.sub(rf"""\b((?:source|file|device): ["']?){re.escape(alias)}""", r"\1~/.", result.stdout)
     document = yaml.safe_load(text.replace(alias, home).replace("$$", "$"))
     model: dict[str, Any] = {
@@ -111,17 +134,108 @@ def load(
     }
     if not stack_record.NAME.fullmatch(model["name"]):
         raise BadInput(f"invalid name {model['name']!r}", "choose one with --name: lower-case letters, digits, - and _")
+    for mount in [mount for service in model["services"].values() for mount in service.get("volumes", [])]:
+        mount.update({"read_only": True} if mount.get("source") in CLOCK_FILES else {})
     if not model["services"]:
         raise BadInput("no service to deploy", "add one under `services`, or select one with --profile", subject=source)
 
-    warnings = [(found[1] or found[2]).replace('\\"', "") for found in map(_WARNING.search, messages) if found]
+    warnings = [(match[1] or match[2]).replace('\\"', "") for match in map(_WARNING.search, messages) if match]
     notes = [warning for warning in dict.fromkeys(warnings) if "is obsolete" not in warning]  # the key `version`
     env_files = [path for path in env_files or [files[0].parent / ".env"] if path.is_file()]
     text = "\n".join(path.read_text(errors="replace") for path in (*files, *env_files))
     values = {key: value or "" for path in env_files for key, value in dotenv.dotenv_values(path).items()}
     mentioned = set(re.findall(r"\w+", text + yaml.safe_dump([model["configs"], model["secrets"]])))
     variables = {key: value for key, value in {**values, **environment}.items() if key in mentioned}
-    return Project(files, model, variables, text, notes)
+    used += [entry.get("environment") for section in ("configs", "secrets") for entry in model[section].values()]
+    return Project(files, model, variables, text, notes, inputs, sorted({*used} & {*private}))
+
+
+def _needed(candidates: list[str], suffices: Callable[[list[str]], bool], kept: Sequence[str] = ()) -> list[str]:
+    """Return a minimal part of `candidates` that, with `kept`, `suffices`, as all of them do (Junker's QuickXplain)."""
+    if not candidates or suffices([*kept]):
+        return []
+    if len(candidates) == 1:
+        return candidates
+    first, second = candidates[::2], candidates[1::2]
+    of_first = _needed(first, suffices, [*kept, *second])
+    return of_first + _needed(second, suffices, [*kept, *of_first])
+
+
+class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
+    """Reads a Compose file as if it had none of Compose's own tags, such as `!override`."""
+
+    def construct_undefined(self, node: yaml.Node) -> Any:
+        if isinstance(node, yaml.ScalarNode):
+            return node.value
+        return (self.construct_mapping if isinstance(node, yaml.MappingNode) else self.construct_sequence)(node, True)
+
+
+_Loader.add_constructor(None, _Loader.construct_undefined)
+_Loader.add_constructor("tag:yaml.org,2002:binary", lambda *node: _Loader.construct_yaml_binary(*node).decode("latin1"))
+
+
+def _inputs(files: Iterable[Path], folder: Path) -> list[Path]:
+    """Return the files that Compose files name, directly or not. `docker compose config` does not list them.
+
+    Which directory a relative path starts from depends on how its file was included, so each candidate counts.
+
+    :raises BadInput: a file is not YAML, or includes something that cannot be checked here
+    """
+    names, bases, read, pending = set[tuple[str, bool]](), {folder}, set[Path](), {*map(Path.absolute, files)}
+    while True:
+        for file in pending:
+            bases.add(file.parent)
+            try:
+                for document in yaml.load_all(file.read_bytes(), _Loader):
+                    names.update(_references(document, file))
+            except (OSError, yaml.YAMLError, ValueError) as error:  # its message may quote a secret
+                line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1
+                raise BadInput(f"cannot read it as YAML, at line {line}", "correct it", subject=str(file)) from None
+        read |= pending
+        paths = {(base / os.path.expanduser(name), is_yaml) for base in bases for name, is_yaml in names}
+        paths |= {(Path(os.path.normpath(path)), is_yaml) for path, is_yaml in paths}
+        directories = {Path(os.path.normpath(path)) for path, _ in paths if os.path.isdir(path)}
+        pending = {Path(os.path.normpath(path)) for path, is_yaml in paths if is_yaml and os.path.isfile(path)} - read
+        if not pending and directories <= bases:
+            break
+        bases |= directories
+    found = {path for path, _ in paths} | {base / ".env" for base in bases - {folder}}
+    return sorted({*filter(os.path.lexists, found), *(Path(name) for name, _ in names if "$" in name)})
+
+
+def _references(document: Any, file: Path) -> Iterator[tuple[str, bool]]:
+    """Yield (path, whether it is a Compose file) for the keys that name a file or directory."""
+
+    def field_of(value: Any, key: str) -> list[Any]:
+        """Return the items of a key in a mapping, or in each mapping of a list."""
+        found = [item.get(key) for item in _listed(value) if isinstance(item, dict)]
+        return [item for each in found for item in _listed(each)]
+
+    def texts(items: Iterable[Any]) -> list[str]:
+        return [str(item) for item in items if not isinstance(item, (dict, list, type(None)))]
+
+    services = [
+        service for each in field_of(document, "services") if isinstance(each, dict) for service in each.values()
+    ]
+    includes, env_files = field_of(document, "include"), field_of(services, "env_file")
+    yaml_files = texts([*includes, *field_of(includes, "path"), *field_of(field_of(services, "extends"), "file")])
+    directories = texts(field_of(includes, "project_directory"))
+    for name in (*yaml_files, *directories):
+        if re.search(r"\$|://|^git@|^github\.com/", name):
+            cause = f"it includes {name}, which cannot be checked before Compose reads it"
+            raise BadInput(cause, "name a local file, without variables", subject=str(file))
+    others = [
+        *env_files,
+        *field_of(env_files, "path"),
+        *field_of(services, "label_file"),
+        *field_of(includes, "env_file"),
+    ]
+    yield from ((name, True) for name in yaml_files)
+    yield from ((name, False) for name in (*directories, *texts(others)))
+
+
+def _listed(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
 
 
 def swarm_features(project: Project, overlays: Iterable[str] = ()) -> list[str]:
@@ -152,6 +266,12 @@ def mount_problem(mount: dict[str, Any]) -> str:
     return f"{source} is in Docker's own directory, where data is neither pinned nor backed up; use a named volume"
 
 
+def bound_directory(volume: dict[str, Any]) -> str:
+    """Return the directory that a volume binds, or ""."""
+    options = volume.get("driver_opts") or {}
+    return str(options.get("device", "")) if {"bind", "rbind"} & {*options.get("o", "").split(",")} else ""
+
+
 def refuse(project: Project, problems: Iterable[str]) -> None:
     """Raise one BadInput with all problems of a project, if there are any."""
     if unique := list(dict.fromkeys(problems)):
@@ -177,8 +297,15 @@ def _program() -> list[str]:
     raise BadInput("this machine has no Docker Compose 2 or later, which reads the Compose files", hint)
 
 
-def _default_files() -> list[Path]:
+def _default_files(environment: Mapping[str, str]) -> list[Path]:
+    """Return the files that Compose would choose. They are passed to it, so that it reads no others."""
+    if names := environment.get("COMPOSE_FILE") or dotenv.dotenv_values(".env").get("COMPOSE_FILE"):
+        files = [Path(name) for name in names.split(":")]
+        if all(path.is_file() and path.resolve().is_relative_to(Path.cwd()) for path in files):
+            return files
+        raise BadInput(f"COMPOSE_FILE is not a list of files in {Path.cwd()}", "name them: rpiomega deploy FILE...")
     for path in map(Path, DEFAULT_FILES):
         if path.is_file():
-            return [path, *sorted(Path().glob("*compose.override.y*ml"))]
+            overrides = [path.with_name(f"{path.stem}.override.{suffix}") for suffix in ("yml", "yaml")]
+            return [path, *[override for override in overrides if override.is_file()][:1]]
     raise BadInput(f"{Path.cwd()} has no {DEFAULT_FILES[0]}", "name the file: rpiomega deploy FILE")

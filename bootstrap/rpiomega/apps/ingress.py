@@ -48,9 +48,13 @@ def host_name(name: str) -> str:
 
 
 def problems(project: Project, taken: Mapping[str, str]) -> Iterator[str]:
-    """Yield what is wrong with the project's `x-ingress` keys. `taken`: {name without .local: its owner}."""
+    """Yield what is wrong with the project's routes. `taken`: {name without .local: its owner}."""
     owners = dict(taken)
+    yield from routes.label_problems({name: traefik_labels(project, name) for name in project.services})
     for name, service in project.services.items():
+        for host in sorted(routes.claimed_hosts(traefik_labels(project, name))):
+            if owner := taken.get(host.removesuffix(".local")):
+                yield f"service {name}: the name {host} belongs to {owner}; choose another"
         if routes.EXTENSION not in service and (typos := difflib.get_close_matches(routes.EXTENSION, service, 1, 0.8)):
             project.notes.append(f"service {name}: {typos[0]} is ignored; did you mean {routes.EXTENSION}?")
         for entry in routes.entries(service.get(routes.EXTENSION, [])):

@@ -24,6 +24,7 @@ from rpiomega.remote.session import Session
 @click.option("--kind", type=click.Choice([run.APP, run.STACK]), help="Default: a stack if the file needs Swarm.")
 @click.option("--node", type=options.NODE, help="The node of a new app; default: the one that has its data or devices.")
 @click.option("--ingress", metavar="NAME", help="Serve https://NAME.local in place of the ports 80 and 443.")
+@click.option("--allow", multiple=True, metavar="PERMISSION", help="Allow what --dry-run lists, or `all`; repeatable.")
 @click.option("--pull", is_flag=True, help="Use the images that the tags name now, also as the base of builds.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
 @options.timeout
@@ -44,6 +45,9 @@ def deploy(
     Docker Compose reads the files; default: compose.yaml and compose.override.yaml in the working directory. An app
     runs on one node, under Compose. A file that was written for Swarm becomes a stack. Waits until the services are
     ready and their URLs answer. Otherwise rolls back to the previous version.
+
+    Asks before a project gets more than its own folder and containers, such as a path of the node. --yes does not
+    answer that question.
     """
     given["node"] = given["node"] and session.select_one(given["node"])
     request = DeployRequest(**{key: value for key, value in given.items() if value})

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-from rpiomega.errors import NodeError, Stopped
+from rpiomega.errors import NodeError, Refused, Stopped
 from rpiomega.health.doctor import system
 from rpiomega.node.mark import Mark
 from rpiomega.node.steps.membership import Membership, ReadMembership
@@ -147,6 +147,8 @@ def refusals(
 
     unchanged = _unchanged_nodes(site, found.get(site.master.name))
     for name, data in found.items():
+        if name in found.get(site.master.name, Membership([])).evicted:
+            refuse(name, *_eviction(site, name), site_wide=False)
         if name in unchanged and data.site and not new_master:
             cause = f"{name} claims to be a Salt master, but {site.master.name} is the master of this cluster"
             hint = "the node may be compromised: `rpiomega help security`"
@@ -171,6 +173,19 @@ def refusals(
         for cause, hint in firewall.conflicts(site, name, data):
             refuse(name, cause, hint, site_wide=name == site.master.name)
     return conflicts
+
+
+def require_not_evicted(site: Site, names: Iterable[str], master: Membership) -> None:
+    """Raise Refused (``evicted``) if the master blocks one of these names."""
+    for name in sorted({*names} & {*master.evicted}):
+        raise Refused("evicted", *_eviction(site, name))
+
+
+def _eviction(site: Site, name: str) -> tuple[str, str]:
+    hint = f"switch it off, connect a blank board, and run `rpiomega replace {name}`"
+    if name in site.cloud_nodes:
+        hint = f"`rpiomega remove {name} --compromised` deletes its instance, and frees the name"
+    return f"{name} was evicted as compromised, and the machine may still be the same", hint
 
 
 def _unchanged_nodes(site: Site, master: Membership | None) -> set[str]:

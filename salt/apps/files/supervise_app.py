@@ -81,8 +81,7 @@ def start(app):
 
 def proxy_configuration(version):
     """Return HAProxy's configuration for the routes of a version; "" if it has none."""
-    own = app_runtime.containers(f"{app_version.SUPERVISOR_LABEL}={version.name}")[0]  # the newest
-    if not (version.forwards and app_runtime.is_routed(own)):
+    if not (version.forwards and app_runtime.is_routed(app_runtime.supervisors(version.name)[0])):
         return ""
     text = PROXY
     for port, forward in enumerate(version.forwards, app_version.FIRST_FORWARD_PORT):

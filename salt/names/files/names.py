@@ -78,7 +78,7 @@ def openssl(*arguments, **options):
 
 
 def issue(name, authority, now):
-    """Return a new (certificate, key) for `name` as PEM. `authority` is the CA's directory, `now` a Unix time."""
+    """Return a new (certificate chain, key) for `name` as PEM. `authority` is the CA's directory, `now` a Unix time."""
     start, end = (time.strftime("%Y%m%d%H%M%SZ", time.gmtime(now + offset)) for offset in (-BACKDATE, VALIDITY))
     with tempfile.TemporaryDirectory() as directory:
         work = pathlib.Path(directory)
@@ -94,7 +94,7 @@ def issue(name, authority, now):
             *("-cert", authority / "cert.pem", "-keyfile", authority / "key.pem", "-startdate", start, "-enddate", end),
             cwd=work,
         )
-        return certificate, (work / "key").read_text()
+        return certificate + (authority / "cert.pem").read_text(), (work / "key").read_text()
 
 
 def is_current(path, authority, now):
@@ -102,7 +102,8 @@ def is_current(path, authority, now):
     try:
         certificate = json.loads(path.read_text())["tls"]["certificates"][0]["certFile"]
         for moment in (now, now + RENEW_BEFORE):
-            openssl("verify", "-trusted", authority / "cert.pem", "-attime", int(moment), input=certificate)
+            trust = ("-trusted", authority / "root.pem", "-untrusted", authority / "cert.pem")
+            openssl("verify", *trust, "-attime", int(moment), input=certificate)
     except (OSError, ValueError, LookupError):
         return False
     return True

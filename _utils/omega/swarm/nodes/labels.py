@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 GIVEN = "rpiomega.given"  # names of the labels that came from the site file, separated by spaces
 HELD = "rpiomega.held"  # "<current availability>:<previous availability>" of a node that rpiomega paused or drained
 MAINTENANCE = "rpiomega.maintenance"  # the NodeID of a node in maintenance: see omega.swarm.maintenance
-REMOTE = remote_placement.LABEL
-OWN = (GIVEN, HELD, MAINTENANCE, REMOTE)
+MEMBER, REMOTE = remote_placement.MEMBER, remote_placement.LABEL
+OWN = (GIVEN, HELD, MAINTENANCE, MEMBER, REMOTE)
 ACTIVE, PAUSE, DRAIN, KEEP = "active", "pause", "drain", "keep"
 
 Spec = dict[str, Any]  # a decoded node spec
@@ -80,11 +80,13 @@ def inherit(former: Sequence[Node]) -> Change:
 
 
 def from_site(site: dict[str, Any], name: str, former: Sequence[Node] = ()) -> Change:
-    """Return a change that applies the site file's availability and labels, on top of the inherited ones."""
+    """Return a change that vouches for a node, and applies the site file's settings on top of the inherited ones."""
     entry = site_nodes.nodes(site).get(name) or {}
     desired = {key: str(value) for key, value in (entry.get("labels") or {}).items()}
     replace = (site.get("swarm") or {}).get("labels") == "replace"
     desired_availability = entry.get("availability") or KEEP
+    location = remote_placement.TRUE if site_nodes.is_remote(entry) else remote_placement.FALSE
+    vouched = {MEMBER: remote_placement.TRUE, REMOTE: location}
 
     def change(spec: Spec) -> Spec:
         spec = inherit(former)(spec)
@@ -93,17 +95,17 @@ def from_site(site: dict[str, Any], name: str, former: Sequence[Node] = ()) -> C
             key: value for key, value in spec["Labels"].items() if is_node_label(key) or not (replace or key in given)
         }
         availability = spec["Availability"] if desired_availability == KEEP else desired_availability
-        return {**spec, "Availability": availability, "Labels": _with_given_label({**kept, **desired}, desired)}
+        return {**spec, "Availability": availability, "Labels": _with_given_label(kept | desired | vouched, desired)}
 
     return change
 
 
 def admit_remote(change: Change, services_confined: bool) -> Change:
     """
-    Adapt `change` to a remote node, which also gets the label REMOTE.
+    Adapt `change` to a remote node.
 
     A remote node joins drained. That drain counts as a hold, which `change` releases once `services_confined` is true.
-    The drain of a node that already has the label is the owner's, and is kept.
+    The drain of a node that already has the label REMOTE is the owner's, and is kept.
     """
 
     def changed(spec: Spec) -> Spec:
@@ -112,7 +114,6 @@ def admit_remote(change: Change, services_confined: bool) -> Change:
         if is_new and spec["Availability"] == DRAIN:
             spec = {**spec, "Labels": {HELD: f"{DRAIN}:{ACTIVE}", **own}}
         after = change(spec)
-        after = {**after, "Labels": {**after["Labels"], REMOTE: remote_placement.TRUE}}
         if (is_new or HELD in own) and not services_confined:
             return hold(DRAIN)(after)
         return after

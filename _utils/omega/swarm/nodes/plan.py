@@ -175,6 +175,7 @@ def _evaluate(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
         )
     elif node.hostname in site_nodes.nodes(facts.site) and _seen_in_consul(facts, node):
         result.findings.append(f"{node.hostname} has joined and not published its NodeID yet: apply the states on it")
+        _update(node, spec.hold(spec.PAUSE), "its NodeID is not published", result)
     else:
         _plan_unknown(node, node.hostname in site_nodes.nodes(facts.site), result)
 
@@ -209,7 +210,7 @@ def _seen_in_consul(facts: NodeListFacts, node: Node) -> bool:
     """
     Return whether Consul lists the site's node with this hostname at this entry's address.
 
-    The agent there authenticates with that node's token. This keeps a node from being paused between its join and the
+    The agent there authenticates with that node's token. This keeps a node from being reported between its join and the
     publication of its NodeID.
     """
     return node.ready and facts.alive.get(node.hostname) == node.address != ""

@@ -129,7 +129,7 @@ class Reconciler(ManagerRun):
         return time.monotonic() - self._started < HOSTNAME_GRACE
 
     def _confine_services(self, facts: plan.NodeListFacts, test: bool) -> confinement.ConfinementPlan:
-        """Keep the services that do not ask for remote nodes at home; with `test` only record the changes."""
+        """Add the missing constraints to the services; with `test` only record the changes."""
         remote = site_nodes.remote(self.site)
         services = confinement.read_plan(self.engine, facts.nodes, remote)
         for name in services.confine:
@@ -137,7 +137,7 @@ class Reconciler(ManagerRun):
                 if not test:
                     self.engine.update_service(name, lambda spec: confinement.confined(spec, remote))
                 self._reconciled = True
-                self._note("confined to home nodes", name)
+                self._note("confined", name)
         return services
 
     def _comment(self, facts: plan.NodeListFacts, planned: plan.NodeListPlan, summary: str = "") -> str:

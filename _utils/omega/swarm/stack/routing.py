@@ -2,6 +2,9 @@
 Connect a stack's services to the ingress: expand `x-ingress` to Traefik's labels, and adapt labels that were written
 for another installation of Traefik.
 
+Containers on one network can reach each other, and read each other's traffic. So each stack has its own network with
+Traefik (omega.swarm.stack.route_networks). The supervisors of apps run only our code, and share one.
+
 Labels: https://doc.traefik.io/traefik/reference/routing-configuration/other-providers/swarm/
 """
 
@@ -13,15 +16,15 @@ from typing import Any
 
 import yaml
 
-from omega.core import routes
+from omega.core import remote_placement, routes
 from omega.core.app_version import SUPERVISOR_LABEL
 from omega.core.dockerd import STACK_NAME
-from omega.core.routes import EXTENSION, NETWORK
+from omega.core.routes import EXTENSION, HTTP, HTTPS, NETWORK
+from omega.site import nodes as site_nodes
 from omega.swarm.api import SwarmError
 
-SERVICE = "rpiomega-ingress_traefik"  # created by salt/ingress/traefik.sls
-HTTP, HTTPS = "web", "websecure"  # the entry points
-_ENTRY_POINTS = {"http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
+STACK = "rpiomega-ingress"  # created by salt/ingress/traefik.sls
+SERVICE = f"{STACK}_traefik"
 # Traefik ignores the case of a label's key.
 _ROUTER = re.compile(r"traefik\.(http|tcp)\.routers\..+", re.IGNORECASE)
 _ENTRY_POINT_LABEL = re.compile(r"traefik\.(http|tcp)\.routers\.[^.]+\.entrypoints", re.IGNORECASE)
@@ -29,7 +32,7 @@ _RESOLVER_LABEL = re.compile(r"(traefik\.\w+\.routers\.[^.]+\.tls)\.certresolver
 _NETWORK_LABEL = re.compile(r"traefik\.(docker|swarm)\.network", re.IGNORECASE)
 _PORT_LABEL = re.compile(r"traefik\.\w+\.services\.[^.]+\.loadbalancer\.server\.(port|url)", re.IGNORECASE)
 _SCHEME_LABEL = re.compile(r"(traefik\.http\.services\.[^.]+\.loadbalancer)\.server\.scheme", re.IGNORECASE)
-_DEFINITION = re.compile(r"traefik\.http\.(router|service)s\.([^.]+)\..+", re.IGNORECASE)
+_DEFINITION = re.compile(r"traefik\.(http|tcp)\.(router|service|middleware)s\.([^.]+)\..+", re.IGNORECASE)
 
 Spec = dict[str, Any]
 
@@ -47,6 +50,7 @@ class Routing:
     def __init__(self, stack: str, paths: Iterable[str], site: dict[str, Any]) -> None:
         settings = site.get("ingress") or {}
         self.stack, self.enabled = stack, bool(settings.get("address"))
+        self.network, self._remote = routes.STACK_NETWORK_PREFIX + stack, site_nodes.remote(site)
         self._domains = ["local", settings["domain"]] if settings.get("domain") else ["local"]
         self._extensions = {f"{stack}_{name}": routes.entries(value) for name, value in self._read(paths).items()}
         owners = {name: f"node {name}" for name in site.get("nodes") or {}}
@@ -68,20 +72,32 @@ class Routing:
 
     def routed(self, spec: Spec) -> Spec:
         """Return a service spec with the labels and the network that the ingress needs; unchanged without a route."""
-        if not self.enabled:
+        if not self.enabled or spec["Name"] == SERVICE:
             return spec
         task = spec["TaskTemplate"]
+        if _joins(spec, NETWORK):
+            own = [{**item, "Target": self.network} if item["Target"] == NETWORK else item for item in task["Networks"]]
+            spec = {**spec, "TaskTemplate": (task := {**task, "Networks": own})}
         # Files for `docker compose` label the container, but the Swarm provider reads only the service's labels.
-        of_container = (task.get("ContainerSpec") or {}).get("Labels") or {}
-        labels = {key: value for key, value in of_container.items() if key.startswith("traefik.")}
+        container = task.get("ContainerSpec") or {}
+        labels = {key: value for key, value in (container.get("Labels") or {}).items() if key.startswith("traefik.")}
         labels.update({**self._extension_labels(spec["Name"]), **(spec.get("Labels") or {})})
         if not _has_route(labels):
             return spec
-        networks = [] if SUPERVISOR_LABEL in labels else task.get("Networks") or []
-        if not _joins(spec, NETWORK):
-            networks = [*networks, {"Target": NETWORK}]
-        labels = {"traefik.enable": "true", **_adapted(labels)}
-        return {**spec, "Labels": labels, "TaskTemplate": {**task, "Networks": networks}}
+        network = self.network
+        if SUPERVISOR_LABEL in labels:
+            # Root on a remote node could use the shared network. The app must not route packets through its supervisor.
+            network = network if remote_placement.pinned_node(spec, self._remote) else routes.APPS_NETWORK
+            container = {**container, "Sysctls": {"net.ipv4.ip_forward": "0"}}
+            task = {**task, "ContainerSpec": container, "Networks": [{"Target": network}]}
+        elif not _joins(spec, network):
+            task = {**task, "Networks": [*(task.get("Networks") or []), {"Target": network}]}
+        labels = {"traefik.enable": "true", **_adapted(labels), "traefik.swarm.network": network}
+        return {**spec, "Labels": labels, "TaskTemplate": task}
+
+    def needs_network(self, specs: Iterable[Spec]) -> bool:
+        """Return whether one of these results of `routed` joins the stack's own `network`."""
+        return any(_joins(spec, self.network) for spec in specs)
 
     def check(self, specs: Sequence[Spec], services: Iterable[dict[str, Any]]) -> None:
         """
@@ -90,18 +106,22 @@ class Routing:
         :param specs: the results of `routed`
         :param services: the swarm's current services
         """
+        if not self.enabled:
+            return
         others = [item["Spec"] for item in services if (item["Spec"].get("Labels") or {}).get(STACK_NAME) != self.stack]
-        owners = {claim: other["Name"] for other in others for claim in _claims(other)}
-        for spec in filter(self.is_routed, specs):
+        owners = {claim: (other["Name"], value) for other in others for claim, value in _claims(other).items()}
+        for problem in routes.label_problems({spec["Name"]: spec.get("Labels") or {} for spec in specs}):
+            raise self._refused(problem, "")
+        for spec in specs:
             service = f"service {spec['Name']}"
-            if _joins(spec, "host"):
+            if self.is_routed(spec) and _joins(spec, "host"):
                 raise self._refused(f"{service}: the ingress cannot reach the host network", "use an overlay network")
-            if not any(map(_PORT_LABEL.fullmatch, spec["Labels"])):
+            if self.is_routed(spec) and not any(map(_PORT_LABEL.fullmatch, spec["Labels"])):
                 hint = "add the label traefik.http.services.NAME.loadbalancer.server.port"
                 raise self._refused(f"{service}: Traefik cannot detect the port of a Swarm service", hint)
-            for claim in _claims(spec):
-                if claim in owners:
-                    cause = f"{service}: {claim} belongs to service {owners[claim]}"
+            for claim, value in _claims(spec).items():
+                if claim in owners and not (value and value == owners[claim][1]):
+                    cause = f"{service}: {claim} belongs to service {owners[claim][0]}"
                     raise self._refused(cause, "choose another name, or remove that service")
 
     def is_routed(self, spec: Spec) -> bool:
@@ -139,7 +159,7 @@ class Routing:
 
 
 def _has_route(labels: dict[str, str]) -> bool:
-    return labels.get("traefik.enable", "true").lower() == "true" and any(map(_ROUTER.fullmatch, labels))
+    return not routes.is_disabled(labels) and any(map(_ROUTER.fullmatch, labels))
 
 
 def _joins(spec: Spec, network: str) -> bool:
@@ -155,7 +175,7 @@ def _adapted(labels: dict[str, str]) -> dict[str, str]:
             if sum(other.startswith(resolver[1]) for other in labels) == 1:
                 result[resolver[1]] = "true"
         elif _ENTRY_POINT_LABEL.fullmatch(key):
-            result[key] = ",".join(_ENTRY_POINTS.get(name, name) for name in value.replace(" ", "").split(","))
+            result[key] = ",".join(routes.ENTRY_POINTS.get(name, name) for name in value.replace(" ", "").split(","))
         elif not _NETWORK_LABEL.fullmatch(key):
             result[key] = re.sub(r"@docker\b", "@swarm", value) if _ROUTER.fullmatch(key) else value
     # A service that speaks only HTTPS has a self-signed certificate.
@@ -169,13 +189,16 @@ def _adapted(labels: dict[str, str]) -> dict[str, str]:
     return result
 
 
-def _claims(spec: Spec) -> list[str]:
-    """Return what only one stack can have. Traefik drops routers and services that are defined twice."""
+def _claims(spec: Spec) -> dict[str, dict[str, str]]:
+    """
+    Return what only one stack can have. Traefik merges or drops the definitions that have the same name.
+
+    :return: {description: the labels of a middleware, which another stack may repeat; otherwise {}}
+    """
     labels = spec.get("Labels") or {}
-    if not _has_route(labels):
-        return []
-    # Stacks may share a host name if their rules select different paths.
-    without_paths = {key: value for key, value in labels.items() if not re.search(r"\bPath\w*\(", value)}
-    names = [f"the name {host}" for host in routes.hosts({"Labels": without_paths})]
-    definitions = filter(None, map(_DEFINITION.fullmatch, labels))
-    return names + sorted({f"the Traefik {match[1].lower()} {match[2]}" for match in definitions})
+    claims: dict[str, dict[str, str]] = {f"the name {host}": {} for host in sorted(routes.claimed_hosts(labels))}
+    for match in () if routes.is_disabled(labels) else filter(None, map(_DEFINITION.fullmatch, labels)):
+        definition = claims.setdefault(f"the {match[1].upper()} {match[2].lower()} {match[3]}", {})
+        if match[2].lower() == "middleware":
+            definition[match[0].lower()] = labels[match[0]]
+    return claims

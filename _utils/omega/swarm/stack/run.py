@@ -6,13 +6,14 @@ A dry run (omega.swarm.stack.proxy) determines the changes, so manual changes ar
 
 from __future__ import annotations
 
+import contextlib
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from omega.consul import lock as consul_lock
-from omega.core import dockerd, overlay_mtu, remote_placement, routes
+from omega.core import dockerd, job, overlay_mtu, routes
 from omega.core.constraints import constraints_of
 from omega.core.dockerd import STACK_NAME
 from omega.core.errors import line
@@ -21,7 +22,7 @@ from omega.site import nodes as site_nodes
 from omega.swarm import maintenance, network_mtu
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.record import PREFIX, Store
-from omega.swarm.stack import check, diff, files, routing
+from omega.swarm.stack import check, diff, files, route_networks, routing
 from omega.swarm.stack.command import Command
 from omega.swarm.stack.tasks import Convergence, restart_stopped
 from omega.swarm.waits import reconnecting, retried
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from omega.swarm.stack.proxy import Mutation
 
 _REMOVED = {"old": "present", "new": "absent"}
+INGRESS_TIMEOUT = 900  # seconds; each manager takes at least 20
 RUNNING = ("pending", "assigned", "accepted", "preparing", "ready", "starting", "running")
 
 
@@ -58,6 +60,20 @@ def with_platforms(spec: dict[str, Any], deployed: dict[str, Any]) -> dict[str, 
     if not platforms or placement.get("Platforms") or image != old_image:
         return spec
     return {**spec, "TaskTemplate": {**task, "Placement": {**placement, "Platforms": platforms}}}
+
+
+def without_raw_sockets(spec: dict[str, Any]) -> dict[str, Any]:
+    """
+    Return a service spec without the capability NET_RAW, unless it adds that.
+
+    All of a node's tasks are on docker_gwbridge. With forged ARP packets, one could read the traffic of the others.
+    """
+    container = spec["TaskTemplate"]["ContainerSpec"]
+    added, dropped = (container.get(key) or [] for key in ("CapabilityAdd", "CapabilityDrop"))
+    if {"ALL", "CAP_NET_RAW"} & {*added, *dropped}:
+        return spec
+    container = {**container, "CapabilityDrop": [*dropped, "CAP_NET_RAW"]}
+    return {**spec, "TaskTemplate": {**spec["TaskTemplate"], "ContainerSpec": container}}
 
 
 class Placement(Protocol):
@@ -103,15 +119,21 @@ class StackOperation:
             return False, f"{self.store.node}: {describe(local)}; stacks are managed on managers"
         return None
 
-    def _lock(self) -> AbstractContextManager[consul_lock.Lock]:
-        return consul_lock.hold(self.store.client, f"{PREFIX}stacks/{self.name}", self.store.node, wait=self.timeout)
+    def _lock(self, stack: str = "") -> AbstractContextManager[consul_lock.Lock]:
+        key = f"{PREFIX}stacks/{stack or self.name}"
+        return consul_lock.hold(self.store.client, key, self.store.node, wait=self.timeout)
 
     def _wait_until_clear(
-        self, probe: Callable[[], list[str]], failure: str, in_progress: Callable[[], bool] = lambda: False
+        self,
+        probe: Callable[[], list[str]],
+        failure: str,
+        in_progress: Callable[[], bool] = lambda: False,
+        timeout: float = 0,
     ) -> None:
         """Poll until `probe` returns no problems. After the timeout, raise SwarmError with `failure`.
 
         :param in_progress: returns whether a node is at work on the problems, which restarts the timeout
+        :param timeout: seconds; default: that of the operation
         """
 
         def cleared() -> bool:
@@ -124,7 +146,7 @@ class StackOperation:
                 "refused", f"stack {self.name}: {failure} after {late.timeout:.0f} s: {late.error or late.seen}"
             )
 
-        until(reconnecting(cleared, self.engine), self.timeout, f"stack {self.name}", failure=refused)
+        until(reconnecting(cleared, self.engine), timeout or self.timeout, f"stack {self.name}", failure=refused)
 
 
 class StackDeployment(StackOperation):
@@ -237,8 +259,8 @@ class StackDeployment(StackOperation):
         return blocked
 
     def _deploy(self, planned: dict[str, dict[str, Any]]) -> None:
-        is_routed = any(self._routing.is_routed(item.body) for item in self._mutations if item.kind == "services")
-        if is_routed and not self.engine.network_id(routes.NETWORK):
+        specs = [item.body for item in self._mutations if item.kind == "services" and item.verb != "remove"]
+        if any(map(self._routing.is_routed, specs)) and not self.engine.network_id(routes.APPS_NETWORK):
             raise SwarmError("refused", f"stack {self.name}: the ingress is not deployed", "run `rpiomega apply`")
         try:
             services = self.engine.services()
@@ -246,21 +268,38 @@ class StackDeployment(StackOperation):
             for identity, ports in check.moved_ports(self._mutations, services).items():
                 self.engine.update_service(identity, without_ports(ports))
             self._placement.prepare()
-            self._command.deploy(self.engine.base_url, self._rewrite)
+            with self._attached() if self._routing.needs_network(specs) else contextlib.nullcontext():
+                self._command.deploy(self.engine.base_url, self._rewrite)
         except SwarmError as error:
             self.changes = self._partial_changes(planned)
             partial = f" (already applied and kept: {', '.join(sorted(self.changes))})" if self.changes else ""
             raise SwarmError(error.kind, f"{error}{partial}") from None
         self.changes = planned
 
+    @contextlib.contextmanager
+    def _attached(self) -> Iterator[None]:
+        """Attach Traefik to the stack's network; after the block, wait until it has restarted on all managers."""
+        with self._lock(routing.STACK):
+            if is_new := not route_networks.is_attached(self.engine, self._routing.network):
+                route_networks.attach(self.engine, self._routing.network, self.tunnel_mtu)
+            yield
+        if is_new:
+            job.progress(f"waiting for the ingress to join the network of {self.name}")
+            convergence = Convergence(self.engine, routing.STACK, True)
+            failure = "the ingress has not restarted"
+            self._wait_until_clear(convergence.unfinished, failure, timeout=max(self.timeout, INGRESS_TIMEOUT))
+
+    def _adapted(self, spec: dict[str, Any]) -> dict[str, Any]:
+        if spec["Name"] == routing.SERVICE:
+            return route_networks.with_current(spec, self.engine)
+        return without_raw_sockets(self._routing.routed(spec))
+
     def _rewrite(self, kind: str, body: dict[str, Any]) -> dict[str, Any]:
         if kind == "services":
             body = with_platforms(body, self._deployed_specs.get(body.get("Name"), {}))
-            return self._placement.pinned(self._routing.routed(body))
-        # A network's MTU cannot be changed later, so a stack that asks for remote nodes gets it before there are any.
-        services = [item.body for item in self._mutations if item.kind == "services" and item.verb != "remove"]
-        is_tunneled = self.remote or any(remote_placement.may_run_remotely(spec, ()) for spec in services)
-        return overlay_mtu.with_default(body, self.tunnel_mtu) if is_tunneled else body
+            return self._placement.pinned(self._adapted(body))
+        # A network's MTU cannot be changed later, so it fits the tunnel even before the site has a remote node.
+        return overlay_mtu.with_default(body, self.tunnel_mtu)
 
     def _check_networks(self) -> None:
         """Warn about oversized networks of this stack's services; `swarm.cluster` has checked only the old services."""
@@ -308,9 +347,8 @@ class StackDeployment(StackOperation):
         # After the dry run, in which the Docker CLI has validated the files' structure.
         self._routing = routing.Routing(self.name, self._command.files.paths, self._site)
         for item in services:
-            item.body = self._routing.routed(item.body)
-        if any(self._routing.is_routed(item.body) for item in services):
-            self._routing.check([item.body for item in services], self.engine.services())
+            item.body = self._adapted(item.body)
+        self._routing.check([item.body for item in services], self.engine.services())
         self._warn(self._routing.warnings)
         self._placement.plan([item.body for item in services])
         for item in services:

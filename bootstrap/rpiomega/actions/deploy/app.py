@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -40,6 +40,7 @@ class DeployRequest:
     pull: bool = False
     with_registry_auth: bool = False
     timeout: int = 300
+    allow: tuple[str, ...] = ()
 
 
 class AppDeployment:
@@ -52,15 +53,18 @@ class AppDeployment:
         self.name, self.converted, self.started = project.name, apps.convert(project), time.monotonic()
         self.old = AppVersion.from_text(previous.app) if previous else None
 
-    def deploy(self, record: StackRecord, chosen_node: str, problems: list[str]) -> None:
+    def deploy(self, record: StackRecord, chosen_node: str, problems: list[str], permit: Callable[[str], bool]) -> None:
         """Deploy the app, and print the result. Raise as `rpiomega.actions.deploy.run.deploy`.
 
         :param record: with the options, and the `images` to keep
         :param problems: of the project, found so far
+        :param permit: takes the node, and returns whether the owner lets the app run there
         """
         session, version = self.session, self.converted.version
         compose.refuse(self.project, [*problems, *self.converted.problems])
         node, fit = self._choose_node(chosen_node)
+        if not permit(node):
+            return
         sources = {path: source for path, source in self.converted.sources.items() if path in fit.send}
         session.say(*self._notes(node, fit), *self._upload_lines(sources, node))
 
@@ -125,7 +129,7 @@ class AppDeployment:
         candidates = [node or chosen] if node or chosen else list(filter(swarm.node_id, session.site.home_nodes))
         if not candidates or not swarm.node_id(candidates[0]):
             raise Refused("no_node", f"{node or chosen or 'each node'} is down or in maintenance", "rpiomega status")
-        step, fits = InspectApp(self.converted.version.to_text()), {}
+        step, fits = InspectApp(apps.without_settings(self.converted.version).to_text()), {}
 
         def inspect(row: Row) -> None:
             fits[row.name] = session.node(row.name, row).step(step, dry_run=True)

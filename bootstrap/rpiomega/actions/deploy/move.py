@@ -19,6 +19,7 @@ from rpiomega.actions.managers import connect
 from rpiomega.actions.services import Swarm, folder_label, read_swarm
 from rpiomega.actions.volume.plan import MoveRequest, check_move
 from rpiomega.actions.volume.run import Copier
+from rpiomega.apps import permissions
 from rpiomega.errors import BadInput, NodeError, Refused, on_interrupt
 from rpiomega.node.steps.apps import ControlApp, InspectApp, InstallVersion, RemoveApp
 from rpiomega.node.steps.services import LabelData
@@ -88,6 +89,8 @@ class _Mover(Copier):
             *(f"{path}: {report.size(facts[source][path].size)}, {source} -> {target}" for path in self.paths)
         )
         self.session.say(f"{self.name} stops for the final copy; the data on {source} is kept under another name")
+        if wanted := self.record.permissions:
+            self.session.say(f"its permissions on {target}:", *permissions.lines(wanted, self.session.site, target))
 
     def run(self, is_copied: bool, is_stopped: bool) -> None:
         """Move the app. `is_copied`: an interrupted move has already switched to the target."""

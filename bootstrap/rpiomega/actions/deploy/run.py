@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import json
 import os
+import shlex
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from omega.core import routes
@@ -17,7 +19,7 @@ from rpiomega.actions.build import Builds
 from rpiomega.actions.deploy import app, checks, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.services import Swarm, read_swarm
-from rpiomega.apps import compose, ingress, stack
+from rpiomega.apps import compose, ingress, permissions, stack
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput, Refused, on_interrupt
 from rpiomega.remote.node import Node
@@ -29,7 +31,7 @@ APP, STACK = "app", "stack"
 def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     """Deploy a project, and print its changes and URLs. A dry run prints only the changes.
 
-    :raises BadInput: the project cannot run as it is
+    :raises BadInput: the project cannot run as it is, or lacks a permission
     :raises Refused: ``reserved_name``, ``other_kind``; ``not_deployed``: it was refused or rolled back; ``no_answer``:
         a URL does not work; or as `Builds.run`
     """
@@ -48,6 +50,7 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
         host: key for key, other in swarm.services.items() if other.state.stack != name for host in other.state.hosts
     }
     taken = {host.removesuffix(".local"): owner for host, owner in owners.items()}
+    compose.refuse(project, permissions.problems(project))  # before anything reads the files
     builds = Builds(session, project, request.pull)
     problems = [*ingress.problems(project, taken | dict.fromkeys(session.site.nodes, "a node")), *builds.problems]
     if not ingress_name and _needs_name(session, project, request.node or (previous.node if previous else "")):
@@ -55,16 +58,19 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
             f"ports 80 and 443 belong to the ingress; add `--ingress {ingress.host_name(name)}` to get a name instead"
         )
     pins = {} if request.pull or not previous else previous.images
-    record = StackRecord(
-        time.time(), request.timeout, request.with_registry_auth, {}, {}, [], source, pins, ingress_name
+    wanted = permissions.wanted(project, session.site, kind == STACK, {*swarm.apps, *swarm.stacks})
+    options = request.timeout, request.with_registry_auth
+    record = StackRecord(time.time(), *options, {}, {}, [], source, pins, ingress_name, permissions=wanted)
+    permit = functools.partial(
+        _permit, session, name, wanted, {*request.allow, *(previous.permissions if previous else ())}
     )
     try:
         if kind == APP:
-            app.AppDeployment(session, swarm, project, builds, previous).deploy(record, request.node, problems)
+            app.AppDeployment(session, swarm, project, builds, previous).deploy(record, request.node, problems, permit)
         elif request.node:
             raise BadInput("--node is for apps", "give the stack's services a placement constraint")
         else:
-            _deploy_stack(session, swarm, project, builds, record, problems)
+            _deploy_stack(session, swarm, project, builds, record, problems, permit)
     except Refused as error:
         error.subject = error.subject or project.source
         raise
@@ -115,6 +121,22 @@ def _ingress_name(session: Session, project: Project, request: DeployRequest, pr
     return ""
 
 
+def _permit(session: Session, name: str, wanted: dict[str, str], allowed: set[str], node: str) -> bool:
+    """Print the permissions that a project wants on a node; return whether the user allows them. Raise BadInput."""
+    if wanted:
+        session.say(
+            f"{name} wants more than its own folder and containers:", *permissions.lines(wanted, session.site, node)
+        )
+    new = [] if permissions.ALL in allowed else [key for key in wanted if key not in allowed]
+    if not new:
+        return True
+    statement = f"you have not allowed {name}: {', '.join(new)}"
+    hint = f"if you trust the project, add {shlex.join(f'--allow={key}' for key in new)}"
+    if session.yes and not session.dry_run:  # a script's --yes cannot cover what a later version wants
+        raise BadInput(statement, hint)
+    return _agrees(session, statement, hint, default=False)
+
+
 def _agrees(session: Session, statement: str, hint: str, default: bool) -> bool:
     """Ask whether to go on. A dry run goes on. Raise BadInput if there is no terminal."""
     if session.dry_run:
@@ -128,10 +150,18 @@ def _agrees(session: Session, statement: str, hint: str, default: bool) -> bool:
 
 
 def _deploy_stack(
-    session: Session, swarm: Swarm, project: Project, builds: Builds, record: StackRecord, problems: list[str]
+    session: Session,
+    swarm: Swarm,
+    project: Project,
+    builds: Builds,
+    record: StackRecord,
+    problems: list[str],
+    permit: Callable[[str], bool],
 ) -> None:
     converted = stack.convert(project)
     compose.refuse(project, [*problems, *converted.problems])
+    if not permit(""):
+        return
     session.say(*(f"note: {note}" for note in (*project.notes, *converted.notes)))
     images = {name: service["image"] for name, service in project.services.items() if name not in builds.users}
     pins = {image: record.images[image] for image in images.values() if image in record.images}

@@ -225,15 +225,20 @@ def _node_list(cluster: ClusterView) -> Iterator[Finding]:
     for node in cluster.swarm_nodes:
         if _is_unfinished_join(node):
             continue
+        is_stranger = not node.vouched and node.state != "down"
         if node.name not in cluster.site.nodes:
             message = f"in the swarm ({node.id}, {node.state}), but not in the site file"
             hint = f"{_removal_hint(cluster, node)}; to keep it, add it to the site file and bootstrap it"
-            yield Finding(node.name, "unknown-node", "warning", message, hint)
+            yield Finding(node.name, "unknown-node", "error" if is_stranger else "warning", message, hint)
             continue
         reported = cluster.facts.get(node.name, ClusterStatus()).swarm
         # A stopped, locked or broken engine does not report its NodeID, so the entry may still be its own.
         has_other_id = (reported.node_id or reported.state == "inactive") and node.id != reported.node_id
-        if not (has_other_id or node.is_former):
+        if is_stranger:
+            message = f"no manager has vouched for the swarm node with this name ({node.id}), so it gets no tasks"
+            hint = f"if it has just joined: {apply_hint()}; otherwise see `rpiomega help stolen-board`"
+            yield Finding(node.name, "unvouched", "error", message, hint)
+        elif not (has_other_id or node.is_former):
             yield from _hostname(cluster, node)
         elif node.state == "down":
             message = f"the swarm still lists an old entry for this node ({node.id}, down)"

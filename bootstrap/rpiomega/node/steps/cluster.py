@@ -10,7 +10,7 @@ import os
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
-from omega.core import app_runtime, dockerd, layout, mounts, service_data
+from omega.core import app_runtime, dockerd, layout, mounts, remote_placement, service_data
 from omega.core.app_runtime import AppState
 from omega.core.schema import Keys, Name
 from rpiomega.node import api, formula_tree, mark, saved, usage
@@ -50,7 +50,7 @@ class Swarm:
 class SwarmNode:
     """An entry of the swarm's node list; `name`: its hostname, or its `id` before it has reported one.
 
-    `data`: its labels of services' data.
+    `data`: its labels of services' data. `vouched`: see `omega.core.remote_placement`.
     """
 
     id: Name = ""
@@ -59,6 +59,7 @@ class SwarmNode:
     manager: bool = False
     reachable: bool = False
     leader: bool = False
+    vouched: bool = True
     data: dict[str, str] = field(default_factory=dict)
 
 
@@ -256,6 +257,7 @@ def _node(node: dict[str, Any]) -> SwarmNode:
         # A reinstalled board answers at the address of its stale entry, so the engine still calls that one reachable.
         reachable=manager.get("Reachability") == "reachable" and node["Status"]["State"] != "down",
         leader=bool(manager.get("Leader")),
+        vouched=remote_placement.MEMBER in labels,
         data={key: value for key, value in labels.items() if service_data.is_node_label(key)},
     )
 

@@ -33,12 +33,14 @@ class EvictionRecord:
     :param b2_files: the files of ``b2.credentials`` that it had
     :param exposure: None until the swarm was queried
     :param rotating: Consul may be unavailable, because only some agents have the new secrets
+    :param provider: of a cloud node
     """
 
     manager: bool
     b2_files: list[str] = field(default_factory=list)
     exposure: Optional[Exposure] = None
     rotating: bool = False
+    provider: str = ""
 
 
 @dataclass
@@ -80,7 +82,7 @@ class BlockNode(FileStep):
     blocked: bool = True
 
     def file(self) -> File:
-        text = f"Removed by `rpiomega replace {self.name}`.\n" if self.blocked else None
+        text = f"Removed by `rpiomega replace {self.name}`, or with the node's instance.\n" if self.blocked else None
         return File(block_file(self.name), text, 0o600)
 
 

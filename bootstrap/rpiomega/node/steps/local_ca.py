@@ -16,4 +16,4 @@ class ReadLocalCa(Step[str]):
     locks = False
 
     def result(self) -> str:
-        return self.board.read(f"{layout.SECRETS}/{layout.LOCAL_CA}/cert.pem") or ""
+        return self.board.read(f"{layout.SECRETS}/{layout.LOCAL_CA}/root.pem") or ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 from dataclasses import dataclass, field
 from typing import Annotated
@@ -13,6 +14,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity, system
 from rpiomega.node.network import links
 from rpiomega.node.step import Step
+from rpiomega.node.steps.eviction import block_file
 from rpiomega.node.steps.machineid import in_swarm
 
 ACCEPTED = "/etc/salt/pki/master/minions"
@@ -28,7 +30,8 @@ class Membership:
     it serves as a master; `accepted`: the minions whose keys it has accepted; `architecture`: Debian's name, "" if
     unknown; `ssh`: client address, client port, server address and server port of the workstation's connection, [] if
     unknown; `source`: the address from which it connects to `ReadMembership.peer`, "" if unknown; `memory_mb`: MiB, 0
-    if unknown; `formula_version`: the version of rpiomega whose formula it has as a master.
+    if unknown; `formula_version`: the version of rpiomega whose formula it has as a master; `evicted`: the names that
+    it blocks as a master.
     """
 
     start: list[str]
@@ -45,6 +48,7 @@ class Membership:
     source: str = ""
     memory_mb: int = 0
     formula_version: formula_tree.Version = ""
+    evicted: list[str] = field(default_factory=list)
 
 
 def served_site(board: Board) -> str:
@@ -77,6 +81,9 @@ class ReadMembership(Step[Membership]):
             site=served_site(self.board),
             accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
             formula_version=formula_tree.version(self.board),
+            evicted=[
+                path.rpartition(layout.EVICTED.format(""))[2] for path in glob.glob(self.board.path(block_file("*")))
+            ],
             architecture=self.board.architecture(),
             ssh=links.ssh_connection(),
             source=links.source_address(self.peer) if self.peer else "",

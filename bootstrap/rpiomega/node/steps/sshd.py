@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from rpiomega.node import files
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
+from rpiomega.node.network import links
 from rpiomega.node.step import Diff, Step
 
 # sshd takes the first value it reads (sshd_config(5)), so this must sort before 50-cloud-init.conf.
@@ -65,7 +66,7 @@ class Sshd(Step[None]):
         os.unlink(self.board.path(PENDING))
 
     def _check_effective(self) -> None:
-        """Raise StepError if sshd does not read our file, or another file takes precedence."""
+        """Raise StepError if sshd does not read our file, or another file takes precedence; warn about `Match`."""
         effective = self.board.shell.must(["sshd", "-T"], "see `sshd -t` on the board").output.splitlines()
         for keyword in KEYWORDS:
             if f"{keyword.lower()} no" not in effective:
@@ -74,6 +75,15 @@ class Sshd(Step[None]):
                     "with `Include /etc/ssh/sshd_config.d/*.conf`"
                 )
                 raise StepError(f"`{keyword} no` of {PATH} has no effect", hint)
+        client, _, server, port = links.ssh_connection() or ["127.0.0.1", "", "127.0.0.1", "22"]
+        user = os.environ.get("SUDO_USER", "root")
+        connection = f"user={user},host={client},addr={client},laddr={server},lport={port}"
+        for_us = self.board.shell.run(["sshd", "-T", "-C", connection]).output.splitlines()
+        if allowed := [keyword for keyword in KEYWORDS if f"{keyword.lower()} yes" in for_us]:
+            self.notes.append(
+                f"warning: {user} can still log in with a password, because a Match block sets {allowed[0]}: "
+                "see `sudo grep -ri -A5 ^Match /etc/ssh`"
+            )
 
     def _file(self) -> File:
         return File(PATH, TEXT if self.passwords == "off" else None, 0o644)

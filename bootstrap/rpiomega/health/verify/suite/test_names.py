@@ -29,7 +29,7 @@ def test_each_local_name_resolves_to_the_ingress_address(host, site, local_names
 def test_each_local_name_has_a_valid_certificate(host, node, local_names):
     if host.check_output("docker node inspect self --format '{{.Spec.Availability}}'") == "drain":
         pytest.skip("the node is drained")
-    command = "curl -sS -o /dev/null --max-time 30 --cacert /etc/rpiomega/local-ca/cert.pem --resolve %s %s"
+    command = "curl -sS -o /dev/null --max-time 30 --cacert /etc/rpiomega/local-ca/root.pem --resolve %s %s"
     for name in local_names:
         result = host.run(command, f"{name}:443:{node['address']}", f"https://{name}/")
         assert result.rc == 0, f"{name}: {result.stderr.strip()}"

@@ -1,0 +1,228 @@
+"""What a project wants beyond its own folder and containers, which its owner must allow. Changes nothing.
+
+A project may come from anywhere. So a key needs a permission unless it is known to be harmless.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from omega.core import layout, routes, service_data
+from omega.core.service_data import within
+from rpiomega.apps import ingress
+from rpiomega.apps.compose import CLOCK_FILES, Project, bound_directory, without_extensions
+from rpiomega.site import Site
+from rpiomega.site.firewall import CLUSTER_PORTS
+
+ROOT = "root"  # the effect of a permission that gives control of the node
+ALL = "all"  # of --allow
+
+# These act only on the service's own containers, or are checked by other functions of this module.
+_HARMLESS_KEYS = re.compile(
+    "attach|blkio_config|build|cap_add|cap_drop|command|configs|container_name|cpu.*|depends_on|deploy|develop|devices"
+    "|dns.*|domainname|entrypoint|env_file|environment|expose|extends|extra_hosts|group_add|healthcheck|hostname|image"
+    "|init|label_file|labels|links|logging|mac_address|mem.*|networks|oom_.*|pids_limit|platform|ports|profiles"
+    "|pull_policy|read_only|restart|scale|secrets|shm_size|stdin_open|stop_.*|storage_opt|sysctls|tmpfs|tty|ulimits"
+    "|user|volumes|working_dir"
+)
+_HARMLESS_VALUES = {
+    "cgroup": "private",
+    "ipc": "private|shareable|none|service:.*",
+    "network_mode": "bridge|none|service:.*",
+    "pid": "service:.*",
+    "runtime": "runc",
+    "security_opt": "no-new-privileges.*",
+    "volumes_from": "(?!container:).*",
+}
+# Docker's defaults (moby, oci/caps/defaults.go), except NET_RAW.
+_DEFAULT_CAPABILITIES = {
+    *("AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "SETFCAP"),
+    *("SETGID", "SETPCAP", "SETUID", "SYS_CHROOT"),
+}
+_EFFECTS = {
+    **dict.fromkeys(("cap_add:NET_ADMIN", "cap_add:NET_RAW"), "can read and redirect the traffic of its networks"),
+    **dict.fromkeys(("cap_add:IPC_LOCK", "cap_add:SYS_NICE", "cap_add:SYS_RESOURCE"), "can starve the other apps"),
+    "network_mode:host": "reaches the cluster's ports, and can read the traffic of the other apps",
+}
+# Reading these gives the node's credentials, or a socket, which a read-only mount does not protect.
+_SECRET_PATHS = (
+    *("/etc/rpiomega", "/etc/salt", "/etc/shadow", "/etc/ssh", "/etc/wireguard", "/root", "/proc", "/var/cache/salt"),
+    *("/var/lib/docker", "/var/lib/containerd", "/var/lib/rpiomega"),
+    *(f"{run}/{name}" for run in ("/run", "/var/run") for name in ("containerd", "docker", "docker.sock", "dbus")),
+    *(f"{run}/{name}" for run in ("/run", "/var/run") for name in ("rpiomega", "salt", "systemd")),
+)
+_DATA_PATH = re.compile(r"/(?!(etc|usr|var|run|boot|bin|sbin|lib\w*|sys|dev)(/|$)|(opt|srv)/(rpiomega|saltstack)(/|$))")
+_HOME_PATH = re.compile(r"/home(/[^/]+(/\..*)?)?")  # with the files that a login runs
+# Any other device may be a disk, the memory or the console.
+_DEVICE = re.compile(
+    r"/dev/(tty[A-Z]\w*|(serial|dri|snd|dvb)(/.*)?|net/tun|vchiq|zero|null"
+    r"|(video|media|gpiochip|gpiomem|hidraw|i2c-|spidev|apex_)[\d.]*)"
+)
+_UPSTREAM_LABEL = re.compile(
+    r"traefik\.\w+\.(service|middleware)s\.[^.]+\.(?!headers\.).*\.(url|address)", re.IGNORECASE
+)
+# With these labels, a container would pass for a part of another deployment.
+_RESERVED_LABEL = re.compile(r"rpiomega\.(app|supervisor|services)|com\.docker\.(compose|stack|swarm)\..*")
+
+
+def wanted(project: Project, site: Site, is_stack: bool, deployments: Collection[str]) -> dict[str, str]:
+    """Return {permission, as `--allow` takes it: what it lets the project do, or ROOT}.
+
+    :param deployments: the names of all apps and stacks
+    """
+    found = {f"env:{name}": "gets this variable of your shell" for name in project.shell_variables}
+    for path in _workstation_paths(project):
+        if "$" in str(path) or (os.path.exists(path) and not _is_own(project, path)):
+            shown = str(path) if "$" in str(path) else os.path.realpath(path)
+            found[f"file:{re.sub(f'^{re.escape(str(Path.home()))}(?=/|$)', '~', shown)}"] = "gets it from this machine"
+    for name, service in project.services.items():
+        found.update(_of_service(service, site, is_stack))
+        for key, url in (_labels(service) if is_stack else ingress.traefik_labels(project, name)).items():
+            if _UPSTREAM_LABEL.fullmatch(key):
+                found[f"upstream:{url}"] = "has the ingress send requests there, past any other app's middlewares"
+    found.update([*_of_mounts(project), *_of_resources(project, site, {*deployments} - {project.name})])
+    return dict(sorted(found.items()))
+
+
+def problems(project: Project) -> Iterator[str]:
+    """Yield what no permission allows: links out of the project, and reserved labels."""
+    for path in _workstation_paths(project):
+        if path.is_relative_to(project.folder) and not within(os.path.realpath(path), os.path.realpath(project.folder)):
+            target = os.path.realpath(path)
+            yield f"{path} leads out of the project, to {target}; replace the link with a copy, or name its target"
+    for name, service in project.services.items():
+        for key in filter(_RESERVED_LABEL.fullmatch, _labels(service)):
+            yield f"service {name}: the label {key} is reserved; remove it"
+
+
+def lines(permissions: Mapping[str, str], site: Site, node: str = "") -> list[str]:
+    """Return a line for each result of `wanted`. `node`: that of an app; the services of a stack may run on any."""
+    if not node:
+        root = "controls the whole cluster on a manager, and any other node that runs it"
+    elif {"master", "manager"} & {*site.nodes[node].roles}:
+        root = (
+            f"controls the whole cluster, because {node} is {'the master' if node == site.master.name else 'a manager'}"
+        )
+    else:
+        root = f"controls {node}, and all apps there"
+    width = min(40, max(map(len, permissions), default=0))
+    return [f"  {name:<{width}}  {root if effect == ROOT else effect}" for name, effect in permissions.items()]
+
+
+def _workstation_paths(project: Project) -> Iterator[Path]:
+    """Yield the files and directories whose content can reach a node."""
+    yield from project.inputs
+    yield from filter(None, (project.local_path(source) for source, _ in _mounts(project)))
+    for definition in (*project.model["configs"].values(), *project.model["secrets"].values()):
+        if "file" in definition:
+            yield Path(os.path.normpath(os.path.expanduser(definition["file"])))
+    for build in [service["build"] for service in project.services.values() if "build" in service]:
+        yield from (Path(build["context"]).absolute(), Path(build["context"], build.get("dockerfile", "")).absolute())
+
+
+def _is_own(project: Project, path: Path) -> bool:
+    """Return whether a path is in the project's folder. A file that was saved in the home directory has no folder."""
+    real, folder = os.path.realpath(path), os.path.realpath(project.folder)
+    is_env_file = real == f"{folder}/.env"
+    return within(real, folder) and (is_env_file or not within(os.path.realpath(Path.home()), folder))
+
+
+def _mounts(project: Project) -> list[tuple[str, bool]]:
+    """Return (source, whether it is writable) of each bind mount, and of each volume that binds a directory."""
+    mounts = [mount for service in project.services.values() for mount in service.get("volumes", [])]
+    sources = [(mount["source"], not mount.get("read_only")) for mount in mounts if mount["type"] == "bind"]
+    return sources + [(path, True) for path in map(bound_directory, project.model["volumes"].values()) if path]
+
+
+def _of_mounts(project: Project) -> Iterator[tuple[str, str]]:
+    mounts = [(project.local_path(source), source, writable) for source, writable in _mounts(project)]
+    paths = [(str(local or "/" + os.path.normpath(source).lstrip("/")), local, rw) for local, source, rw in mounts]
+    for path, local, writable in paths:
+        # A container could replace it with a link, which Docker follows when it restarts the container.
+        if any(other != path and is_written and within(path, other) for other, _, is_written in paths):
+            yield f"nested-mount:{os.path.relpath(path, project.folder) if local else path}", ROOT
+        if not local and path not in CLOCK_FILES:
+            yield f"path:{path}{'' if writable else ':ro'}", _path_effect(path, writable)
+
+
+def _path_effect(path: str, writable: bool) -> str:
+    if within(path, "/dev"):
+        return "uses this device" if _DEVICE.fullmatch(path) else ROOT
+    is_system = path in ("/opt", "/srv") or not _DATA_PATH.match(path) or _HOME_PATH.fullmatch(path)
+    if (writable and is_system) or any(within(path, secret) or within(secret, path) for secret in _SECRET_PATHS):
+        return ROOT
+    files = "the data of other apps" if within(path, layout.APP_DATA) else "these files of the node"
+    return f"can read{' and change' * writable} {files}"
+
+
+def _of_service(service: dict[str, Any], site: Site, is_stack: bool) -> Iterator[tuple[str, str]]:
+    for key, value in without_extensions(service).items():
+        for item in () if _HARMLESS_KEYS.fullmatch(key) or not value else value if isinstance(value, list) else [value]:
+            if not re.fullmatch(_HARMLESS_VALUES.get(key, ""), str(item)):
+                name = f"{key}:{item}" if isinstance(item, str) else key
+                yield name, _EFFECTS.get(name, "joins that network" if key == "network_mode" else ROOT)
+    for capability in {name.upper().removeprefix("CAP_") for name in service.get("cap_add", [])}:
+        if capability not in _DEFAULT_CAPABILITIES and (is_stack or capability != "NET_RAW"):
+            yield f"cap_add:{capability}", _EFFECTS.get(f"cap_add:{capability}", ROOT)
+    for entry in service.get("devices", []):
+        device = os.path.normpath(entry.partition(":")[0] if isinstance(entry, str) else entry["source"])
+        yield f"device:{device}", "uses this device" if _DEVICE.fullmatch(device) else ROOT
+    if ((service.get("deploy") or {}).get("resources") or {}).get("reservations", {}).get("devices"):
+        yield "device:reserved", "uses devices of the node"
+    if (driver := service.get("logging", {}).get("driver", "local")) not in ("json-file", "journald", "local", "none"):
+        yield f"logging:{driver}", "makes Docker connect from the node's own network"
+    if service.get("build", {}).get("network", "default") not in ("default", "none"):
+        yield f"build-network:{service['build']['network']}", "its build reaches the cluster's ports"
+    # The routing mesh takes a port even if a program of the node listens there.
+    for port in service.get("ports", []) if is_stack else ():
+        if f"{port.get('published')}/{port.get('protocol', 'tcp')}" in {f"{site.users.port}/tcp", *CLUSTER_PORTS}:
+            yield f"port:{port['published']}", "takes this port from SSH or the cluster, on all nodes"
+
+
+def _of_resources(project: Project, site: Site, others: Collection[str]) -> Iterator[tuple[str, str]]:
+    def is_foreign(entry: dict[str, Any]) -> bool:
+        name = entry["name"]
+        has_own_name = re.match(rf"{project.name}($|[_-])", name) and not name.startswith("rpiomega-")
+        return bool(entry.get("external") or not has_own_name or name.startswith(tuple(f"{it}_" for it in others)))
+
+    for entry in project.model["volumes"].values():
+        options = entry.get("driver_opts") or {}
+        if is_foreign(entry):
+            is_ours = entry["name"].startswith("rpiomega-")
+            yield f"volume:{entry['name']}", ROOT if is_ours else "can read and change it, even if another app has it"
+        kind = options.get("type", "") if entry.get("driver", "local") == "local" else entry["driver"]
+        if (kind or options) and not bound_directory(entry) and kind not in service_data.MEMORY_FILE_SYSTEMS:
+            effect = "mounts this share with the node's address" if kind in service_data.NETWORK_FILE_SYSTEMS else ROOT
+            yield f"mount:{kind}:{options.get('device', '')}", effect
+    for entry in [entry for entry in project.model["networks"].values() if entry["name"] != routes.NETWORK]:
+        if entry["name"] == "host":
+            yield "network_mode:host", _EFFECTS["network_mode:host"]
+        elif is_foreign(entry):
+            yield f"network:{entry['name']}", "reaches the other apps on this network, and can read their traffic"
+        options = {*entry.get("driver_opts", ())} - {"com.docker.network.driver.mtu", "encrypted"}
+        if options or entry.get("driver", "bridge") not in ("bridge", "overlay"):
+            yield f"network-driver:{entry['name']}", "can pose as a node, or as another device in your network"
+        for subnet in [config["subnet"] for config in entry.get("ipam", {}).get("config", []) if "subnet" in config]:
+            if _hides_addresses(subnet, site):
+                yield f"subnet:{subnet}", "receives the node's traffic to these addresses"
+    for section in ("configs", "secrets"):
+        for entry in [entry for entry in project.model[section].values() if entry.get("external")]:
+            yield f"{section[:-1]}:{entry['name']}", "can read it, even if it is another stack's"
+
+
+def _hides_addresses(subnet: str, site: Site) -> bool:
+    try:
+        network = ipaddress.ip_network(subnet, strict=False)
+    except ValueError:  # Docker refuses it
+        return False
+    in_use = [site.wireguard.network, *(f"{node.address}/{site.network.prefix}" for node in site.home_nodes.values())]
+    return network.is_global or any(network.overlaps(ipaddress.ip_network(item, strict=False)) for item in in_use)
+
+
+def _labels(service: dict[str, Any]) -> dict[str, str]:
+    return {**service.get("labels", {}), **(service.get("deploy") or {}).get("labels", {})}
