@@ -20,6 +20,18 @@ def scan(*targets):
         print(*(target for target, is_open in zip(targets, pool.map(connects, targets)) if is_open))
 
 
+def fetch(*targets):
+    """Print each ADDRESS:PORT at which Python's web server answers. A lab's host may accept connections to anywhere."""
+
+    def answers(target):
+        with contextlib.suppress(OSError), socket.create_connection(target.split(":"), 3) as connection:
+            connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            return b"SimpleHTTP" in connection.recv(256)
+
+    with ThreadPoolExecutor(len(targets)) as pool:
+        print(*(target for target, is_open in zip(targets, pool.map(answers, targets)) if is_open))
+
+
 def intercept(*victims):
     """Claim the victims' addresses by ARP on every interface; print each of them that a packet arrives for."""
     try:

@@ -58,12 +58,9 @@ def open_ports(cluster, node, address):
 def open_ports_from(cluster, source, container, node, address):
     """Return the TCP ports at an address of `node` that a container on the node `source` reaches; see `intrude`."""
     targets = [f"{address}:{port}" for port in _candidates(cluster, node)["tcp"]]
-    return {f"{target.partition(':')[2]}/tcp" for target in scan_from(cluster, source, container, targets)}
-
-
-def scan_from(cluster, node, container, targets):
-    """Return each ADDRESS:PORT of `targets` to which a container can connect; see `intrude`."""
-    return set(intrude(cluster, node, container, "scan", *targets).split())
+    return {
+        f"{target.partition(':')[2]}/tcp" for target in intrude(cluster, source, container, "scan", *targets).split()
+    }
 
 
 def intrude(cluster, node, container, *arguments):

@@ -101,7 +101,7 @@ def test_a_container_reaches_no_port_of_another_app(cluster, node, attacker):
     # Bridge networks have the same addresses on every node.
     addresses = interfaces(cluster, attacker, node)
     targets = [target for target in targets if target.partition(":")[0] not in addresses]
-    assert port_scan.scan_from(cluster, node, attacker, [own, *targets]) == {own}
+    assert port_scan.intrude(cluster, node, attacker, "fetch", own, *targets) == own
 
 
 @pytest.mark.parametrize("attacker", ["blog-web", "forum_web"])

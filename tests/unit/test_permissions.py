@@ -19,9 +19,7 @@ CREDENTIALS = "file:~/.aws/credentials"
 
 @pytest.fixture
 def site(tmp_path):
-    (tmp_path / "site.sls").write_text(
-        SITE.replace("roles: [master, worker]}", "roles: [master]}\n    w: {address: 192.168.1.12}")
-    )
+    (tmp_path / "site.sls").write_text(SITE + "    w: {address: 192.168.1.12}\n")
     return sites.load(tmp_path / "site.sls")
 
 
@@ -136,10 +134,10 @@ def test_a_file_in_the_home_directory_does_not_own_it(project, site):
         ("volumes: ['/home/pi:/a']", "", "path:/home/pi", True),
         ("volumes: ['/mnt/photos:/a']", "", "path:/mnt/photos", False),
         ("volumes: ['./a:/a', './a/b:/b']", "", "nested-mount:a/b", True),
-        ("volumes: ['v:/a']", "volumes: {v: {driver_opts: {type: none, o: bind, device: /}}}", "path:/", True),
-        ("volumes: ['v:/a']", "volumes: {v: {driver_opts: {type: ext4, device: /dev/a}}}", "mount:ext4:/dev/a", True),
-        ("volumes: ['v:/a']", "volumes: {v: {name: rpiomega-consul}}", "volume:rpiomega-consul", True),
-        ("volumes: ['v:/a']", "volumes: {v: {name: shop-old_db}}", "volume:shop-old_db", False),
+        ("volumes: ['vol:/a']", "volumes: {vol: {driver_opts: {type: none, o: bind, device: /}}}", "path:/", True),
+        ("volumes: ['vol:/a']", "volumes: {vol: {driver_opts: {type: ext4, device: /dev/a}}}", "mount:ext4:/dev/a", True),
+        ("volumes: ['vol:/a']", "volumes: {vol: {name: rpiomega-consul}}", "volume:rpiomega-consul", True),
+        ("volumes: ['vol:/a']", "volumes: {vol: {name: shop-old_db}}", "volume:shop-old_db", False),
         ("cap_add: [ALL]", "", "cap_add:ALL", True),
         ("cap_add: [cap_net_admin]", "", "cap_add:NET_ADMIN", False),
         ("privileged: true", "", "privileged", True),

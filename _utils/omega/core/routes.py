@@ -71,7 +71,7 @@ def hosts(spec: dict[str, Any]) -> list[str]:
     :param spec: the service's ``Spec`` in the Docker API; only ``Labels`` is read
     """
     rules = [rule for key, rule in (spec.get("Labels") or {}).items() if _RULE_LABEL.fullmatch(key)]
-    names = {name for rule in rules for name in _host_arguments(rule)}
+    names = {name for rule in rules for name in _host_arguments(rule, ("host", "hostheader"))}
     return sorted(name for name in names if len(name) <= MAX_NAME_LENGTH and _HOST_NAME.fullmatch(name))
 
 
@@ -139,7 +139,7 @@ def _requires_host(rule: str) -> bool:
         return False
 
 
-def _host_arguments(rule: str) -> list[str]:
+def _host_arguments(rule: str, matchers: tuple[str, ...] = _HOST_MATCHERS) -> list[str]:
     """Return the arguments of the matchers for host names that are not negated, as Traefik normalises them."""
     names = []
     groups = [False]  # for each open parenthesis, whether its content is negated
@@ -152,7 +152,7 @@ def _host_arguments(rule: str) -> list[str]:
             groups.append(negated)
         elif token[0] == ")":
             groups = groups[:-1] or [False]
-        elif token["matcher"].lower() in _HOST_MATCHERS and not negated:
+        elif token["matcher"].lower() in matchers and not negated:
             names += [string[1:-1].lower().removesuffix(".") for string in re.findall(_STRING, token["arguments"])]
         negated = groups[-1]
     return names
