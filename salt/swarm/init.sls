@@ -66,6 +66,7 @@ swarm.cluster:
     - default_addr_pool: {{ swarm.default_addr_pool | json }}
     {#- Stacks require this state, and their services run only on nodes that have their labels. #}
     - require:
+      - swarm: swarm.worker_token_published
       - swarm: swarm.nodes_managed
 {%- endif %}
 {#- Ends each maintenance at its scheduled time, and drains a node with a stolen hostname, between applies. #}

@@ -448,12 +448,15 @@ def test_a_missing_or_hung_docker_command_ends_the_reboot_check(can_reboot, prog
     assert "no reboot: " in done.stderr
 
 
-def test_the_firewall_closes_the_cache_ports_only_where_a_cache_runs(render):
-    ports = {
-        name: render("firewall", name, cache={"images": True})["firewall.ruleset"]["context"]["cache_ports"]
-        for name in ("pi1", "pi2")
-    }
-    assert ports == {"pi1": [5000], "pi2": []}
+@pytest.mark.parametrize("images", [True, False])
+def test_the_firewall_closes_the_cache_port_only_if_the_cache_runs(render, images):
+    context = render("firewall", "pi2", cache={"images": images})["firewall.ruleset"]["context"]
+    assert (5000 in context["master_ports"]) == images
+
+
+def test_the_firewall_knows_the_swarms_pools_as_docker_reads_them(render):
+    context = render("firewall", swarm={"default_addr_pool": ["172.28.1.5/15"]})["firewall.ruleset"]["context"]
+    assert context["pools"] == [{"network": "0xac1c0000", "mask": "0xfffe0000"}]
 
 
 def test_the_firewall_does_not_take_the_owners_bridge_for_dockers(render):

@@ -849,5 +849,5 @@ def test_the_old_entry_of_a_reinstalled_manager_stays_until_it_has_joined_again(
     published = {**published, "pi2": membership_of(joined)}
     found = nodes_plan.plan(replace(facts, nodes=(*listed, swarm_node("pi2", id="new")), published=published))
     assert [removal.node.id for removal in found.removals] == ["id-pi2"]
-    (update,) = found.updates
-    assert update.change({"Availability": "active", "Labels": {}})["Labels"] == {"disk": "ssd"}
+    (update,) = [update for update in found.updates if update.node.id == "new"]
+    assert update.change({"Availability": "active", "Labels": {}})["Labels"]["disk"] == "ssd"

@@ -62,7 +62,8 @@ def test_unset_site_keys_are_not_passed_to_the_state(render):
     made = render("pi1")
     assert [name for name in made if name.startswith("swarm.stack")] == []
     given = made["swarm.cluster"][1]
-    assert given == {"name": "omega", "default_addr_pool": [], "require": [{"swarm": "swarm.member"}]}
+    require = [{"swarm": "swarm.worker_token_published"}, {"swarm": "swarm.nodes_managed"}]
+    assert given == {"name": "omega", "default_addr_pool": [], "require": require}
 
 
 def test_managers_publish_and_rotate_the_tokens_and_every_node_joins(render, states):
@@ -107,8 +108,8 @@ def test_every_function_and_state_is_documented(states, load_modules):
 )
 def test_a_join_is_reported_only_to_the_managers_and_a_flood_once(tmp_path, sent, target):
     """Regression: each joining worker started a job on every node, 57 times 60 jobs for 60 nodes."""
-    opts = salt.config.master_config(None) | {"cachedir": str(tmp_path), "file_client": "local"}
-    reactor = Reactor(opts)
+    (tmp_path / "master").write_text(f"root_dir: {tmp_path}\ncachedir: /\n")
+    reactor = Reactor(salt.config.master_config(str(tmp_path / "master")))
     first, second = (
         reactor.reactions("tag", {"data": sent}, [str(ROOT / "salt/reactor/swarm_joined.sls")]) for _ in "12"
     )

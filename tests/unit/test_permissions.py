@@ -135,7 +135,12 @@ def test_a_file_in_the_home_directory_does_not_own_it(project, site):
         ("volumes: ['/mnt/photos:/a']", "", "path:/mnt/photos", False),
         ("volumes: ['./a:/a', './a/b:/b']", "", "nested-mount:a/b", True),
         ("volumes: ['vol:/a']", "volumes: {vol: {driver_opts: {type: none, o: bind, device: /}}}", "path:/", True),
-        ("volumes: ['vol:/a']", "volumes: {vol: {driver_opts: {type: ext4, device: /dev/a}}}", "mount:ext4:/dev/a", True),
+        (
+            "volumes: ['vol:/a']",
+            "volumes: {vol: {driver_opts: {type: ext4, device: /dev/a}}}",
+            "mount:ext4:/dev/a",
+            True,
+        ),
         ("volumes: ['vol:/a']", "volumes: {vol: {name: rpiomega-consul}}", "volume:rpiomega-consul", True),
         ("volumes: ['vol:/a']", "volumes: {vol: {name: shop-old_db}}", "volume:shop-old_db", False),
         ("cap_add: [ALL]", "", "cap_add:ALL", True),

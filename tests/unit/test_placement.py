@@ -123,7 +123,8 @@ def test_labels_of_data_outlast_the_site_files_and_are_unconfirmed_on_a_new_entr
     site = {"nodes": {"a": {}}, "swarm": {"labels": "replace"}}
     former = Node.of(node("a", state="down", **{MEDIA.label: "here"}))
     before = labels.of(Node.of(node("a", own="x", **{DB.label: "here"})))
-    assert labels.from_site(site, "a", [former])(before)["Labels"] == {DB.label: "here", MEDIA.label: "missing"}
+    expected = {DB.label: "here", MEDIA.label: "missing", labels.MEMBER: "true", labels.REMOTE: "false"}
+    assert labels.from_site(site, "a", [former])(before)["Labels"] == expected
 
 
 def with_secret(one):

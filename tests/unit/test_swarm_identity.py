@@ -22,9 +22,10 @@ from rpiomega.node.steps import cluster
 
 ADDRESSES = {"boss": "192.0.2.1", "db": "192.0.2.2", "evil": "192.0.2.3"}
 SITE = {"nodes": {name: {"address": address, "roles": ["worker"]} for name, address in ADDRESSES.items()}}
-DATA = {"rpiomega.volume.db": "here", "disk": "ssd"}
+VOUCHED = {labels.MEMBER: "true", labels.REMOTE: "false"}
+DATA = {"rpiomega.volume.db": "here", "disk": "ssd", **VOUCHED}
 DB = Node("id-db", "db", "worker", "active", "ready", ADDRESSES["db"], labels=DATA)
-EVIL = Node("id-evil", "evil", "worker", "active", "ready", ADDRESSES["evil"])
+EVIL = Node("id-evil", "evil", "worker", "active", "ready", ADDRESSES["evil"], labels=VOUCHED)
 THIEF = replace(EVIL, hostname="db")
 
 
@@ -68,7 +69,7 @@ def test_a_worker_with_another_nodes_hostname_is_drained(hostname, state, publis
     victim = replace(DB, state=state)
     after = reconciled(victim, replace(THIEF, hostname=hostname), **published)
     assert after["id-db"] == victim
-    assert (after["id-evil"].availability, set(after["id-evil"].labels)) == ("drain", {labels.HELD})
+    assert (after["id-evil"].availability, set(after["id-evil"].labels)) == ("drain", {labels.HELD, *VOUCHED})
 
 
 def test_the_drain_overrides_the_site_file_and_ends_with_the_false_hostname():
@@ -91,7 +92,7 @@ def test_a_false_hostname_that_follows_an_election_drains_nothing(monkeypatch, s
         return plan.NodeListFacts(SITE, "C1", nodes, published=published, alive=ADDRESSES)
 
     monkeypatch.setattr(nodes_run, "time", SimpleNamespace(monotonic=lambda: now.value, sleep=sleep))
-    engine = mock.Mock(**{"update_node.return_value": ({}, {})})
+    engine = mock.Mock(**{"update_node.return_value": ({}, {}), "services.return_value": []})
     run = nodes_run.Reconciler(engine, mock.Mock(), SITE, gather=0)
     run.gather_facts = facts
     now.value = 100  # the run has waited for the election
@@ -118,9 +119,10 @@ def test_a_worker_cannot_take_over_the_entry_of_a_node_that_left_the_site_file()
 @pytest.mark.parametrize("evil", [membership("evil"), membership("evil", node_id="id-db")])
 def test_a_new_board_is_not_drained_and_inherits_from_its_old_entry(evil):
     old, new = replace(DB, state="down"), replace(DB, id="id-new", labels={})
-    assert reconciled(old, new, evil=evil)["id-new"] == new, "it has joined, and not published its NodeID yet"
-    after = reconciled(old, new, db=membership("db", node_id="id-new", previous=("id-db",)), evil=evil)
-    assert after == {"id-new": replace(new, labels={"rpiomega.volume.db": "missing", "disk": "ssd"})}
+    unpublished = reconciled(old, new, evil=evil)["id-new"]
+    assert (unpublished.availability, set(unpublished.labels)) == ("pause", {labels.HELD})
+    after = reconciled(old, unpublished, db=membership("db", node_id="id-new", previous=("id-db",)), evil=evil)
+    assert after == {"id-new": replace(new, labels={"rpiomega.volume.db": "missing", "disk": "ssd", **VOUCHED})}
 
 
 def test_a_worker_cannot_have_a_node_drained_by_claiming_its_unpublished_entry():
