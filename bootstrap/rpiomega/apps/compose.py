@@ -38,7 +38,7 @@ class Project:
     :param variables: the values of the variables that the files mention
     :param text: of the files and the env files
     :param notes: for the user
-    :param inputs: the files that the project makes Compose read. A path may still have a variable
+    :param inputs: the files that the project makes Compose read; relative only with a variable or a ``~``
     :param shell_variables: the variables that it takes from the shell, except PLAIN_VARIABLES
     """
 
@@ -192,7 +192,7 @@ def _inputs(files: Iterable[Path], folder: Path) -> list[Path]:
                 line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1
                 raise BadInput(f"cannot read it as YAML, at line {line}", "correct it", subject=str(file)) from None
         read |= pending
-        paths = {(base / os.path.expanduser(name), is_yaml) for base in bases for name, is_yaml in names}
+        paths = {(base / name, is_yaml) for base in bases for name, is_yaml in names}
         paths |= {(Path(os.path.normpath(path)), is_yaml) for path, is_yaml in paths}
         directories = {Path(os.path.normpath(path)) for path, _ in paths if os.path.isdir(path)}
         pending = {Path(os.path.normpath(path)) for path, is_yaml in paths if is_yaml and os.path.isfile(path)} - read
@@ -200,7 +200,7 @@ def _inputs(files: Iterable[Path], folder: Path) -> list[Path]:
             break
         bases |= directories
     found = {path for path, _ in paths} | {base / ".env" for base in bases - {folder}}
-    return sorted({*filter(os.path.lexists, found), *(Path(name) for name, _ in names if "$" in name)})
+    return sorted({*filter(os.path.lexists, found), *(Path(name) for name, _ in names if re.search(r"^~|\$", name))})
 
 
 def _references(document: Any, file: Path) -> Iterator[tuple[str, bool]]:
@@ -221,9 +221,9 @@ def _references(document: Any, file: Path) -> Iterator[tuple[str, bool]]:
     yaml_files = texts([*includes, *field_of(includes, "path"), *field_of(field_of(services, "extends"), "file")])
     directories = texts(field_of(includes, "project_directory"))
     for name in (*yaml_files, *directories):
-        if re.search(r"\$|://|^git@|^github\.com/", name):
+        if re.search(r"^~|\$|://|^git@|^github\.com/", name):
             cause = f"it includes {name}, which cannot be checked before Compose reads it"
-            raise BadInput(cause, "name a local file, without variables", subject=str(file))
+            raise BadInput(cause, "name a local file, without variables or ~", subject=str(file))
     others = [
         *env_files,
         *field_of(env_files, "path"),

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from omega.core import layout, routes, service_data
+from omega.core import built_images, layout, routes, service_data
 from omega.core.service_data import within
 from rpiomega.apps import ingress
 from rpiomega.apps.compose import CLOCK_FILES, Project, bound_directory, without_extensions
@@ -77,9 +77,8 @@ def wanted(project: Project, site: Site, is_stack: bool, deployments: Collection
     """
     found = {f"env:{name}": "gets this variable of your shell" for name in project.shell_variables}
     for path in _workstation_paths(project):
-        if "$" in str(path) or (os.path.exists(path) and not _is_own(project, path)):
-            shown = str(path) if "$" in str(path) else os.path.realpath(path)
-            found[f"file:{re.sub(f'^{re.escape(str(Path.home()))}(?=/|$)', '~', shown)}"] = "gets it from this machine"
+        if not path.is_absolute() or (os.path.exists(path) and not _is_own(project, path)):
+            found[f"file:{_shown(project, path)}"] = "gets it from this machine"
     for name, service in project.services.items():
         found.update(_of_service(service, site, is_stack))
         for key, url in (_labels(service) if is_stack else ingress.traefik_labels(project, name)).items():
@@ -92,8 +91,8 @@ def wanted(project: Project, site: Site, is_stack: bool, deployments: Collection
 def problems(project: Project) -> Iterator[str]:
     """Yield what no permission allows: links out of the project, and reserved labels."""
     for path in _workstation_paths(project):
-        if path.is_relative_to(project.folder) and not within(os.path.realpath(path), os.path.realpath(project.folder)):
-            target = os.path.realpath(path)
+        target = os.path.realpath(path)
+        if within(os.path.normpath(path), str(project.folder)) and not within(target, os.path.realpath(project.folder)):
             yield f"{path} leads out of the project, to {target}; replace the link with a copy, or name its target"
     for name, service in project.services.items():
         for key in filter(_RESERVED_LABEL.fullmatch, _labels(service)):
@@ -123,6 +122,14 @@ def _workstation_paths(project: Project) -> Iterator[Path]:
             yield Path(os.path.normpath(os.path.expanduser(definition["file"])))
     for build in [service["build"] for service in project.services.values() if "build" in service]:
         yield from (Path(build["context"]).absolute(), Path(build["context"], build.get("dockerfile", "")).absolute())
+
+
+def _shown(project: Project, path: Path) -> str:
+    """Return a path without links, with the current values of its variables, and with ~ for the home directory."""
+    variable = re.compile(r"\$\{(\w+)[^}]*\}|\$(\w+)")
+    text = variable.sub(lambda match: project.variables.get(match[1] or match[2]) or match[0], str(path))
+    text = os.path.realpath(path) if path.is_absolute() else text
+    return re.sub(f"^{re.escape(str(Path.home()))}(?=/|$)", "~", text)
 
 
 def _is_own(project: Project, path: Path) -> bool:
@@ -178,10 +185,18 @@ def _of_service(service: dict[str, Any], site: Site, is_stack: bool) -> Iterator
         yield f"logging:{driver}", "makes Docker connect from the node's own network"
     if service.get("build", {}).get("network", "default") not in ("default", "none"):
         yield f"build-network:{service['build']['network']}", "its build reaches the cluster's ports"
-    # The routing mesh takes a port even if a program of the node listens there.
+    # The routing mesh takes a port even if a program of the node listens there, also on the loopback interface.
     for port in service.get("ports", []) if is_stack else ():
-        if f"{port.get('published')}/{port.get('protocol', 'tcp')}" in {f"{site.users.port}/tcp", *CLUSTER_PORTS}:
-            yield f"port:{port['published']}", "takes this port from SSH or the cluster, on all nodes"
+        number = port.get("published", "").partition("-")[0].lstrip("+0")
+        if f"{number}/{port.get('protocol', 'tcp')}" in _node_ports(site):
+            yield f"port:{number}", "receives the traffic of SSH or the cluster, with its tokens, on all nodes"
+
+
+def _node_ports(site: Site) -> set[str]:
+    """Return the ports of docs/reference/states.md on which the site's nodes listen."""
+    tcp = [site.users.port, 8500, 8600, *built_images.PORTS.values(), *[9090, 9093, 19100] * bool(site.monitoring_node)]
+    tcp += [3142] * site.cache.packages + [5000] * site.cache.images
+    return {*CLUSTER_PORTS, "8600/udp", *(f"{port}/tcp" for port in tcp)}
 
 
 def _of_resources(project: Project, site: Site, others: Collection[str]) -> Iterator[tuple[str, str]]:
@@ -203,7 +218,10 @@ def _of_resources(project: Project, site: Site, others: Collection[str]) -> Iter
         if entry["name"] == "host":
             yield "network_mode:host", _EFFECTS["network_mode:host"]
         elif is_foreign(entry):
-            yield f"network:{entry['name']}", "reaches the other apps on this network, and can read their traffic"
+            yield (
+                f"network:{entry['name']}",
+                "can reach and overhear the other apps on it; the ingress does not need it",
+            )
         options = {*entry.get("driver_opts", ())} - {"com.docker.network.driver.mtu", "encrypted"}
         if options or entry.get("driver", "bridge") not in ("bridge", "overlay"):
             yield f"network-driver:{entry['name']}", "can pose as a node, or as another device in your network"
