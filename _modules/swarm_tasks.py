@@ -173,7 +173,7 @@ def _needs_reconciling(engine, store):
     published, site, nodes = store.snapshot().published, salt_pillar.site(__pillar__), engine.nodes()
     names = site_nodes.nodes(site)
     active = [node for node in nodes if node.availability == ACTIVE]
-    if any(MEMBER not in node.labels or owner.impersonated(published, node, names) for node in active):
+    if any((node.ready and MEMBER not in node.labels) or owner.impersonated(published, node, names) for node in active):
         return True
     # The minion's pillar may be older than a remote node, so the node's label counts too.
     remote = {*site_nodes.remote(site), *(node.hostname for node in nodes if node.labels.get(REMOTE) == "true")}

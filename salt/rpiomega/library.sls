@@ -2,7 +2,7 @@
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set modules = [
     'app_runtime', 'app_version', 'constraints', 'dockerd', 'errors', 'files', 'job', 'layout', 'local_api', 'mounts',
-    'polling', 'process', 'quorum', 'rfc3339', 'service_data', 'timer'] %}
+    'polling', 'process', 'quorum', 'rfc3339', 'routes', 'service_data', 'timer'] %}
 
 rpiomega.library:
   file.recurse:

@@ -102,10 +102,11 @@ def test_a_file_outside_the_folder_is_listed(project, site, service, top, files,
         ("env_file: link/credentials", "", "link"),
         ("build: {context: link, dockerfile_inline: FROM a}", "", "link"),
         ("", "", ".env"),
+        ("<<: {env_file: on}", "", "on"),
     ],
 )
 def test_a_link_out_of_the_project_is_refused(project, credentials, service, top, link):
-    Path(link).symlink_to(credentials if link == ".env" else credentials.parent)
+    Path(link).symlink_to(credentials.parent if link == "link" else credentials)
     problems = set(permissions.problems(project(service, top)))
     assert problems and all(str(credentials.parent) in problem for problem in problems)
 

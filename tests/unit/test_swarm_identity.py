@@ -100,6 +100,20 @@ def test_a_false_hostname_that_follows_an_election_drains_nothing(monkeypatch, s
     assert engine.update_node.called == drained
 
 
+def test_an_existing_service_gets_its_constraint_only_after_its_node_has_the_labels():
+    def update_node(node_id, change):
+        entries[node_id] = replace(entries[node_id], labels=change(labels.of(entries[node_id]))["Labels"])
+        return {}, {}
+
+    entries, seen = {"id-db": replace(DB, labels={})}, []
+    spec = {"Name": "db", "Mode": {"Replicated": {}}, "TaskTemplate": {"Placement": {}, "ContainerSpec": {}}}
+    engine = mock.Mock(update_node=update_node, listed=lambda _: [], services=lambda: [{"ID": "s", "Spec": spec}])
+    engine.update_service = lambda _, change: (seen.append(entries["id-db"].labels), spec.update(change(spec)))
+    run, published = nodes_run.Reconciler(engine, mock.Mock(), SITE, gather=0), {"db": membership("db")}
+    run.gather_facts = lambda: plan.NodeListFacts(SITE, "C1", tuple(entries.values()), published=published)
+    assert (run.run()[0], seen) == (True, [VOUCHED])
+
+
 def test_a_hostname_that_no_node_has_drains_nothing():
     assert reconciled(DB, replace(EVIL, hostname="kitchen"))["id-evil"].availability == "active"
 

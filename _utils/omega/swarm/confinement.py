@@ -53,12 +53,12 @@ def read_plan(engine: Engine, nodes: Sequence[Node], remote: Collection[str]) ->
     return plan(
         [Service(item, [task for task in tasks if task["ServiceID"] == item["ID"]], by_id) for item in services],
         remote,
-        {node.id for node in nodes if node.hostname in remote},
+        {node.id for node in nodes if node.hostname in remote or remote_placement.MEMBER not in node.labels},
     )
 
 
-def plan(services: Sequence[Service], remote: Collection[str], remote_ids: Collection[str]) -> ConfinementPlan:
-    """Return the plan for services that need the constraint. `remote_ids` are the NodeIDs of the remote nodes."""
+def plan(services: Sequence[Service], remote: Collection[str], excluded: Collection[str]) -> ConfinementPlan:
+    """Return the plan for services that need the constraint. `excluded`: the NodeIDs that are not at home."""
     result = ConfinementPlan()
     for service in services:
         active = [task for task in service.tasks if not dockerd.task_is_over(task)]
@@ -67,10 +67,10 @@ def plan(services: Sequence[Service], remote: Collection[str], remote_ids: Colle
             continue
         placed = {task.get("NodeID") for task in active if task["DesiredState"] != "shutdown"}
         missing = remote_placement.missing_constraint(service.spec, remote)
-        if missing == remote_placement.AT_HOME and service_data.of_service(service.spec) and placed & {*remote_ids}:
+        if missing == remote_placement.AT_HOME and service_data.of_service(service.spec) and placed & {*excluded}:
             result.warnings.append(
-                f"service {service.name} has local data on a remote node, so it is not moved home; move the data with "
-                "`rpiomega volume move`, or pin the service with the constraint `node.hostname == NODE`"
+                f"service {service.name} has local data on a remote or unknown node, and stays there; move the data "
+                "with `rpiomega volume move`, or pin the service with the constraint `node.hostname == NODE`"
             )
         elif obstacle := _obstacle(service):
             result.blocked = True

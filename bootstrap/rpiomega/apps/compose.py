@@ -7,7 +7,7 @@ import re
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,7 @@ import dotenv
 import yaml
 
 from omega.core import process, service_data, stack_record
+from rpiomega.apps import inputs
 from rpiomega.errors import BadInput
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
@@ -104,11 +105,9 @@ def load(
     options += [f"--profile={profile}" for profile in profiles] + ([f"--project-name={name}"] if name else [])
     source, home = ", ".join(map(str, files)), environment.get("HOME") or str(Path.home())
     folder = Path(os.path.abspath(files[0])).parent
-    inputs = [*map(Path.absolute, found[1:]), *[folder / ".env"] * (not env_files), *_inputs(files, folder)]
-    command, private = (
-        [*_program(), *options, "config"],
-        [key for key in environment if not PLAIN_VARIABLES.fullmatch(key)],
-    )
+    implicit = [path.absolute() for path in found[1:]] + [folder / ".env"] * (not env_files)
+    read, command = implicit + inputs.referenced_files(files, folder), [*_program(), *options, "config"]
+    private = [key for key in environment if not PLAIN_VARIABLES.fullmatch(key)]
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
         # Under this other name, `~` stays recognisable after Compose has expanded it.
         os.symlink(home, alias := f"{scratch}/home")
@@ -125,7 +124,7 @@ def load(
             raise BadInput(cause or result.error, hint, subject=source)
         # A search of the text would miss included files and YAML's escapes. Compose does not sort all lists.
         expected = sorted(result.stdout.splitlines())
-        used = _needed(private, lambda names: sorted(config(names).stdout.splitlines()) == expected)
+        used = inputs.needed(private, lambda names: sorted(config(names).stdout.splitlines()) == expected)
     text = re.sub(rf"""\b((?:source|file|device): ["']?){re.escape(alias)}""", r"\1~/.", result.stdout)
     document = yaml.safe_load(text.replace(alias, home).replace("$$", "$"))
     model: dict[str, Any] = {
@@ -147,95 +146,7 @@ def load(
     mentioned = set(re.findall(r"\w+", text + yaml.safe_dump([model["configs"], model["secrets"]])))
     variables = {key: value for key, value in {**values, **environment}.items() if key in mentioned}
     used += [entry.get("environment") for section in ("configs", "secrets") for entry in model[section].values()]
-    return Project(files, model, variables, text, notes, inputs, sorted({*used} & {*private}))
-
-
-def _needed(candidates: list[str], suffices: Callable[[list[str]], bool], kept: Sequence[str] = ()) -> list[str]:
-    """Return a minimal part of `candidates` that, with `kept`, `suffices`, as all of them do (Junker's QuickXplain)."""
-    if not candidates or suffices([*kept]):
-        return []
-    if len(candidates) == 1:
-        return candidates
-    first, second = candidates[::2], candidates[1::2]
-    of_first = _needed(first, suffices, [*kept, *second])
-    return of_first + _needed(second, suffices, [*kept, *of_first])
-
-
-class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-    """Reads a Compose file as if it had none of Compose's own tags, such as `!override`."""
-
-    def construct_undefined(self, node: yaml.Node) -> Any:
-        if isinstance(node, yaml.ScalarNode):
-            return node.value
-        return (self.construct_mapping if isinstance(node, yaml.MappingNode) else self.construct_sequence)(node, True)
-
-
-_Loader.add_constructor(None, _Loader.construct_undefined)
-_Loader.add_constructor("tag:yaml.org,2002:binary", lambda *node: _Loader.construct_yaml_binary(*node).decode("latin1"))
-
-
-def _inputs(files: Iterable[Path], folder: Path) -> list[Path]:
-    """Return the files that Compose files name, directly or not. `docker compose config` does not list them.
-
-    Which directory a relative path starts from depends on how its file was included, so each candidate counts.
-
-    :raises BadInput: a file is not YAML, or includes something that cannot be checked here
-    """
-    names, bases, read, pending = set[tuple[str, bool]](), {folder}, set[Path](), {*map(Path.absolute, files)}
-    while True:
-        for file in pending:
-            bases.add(file.parent)
-            try:
-                for document in yaml.load_all(file.read_bytes(), _Loader):
-                    names.update(_references(document, file))
-            except (OSError, yaml.YAMLError, ValueError) as error:  # its message may quote a secret
-                line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1
-                raise BadInput(f"cannot read it as YAML, at line {line}", "correct it", subject=str(file)) from None
-        read |= pending
-        paths = {(base / name, is_yaml) for base in bases for name, is_yaml in names}
-        paths |= {(Path(os.path.normpath(path)), is_yaml) for path, is_yaml in paths}
-        directories = {Path(os.path.normpath(path)) for path, _ in paths if os.path.isdir(path)}
-        pending = {Path(os.path.normpath(path)) for path, is_yaml in paths if is_yaml and os.path.isfile(path)} - read
-        if not pending and directories <= bases:
-            break
-        bases |= directories
-    found = {path for path, _ in paths} | {base / ".env" for base in bases - {folder}}
-    return sorted({*filter(os.path.lexists, found), *(Path(name) for name, _ in names if re.search(r"^~|\$", name))})
-
-
-def _references(document: Any, file: Path) -> Iterator[tuple[str, bool]]:
-    """Yield (path, whether it is a Compose file) for the keys that name a file or directory."""
-
-    def field_of(value: Any, key: str) -> list[Any]:
-        """Return the items of a key in a mapping, or in each mapping of a list."""
-        found = [item.get(key) for item in _listed(value) if isinstance(item, dict)]
-        return [item for each in found for item in _listed(each)]
-
-    def texts(items: Iterable[Any]) -> list[str]:
-        return [str(item) for item in items if not isinstance(item, (dict, list, type(None)))]
-
-    services = [
-        service for each in field_of(document, "services") if isinstance(each, dict) for service in each.values()
-    ]
-    includes, env_files = field_of(document, "include"), field_of(services, "env_file")
-    yaml_files = texts([*includes, *field_of(includes, "path"), *field_of(field_of(services, "extends"), "file")])
-    directories = texts(field_of(includes, "project_directory"))
-    for name in (*yaml_files, *directories):
-        if re.search(r"^~|\$|://|^git@|^github\.com/", name):
-            cause = f"it includes {name}, which cannot be checked before Compose reads it"
-            raise BadInput(cause, "name a local file, without variables or ~", subject=str(file))
-    others = [
-        *env_files,
-        *field_of(env_files, "path"),
-        *field_of(services, "label_file"),
-        *field_of(includes, "env_file"),
-    ]
-    yield from ((name, True) for name in yaml_files)
-    yield from ((name, False) for name in (*directories, *texts(others)))
-
-
-def _listed(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else [value]
+    return Project(files, model, variables, text, notes, read, sorted({*used} & {*private}))
 
 
 def swarm_features(project: Project, overlays: Iterable[str] = ()) -> list[str]:

@@ -11,7 +11,7 @@ import time
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
-from omega.core import app_runtime, app_version, dockerd, files, local_api
+from omega.core import app_runtime, app_version, dockerd, files, local_api, routes
 from omega.core.app_runtime import App, AppError
 from omega.core.errors import Failure
 
@@ -19,7 +19,7 @@ POLL_INTERVAL = 3  # seconds, while a disk or a dependency is not ready
 MAX_RETRY_INTERVAL = 900  # seconds; each attempt runs a failing job again
 PING_TIMEOUT = 3
 # A name is resolved for each connection, so a new container is found at once, and an idle app costs nothing. Docker
-# passes unknown names to the router's DNS server, whose answer must not attract the traffic.
+# passes unknown names to the router's DNS server, whose answer must not lead to the Internet or to another supervisor.
 PROXY = """\
 global
     uid 65534
@@ -45,6 +45,7 @@ TO_CONTAINER = """\
     tcp-request inspect-delay 3s
     tcp-request content do-resolve(txn.address,docker,ipv4) str({name})
     tcp-request content reject unless {{ var(txn.address) -m ip 10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 }}
+    tcp-request content reject if {{ var(txn.address) -m ip {shared} }}
     tcp-request content set-dst var(txn.address)
     server app 0.0.0.0:{port}
 """
@@ -81,16 +82,18 @@ def start(app):
 
 def proxy_configuration(version):
     """Return HAProxy's configuration for the routes of a version; "" if it has none."""
-    if not (version.forwards and app_runtime.is_routed(app_runtime.supervisors(version.name)[0])):
+    if not (version.forwards and app_runtime.is_routed(own := app_runtime.supervisors(version.name)[0])):
         return ""
-    text = PROXY
+    networks = own["NetworkSettings"]["Networks"]
+    ingress = networks.get(routes.APPS_NETWORK) or networks[routes.STACK_NETWORK_PREFIX + version.name]
+    text, shared = PROXY, f"{ingress['IPAddress']}/{ingress['IPPrefixLen']}"
     for port, forward in enumerate(version.forwards, app_version.FIRST_FORWARD_PORT):
         container, network = app_version.endpoint(version, forward.service)
         text += f"listen port-{port}\n    bind :{port}\n"
         if network == "host":
             text += f"    server app {app_runtime.engine('GET', '/info')['Swarm']['NodeAddr']}:{forward.port}\n"
         else:
-            text += TO_CONTAINER.format(name=f"{container}.{network}", port=forward.port)
+            text += TO_CONTAINER.format(name=f"{container}.{network}", port=forward.port, shared=shared)
     return text
 
 

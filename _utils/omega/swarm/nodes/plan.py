@@ -126,6 +126,12 @@ def has_suspect(facts: NodeListFacts) -> bool:
     )
 
 
+def would_vouch(facts: NodeListFacts) -> bool:
+    """Return whether the plan gives an entry the label MEMBER."""
+    new = [update for update in plan(facts).updates if spec.MEMBER not in update.node.labels]
+    return any(spec.MEMBER in update.change(spec.of(update.node))["Labels"] for update in new)
+
+
 def _membership_changed(facts: NodeListFacts) -> bool:
     return Rotation.of(facts.cluster_id, facts.nodes) != facts.rotation
 

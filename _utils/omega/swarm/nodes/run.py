@@ -92,7 +92,9 @@ class Reconciler(ManagerRun):
         if not test and plan.has_suspect(facts) and self._in_grace():
             time.sleep(POLL_INTERVAL)
             return None
-        services = self._confine_services(facts, test)
+        # A constraint would evict a service from a node that is about to get its labels, and so from its data.
+        is_early = not test and plan.would_vouch(facts)
+        services = confinement.ConfinementPlan(blocked=True) if is_early else self._confine_services(facts, test)
         facts = replace(facts, services_confined=not services.blocked)
         planned = plan.plan(facts)
         for line in services.warnings:
