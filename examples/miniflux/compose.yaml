@@ -14,6 +14,7 @@ services:
       ADMIN_PASSWORD: ${ADMIN_PASSWORD:?set it in .env}
     healthcheck:
       test: [CMD, /usr/bin/miniflux, -healthcheck, auto]
+      start_period: 2m    # for its migrations; meanwhile Docker checks every 5 s
     depends_on:
       db: {condition: service_healthy}
     restart: unless-stopped
