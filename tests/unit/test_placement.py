@@ -1,14 +1,18 @@
 """Which node the services of a stack get, given their mounts and what the nodes have."""
 
+import itertools
+from unittest import mock
+
 import pytest
 from test_drain_plan import node, view
 
 from omega.core import service_data
 from omega.core.service_data import BIND, VOLUME, Data
-from omega.services import placement
+from omega.services import pinning, placement
 from omega.services.placement import Survey
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.nodes import labels
+from omega.swarm.record import Membership
 
 DB, MEDIA = Data(VOLUME, "db"), Data(BIND, "/mnt/media")
 
@@ -156,3 +160,15 @@ def test_a_workers_claim_to_have_the_data_needs_the_owners_label(one, deployed):
 
 def test_a_new_service_without_secrets_follows_its_data_to_a_worker():
     assert placed(spec("s", "db:/x"), has={"c": {DB: "data"}}, swarm=view(nodes(c={"role": "worker"}))) == {"s": "c"}
+
+
+def test_a_stack_waits_until_the_node_with_its_data_has_its_labels(monkeypatch):
+    """Another manager may still be about to vouch for a node that has just joined."""
+    vouched = {labels.MEMBER: "true", labels.REMOTE: "false"}
+    views = itertools.chain([view([node("a")])] * 2, itertools.repeat(view([node("a", **vouched)])))
+    monkeypatch.setattr(pinning, "read_view", lambda _: next(views))
+    store = mock.Mock(**{"snapshot.return_value.published": {"a": Membership("id-a")}})
+    peers = pinning.Peers(["a"], lambda *_: {"a": {"found": {DB.label: "data"}, "free": 1}})
+    run = pinning.Pinning(mock.Mock(), store, peers, {"nodes": {"a": {}}})
+    run.plan([spec("s", "db:/x")])
+    assert run.locate() == {str(DB): {"old": None, "new": "a"}}

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from omega.core import constraints, service_data
+from omega.core import constraints, remote_placement, service_data
 from omega.core import pillar as salt_pillar
 from omega.core.polling import NotYet, until
 from omega.core.service_data import ANONYMOUS, BIND, DISPOSABLE, HERE, LABEL, MISSING, Data
@@ -175,7 +175,8 @@ class Pinning:
         def joined() -> tuple[SwarmView, dict[str, str]]:
             view = read_view(self.engine)
             ids = _node_ids(view, self.store)
-            if absent := [name for name in with_data if name not in ids]:
+            vouched = [name for name in ids if remote_placement.MEMBER in view.nodes[ids[name]].labels]
+            if absent := [name for name in with_data if name not in vouched]:
                 raise NotYet(", ".join(absent))
             return view, ids
 
