@@ -484,27 +484,13 @@ def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     cluster.wait_healthy()
 
 
-def test_the_master_is_replaced_from_its_archive(cluster, tmp_path):
+def test_the_masters_archive_has_its_secrets(cluster, tmp_path):
+    """test_lost_master.py replaces a master from such an archive, which takes five minutes."""
     archive, phrase = str(tmp_path / "master.tar.age"), tmp_path / "passphrase"
     phrase.touch(0o600)
     phrase.write_text("correct horse battery staple")
     cluster.must("backup", "master", archive, "--passphrase-file", str(phrase))
     cluster.must("backup", "master", archive, "--check", "--passphrase-file", str(phrase))
-    cluster.must("backup", "now", MASTER)
-    keys = "sha256sum /etc/salt/pki/master/master.pub /etc/rpiomega/secrets/consul/ca.pem"
-    old_keys = cluster.on(MASTER, keys)
-    site, before, swarm = cluster.lab.site_file.read_text(), backup_credentials(cluster, MASTER), cluster.swarm_id()
-
-    cluster.new_cards(MASTER)
-    cluster.lab.site_file.unlink()
-    cluster.must("replace", MASTER, "--from", archive, "--passphrase-file", str(phrase), "--yes", *cluster.admin_key)
-    assert yaml.safe_load(cluster.lab.site_file.read_text()) == yaml.safe_load(site)
-    assert (cluster.swarm_id(), cluster.on(MASTER, keys)) == (swarm, old_keys)
-    assert renewed(cluster, MASTER, before) == {"aws"}
-    household.check(cluster.lab)
-    check_programs(cluster)
-    cluster.must("backup", "drill", MASTER)  # of the old board's snapshots
-    cluster.wait_healthy()
 
 
 def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, tmp_path):

@@ -1,6 +1,6 @@
-"""The master loses its secrets, and is then replaced while it runs (docs/how-to/restore.md).
+"""The master loses its secrets, is replaced while it runs, and after it has died (docs/how-to/restore.md).
 
-One lab with the household, whose data is on another node. The journey replaces a dead master.
+One lab with the household, whose data is on another node.
 """
 
 import re
@@ -8,6 +8,7 @@ import shlex
 import subprocess
 
 import pytest
+import yaml
 from lab_cluster import Cluster, failed
 
 from rpiomega_lab import household, remote
@@ -117,3 +118,22 @@ def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster
     assert cluster.swarm_id() == cluster.id
     household.check(cluster.lab)
     cluster.assert_converged()
+
+
+def test_a_dead_master_and_the_site_file_come_back_from_the_archive(cluster):
+    master, archive, sums = cluster.master, f"{cluster.saved}-dead", cluster.on_master(SUMS)
+    cluster.must("backup", "master", archive, *cluster.phrase)
+    cluster.must("backup", "now", master)
+    credentials = "cd /etc/rpiomega/backup && sha256sum repository password aws"
+    site, before = cluster.lab.site_file.read_text(), cluster.on(master, credentials).splitlines()
+
+    cluster.new_cards(master)
+    cluster.lab.site_file.unlink()
+    cluster.must("replace", master, "--from", archive, *cluster.phrase, "--yes", *cluster.admin_key, timeout=2400)
+
+    assert yaml.safe_load(cluster.lab.site_file.read_text()) == yaml.safe_load(site)
+    assert (cluster.swarm_id(), cluster.on_master(SUMS)) == (cluster.id, sums)
+    assert [line.split()[1] for line in cluster.on(master, credentials).splitlines() if line not in before] == ["aws"]
+    household.check(cluster.lab)
+    cluster.must("backup", "drill", master)  # of the old board's snapshots
+    cluster.wait_healthy()

@@ -29,6 +29,7 @@ def interrupted(*_arguments):
     raise KeyboardInterrupt
 
 
+@pytest.mark.long
 def test_a_new_consul_gets_the_lost_clusters_data_but_not_its_agents(tmp_path, monkeypatch):
     node = Node(tmp_path, None).init()
     with ConsulServer(name="pi1", acl=True) as lost:

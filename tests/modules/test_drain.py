@@ -15,7 +15,7 @@ pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 consul, formed, swarm = swarm_site.consul, services_site.formed, services_site.swarm
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_no_request_fails_in_drain_undrain_and_rebalance(swarm):
     swarm.create("web", 4, web=True)
     swarm.create("single", 1, web=True, on="pi3")
