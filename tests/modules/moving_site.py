@@ -16,6 +16,7 @@ import swarm_site
 from services_site import IMAGE, SECOND
 from swarm_site import ROOT
 
+from omega.core.remote_placement import AT_HOME
 from rpiomega.actions.volume import run as volume_run
 from rpiomega.actions.volume.plan import MoveRequest
 from rpiomega.node.steps.volume import InspectVolumes
@@ -102,7 +103,7 @@ class Moving:
             "Mounts": [{"Type": "volume", "Source": one, "Target": target} for one, target in targets.items()],
             "StopGracePeriod": SECOND,
         }
-        placement = {"Constraints": [f"node.hostname=={on}"]}
+        placement = {"Constraints": [AT_HOME, f"node.hostname=={on}"]}
         template = {"ContainerSpec": container, "Networks": [{"Target": "host"}], "Placement": placement}
         spec = {"Name": name, "TaskTemplate": template, "Mode": {"Replicated": {"Replicas": 1}}}
         api = self.swarm.engine.api

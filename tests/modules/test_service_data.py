@@ -139,7 +139,7 @@ def test_existing_data_decides_the_placement_and_two_copies_are_refused(swarm):
 
 @pytest.mark.long
 def test_a_manually_deployed_stack_keeps_its_node_and_anonymous_volume(swarm, tmp_path):
-    stack = compose(["db"], db={"volumes": ["db:/data"]}, app={"volumes": ["/state"]})
+    stack = compose(["db"], db={"volumes": ["db:/data"], "cap_drop": ["NET_RAW"]}, app={"volumes": ["/state"]})
     (tmp_path / "compose.yml").write_text(swarm_site.yaml.safe_dump(stack))
     command = ["docker", "-H", swarm.engine.base_url, "stack", "deploy", "--resolve-image", "never", "-c"]
     subprocess.run([*command, tmp_path / "compose.yml", "c"], check=True, capture_output=True)

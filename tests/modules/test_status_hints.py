@@ -3,6 +3,7 @@
 import dataclasses
 import re
 import subprocess
+from dataclasses import replace
 
 import pytest
 from dockerds import Dockerds, missing
@@ -43,8 +44,8 @@ def init(daemon):
 
 
 def listed(dockerds):
-    """The swarm's nodes, as `status` reads them on pi1."""
-    return [cluster._node(node) for node in dockerds["pi1"].client().api.nodes()]
+    """The swarm's nodes, as `status` reads them on pi1 after an apply."""
+    return [replace(cluster._node(node), vouched=True) for node in dockerds["pi1"].client().api.nodes()]
 
 
 def reachable(dockerds):

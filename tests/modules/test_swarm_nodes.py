@@ -104,12 +104,12 @@ def test_replace_keeps_only_the_sites_labels(site):
 
 
 @pytest.mark.long
-def test_the_reactor_call_uses_the_current_site_file_not_the_cached_pillar(site, monkeypatch):
+def test_the_reactor_call_uses_the_current_site_file_not_the_cached_pillar(site, monkeypatch, tmp_path):
     opts = salt.config.minion_config(str(site.root / "pi1" / "minion"))
-    opts.update(grains={}, pillar=copy.deepcopy(site.first))
+    opts.update(cachedir=str(tmp_path), grains={}, pillar=copy.deepcopy(site.first))
     loaded = salt.loader.minion_mods(opts)
     site.set_node("pi4", labels={"disk": "ssd"})
-    assert loaded["swarm.reconcile_nodes"]()["changes"]["pi4"]["labels"]["old"] == {}
+    assert loaded["swarm.reconcile_nodes"]()["changes"]["pi4"]["labels"]["new"]["disk"] == "ssd"
     assert spec_of(site, "pi4") == ("active", {"disk": "ssd"})
     assert loaded["swarm.reconcile_nodes"]()["changes"] == {}
 
@@ -190,7 +190,7 @@ def test_f39_another_machine_with_a_sites_hostname_is_an_unknown_machine_too(sit
 
 
 @pytest.mark.long
-def test_a_joining_node_known_to_consul_is_not_paused(site, kv):
+def test_a_joining_node_known_to_consul_is_paused_without_a_warning_until_it_publishes(site, kv):
     """pi9 becomes a node of the site: Consul's agent runs there with its token, `swarm.member` is running."""
     site.set_node(UNKNOWN, address=site.dockerds[UNKNOWN].address, roles=["worker"])
     kv.delete(NODES + UNKNOWN)
@@ -199,7 +199,7 @@ def test_a_joining_node_known_to_consul_is_not_paused(site, kv):
     token = kv.get(TOKEN).json()["token"]
     ahead = reconciler(site, "pi1")
     result, comment = ahead.run(test=True)
-    assert (result, ahead.changes) == (True, {})
+    assert (result, [change["availability"]["new"] for change in ahead.changes.values()]) == (None, ["pause"])
     assert "pi9 has joined" in comment
 
     # A manager waits for it, and the wave ends when it publishes.
@@ -211,7 +211,7 @@ def test_a_joining_node_known_to_consul_is_not_paused(site, kv):
         assert kv.get(TOKEN).json()["token"] == token
         kv.put(NODES + UNKNOWN, {"node_id": joiner, "role_now": "worker", "address": ""})
         run = waiting.result()
-    assert (run.changes, run.warnings) == ({}, []), run.comment
+    assert (run.changes[UNKNOWN]["labels"]["new"]["rpiomega.member"], run.warnings) == ("true", []), run.comment
     (rotation,) = run_all(rotator(site, "pi2"))
     assert (rotation.changes, rotation.warnings) == ({"rotated": ["worker"]}, [])
     assert spec_of(site, joiner)[0] == "active"

@@ -16,6 +16,7 @@ consul, formed, swarm = swarm_site.consul, services_site.formed, services_site.s
 
 @pytest.fixture
 def moving(swarm, tmp_path, monkeypatch):
+    swarm.site.vouch()
     made = moving_site.Moving(swarm, tmp_path, monkeypatch)
     yield made
     made.clean()

@@ -181,7 +181,8 @@ def _evaluate(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
         )
     elif node.hostname in site_nodes.nodes(facts.site) and _seen_in_consul(facts, node):
         result.findings.append(f"{node.hostname} has joined and not published its NodeID yet: apply the states on it")
-        _update(node, spec.hold(spec.PAUSE), "its NodeID is not published", result)
+        if spec.MEMBER not in node.labels:
+            _update(node, spec.hold(spec.PAUSE), "its NodeID is not published", result)
     else:
         _plan_unknown(node, node.hostname in site_nodes.nodes(facts.site), result)
 
