@@ -156,8 +156,9 @@ def test_f39_an_unknown_node_with_the_worker_token_gets_no_tasks(fault, cluster)
     serve(cluster, secret)
     cluster.wait("the service to run on every node", 90, lambda: len(cluster.tasks(secret)) == len(cluster.names))
     assert tasks(cluster, name, secret) == [], "a task with a secret for the unknown node"
-    # Only the pause keeps it away.
-    cluster.run(cluster.leading(), f"docker node update --availability active {unknown_node.id()}")
+    # It does run tasks, once the owner has activated and labelled it.
+    vouch = "--availability active --label-add rpiomega.member=true --label-add rpiomega.remote=false"
+    cluster.run(cluster.leading(), f"docker node update {vouch} {unknown_node.id()}")
     cluster.wait("the unknown node, let in by hand, to get a task", 60, lambda: tasks(cluster, name, secret))
 
 
@@ -212,6 +213,7 @@ ip -n {self.name} link set lo up; ip -n {self.name} route add default via 10.99.
 sysctl -qw net.ipv4.ip_forward=1
 iptables -w -t nat -A POSTROUTING -s 10.99.77.0/24 ! -o st0 -j MASQUERADE
 iptables -w -I FORWARD -i st0 -j ACCEPT; iptables -w -I FORWARD -o st0 -j ACCEPT
+nft insert rule inet rpiomega forward iifname st0 accept
 mkdir -p {self.top}
 systemd-run -q --collect --unit {self.name} -p PrivateMounts=yes \
   nsenter --net=/run/netns/{self.name} unshare -um sh -c \
@@ -237,7 +239,8 @@ for i in $(seq 120); do docker -H unix://{self.top}/sock info >/dev/null 2>&1 &&
             self.node,
             f"docker -H unix://{self.top}/sock swarm leave; systemctl stop {self.name}; ip link del st0; "
             f"ip netns del {self.name}; iptables -w -t nat -D POSTROUTING -s 10.99.77.0/24 ! -o st0 -j MASQUERADE; "
-            f"iptables -w -D FORWARD -i st0 -j ACCEPT; iptables -w -D FORWARD -o st0 -j ACCEPT; rm -rf {self.top}",
+            f"iptables -w -D FORWARD -i st0 -j ACCEPT; iptables -w -D FORWARD -o st0 -j ACCEPT; rm -rf {self.top}; "
+            "systemctl reload rpiomega-firewall",
             60,
             check=False,
         )
