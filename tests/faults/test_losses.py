@@ -111,9 +111,13 @@ def relabel(cluster, node, wanted):
 
 
 def labels(cluster, node):
-    """Return the labels of a node's entry, without the one that lists the managed labels."""
+    """Return the labels of a node's entry, without rpiomega's own."""
     found = next(one["labels"] for one in cluster.nodes_seen() if one["name"] == node)
-    return {name: value for name, value in found.items() if name != "rpiomega.given"}
+    return {
+        name: value
+        for name, value in found.items()
+        if name not in ("rpiomega.given", "rpiomega.member", "rpiomega.remote")
+    }
 
 
 def test_f28_a_node_belongs_to_another_swarm(fault, cluster):
