@@ -4,8 +4,8 @@
 import pathlib
 import time
 
-# Seconds. Any minion can send the event, and each job is a process. A job waits this long, and so also serves the events
-# that are dropped meanwhile.
+# Seconds. Any minion can send the event, and each job is a process. A job waits this long, and so also serves the
+# events that are dropped meanwhile.
 DELAY = 3
 
 
@@ -16,4 +16,5 @@ def run():
     last.touch()
     managers = data.get("data", {}).get("managers")
     target = [{"tgt": managers or "*"}, {"tgt_type": "list" if managers else "glob"}]
-    return {"reconcile_the_swarms_nodes": {"local.swarm.reconcile_nodes": [*target, {"args": [{"delay": DELAY}]}]}}
+    job = {"local.swarm.reconcile_nodes": [*target, {"args": [{"delay": DELAY}]}]}
+    return {"reconcile_the_swarms_nodes": job}
