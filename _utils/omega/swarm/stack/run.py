@@ -119,9 +119,9 @@ class StackOperation:
             return False, f"{self.store.node}: {describe(local)}; stacks are managed on managers"
         return None
 
-    def _lock(self, stack: str = "") -> AbstractContextManager[consul_lock.Lock]:
+    def _lock(self, stack: str = "", longer: float = 0) -> AbstractContextManager[consul_lock.Lock]:
         key = f"{PREFIX}stacks/{stack or self.name}"
-        return consul_lock.hold(self.store.client, key, self.store.node, wait=self.timeout)
+        return consul_lock.hold(self.store.client, key, self.store.node, wait=self.timeout + longer)
 
     def _wait_until_clear(
         self,
@@ -194,7 +194,8 @@ class StackDeployment(StackOperation):
             return True, self._unchanged_comment(test)
         # Locating data surveys all nodes, which is slow. If the specs change, do it only once, under the lock.
         if self._spec_changes() or self._data_changes():
-            with self._lock() as lock:
+            # The holder may be waiting for the ingress to restart.
+            with self._lock(longer=INGRESS_TIMEOUT if self._routing.needs_network(self._specs()) else 0) as lock:
                 if reason := self._skip_reason():
                     return self._skipped(reason)
                 self._wait_until_clear(self._blocked_services, "services cannot be deployed")
@@ -258,8 +259,12 @@ class StackDeployment(StackOperation):
             blocked += [f"service {name} {reason}"] if reason else []
         return blocked
 
+    def _specs(self) -> list[dict[str, Any]]:
+        """Return the services of the last dry run."""
+        return [item.body for item in self._mutations if item.kind == "services" and item.verb != "remove"]
+
     def _deploy(self, planned: dict[str, dict[str, Any]]) -> None:
-        specs = [item.body for item in self._mutations if item.kind == "services" and item.verb != "remove"]
+        specs = self._specs()
         if any(map(self._routing.is_routed, specs)) and not self.engine.network_id(routes.APPS_NETWORK):
             raise SwarmError("refused", f"stack {self.name}: the ingress is not deployed", "run `rpiomega apply`")
         try:
