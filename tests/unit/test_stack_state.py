@@ -9,7 +9,7 @@ from omega.core.dockerd import STACK_NAME
 from omega.services.volume import markers as moves
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
-from omega.swarm.stack import diff, tasks
+from omega.swarm.stack import diff, routing, tasks
 from omega.swarm.stack.command import Command
 from omega.swarm.stack.run import StackDeployment
 from omega.swarm.stack.tasks import Convergence
@@ -162,7 +162,7 @@ def test_nodes_are_surveyed_once_and_the_lock_is_taken_only_for_changes(monkeypa
     events = []
 
     @contextlib.contextmanager
-    def lock():
+    def lock(longer):
         events.append("lock")
         yield SimpleNamespace(check=lambda: None)
 
@@ -179,5 +179,6 @@ def test_nodes_are_surveyed_once_and_the_lock_is_taken_only_for_changes(monkeypa
     }
     for name, stub in stubs.items():
         monkeypatch.setattr(stack, name, stub)
+    stack._routing = routing.Routing("web", [], {})  # as `_spec_changes` sets it
     assert stack.run()[0] is True
     assert events == expected
