@@ -383,7 +383,7 @@ def test_a_second_node_with_a_sites_name_is_reported_as_long_as_it_is_not_down(s
     assert "docker node update --availability drain id-twin" in findings["w", "duplicate-node"].hint
 
 
-@pytest.mark.parametrize(("hostname", "check"), [("w", "unvouched"), ("stranger", "unknown-node")])
+@pytest.mark.parametrize(("hostname", "check"), [("w", "unvouched"), ("pi9", "unknown-node")])
 def test_an_entry_that_nobody_has_vouched_for_is_an_error(site, facts, hostname, check):
     for name in ("m", "a", "b"):
         facts[name]["nodes"].append({**facts[name]["nodes"][3], "id": "id-new", "name": hostname, "vouched": False})

@@ -23,15 +23,8 @@ from rpiomega.apps.compose import Project, bound_directory, mount_problem, witho
 from rpiomega.errors import BadInput
 
 GATE = "/.rpiomega"  # where the containers mount `app_version.gate_of`
-HANDLED = (
-    "build",
-    "develop",
-    "env_file",
-    "extends",
-    "label_file",
-    "profiles",
-    "pull_policy",
-)  # before the node gets the project
+# Before the node gets the project.
+HANDLED = ("build", "develop", "env_file", "extends", "label_file", "profiles", "pull_policy")
 
 
 @dataclass
@@ -54,9 +47,7 @@ class _Converter:
         self.project, self.folder = project, app_version.folder_of(project.name)
         self.compose = copy.deepcopy(project.model)
         self.result = Conversion(AppVersion(self.compose))
-        mounts = [mount for service in project.services.values() for mount in service.get("volumes", [])]
-        sources = [mount["source"] for mount in mounts if mount["type"] == "bind" and not mount.get("read_only")]
-        sources += [bound_directory(volume) for volume in project.model["volumes"].values() if bound_directory(volume)]
+        sources = [source for source, is_writable in project.bind_mounts if is_writable]
         self.written = [path for path in map(project.local_path, sources) if path]
 
     def convert(self) -> Conversion:

@@ -71,6 +71,13 @@ class Project:
         """The names of the files, for messages."""
         return ", ".join(map(str, self.files))
 
+    @property
+    def bind_mounts(self) -> list[tuple[str, bool]]:
+        """(source, whether it is writable) of each bind mount, and of each volume that binds a directory."""
+        mounts = [mount for service in self.services.values() for mount in service.get("volumes", [])]
+        sources = [(mount["source"], not mount.get("read_only")) for mount in mounts if mount["type"] == "bind"]
+        return sources + [(path, True) for path in map(bound_directory, self.model["volumes"].values()) if path]
+
     def local_path(self, source: str) -> Path | None:
         """Return the workstation's path that a mount's source means; None if it means a path of the node."""
         path = Path(os.path.normpath(os.path.expanduser(source)))
@@ -181,6 +188,11 @@ def bound_directory(volume: dict[str, Any]) -> str:
     """Return the directory that a volume binds, or ""."""
     options = volume.get("driver_opts") or {}
     return str(options.get("device", "")) if {"bind", "rbind"} & {*options.get("o", "").split(",")} else ""
+
+
+def all_labels(service: dict[str, Any]) -> dict[str, str]:
+    """Return the labels of a service's containers, and those under `deploy`, which take precedence."""
+    return {**service.get("labels", {}), **(service.get("deploy") or {}).get("labels", {})}
 
 
 def refuse(project: Project, problems: Iterable[str]) -> None:

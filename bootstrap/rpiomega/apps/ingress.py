@@ -11,7 +11,7 @@ from typing import Any
 
 from omega.core import app_version, routes
 from omega.core.app_version import AppVersion, Forward
-from rpiomega.apps.compose import Project
+from rpiomega.apps.compose import Project, all_labels
 from rpiomega.apps.stack import FORMAT, escaped
 
 SUPERVISOR = "supervisor"  # the service in an app's stack
@@ -68,8 +68,7 @@ def problems(project: Project, taken: Mapping[str, str]) -> Iterator[str]:
 
 def traefik_labels(project: Project, name: str) -> dict[str, str]:
     """Return the labels with which a service asks the ingress for a route; none if the project has its own Traefik."""
-    service = project.services[name]
-    labels = {**service.get("labels", {}), **(service.get("deploy") or {}).get("labels", {})}
+    labels = all_labels(project.services[name])
     has_own = any(re.search(r"(^|/)traefik(:|@|$)", other.get("image", "")) for other in project.services.values())
     if has_own or labels.get("traefik.enable", "true").lower() != "true":
         return {}

@@ -15,7 +15,7 @@ from typing import Any
 from omega.core import built_images, layout, routes, service_data
 from omega.core.service_data import within
 from rpiomega.apps import ingress
-from rpiomega.apps.compose import CLOCK_FILES, Project, bound_directory, without_extensions
+from rpiomega.apps.compose import CLOCK_FILES, Project, all_labels, bound_directory, without_extensions
 from rpiomega.site import Site
 from rpiomega.site.firewall import CLUSTER_PORTS
 
@@ -81,7 +81,7 @@ def wanted(project: Project, site: Site, is_stack: bool, deployments: Collection
             found[f"file:{_shown(project, path)}"] = "gets it from this machine"
     for name, service in project.services.items():
         found.update(_of_service(service, site, is_stack))
-        for key, url in (_labels(service) if is_stack else ingress.traefik_labels(project, name)).items():
+        for key, url in (all_labels(service) if is_stack else ingress.traefik_labels(project, name)).items():
             if _UPSTREAM_LABEL.fullmatch(key):
                 found[f"upstream:{url}"] = "has the ingress send requests there, past any other app's middlewares"
     found.update([*_of_mounts(project), *_of_resources(project, site, {*deployments} - {project.name})])
@@ -95,7 +95,7 @@ def problems(project: Project) -> Iterator[str]:
         if within(os.path.normpath(path), str(project.folder)) and not within(target, os.path.realpath(project.folder)):
             yield f"{path} leads out of the project, to {target}; replace the link with a copy, or name its target"
     for name, service in project.services.items():
-        for key in filter(_RESERVED_LABEL.fullmatch, _labels(service)):
+        for key in filter(_RESERVED_LABEL.fullmatch, all_labels(service)):
             yield f"service {name}: the label {key} is reserved; remove it"
 
 
@@ -116,7 +116,7 @@ def lines(permissions: Mapping[str, str], site: Site, node: str = "") -> list[st
 def _workstation_paths(project: Project) -> Iterator[Path]:
     """Yield the files and directories whose content can reach a node."""
     yield from project.inputs
-    yield from filter(None, (project.local_path(source) for source, _ in _mounts(project)))
+    yield from filter(None, (project.local_path(source) for source, _ in project.bind_mounts))
     for definition in (*project.model["configs"].values(), *project.model["secrets"].values()):
         if "file" in definition:
             yield Path(os.path.normpath(os.path.expanduser(definition["file"])))
@@ -139,15 +139,8 @@ def _is_own(project: Project, path: Path) -> bool:
     return within(real, folder) and (is_env_file or not within(os.path.realpath(Path.home()), folder))
 
 
-def _mounts(project: Project) -> list[tuple[str, bool]]:
-    """Return (source, whether it is writable) of each bind mount, and of each volume that binds a directory."""
-    mounts = [mount for service in project.services.values() for mount in service.get("volumes", [])]
-    sources = [(mount["source"], not mount.get("read_only")) for mount in mounts if mount["type"] == "bind"]
-    return sources + [(path, True) for path in map(bound_directory, project.model["volumes"].values()) if path]
-
-
 def _of_mounts(project: Project) -> Iterator[tuple[str, str]]:
-    mounts = [(project.local_path(source), source, writable) for source, writable in _mounts(project)]
+    mounts = [(project.local_path(source), source, writable) for source, writable in project.bind_mounts]
     paths = [(str(local or "/" + os.path.normpath(source).lstrip("/")), local, rw) for local, source, rw in mounts]
     for path, local, writable in paths:
         # A container could replace it with a link, which Docker follows when it restarts the container.
@@ -240,7 +233,3 @@ def _hides_addresses(subnet: str, site: Site) -> bool:
         return False
     in_use = [site.wireguard.network, *(f"{node.address}/{site.network.prefix}" for node in site.home_nodes.values())]
     return network.is_global or any(network.overlaps(ipaddress.ip_network(item, strict=False)) for item in in_use)
-
-
-def _labels(service: dict[str, Any]) -> dict[str, str]:
-    return {**service.get("labels", {}), **(service.get("deploy") or {}).get("labels", {})}

@@ -8,56 +8,56 @@ only when it must join another.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Any
 
 from omega.core import overlay_mtu
 from omega.core.dockerd import STACK_NAME
-from omega.core.routes import STACK_NETWORK_PREFIX
+from omega.core.routes import INGRESS_STACK, STACK_NETWORK_PREFIX
 from omega.swarm.api import Engine, SwarmError
-from omega.swarm.stack.routing import SERVICE, STACK
+from omega.swarm.stack.routing import SERVICE
 
 Spec = dict[str, Any]
 
 
 def with_current(spec: Spec, engine: Engine) -> Spec:
     """Return Traefik's spec from its compose file with the stacks' networks that any service has now."""
-    return _with_networks(spec, _names(engine), (service["Spec"] for service in engine.services()))
+    return _with_networks(spec, _names(engine), _targets(service["Spec"] for service in engine.services()))
 
 
 def is_attached(engine: Engine, name: str) -> bool:
     """Return whether Traefik's spec has this network."""
-    return engine.network_id(name) in _targets(engine.inspect_service(SERVICE)["Spec"])
+    return engine.network_id(name) in _targets([engine.inspect_service(SERVICE)["Spec"]])
 
 
 def attach(engine: Engine, name: str, mtu: int) -> None:
     """Create a network, and start the update of Traefik. Hold the ingress's lock until a service uses the network."""
     if not engine.network_id(name):
         # With this label, the removal of the ingress removes it.
-        request = {"Name": name, "Driver": "overlay", "Labels": {STACK_NAME: STACK}}
+        request = {"Name": name, "Driver": "overlay", "Labels": {STACK_NAME: INGRESS_STACK}}
         engine.create_network(overlay_mtu.with_default(request, mtu))
     names, specs = _names(engine), [service["Spec"] for service in engine.services()]
-    for unused in names.keys() - {target for spec in specs for target in _targets(spec)}:
+    for unused in names.keys() - _targets(specs):
         if names[unused] != name:
             with contextlib.suppress(SwarmError):  # a task may still be stopping; the next call tries again
                 engine.remove("networks", unused)
-    users = [spec for spec in specs if spec["Name"] != SERVICE]
-    users.append({"TaskTemplate": {"Networks": [{"Target": engine.network_id(name)}]}})
-    engine.update_service(SERVICE, lambda spec: _with_networks(spec, names, users))
+    used = {engine.network_id(name), *_targets(spec for spec in specs if spec["Name"] != SERVICE)}
+    engine.update_service(SERVICE, lambda spec: _with_networks(spec, names, used))
 
 
 def _names(engine: Engine) -> dict[str, str]:
     """Return {ID: name} of the stacks' networks."""
-    networks = engine.listed("networks", {"label": f"{STACK_NAME}={STACK}"})
+    networks = engine.listed("networks", {"label": f"{STACK_NAME}={INGRESS_STACK}"})
     return {network["Id"]: network["Name"] for network in networks if network["Name"].startswith(STACK_NETWORK_PREFIX)}
 
 
-def _targets(spec: Spec) -> list[str]:
-    return [item["Target"] for item in spec["TaskTemplate"].get("Networks") or []]
+def _targets(specs: Iterable[Spec]) -> set[str]:
+    """Return the IDs of the networks that these services have."""
+    return {item["Target"] for spec in specs for item in spec["TaskTemplate"].get("Networks") or []}
 
 
-def _with_networks(spec: Spec, names: dict[str, str], users: Iterable[Spec]) -> Spec:
-    """Return Traefik's spec with exactly those of the stacks' networks that `users` have."""
-    used = sorted(names.keys() & {target for user in users for target in _targets(user)})
+def _with_networks(spec: Spec, names: dict[str, str], used: Container[str | None]) -> Spec:
+    """Return Traefik's spec with exactly those of the stacks' networks whose IDs are in `used`."""
     fixed = [item for item in spec["TaskTemplate"]["Networks"] if item["Target"] not in names]
-    return {**spec, "TaskTemplate": {**spec["TaskTemplate"], "Networks": fixed + [{"Target": item} for item in used]}}
+    of_stacks = [{"Target": identity} for identity in sorted(names) if identity in used]
+    return {**spec, "TaskTemplate": {**spec["TaskTemplate"], "Networks": fixed + of_stacks}}

@@ -23,8 +23,7 @@ from omega.core.routes import EXTENSION, HTTP, HTTPS, NETWORK
 from omega.site import nodes as site_nodes
 from omega.swarm.api import SwarmError
 
-STACK = "rpiomega-ingress"  # created by salt/ingress/traefik.sls
-SERVICE = f"{STACK}_traefik"
+SERVICE = f"{routes.INGRESS_STACK}_traefik"  # created by salt/ingress/traefik.sls
 # Traefik ignores the case of a label's key.
 _ROUTER = re.compile(r"traefik\.(http|tcp)\.routers\..+", re.IGNORECASE)
 _ENTRY_POINT_LABEL = re.compile(r"traefik\.(http|tcp)\.routers\.[^.]+\.entrypoints", re.IGNORECASE)
@@ -72,7 +71,7 @@ class Routing:
 
     def routed(self, spec: Spec) -> Spec:
         """Return a service spec with the labels and the network that the ingress needs; unchanged without a route."""
-        if not self.enabled or spec["Name"] == SERVICE:
+        if not self.enabled:
             return spec
         task = spec["TaskTemplate"]
         if _joins(spec, NETWORK):

@@ -284,13 +284,13 @@ class StackDeployment(StackOperation):
     @contextlib.contextmanager
     def _attached(self) -> Iterator[None]:
         """Attach Traefik to the stack's network; after the block, wait until it has restarted on all managers."""
-        with self._lock(routing.STACK):
+        with self._lock(routes.INGRESS_STACK):
             if is_new := not route_networks.is_attached(self.engine, self._routing.network):
                 route_networks.attach(self.engine, self._routing.network, self.tunnel_mtu)
             yield
         if is_new:
             job.progress(f"waiting for the ingress to join the network of {self.name}")
-            convergence = Convergence(self.engine, routing.STACK, True)
+            convergence = Convergence(self.engine, routes.INGRESS_STACK, True)
             failure = "the ingress has not restarted"
             self._wait_until_clear(convergence.unfinished, failure, timeout=max(self.timeout, INGRESS_TIMEOUT))
 

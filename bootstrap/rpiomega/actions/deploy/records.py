@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-from omega.core import app_version, layout, stack_record
+from omega.core import app_version, layout, routes, stack_record
 from omega.core.app_version import AppVersion
 from omega.core.stack_record import StackRecord
 from rpiomega.actions.managers import connect_manager
@@ -18,15 +18,13 @@ from rpiomega.remote.node import Event, Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, shell
 
-INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
-
 
 def require_own(session: Session, name: str) -> None:
     """Raise BadInput unless `name` is valid, and Refused (``reserved_name``) if it is that of the ingress."""
     session.require_swarm()
     if not stack_record.NAME.fullmatch(name):
         raise BadInput(f"invalid name {name!r}", "a name has lower-case letters, digits, - and _")
-    if name == INGRESS_STACK:
+    if name == routes.INGRESS_STACK:
         hint = f"use another name; the section `ingress` of {session.site_file} controls this stack"
         raise Refused("reserved_name", f"the name {name} is reserved for the ingress", hint)
 

@@ -225,16 +225,16 @@ def _node_list(cluster: ClusterView) -> Iterator[Finding]:
     for node in cluster.swarm_nodes:
         if _is_unfinished_join(node):
             continue
-        is_stranger = not node.vouched and node.state != "down"
+        is_unvouched = not node.vouched and node.state != "down"
         if node.name not in cluster.site.nodes:
             message = f"in the swarm ({node.id}, {node.state}), but not in the site file"
             hint = f"{_removal_hint(cluster, node)}; to keep it, add it to the site file and bootstrap it"
-            yield Finding(node.name, "unknown-node", "error" if is_stranger else "warning", message, hint)
+            yield Finding(node.name, "unknown-node", "error" if is_unvouched else "warning", message, hint)
             continue
         reported = cluster.facts.get(node.name, ClusterStatus()).swarm
         # A stopped, locked or broken engine does not report its NodeID, so the entry may still be its own.
         has_other_id = (reported.node_id or reported.state == "inactive") and node.id != reported.node_id
-        if is_stranger:
+        if is_unvouched:
             message = f"no manager has vouched for the swarm node with this name ({node.id}), so it gets no tasks"
             hint = f"if it has just joined: {apply_hint()}; otherwise see `rpiomega help stolen-board`"
             yield Finding(node.name, "unvouched", "error", message, hint)
