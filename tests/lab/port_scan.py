@@ -55,17 +55,45 @@ def open_ports(cluster, node, address):
     return {f"{port}/tcp" for port, result in results.items() if result.result()} | {f"{port}/udp" for port in udp}
 
 
-def open_ports_from(cluster, source, container, node, address):
+def open_ports_from(cluster, source, attacker, node, address):
     """Return the TCP ports at an address of `node` that a container on the node `source` reaches; see `intrude`."""
     targets = [f"{address}:{port}" for port in _candidates(cluster, node)["tcp"]]
     return {
-        f"{target.partition(':')[2]}/tcp" for target in intrude(cluster, source, container, "scan", *targets).split()
+        f"{target.partition(':')[2]}/tcp" for target in intrude(cluster, source, attacker, "scan", *targets).split()
     }
 
 
-def intrude(cluster, node, container, *arguments):
-    """Return the output of intruder.py in the container whose name begins like this; for "", on the node itself."""
-    prefix = f"docker exec -i $(docker ps -ql --filter status=running --filter name=^{container})" if container else ""
+def servers_reached(cluster, source, attacker, node, *victims):
+    """Return each ADDRESS:PORT of containers on `node` at which a container on `source` reaches Python's web server.
+
+    The first victim runs the server on port 8000, and a supervisor forwards its port 10000 to such a server.
+    """
+    targets = {f"{ip}:{port}" for name in victims for ip in interfaces(cluster, node, name) for port in (8000, 10000)}
+    assert intrude(cluster, node, victims[0], "fetch", *targets), "not even the victim reaches its server"
+    own = interfaces(cluster, source, attacker)  # bridge networks have the same addresses on every node
+    foreign = [target for target in targets if target.partition(":")[0] not in own]
+    return set(intrude(cluster, source, attacker, "fetch", *foreign).split())
+
+
+def container(cluster, node, name):
+    """Return the ID of the newest running container whose name begins like this, or ""."""
+    return cluster.on(node, f"docker ps -ql --filter status=running --filter name=^{name}")
+
+
+def inside(cluster, node, name):
+    """Return the prefix of a command for a node's programs in the network of one of its containers."""
+    return f"nsenter --net=$(docker inspect -f '{{{{.NetworkSettings.SandboxKey}}}}' {container(cluster, node, name)})"
+
+
+def interfaces(cluster, node, name):
+    """Return {IPv4 address: MAC address} of a container."""
+    links = json.loads(cluster.on(node, f"{inside(cluster, node, name)} ip -j address show up"))[1:]
+    return {item["local"]: link["address"] for link in links for item in link["addr_info"] if item["family"] == "inet"}
+
+
+def intrude(cluster, node, name, *arguments):
+    """Return the output of intruder.py in the `container` of this name; for "", on the node itself."""
+    prefix = f"docker exec -i {container(cluster, node, name)}" if name else ""
     return cluster.on(node, intruder_script(prefix, *arguments))
 
 

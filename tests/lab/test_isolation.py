@@ -16,6 +16,7 @@ import port_scan
 import pytest
 import yaml
 from lab_cluster import Cluster
+from port_scan import container, inside, interfaces
 
 from omega.core import wireguard
 from rpiomega_lab import demo, ingress, remote, state
@@ -64,21 +65,6 @@ def add_cloud_node(cluster):
     cluster.wait("a task in the cloud", lambda: container(cluster, CLOUD, "forum_web"))
 
 
-def container(cluster, node, name):
-    return cluster.on(node, f"docker ps -q --filter name=^{name}")
-
-
-def inside(cluster, name, node=MASTER):
-    """Return the prefix of a command for a node's programs in the network of one of its containers."""
-    return f"nsenter --net=$(docker inspect -f '{{{{.NetworkSettings.SandboxKey}}}}' {container(cluster, node, name)})"
-
-
-def interfaces(cluster, name, node=MASTER):
-    """Return {IPv4 address: MAC address} of a container."""
-    links = json.loads(cluster.on(node, f"{inside(cluster, name, node)} ip -j address show up"))[1:]
-    return {item["local"]: link["address"] for link in links for item in link["addr_info"] if item["family"] == "inet"}
-
-
 @contextlib.contextmanager
 def watching(cluster, prefix, *arguments, stop=""):
     """Run a command of intruder.py on the master during a block; the list that this yields then gets its output."""
@@ -96,17 +82,12 @@ def watching(cluster, prefix, *arguments, stop=""):
 
 @pytest.mark.parametrize(("node", "attacker"), ATTACKERS)
 def test_a_container_reaches_no_port_of_another_app(cluster, node, attacker):
-    own = "127.0.0.1:8000"
-    targets = [f"{ip}:{port}" for victim in VICTIMS for ip in interfaces(cluster, victim) for port in (8000, 10000)]
-    # Bridge networks have the same addresses on every node.
-    addresses = interfaces(cluster, attacker, node)
-    targets = [target for target in targets if target.partition(":")[0] not in addresses]
-    assert port_scan.intrude(cluster, node, attacker, "fetch", own, *targets) == own
+    assert port_scan.servers_reached(cluster, node, attacker, MASTER, *VICTIMS) == set()
 
 
 @pytest.mark.parametrize("attacker", ["blog-web", "forum_web"])
 def test_forged_arp_packets_attract_no_request_of_another_app(cluster, attacker):
-    victims = [address for name in (*VICTIMS, "rpiomega-ingress") for address in interfaces(cluster, name)]
+    victims = [address for name in (*VICTIMS, "rpiomega-ingress") for address in interfaces(cluster, MASTER, name)]
     prefix, stop = f"docker exec -i {container(cluster, MASTER, attacker)}", "pkill -f '^python3 - intercept'"
     with watching(cluster, prefix, "intercept", *victims, stop=stop) as seen:
         for name in ("vault.local", "wiki.local"):
@@ -115,12 +96,14 @@ def test_forged_arp_packets_attract_no_request_of_another_app(cluster, attacker)
 
 
 def test_an_app_cannot_route_packets_through_its_supervisor(cluster):
-    (own,) = interfaces(cluster, "blog-web")
-    shared = {address.rpartition(".")[0]: address for address in interfaces(cluster, "vault_supervisor")}
-    gateways = {address.rpartition(".")[0]: item for address, item in interfaces(cluster, "blog_supervisor").items()}
+    (own,) = interfaces(cluster, MASTER, "blog-web")
+    shared = {address.rpartition(".")[0]: address for address in interfaces(cluster, MASTER, "vault_supervisor")}
+    gateways = {
+        address.rpartition(".")[0]: item for address, item in interfaces(cluster, MASTER, "blog_supervisor").items()
+    }
     (target,) = [address for subnet, address in shared.items() if subnet in gateways and subnet.startswith("10.")]
-    end = f"echo -n end | {inside(cluster, 'blog_supervisor')} bash -c 'cat >/dev/udp/{target}/{intruder.PORT}'"
-    with watching(cluster, inside(cluster, "vault_supervisor"), "listen") as seen:
+    end = f"echo -n end | {inside(cluster, MASTER, 'blog_supervisor')} bash -c 'cat >/dev/udp/{target}/{intruder.PORT}'"
+    with watching(cluster, inside(cluster, MASTER, "vault_supervisor"), "listen") as seen:
         arguments = "send", gateways[own.rpartition(".")[0]], f"{own},{target},routed"
         port_scan.intrude(cluster, MASTER, "blog-web", *arguments)
         cluster.on(MASTER, end)
@@ -143,7 +126,7 @@ def test_another_nodes_container_reaches_no_port_at_the_ingress_address(cluster)
 
 
 def test_a_container_cannot_forge_its_source_address(cluster):
-    (own,) = interfaces(cluster, "blog-web")
+    (own,) = interfaces(cluster, MASTER, "blog-web")
     bridge = cluster.on(MASTER, f"ip -j route get {own} | grep -o 'br-[0-9a-f]*'")
     mac, here = cluster.on(MASTER, f"cat /sys/class/net/{bridge}/address"), cluster.lab.address(1)
     cluster.on(MASTER, f"sysctl net.ipv4.conf.all.rp_filter=2 net.ipv4.conf.{bridge}.rp_filter=2")  # systemd's default

@@ -276,6 +276,11 @@ def test_a_container_reaches_no_port_of_the_cluster(cluster):
         assert found - {f"{household.PORT}/tcp", "8081/tcp"} == {"22/tcp", "80/tcp", "443/tcp"}
 
 
+def test_an_app_reaches_no_private_port_of_another(cluster):
+    (node,) = commands.parsed(cluster.rpiomega("ps", "shop", "--json"))[0]["nodes"]
+    assert port_scan.servers_reached(cluster, MONITOR, "household-api", node, "shop-web", "shop_supervisor") == set()
+
+
 def miniflux(cluster, method, path, body=None):
     """Return the response of Miniflux's API, through the ingress."""
     login = base64.b64encode(b"admin:correct-horse").decode()
