@@ -126,9 +126,7 @@ class AppVersion:
 
     def devices(self) -> list[str]:
         """Return the paths of the node's devices that the services use."""
-        entries = [entry for service in self.services.values() for entry in service.get("devices", [])]
-        # Text before Compose 2.29. A source that is no path is the name of a CDI device.
-        sources = {entry.partition(":")[0] if isinstance(entry, str) else entry["source"] for entry in entries}
+        sources = {source for service in self.services.values() for source in devices_of(service)}
         return sorted(source for source in sources if source.startswith("/"))
 
     def paths(self) -> dict[str, str]:
@@ -159,6 +157,12 @@ class AppVersion:
         paths = [path for path, use in self.paths().items() if use == "data"]
         outer = [folder_of(self.name), *paths]
         return sorted(path for path in paths if not any(path != o and service_data.within(path, o) for o in outer))
+
+
+def devices_of(service: dict[str, Any]) -> list[str]:
+    """Return the source of each device of a service: a path of the node, or the name of a CDI device."""
+    entries = service.get("devices", [])  # text before Compose 2.29
+    return [entry.partition(":")[0] if isinstance(entry, str) else entry["source"] for entry in entries]
 
 
 def endpoint(version: AppVersion, name: str) -> tuple[str, str]:
