@@ -11,5 +11,6 @@ wireguard.clean.files:
     - names:
       - /etc/wireguard/wg-rpiomega.conf
       - /etc/systemd/system/{{ unit }}.d
+      - /usr/local/lib/rpiomega/wireguard-go
     - require:
       - service: wireguard.clean.service

@@ -143,10 +143,13 @@ def test_vxlan_from_a_cloud_node_stays_in_the_overlay_networks(cluster):
     vni, sandbox = network["Options"]["com.docker.network.driver.overlay.vxlanid_list"], network["Containers"]
     mesh, mac = sandbox["ingress-sbox"]["IPv4Address"].partition("/")[0], sandbox["ingress-sbox"]["MacAddress"]
     source, lan = f"{mesh.rpartition('.')[0]}.200", cluster.lab.address(1)
-    datagrams = [f"{source},{lan},lan", f"172.18.0.200,{mesh},forged", f"{source},{mesh},end"]
+    # A burst of equal sizes, which a tunnel with offloads would hand to the firewall as one packet.
+    valid = f"{source},{mesh},valid"
+    datagrams = [valid, f"{source},{lan},leave", valid, f"172.18.0.200,{mesh},forge"] * 10
+    inject = "inject", cluster.lab.node_address(MASTER), vni, mac
     with watching(cluster, "nsenter --net=/run/docker/netns/ingress_sbox", "listen") as seen:
-        port_scan.intrude(cluster, CLOUD, "", "inject", cluster.lab.node_address(MASTER), vni, mac, *datagrams)
-    assert seen == []
+        port_scan.intrude(cluster, CLOUD, "", *inject, *datagrams, f"{source},{mesh},end")
+    assert seen == ["valid"] * 20
 
 
 def test_the_networks_fit_the_tunnel_although_they_are_older(cluster):

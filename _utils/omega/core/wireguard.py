@@ -33,6 +33,19 @@ KEEPALIVE = 15  # seconds; keeps the home router's NAT mapping, and limits the d
 DEFAULT_NETWORK = "172.16.0.0/16"  # a private range that Docker, AWS and Google Cloud do not use by default
 DEFAULT_MTU = 1380  # WireGuard's 80 bytes below the 1460 of Google Cloud and DS-Lite
 TIMEOUT = 120  # seconds for one command
+# With offloads, wireguard-go merges the datagrams of a flow (GRO), and the firewall sees only the first one: a forged
+# VXLAN packet would pass behind a valid one. It uses none on a device without IFF_VNET_HDR (tun/tun_linux.go).
+LAUNCHER = "/usr/local/lib/rpiomega/wireguard-go"
+_LAUNCHER_TEXT = """\
+#!/usr/bin/python3 -I
+# Written by rpiomega. Starts wireguard-go on a device without offloads.
+import fcntl, os, struct, sys
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
+device = os.open("/dev/net/tun", os.O_RDWR)
+fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", sys.argv[1].encode(), IFF_TUN | IFF_NO_PI))
+os.set_inheritable(device, True)
+os.execvpe("wireguard-go", ["wireguard-go", sys.argv[1]], {**os.environ, "WG_TUN_FD": str(device)})
+"""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -154,7 +167,7 @@ def configure(config: str) -> list[str]:
     changes = pending(config)
     if changes:
         for path, text in _files(config).items():
-            files.write(path, text, 0o600 if path == CONFIG else 0o644)
+            files.write(path, text, {CONFIG: 0o600, LAUNCHER: 0o755}.get(path, 0o644))
         _run("systemctl", "enable", UNIT)  # also reloads systemd
         _run("systemctl", "restart" if f"restart {UNIT}" in changes else "reload-or-restart", UNIT)
     return changes
@@ -165,7 +178,8 @@ def _files(config: str) -> dict[str, str]:
     if not key:
         raise Failure(f"{CONFIG} has no private key", "run `rpiomega bootstrap` for this node")
     drop_in = "# Written by rpiomega.\n[Unit]\nBefore=docker.service salt-minion.service\n"
-    return {CONFIG: _with_key(config, key), DROP_IN: drop_in}
+    drop_in += f"[Service]\nEnvironment=WG_QUICK_USERSPACE_IMPLEMENTATION={LAUNCHER}\n"
+    return {CONFIG: _with_key(config, key), DROP_IN: drop_in, LAUNCHER: _LAUNCHER_TEXT}
 
 
 def _with_key(config: str, key: str) -> str:
