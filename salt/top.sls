@@ -31,6 +31,7 @@ base:
     {% if omega.swarm.enabled %}
     - registry
     - apps
+    - replication
     {% endif %}
     - ingress
     {% if omega.swarm.enabled %}

@@ -3,6 +3,7 @@
     See docs/how-to/reset.md. -#}
 include:
   - swarm.clean
+  - replication.clean
   - apps.clean
   - names.clean
   - keepalived.clean

@@ -54,6 +54,7 @@ firewall.ruleset:
         master_address: {{ master.get('address', '') | json }}
         master_ports: {{ master_ports | json }}
         pull_port: {{ omega.registry.ports.pull }}
+        replication_port: {{ omega.replication.port }}
         pools: {{ pools | json }}
         ingress_address: {{ omega.ingress.address | json }}
         exporter_port: {{ omega.monitoring.exporter_port }}

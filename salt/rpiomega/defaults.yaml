@@ -58,6 +58,13 @@ apps:
   supervisor_image: localhost:1/rpiomega/supervisor:1   # no registry can have this name
   compose: {vendor: docker-compose-plugin, Debian: docker-compose, Ubuntu: docker-compose-v2}
 
+# omega.core.layout, omega.core.replicas and salt/replication/files/pool.sh have the same values.
+replication:
+  port: 5492
+  image: /srv/rpiomega-data/rpiomega.pool
+  pool: /srv/rpiomega-pool
+  settings: /etc/rpiomega/replication.json
+
 b2:
   venv: /opt/rpiomega/b2
 

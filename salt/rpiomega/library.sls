@@ -1,8 +1,9 @@
-{#- The modules of omega.core that programs outside Salt import: the apps' supervisor, and the collector of metrics. -#}
+{#- The modules of omega.core that programs outside Salt import: the apps' supervisor, replication, and metrics. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set modules = [
-    'app_runtime', 'app_version', 'constraints', 'dockerd', 'errors', 'files', 'job', 'layout', 'local_api', 'mounts',
-    'polling', 'process', 'quorum', 'rfc3339', 'routes', 'service_data', 'timer'] %}
+    'app_runtime', 'app_version', 'constraints', 'consul_agent', 'dockerd', 'errors', 'files', 'job', 'layout', 'lease',
+    'local_api', 'mounts', 'polling', 'process', 'quorum', 'replicas', 'rfc3339', 'routes', 'schema', 'service_data',
+    'stack_record', 'timer'] %}
 
 rpiomega.library:
   file.recurse:

@@ -109,6 +109,8 @@ site:
       provider: ''
       credentials: ''
     image: traefik:v3.7.1
+  replication:
+    size: ''
   monitoring:
     node: ''
     alerts:

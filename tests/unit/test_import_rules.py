@@ -45,7 +45,7 @@ def imported(file):
 def test_board_code_uses_only_the_standard_library():
     found = {
         (file.name, name.partition(".")[0])
-        for folder in ("bootstrap/rpiomega/node", "_utils/omega/core")
+        for folder in ("bootstrap/rpiomega/node", "_utils/omega/core", "_utils/omega/replication")
         for file in (ROOT / folder).rglob("*.py")
         for name in imported(file)
         if name.partition(".")[0] not in {"omega", "rpiomega", *sys.stdlib_module_names}

@@ -9,12 +9,13 @@ This uses system calls and no sandbox program, so that restic remains the direct
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
-_LIBC = ctypes.CDLL(None)  # loaded before forking: the child of a threaded process must not take locks
-_CLONE_NEWNS = 0x20000  # unshare(2)
+_LIBC = ctypes.CDLL(None, use_errno=True)  # before forking: the child of a threaded process must not take locks
+_CLONE_FS, _CLONE_NEWNS = 0x200, 0x20000  # unshare(2)
 _MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000  # mount(2)
 # mount_setattr(2), since Linux 5.12. The number is the same on all architectures; glibc has a wrapper only since 2.36.
 _SYS_MOUNT_SETATTR, _AT_FDCWD, _AT_RECURSIVE, _MOUNT_ATTR_RDONLY = 442, -100, 0x8000, 1
@@ -33,6 +34,27 @@ def restrict_writes(writable: Sequence[str]) -> None:
     _change_attributes(b"/", enable=_MOUNT_ATTR_RDONLY)
     for folder in folders:
         _change_attributes(folder, disable=_MOUNT_ATTR_RDONLY)
+
+
+@contextlib.contextmanager
+def private_bind(source: str, target: str) -> Iterator[None]:
+    """Mount `source` on `target` during the block, only for this thread and the programs that it starts."""
+
+    def check(result: int) -> None:
+        if result:
+            raise OSError(number := ctypes.get_errno(), os.strerror(number), target)
+
+    directory = os.getcwd()
+    with open("/proc/thread-self/ns/mnt", "rb") as original:
+        check(_LIBC.unshare(_CLONE_NEWNS))
+        try:
+            check(_LIBC.mount(None, b"/", None, ctypes.c_ulong(_MS_REC | _MS_SLAVE), None))
+            check(_LIBC.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(_MS_BIND), None))
+            yield
+        finally:
+            # setns(2) refuses while a thread that the block has started still shares the working directory.
+            check(_LIBC.unshare(_CLONE_FS) or _LIBC.setns(original.fileno(), _CLONE_NEWNS))
+            os.chdir(directory)
 
 
 def _change_attributes(mount_point: bytes, enable: int = 0, disable: int = 0) -> None:

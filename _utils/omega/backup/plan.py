@@ -20,6 +20,7 @@ from omega.backup.modes import DEFAULT_MODE
 from omega.backup.plan_volumes import plan_volumes
 from omega.backup.restic import escape_pattern
 from omega.backup.settings import BackupSettings
+from omega.core import layout
 from omega.core.service_data import within
 
 
@@ -108,6 +109,8 @@ def _plan_files(draft: PlanDraft) -> None:
             separate = paths_below(real, [*draft.separate, *draft.opted_out])
             foreign = draft.skip_foreign_mounts(real, separate)
             exclude += map(escape_pattern, [*separate, *foreign])
+    if layout.POOL in facts.mounts:
+        exclude += [layout.POOL, os.path.basename(layout.POOL_IMAGE)]
     if facts.docker_root:
         exclude.append(escape_pattern(facts.docker_root))
     if saved:

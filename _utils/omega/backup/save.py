@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shutil
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, container_config, dump, manifest, quiesce, raft, restic
+from omega.backup import catalog, confinement, container_config, dump, manifest, quiesce, raft, restic
 from omega.backup.errors import ResticError
 from omega.backup.facts import volume_path
 from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
-from omega.core import files
+from omega.core import app_version, files, layout, process, replicas
+from omega.core.service_data import within
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 PRECOPY_THRESHOLD = 8 * 1024 * 1024
 PAUSE_TIMEOUT = 600  # maximum seconds that containers stay paused
 LOCK_ATTEMPTS = 3
+SNAPSHOT_TIMEOUT = 600  # seconds for btrfs
 PRECOPY_TAG = "rpiomega-warm"
 
 
@@ -52,7 +55,29 @@ def save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
             return _save_files(context, item, (folder,))
     if item.mode == "dump":
         return _save_dump(context, item)
+    for app in replicas.primaries():
+        folder = os.path.realpath(app_version.folder_of(app))
+        if all(within(path, folder) for path in item.paths):
+            with _snapshot_of(app, folder):  # without a client, no container is paused
+                return _save_files(replace(context, client=None), item, item.paths)
     return _save_files(context, item, item.paths)
+
+
+@contextlib.contextmanager
+def _snapshot_of(app: str, folder: str) -> Iterator[None]:
+    """Show this thread and its children a snapshot in place of a replicated app's folder. Raise OSError."""
+    snapshot = f"{layout.POOL}/{app}/backup"
+    delete = ["btrfs", "subvolume", "delete", snapshot]
+    process.run(delete, SNAPSHOT_TIMEOUT)  # that of a killed run
+    # Writable, for `_force_reread`.
+    result = process.run(["btrfs", "subvolume", "snapshot", replicas.live_volume(app), snapshot], SNAPSHOT_TIMEOUT)
+    if result.returncode:
+        raise OSError(errno.EIO, f"cannot take a snapshot: {result.error}", folder)
+    try:
+        with confinement.private_bind(snapshot, folder):
+            yield
+    finally:
+        process.run(delete, SNAPSHOT_TIMEOUT)
 
 
 def _latest_snapshot(context: RunContext, name: str) -> dict[str, Any] | None:

@@ -11,6 +11,7 @@ PREFIX = "rpiomega/"
 SWARM = PREFIX + "swarm/"
 WORKER_TOKEN = SWARM + "worker-token"
 RESTART_LOCK = PREFIX + "consul/restart"
+REPLICAS = PREFIX + "replicas/"
 NODE = "rpiomega-node-"
 # Requests without a token, such as DNS queries, may read only nodes and services.
 ANONYMOUS = "rpiomega-anonymous"
@@ -33,8 +34,8 @@ def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
     Return the ACL rules (HCL) of node `name`.
 
     Every node may register itself and its checks, hold its own sessions, read the cluster's keys, and write its
-    membership entry. Only managers may write the swarm's keys, and only Consul's servers the restart lock. Only the
-    management token may change ACLs.
+    membership entry. Only managers may write the keys of the swarm and of replicated apps, and only Consul's servers
+    the restart lock. Only the management token may change ACLs.
 
     No node may write any service. That permission would let it overwrite any check of any node, including serfHealth,
     as a check of that service, and so invalidate that node's sessions (agent/consul/catalog_endpoint.go,
@@ -60,7 +61,7 @@ def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
         lines.append(f'key "{WORKER_TOKEN}" {{ policy = "deny" }}')
     manager, server = "manager" in site_nodes.roles(site, name), peer or name in site_nodes.consul_servers(site)
     if manager:
-        lines.append(f'key_prefix "{SWARM}" {{ policy = "write" }}')
+        lines += [f'key_prefix "{prefix}" {{ policy = "write" }}' for prefix in (SWARM, REPLICAS)]
     if server:
         lines.append(f'key "{RESTART_LOCK}" {{ policy = "write" }}')
     if manager or server:

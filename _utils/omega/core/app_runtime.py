@@ -20,7 +20,19 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
-from omega.core import app_version, dockerd, files, layout, local_api, mounts, process, rfc3339, service_data
+from omega.core import (
+    app_version,
+    dockerd,
+    files,
+    layout,
+    lease,
+    local_api,
+    mounts,
+    process,
+    replicas,
+    rfc3339,
+    service_data,
+)
 from omega.core.app_version import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL, AppVersion
 from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, until
@@ -36,7 +48,7 @@ FAILING = (UNHEALTHY, RESTARTING, DOWN)
 
 
 class AppError(ClassifiedFailure):
-    """An app cannot be started. `kind`: engine, pull, compose, or unhealthy (a dependency is, which may pass)."""
+    """An app cannot be started. `kind`: engine, pull, compose, busy, or unhealthy (a dependency is, which may pass)."""
 
 
 @dataclass(frozen=True)
@@ -144,12 +156,22 @@ class App:
         return until(probe, timeout, description, pause=0.1, sleep=self._sleep, report=self.report)
 
     @contextlib.contextmanager
-    def locked(self, name: str = "lock") -> Iterator[None]:
-        """Hold the app's lock, or another lock file in its runtime directory."""
+    def locked(self, name: str = "lock", wait: bool = True) -> Iterator[None]:
+        """Hold the app's lock, or another lock file in its runtime directory. Without `wait`, raise if it is taken."""
         os.makedirs(self.runtime, 0o700, exist_ok=True)
         with open(f"{self.runtime}/{name}", "w", encoding="ascii") as file:
+            if not (wait or files.try_lock(file)):
+                raise AppError("busy", f"{self.name} is being started or deployed", "try again afterwards")
             self.wait(f"another command that changes {self.name}", lambda: files.try_lock(file))
             yield
+
+    def is_leased(self) -> bool:
+        """Return whether this node is the primary of a replicated app, with its data in the app's folder."""
+        return lease.is_held(self.name) and replicas.is_mounted(self.name)
+
+    def is_fenced(self) -> bool:
+        """Return whether this node has the data of a replicated app, but may not write it."""
+        return bool(replicas.live_volume(self.name)) and not self.is_leased()
 
     # -- the state that stays with the data ----------------------------------------------------------------
 
@@ -170,7 +192,7 @@ class App:
     def remember(self, **values: Any) -> None:
         """Change values of `memory`."""
         memory = self.memory()
-        if os.path.isdir(self.folder) and memory != {**memory, **values}:
+        if os.path.isdir(self.folder) and not self.is_fenced() and memory != {**memory, **values}:
             files.write(f"{self.folder}/{STATE_FILE}", json.dumps({**memory, **values}), 0o600)
 
     def finished(self, version: AppVersion) -> list[str]:
@@ -200,7 +222,9 @@ class App:
     # -- starting and stopping -----------------------------------------------------------------------------
 
     def obstacle(self, version: AppVersion) -> Failure | None:
-        """Return the first thing that the app needs and this node lacks: a disk, data, a device or a volume."""
+        """Return the first thing that the app needs and this node lacks: lease, disk, data, device or volume."""
+        if version.replicate and not self.is_leased():
+            return Failure("waits for its lease", "see `rpiomega help replication troubleshooting`")
         for path, use in {self.folder: "data", **version.paths()}.items():
             if disk := absent_disk(path, version.disks.get(path, "")):
                 return Failure(f"waits for the disk at {disk}", f"connect it, then: sudo mount --mkdir {disk}")
@@ -273,6 +297,19 @@ class App:
             for network in self._forward_networks(version) & supervisor["NetworkSettings"]["Networks"].keys():
                 engine("POST", f"/networks/{network}/disconnect", {"Container": supervisor["Id"], "Force": True})
         self.compose(version, "down", "--remove-orphans")
+
+    def remove(self, version: AppVersion | None) -> None:
+        """Remove all of the app from this node but its data."""
+        if version:
+            self.remove_containers(version)
+        for container in containers(f"{APP_LABEL}={self.name}"):
+            engine("DELETE", f"/containers/{container['Id']}?force=true")
+        for volume in engine("GET", "/volumes")["Volumes"] or []:
+            is_own = (volume["Labels"] or {}).get(APP_LABEL) == self.name
+            if is_own and service_data.bound_folder(volume["Options"] or {}):
+                with contextlib.suppress(AppError):  # another app uses it
+                    engine("DELETE", f"/volumes/{quote(volume['Name'])}")  # leaves the bound directory alone
+        files.remove_tree(os.path.dirname(self.version_file))
 
     def connect_supervisor(self, version: AppVersion) -> None:
         """Connect the supervisor to the networks of the routed services."""

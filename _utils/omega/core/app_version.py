@@ -1,8 +1,8 @@
 """
 One version of an app: a resolved Compose file whose images have digests, and whose data is in the app's folder.
 
-The master's record has it, and the app's node has a copy outside the data folder. A version never comes from a node or
-a backup, so restored or moved data cannot bring privileges with it. docs/explanation/supervisor.md has the design.
+The master's record has it, and the app's node has a copy outside the data folder. A version never comes from a worker
+or a backup, so restored or moved data cannot bring privileges with it. docs/explanation/supervisor.md has the design.
 """
 
 from __future__ import annotations
@@ -83,6 +83,7 @@ class AppVersion:
     :param forwards: the supervisor listens on consecutive ports from FIRST_FORWARD_PORT, one for each
     :param disks: {path of the node: the mount point of its disk}, unless that is the root file system
     :param logins: `auths` of Docker's config.json, for the images that need a login
+    :param replicate: "" or a mode of `omega.core.replicas`: the app starts only under a lease
     """
 
     compose: dict[str, Any] = field(repr=False)
@@ -90,6 +91,7 @@ class AppVersion:
     forwards: list[Forward] = field(default_factory=list)
     disks: dict[str, str] = field(default_factory=dict)
     logins: dict[str, Any] = field(default_factory=dict, repr=False)
+    replicate: str = ""
 
     @property
     def name(self) -> str:

@@ -18,6 +18,8 @@ SALT_VENV = "/opt/rpiomega/salt"  # if Salt was installed with pip
 APP_DATA = "/srv/rpiomega-data"  # these three have a directory for each app
 APP_VERSIONS = "/var/lib/rpiomega/apps"
 APP_RUNTIME = "/run/rpiomega/apps"
+POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IMAGE; see omega.replication.pool
+POOL_IMAGE = f"{APP_DATA}/rpiomega.pool"
 FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall
 
 BACKUP_CONFIG = "/etc/rpiomega/backup"

@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from omega.core import files
+from omega.core.app_version import AppVersion
 
 FOLDER = "stacks"  # in the master's secrets folder
 # A stack's name prefixes its service names, which are DNS names.
@@ -39,7 +40,7 @@ class StackRecord:
     :param images: {image as the project names it: the same with its digest}, without those that were built
     :param ingress_name: the name that has replaced the project's ports 80 and 443
     :param app: `omega.core.app_version.AppVersion` as text; "" for a stack
-    :param node: the node of an app
+    :param node: the node of an app. A replicated app may have left it: its node label counts
     :param permissions: what the owner has allowed; see rpiomega.apps.permissions
     """
 
@@ -109,13 +110,13 @@ def add_to_history(secrets: str, name: str, version: str, text: str) -> None:
         files.remove(entry.path)
 
 
-def apps_on(records: dict[str, str], node: str) -> dict[str, str]:
-    """Return {app: its version as text} for the apps of a node. `records`: the result of `read_all`."""
+def apps_on(records: dict[str, str], node: str | None) -> dict[str, str]:
+    """Return {app: its version as text} for a node's apps; for None the replicated ones. `records`: of `read_all`."""
     versions = {}
     for name, text in records.items():
-        with contextlib.suppress(ValueError, TypeError):  # the state `swarm.stack` reports a damaged record
+        with contextlib.suppress(ValueError, TypeError, KeyError):  # the state `swarm.stack` reports a damaged record
             record = StackRecord.from_text(text)
-            if record.node == node:
+            if record.app and node == (None if AppVersion.from_text(record.app).replicate else record.node):
                 versions[name] = record.app
     return versions
 

@@ -14,7 +14,8 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from omega.core import built_images, clock, files
+from omega.core import app_runtime, built_images, clock, files, replicas
+from omega.core.app_version import AppVersion
 from omega.docker import engine
 
 if TYPE_CHECKING:
@@ -48,6 +49,9 @@ def prune(client: DockerClient, days: float, test: bool = False, record: str = R
         return {"removed": [], "mb": 0, "kept": {}, "unused": 0, "comment": "the clock is not synchronised yet"}
     with engine.api_errors("images cannot be listed"):
         used = {item["ImageID"] for item in client.api.containers(all=True)}
+        for version in map(AppVersion.from_text, replicas.versions()):  # a standby has no containers
+            found = (app_runtime.image(service["image"]) for service in version.services.values())
+            used |= {image["Id"] for image in found if image}
         images = {item["Id"]: item for item in client.api.images() if item["Id"] not in used}
     now = time.time()
     first_unused = unused_since(images, _read(record), now)

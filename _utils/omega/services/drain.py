@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.consul import servers
 from omega.consul.client import ConsulError
-from omega.core import job
+from omega.core import job, replicas
 from omega.core.constraints import constraints_of
 from omega.core.dockerd import task_is_over
 from omega.core.polling import NotYet, TimedOut, until, until_clear
@@ -51,6 +51,7 @@ class Drain:
         self.engine, self.store, self.name, self.details = engine, store, name, details
         self.timeout, self.stop = timeout, stop
         self._updating: dict[str, str] = {}  # {ID of a service that is moving: start time of its previous update}
+        self._replicated: dict[str, str] = {}  # {supervisor on the node: its app}
 
     def run(self, test: bool = False) -> dict[str, Any]:
         """
@@ -71,6 +72,7 @@ class Drain:
             if record.state == DRAINED and node.availability == DRAIN and not plan.ids:
                 return self._result(True, plan, f"{self.name} is {record.text()}", record=record)
             try:
+                self._move_replicas(node, plan)
                 record = self._move_services(lock, node, record, plan)
                 record, late = self._drain_rest(lock, node, record, plan)
             except (SwarmError, TimedOut) as error:
@@ -95,6 +97,12 @@ class Drain:
             reasons = "; ".join(f"service {name}: {reason}" for name, reason in plan.refused.items())
             hint = "fix the cause, or stop these services with `rpiomega maintenance --stop` (in Salt: stop=True)"
             raise SwarmError("refused", f"{self.name} cannot be drained: {reasons}", hint)
+        # Pinned to the node, the supervisor of a replicated app could not follow a failover.
+        apps = replicas.newest({self.store.node: replicas.read_status() or replicas.PoolState()})
+        self._replicated = {name: app for name in plan.waits if (app := name.removesuffix("_supervisor")) in apps}
+        for name in self._replicated:
+            del plan.waits[name]
+            plan.pauses[name] = "it is replicated, and restarts on another manager with all its data"
         return node, records.get(self.name), plan
 
     def _write_record(self, lock: Lock, node: Node, previous: Maintenance | None) -> Maintenance:
@@ -108,6 +116,17 @@ class Drain:
         index, held = previous.index if previous else 0, node.labels.get(HELD, "")
         record = Maintenance(self.name, node.id, node.availability, held=held, index=index)
         return maintenance.write(lock, record, since=maintenance.format_time(maintenance.now()), **details)
+
+    def _move_replicas(self, node: Node, plan: DrainPlan) -> None:
+        """Hand the node's replicated apps over. With `stop`, an app that no other manager can take stays."""
+        for name, app in self._replicated.items():
+            job.progress(f"{self.name}: moving {app}")
+            try:
+                replicas.call(self.name, "move", app)
+            except replicas.ReplicationError as error:
+                if node.ready and not self.stop:
+                    raise SwarmError("refused", f"{app} cannot move: {error.message}; or stop it with --stop") from None
+                plan.pauses[name] = f"it is replicated, but cannot move: {error.message}"
 
     # -- moving the start-first services -------------------------------------------------------------------
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rpiomega.actions import cloud, states
+from rpiomega.actions import cloud, replication, states
 from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.remove import entry_in_site_file
+from rpiomega.apps.ingress import SUPERVISOR
 from rpiomega.backup.account import AdminKey
 from rpiomega.cloud import inventory as inventories
 from rpiomega.cloud.driver import CloudError
@@ -100,6 +101,8 @@ class Eviction:
         phases.append(Phase("Rotate Consul's secrets, and restart its agents", self._rotate_consul))
         if site.swarm.enabled:
             phases.append(Phase("Publish a new join token; for a manager, rotate the swarm's CA", self._rotate_swarm))
+        if site.replication.size:  # last: until Consul has a new CA, the board can still keep its lease
+            phases.append(Phase("Fail its replicated apps over", self._fail_over))
         return phases
 
     def report(self) -> list[str]:
@@ -246,6 +249,15 @@ class Eviction:
                 manager.call("swarm.rotate_ca", detach=True)
         except NodeError as error:
             self.problems.append(str(error))
+
+    def _fail_over(self) -> None:
+        try:
+            replication.evacuate(self.session, [self.name], are_lost=True)
+        except NodeError as error:
+            self.problems.append(str(error))
+        for app, state in replication.gather(self.session).apps.items():
+            if state.leased and self.record.exposure:
+                self.record.exposure.data.pop(f"{app}_{SUPERVISOR}", None)
 
     def _apply(self, *sls: str) -> bool:
         """Apply states on all reachable nodes at once; return whether they succeeded on all nodes."""

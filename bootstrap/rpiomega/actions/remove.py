@@ -12,9 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from omega.core.polling import until
-from rpiomega.actions import states
+from rpiomega.actions import replication, states
 from rpiomega.actions.managers import connect_manager
+from rpiomega.apps.ingress import SUPERVISOR
 from rpiomega.errors import BadInput, NodeError, Refused
+from rpiomega.node.steps.apps import CallReplica
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.provision import preflight
@@ -160,6 +162,7 @@ class Removal:
         self.request, self.name = request, request.name
         self._keeps_entry = request.reset or request.name in self.site.cloud_nodes
         self._node: Node | None = None  # set by `preflight` if the node can leave gracefully
+        self._replicated: list[str] = []  # set by `gather`: the node's apps that have a copy elsewhere
 
     def phases(self, after_leaving: Sequence[Phase] = ()) -> list[Phase]:
         """Return the phases. Their errors are NodeError, and those of `check_removal`.
@@ -167,6 +170,8 @@ class Removal:
         :param after_leaving: phases to run as soon as the node itself is no longer needed
         """
         phases = [Phase("Check that the node can be removed", self.preflight, read_only=True)]
+        if self.site.replication.size:  # while the node still has a manager's permissions
+            phases.append(Phase("Move its replicated apps", self._move_apps, done=lambda: not self._replicated))
         if not self._keeps_entry:
             phases.append(Phase("Copy the site file to the master", self._copy_site, done=lambda: self.facts.removed))
         if self.site.swarm.enabled:
@@ -199,6 +204,9 @@ class Removal:
             # After the node has left, it has no Consul agent, which the later calls need.
             _, self._manager = connect_manager(self.session, avoid=name)
             swarm = self._manager.call("swarm.removal", node=name)
+            self._replicated = replication.gather(self.session, [name]).leaving([name])
+            for app in self._replicated:
+                swarm["data"].pop(f"{app}_{SUPERVISOR}", None)
         self.facts = RemovalFacts(has_key, responds, consul, swarm)
         return self.facts
 
@@ -270,6 +278,13 @@ class Removal:
             hint = f"switch {name} off, then add --force-dead"
             raise Refused("identity", f"the machine at {address} is not {name}", hint)
         return Node(remote, wait=session.wait)
+
+    def _move_apps(self) -> None:
+        if not self._node:
+            replication.evacuate(self.session, [self.name], are_lost=True)
+            return
+        for app in self._replicated:
+            self.session.say(f"{app} has moved to {self._node.step(CallReplica(app, 'move'))}")
 
     def _copy_site(self) -> None:
         """Update the master's site file first: with the old one, the next apply would add the node again."""

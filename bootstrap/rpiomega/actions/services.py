@@ -13,10 +13,12 @@ from typing import Any
 
 from omega.core import app_version
 from omega.core.app_runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, App, AppState, ServiceState
+from omega.core.replicas import PoolState
 from omega.core.service_data import ANONYMOUS, BIND, MISSING, Data
 from rpiomega.actions.managers import connect, query_manager
 from rpiomega.errors import BadInput, Refused, about_node
-from rpiomega.node.steps.apps import ControlApp, ReadApps
+from rpiomega.node.step import Step
+from rpiomega.node.steps.apps import ControlApp, ReadApps, ReadPool
 from rpiomega.node.steps.service_list import ListServices, NodeDetails, ServiceDetails, Task
 from rpiomega.node.steps.services import RestartService, Service
 from rpiomega.remote import boundary, report
@@ -153,14 +155,20 @@ def rows(session: Session, swarm: Swarm, name: str | None = None) -> list[dict[s
         names = [each for each in names if swarm.services[each].state.stack == name] or [swarm.resolve(name)[0]]
     apps = {app: swarm.holder(app)[0] for app in sorted(swarm.apps) if app in names}
     states: dict[str, dict[str, AppState]] = {}
+    pools: dict[str, PoolState] = {}
 
     def query(row: Row) -> None:
-        states[row.name] = session.node(row.name, row, wait=0).step(ReadApps(), dry_run=True)
+        steps: list[Step[Any]] = [ReadApps(), *[ReadPool()] * bool(session.site.replication.size)]
+        states[row.name], *pool = (each.result for each in session.node(row.name, row, wait=0).steps(steps, True))
+        pools[row.name] = pool[0] if pool and pool[0] else PoolState()
 
     up = swarm.node_names(node_id for node_id, node in swarm.nodes.items() if not node.down)
     if nodes := {*apps.values()} & {*up}:
         session.run(nodes, query, quiet=True)
     app_rows = [_app_row(swarm, app, node, states.get(node)) for app, node in apps.items()]
+    for row, (app, node) in zip(app_rows, apps.items()):
+        if (replica := pools.get(node, PoolState()).apps.get(app)) and replica.primary == node:
+            row["replica"] = {"standby": replica.standby, "copy_age": replica.copy_age, "problem": replica.problem}
     return app_rows + [_row(swarm, each) for each in sorted(names) if each not in apps]
 
 

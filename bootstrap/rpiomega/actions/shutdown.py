@@ -10,6 +10,7 @@ import contextlib
 
 from omega.core import power, silence
 from omega.core.polling import NotYet, TimedOut, until
+from rpiomega.actions import replication
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.health.status.view import ClusterView, Quorum, compose
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
@@ -26,7 +27,7 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
     """Power nodes off after a confirmation, and wait until they are off.
 
     :param names: None: the whole cluster
-    :param force: also if the remaining nodes lose a quorum
+    :param force: also if the remaining nodes lose a quorum, or a replicated app cannot move
     :raises Refused: ``quorum``
     :raises NodesFailed, ChecksFailed: a node is not known to be off
     """
@@ -50,12 +51,23 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
     session.say(f"to be powered off: {', '.join(targets)}")
     session.say(*(f"  {line}" for line in describe_impact(facts, targets, everything=names is None)))
     session.warn(*(f"{name}: status unknown: {errors[name].message}" for name in targets if name in errors))
+    replicated = replication.Replicas({name: status.pool for name, status in facts.items() if status.pool})
+    if moving := [app for app in replicated.leaving(names or ()) if replicated.apps[app].leased]:
+        session.say(f"  these replicated apps move to another manager first: {', '.join(moving)}")
     unreachable = [name for name in targets if name not in remotes]
     reachable = [name for name in targets if name in remotes]
     if not reachable:
         raise ChecksFailed
     if not session.confirm():
         return
+    try:
+        if moving:
+            replication.evacuate(session, targets)
+    except NodeError as error:
+        if not force:
+            error.add_note("no node was switched off; to leave the app where it is, add --force")
+            raise
+        session.warn(f"warning: {error.message}")
     _silence_alerts(session, remotes, reachable)
     bulk = session.run(reachable, lambda row: power_off(row, remotes[row.name]), all_at_once=True)
     summary = f"{count(len(reachable) - len(bulk.errors), 'node')} off"

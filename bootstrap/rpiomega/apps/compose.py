@@ -15,7 +15,7 @@ from typing import Any
 import dotenv
 import yaml
 
-from omega.core import process, service_data, stack_record
+from omega.core import process, replicas, service_data, stack_record
 from rpiomega.apps import inputs
 from rpiomega.errors import BadInput
 
@@ -27,6 +27,8 @@ CLOCK_FILES = ("/etc/localtime", "/etc/timezone")  # of the node; always mounted
 # A project may read these variables of the shell without a permission. Compose needs the first four.
 PLAIN_VARIABLES = re.compile("COMPOSE_.*|DOCKER_CONFIG|HOME|PATH|PWD|LANG|TZ|USER|P?[UG]ID")
 _WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
+OFF = "off"
+REPLICATE_MODES = (replicas.AUTO, replicas.MANUAL, OFF)
 
 
 @dataclass(frozen=True)
@@ -41,6 +43,7 @@ class Project:
     :param notes: for the user
     :param inputs: the files that the project makes Compose read; relative only with a variable or a ``~``
     :param shell_variables: the variables that it takes from the shell, except PLAIN_VARIABLES
+    :param replicate: its `x-replicate`: one of REPLICATE_MODES, or ""
     """
 
     files: list[Path]
@@ -50,6 +53,7 @@ class Project:
     notes: list[str]
     inputs: list[Path] = field(default_factory=list)
     shell_variables: list[str] = field(default_factory=list)
+    replicate: str = ""
 
     @property
     def name(self) -> str:
@@ -153,7 +157,18 @@ def load(
     mentioned = set(re.findall(r"\w+", text + yaml.safe_dump([model["configs"], model["secrets"]])))
     variables = {key: value for key, value in {**values, **environment}.items() if key in mentioned}
     used += [entry.get("environment") for section in ("configs", "secrets") for entry in model[section].values()]
-    return Project(files, model, variables, text, notes, read, sorted({*used} & {*private}))
+    return Project(files, model, variables, text, notes, read, sorted({*used} & {*private}), _mode(document, source))
+
+
+def _mode(document: dict[str, Any], source: str) -> str:
+    """Return the value of the top-level key `x-replicate`. Raise BadInput."""
+    value = document.get("x-replicate", "")
+    mode = (replicas.AUTO if value else OFF) if isinstance(value, bool) else value
+    if mode not in ("", *REPLICATE_MODES):
+        raise BadInput(f"invalid x-replicate {value!r}", f"use one of {', '.join(REPLICATE_MODES)}", subject=source)
+    if any("x-replicate" in service for service in document["services"].values()):
+        raise BadInput("x-replicate applies to the whole app", "move it to the top level of the file", subject=source)
+    return str(mode)
 
 
 def swarm_features(project: Project, overlays: Iterable[str] = ()) -> list[str]:

@@ -16,7 +16,18 @@ from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
 
-@click.command()
+class _DeployCommand(click.Command):
+    """Accepts --replicate without a mode, also before a file."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        words = [
+            f"{word}=auto" if word == "--replicate" and following not in compose.REPLICATE_MODES else word
+            for word, following in zip(args, [*args[1:], ""])
+        ]
+        return super().parse_args(ctx, words)
+
+
+@click.command(cls=_DeployCommand)
 @click.argument("files", nargs=-1, type=options.EXISTING_FILE, metavar="[FILE]...")
 @click.option("--name", default="", help="The project's name; default: `name` in the file, or the file's directory.")
 @click.option("--env-file", "env_files", multiple=True, type=options.EXISTING_FILE, help="Use instead of .env.")
@@ -25,6 +36,11 @@ from rpiomega.remote.session import Session
 @click.option("--node", type=options.NODE, help="The node of a new app; default: the one that has its data or devices.")
 @click.option("--ingress", metavar="NAME", help="Serve https://NAME.local in place of the ports 80 and 443.")
 @click.option("--allow", multiple=True, metavar="PERMISSION", help="Allow what --dry-run lists, or `all`; repeatable.")
+@click.option(
+    "--replicate",
+    type=click.Choice(compose.REPLICATE_MODES),
+    help="Copy the app to another manager each minute; without a mode: auto, which fails over by itself. Remembered.",
+)
 @click.option("--pull", is_flag=True, help="Use the images that the tags name now, also as the base of builds.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
 @options.timeout
@@ -82,6 +98,8 @@ def move(session: Session, app: str, target: str, timeout: int) -> None:
     """Move an app and its data to another node.
 
     The data is copied while the app runs; it stops only while the last changes are copied and verified.
+
+    A replicated app whose node is down moves to its standby; the command first shows which writes that loses.
     """
     move_action.move(session, app, session.select_one(target), timeout)
 

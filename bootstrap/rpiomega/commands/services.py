@@ -12,6 +12,7 @@ import click
 
 from rpiomega.actions import services
 from rpiomega.commands import options
+from rpiomega.remote import report
 from rpiomega.remote.session import Session
 
 WAIT = 5  # seconds to wait for SSH
@@ -39,17 +40,27 @@ def _table(rows: list[dict[str, Any]]) -> list[str]:
     """Return the lines of the table. Unlike rich, it never breaks a name or URL to fit a narrow terminal."""
     lines: list[tuple[str, ...]] = [("NAME", "RUNNING", "NODES", "URL", "DATA", "STATUS")]
     for row in rows:
+        nodes, status = _with_replica(row) if "replica" in row else (row["nodes"], row["status"])
         lines += itertools.zip_longest(
             [row["name"]],
             [f"{row['running']}/{row['desired']}"],
-            row["nodes"],
+            nodes,
             row["urls"] or row["ports"],
             [_data_cell(data, row["nodes"]) for data in row["data"]],
-            [row["status"][:MAX_ERROR]],
+            [status[:MAX_ERROR]],
             fillvalue="",
         )
     widths = [max(map(len, column)) for column in zip(*lines)]
     return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths)).rstrip() for line in lines]
+
+
+def _with_replica(row: dict[str, Any]) -> tuple[list[str], str]:
+    """Return the cells NODES and STATUS of a replicated app."""
+    standby, age, problem = (row["replica"][key] for key in ("standby", "copy_age", "problem"))
+    copied = f"copied {report.short_age(age)} ago" if standby and age is not None else "not copied yet"
+    return [f"{row['nodes'][0]} -> {standby or 'no standby'}"], "; ".join(
+        filter(None, [row["status"], copied, problem])
+    )
 
 
 def _data_cell(data: dict[str, Any], task_nodes: list[str]) -> str:

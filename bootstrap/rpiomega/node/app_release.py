@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from omega.core import app_runtime, app_version, files, process, rfc3339, service_data
+from omega.core import app_version, files, process, replicas, rfc3339, service_data
 from omega.core.app_runtime import DOWN, FAILING, FINISHED, RUNNING, STOPPED, App, AppError, engine
 from omega.core.app_version import APP_LABEL, SERVICE_LABEL, AppVersion
 from omega.core.errors import Failure
@@ -35,7 +35,7 @@ class Activation:
 
     :param error: why the version is not ready; "" if it is
     :param is_active: it keeps running; also after an error, if it is the first version and only slow
-    :param outcome: what was done after the error
+    :param outcome: what was done after the error, or with the data in a `revert`
     :param logs: {failing service: its last lines}
     :param states: {service: its state} of a version that is ready
     """
@@ -47,26 +47,34 @@ class Activation:
     states: dict[str, str] = field(default_factory=dict)
 
 
-def activate(app: App, version: AppVersion, timeout: float, revert: bool) -> Activation:
+def activate(app: App, version: AppVersion, timeout: float, revert: bool, with_data: bool = False) -> Activation:
     """Install the uploaded files, start a version, and wait until it is ready. The caller holds the app's lock.
 
     The supervisor gets the version only then, so after a power cut it starts the previous one.
 
     :param timeout: seconds for the services to become ready, after the jobs that they depend on have finished
     :param revert: put back the files that the last activation has replaced, instead of installing uploaded files
+    :param with_data: for a replicated app: a rollback, or a later `revert`, also returns to the data from before
     """
-    previous, memory = app.installed(), app.memory()
+    previous, memory, rewind, note = app.installed(), app.memory(), False, ""
     try:
+        if with_data and revert:
+            note = _rewind(app, previous or version)
+        elif with_data:
+            replicas.call("", "checkpoint", app.name)
+            rewind = True
         _switch(app, previous, version, _revert_files(app, version) if revert else _install_files(app, version))
         app.remember(stopped=[])
         start(app, version, timeout)
-        result = Activation(states={name: state.state for name, state in app.state(version).services.items()})
+        states = {name: state.state for name, state in app.state(version).services.items()}
+        result = Activation(outcome=note, states=states)
     except (Failure, Cancelled) as error:
         cause = "the deployment was interrupted" if isinstance(error, Cancelled) else str(error)
         is_slow, logs = isinstance(error, TimedOut), _logs(app, version)
         if previous or not is_slow:
             patient = App(app.name, app.report)  # a rollback goes on after Ctrl-C
-            return Activation(cause, False, _roll_back(patient, version, previous, memory["stopped"], timeout), logs)
+            outcome = _roll_back(patient, version, previous, memory["stopped"], timeout, rewind)
+            return Activation(cause, False, outcome, logs)
         result = Activation(cause, True, "it keeps running: `rpiomega ps` shows when it is ready", logs)
     files.write(app.version_file, version.to_text(), 0o600)
     return result
@@ -165,20 +173,24 @@ def plain_volumes(version: AppVersion) -> dict[str, tuple[str, str]]:
 
 
 def remove(app: App, version: AppVersion | None) -> None:
-    """Remove all of an app from this node but its data."""
-    if version:
-        app.remove_containers(version)
-    for container in app_runtime.containers(f"{APP_LABEL}={app.name}"):
-        engine("DELETE", f"/containers/{container['Id']}?force=true")
-    for volume in engine("GET", "/volumes")["Volumes"] or []:
-        if (volume["Labels"] or {}).get(APP_LABEL) == app.name and service_data.bound_folder(volume["Options"] or {}):
-            with contextlib.suppress(AppError):  # another app uses it
-                engine("DELETE", f"/volumes/{quote(volume['Name'])}")  # leaves the bound directory alone
-    files.remove_tree(os.path.dirname(app.version_file))
+    """Remove all of an app from this node but its data, which is a plain folder afterwards."""
+    _replicate(app, "")
+    app.remove(version)
+
+
+def _replicate(app: App, mode: str) -> None:
+    """Move the app's folder into the pool or out of it, as the mode of a version requires. That stops the app."""
+    if mode and not replicas.live_volume(app.name):
+        app.report(f"moving the data of {app.name} into the pool")
+        replicas.call("", "enable", app.name, mode=mode)
+    elif replicas.live_volume(app.name) and not mode:
+        app.report(f"moving the data of {app.name} out of the pool")
+        replicas.call("", "disable", app.name)
 
 
 def _switch(app: App, old: AppVersion | None, new: AppVersion, replaced: Collection[str]) -> None:
     """Prepare the node for another version. `replaced`: the paths of the files that were just replaced."""
+    _replicate(app, new.replicate)
     for name, (directory, target) in plain_volumes(new).items():
         if service_data.has_content(directory):
             if service_data.has_content(target):
@@ -230,18 +242,27 @@ def _revert_files(app: App, version: AppVersion) -> list[str]:
     return paths
 
 
-def _roll_back(app: App, failed: AppVersion, previous: AppVersion | None, stopped: list[str], timeout: float) -> str:
+def _roll_back(
+    app: App, failed: AppVersion, previous: AppVersion | None, stopped: list[str], timeout: float, rewind: bool
+) -> str:
     try:
         if not previous:
             remove(app, failed)
             return f"its containers were removed; its data is kept: `rpiomega rm {app.name} --volumes` deletes it"
         app.report(f"the deployment of {app.name} failed: rolling back")
+        note = _rewind(app, failed) if rewind else ""
         _switch(app, failed, previous, _revert_files(app, previous))
         app.remember(stopped=stopped)
         start(app, previous, timeout)
     except Failure as error:
         return f"the rollback failed too: {error}"
-    return "rolled back: the previous version is running"
+    return f"rolled back: the previous version is running{note}"
+
+
+def _rewind(app: App, running: AppVersion) -> str:
+    """Return to the data of the checkpoint; return the end of a sentence that says so."""
+    app.stop(running)
+    return f", with the data from before; the later data is kept in {replicas.call('', 'rewind', app.name)}"
 
 
 def _logs(app: App, version: AppVersion) -> dict[str, list[str]]:

@@ -72,6 +72,11 @@ def age(seconds: float) -> str:
     return f"{seconds / 3600:.0f} h" if seconds < 48 * 3600 else f"{seconds / 86400:.0f} d"
 
 
+def short_age(seconds: float) -> str:
+    """Format a duration like `age`, but a short one in seconds: ``23 s``."""
+    return f"{max(seconds, 0):.0f} s" if seconds < 120 else age(seconds)
+
+
 def local(text: str) -> str:
     """Convert the UTC times in a text (``2026-01-02T18:00:00Z``) to the workstation's time zone."""
 

@@ -45,6 +45,7 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     yield from checks_backup.problems(site)
     yield from _b2(site)
     yield from _monitoring(site)
+    yield from _replication(site)
     yield from _downloads(site)
     if any("master" in node.roles for node in site.nodes.values()):
         yield from _cache(site)
@@ -120,6 +121,17 @@ def _managers(site: Site) -> Iterator[str]:
         yield f"nodes: {count} managers tolerate no more failures than {count - 1}; use 1, 3 or 5"
     elif site.swarm.enabled and count > 7:
         yield f"nodes: {count} managers slow down every swarm update; use 3 or 5, at most 7"
+
+
+def _replication(site: Site) -> Iterator[Problem]:
+    """Two managers only get the warning of `_managers`: the eviction of one of three must leave a valid file."""
+    size, key = site.replication.size, ("replication", "size")
+    if size and not (site.swarm.enabled and len(site.managers) > 1):
+        yield Problem(
+            key, "conflict", "replication needs a swarm with three managers", "add managers, or remove this key"
+        )
+    elif size and int(size[:-1]) * 1024 ** "KMG".index(size[-1]) < 512 * 1024:
+        yield Problem(key, "range", f"{size} is too small for a pool", "use at least 512M")
 
 
 def _loopback(site: Site) -> Iterator[str]:

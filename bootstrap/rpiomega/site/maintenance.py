@@ -1,4 +1,4 @@
-"""Sections of the site file for node maintenance: time, journal, unattended upgrades and caches."""
+"""Sections of the site file for node maintenance: time, journal, unattended upgrades, replication and caches."""
 
 from __future__ import annotations
 
@@ -34,6 +34,12 @@ class Upgrades(Section):
         False, description="Reboot when an update requires it, provided that all managers are reachable."
     )
     hold: list[PackagePattern] = Field([], description="Additional packages to exclude.")
+
+
+class Replication(Section):
+    """A btrfs pool on each manager, for the apps of `rpiomega deploy --replicate`. Experimental."""
+
+    size: Size = Field("", description="Of each pool, such as `8G`; it can only grow. Empty: no replication.")
 
 
 class Cache(Section):

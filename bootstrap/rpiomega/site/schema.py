@@ -14,7 +14,7 @@ from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
 from rpiomega.site.firewall import Firewall
 from rpiomega.site.ingress import Ingress
-from rpiomega.site.maintenance import Cache, Journal, Time, Upgrades
+from rpiomega.site.maintenance import Cache, Journal, Replication, Time, Upgrades
 from rpiomega.site.monitoring import Monitoring
 from rpiomega.site.remote import Cloud, Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
@@ -42,6 +42,7 @@ class Site(Section):
     formula: Formula = Formula()
     swarm: Swarm = Swarm()
     ingress: Ingress = Ingress()
+    replication: Replication = Replication()
     monitoring: Monitoring = Monitoring()
     sources: Sources = Sources()
     cache: Cache = Cache()

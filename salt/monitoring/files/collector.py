@@ -16,7 +16,7 @@ import time
 from datetime import datetime, timezone
 from pathlib import Path
 
-from omega.core import app_runtime, app_version, constraints, dockerd, local_api, quorum
+from omega.core import app_runtime, app_version, constraints, dockerd, local_api, quorum, replicas
 
 INTERVAL = 15.0  # seconds
 TIMEOUT = 10.0
@@ -176,6 +176,20 @@ def apps(settings):
             yield "app_failing_services", {"app": name}, len(failing)
 
 
+def replication(settings):
+    """Yield the state of this node's pool, and of the replicated apps whose primary it is."""
+    if not (pool := replicas.read_status()):
+        return
+    yield "replication_pool_failed", {}, bool(pool.problem)
+    yield "replication_pool_used_ratio", {}, pool.used
+    for name, app in pool.apps.items():
+        if app.leased:
+            yield "replication_has_standby", {"service": name}, bool(app.standby and not app.problem)
+            for metric, age in (("copy", app.copy_age), ("failover", app.failover_age)):
+                if age is not None:
+                    yield f"replication_{metric}_age_seconds", {"service": name}, round(age)
+
+
 def series(name, labels):
     """Return a metric's name and labels in Prometheus's text format. Unusual characters become underscores."""
     pairs = [(key, re.sub(r"[^A-Za-z0-9_.-]", "_", value[:MAX_LABEL_LENGTH])) for key, value in labels.items()]
@@ -186,7 +200,7 @@ def collect(settings):
     """Return the content of the text file, and {source: error message} of the sources that failed."""
     sources = [power, system, backups, certificates, apps]
     if settings["manager"]:
-        sources += [consul, swarm]
+        sources += [consul, swarm, replication]
     values, errors = {}, {}
     for source in sources:
         try:

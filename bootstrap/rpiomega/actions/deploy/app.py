@@ -12,13 +12,14 @@ from omega.core import app_version, process, routes
 from omega.core.app_version import ONCE, AppVersion
 from omega.core.service_data import within
 from omega.core.stack_record import StackRecord
+from rpiomega.actions import replication
 from rpiomega.actions.build import Builds, stream
 from rpiomega.actions.deploy import checks, records
 from rpiomega.actions.managers import connect
 from rpiomega.actions.services import Swarm, folder_label
 from rpiomega.apps import app as apps
 from rpiomega.apps import compose, ingress
-from rpiomega.apps.compose import Project
+from rpiomega.apps.compose import OFF, Project
 from rpiomega.errors import NodeError, Refused, about_node, on_interrupt
 from rpiomega.node.app_release import INCOMING
 from rpiomega.node.steps.apps import ActivateApp, ImageFacts, InspectApp, NodeFit, PullImages, RemoveApp
@@ -41,6 +42,7 @@ class DeployRequest:
     with_registry_auth: bool = False
     timeout: int = 300
     allow: tuple[str, ...] = ()
+    replicate: str = ""
 
 
 class AppDeployment:
@@ -52,6 +54,8 @@ class AppDeployment:
         self.session, self.swarm, self.project, self.builds, self.previous = session, swarm, project, builds, previous
         self.name, self.converted, self.started = project.name, apps.convert(project), time.monotonic()
         self.old = AppVersion.from_text(previous.app) if previous else None
+        mode = project.replicate or (self.old.replicate if self.old else "")
+        self.converted.version = dataclasses.replace(self.converted.version, replicate="" if mode == OFF else mode)
 
     def deploy(self, record: StackRecord, chosen_node: str, problems: list[str], permit: Callable[[str], bool]) -> None:
         """Deploy the app, and print the result. Raise as `rpiomega.actions.deploy.run.deploy`.
@@ -61,8 +65,12 @@ class AppDeployment:
         :param permit: takes the node, and returns whether the owner lets the app run there
         """
         session, version = self.session, self.converted.version
-        compose.refuse(self.project, [*problems, *self.converted.problems])
+        compose.refuse(
+            self.project, [*problems, *self.converted.problems, *replication.problems(session.site, version, self.old)]
+        )
         node, fit = self._choose_node(chosen_node)
+        if version.replicate:
+            compose.refuse(self.project, replication.node_problems(session.site, node, fit))
         if not permit(node):
             return
         sources = {path: source for path, source in self.converted.sources.items() if path in fit.send}
@@ -100,10 +108,12 @@ class AppDeployment:
             Node(self.swarm.manager).step(LabelData(folder_label(self.name), self.swarm.node_id(node)))
         self._upload(node, sources)
         session.say(*self._changes(version))
-        is_unchanged = fit.installed == version.id and not sources
+        is_unchanged = fit.installed == version.id and not sources and not any(self._changes(version))
         lines = release(session, self.swarm, record, self.previous)
         outcome = "is up to date" if is_unchanged else f"was deployed in {time.monotonic() - self.started:.0f} s"
         session.say(f"app {self.name} {outcome} on {node}", *lines)
+        if version.replicate:
+            replication.first_copy(session, node, version)
         known = [app_version.folder_of(self.name), *self.old.host_data()] if self.old else []
         has_data = any(use == "data" for use in version.paths().values())
         paths = {app_version.folder_of(self.name), *version.host_data()} - {*known}
@@ -123,10 +133,13 @@ class AppDeployment:
             for other, record in records.read(session).items():
                 entries = AppVersion.from_text(record.app).compose["networks"].values() if record.app else ()
                 if other != name and (shared := networks & {entry["name"] for entry in entries}):
-                    node, reason, hint = record.node, f"runs {other}, on the same network {min(shared)}", "omit --node"
+                    node = swarm.holder(other)[0] or record.node
+                    reason, hint = f"runs {other}, on the same network {min(shared)}", "omit --node"
         if node and chosen not in ("", node):
             raise Refused("no_node", f"{name} belongs on {node}, which {reason}", hint)
-        candidates = [node or chosen] if node or chosen else list(filter(swarm.node_id, session.site.home_nodes))
+        site = session.site
+        eligible = [each.name for each in site.managers] if self.converted.version.replicate else list(site.home_nodes)
+        candidates = [node or chosen] if node or chosen else list(filter(swarm.node_id, eligible))
         if not candidates or not swarm.node_id(candidates[0]):
             raise Refused("no_node", f"{node or chosen or 'each node'} is down or in maintenance", "rpiomega status")
         step, fits = InspectApp(apps.without_settings(self.converted.version).to_text()), {}
@@ -193,6 +206,8 @@ class AppDeployment:
     def _changes(self, version: AppVersion) -> Iterator[str]:
         """Yield a line for each service that changes, with the keys but not their values, which may be secret."""
         old, new = self.old.services if self.old else {}, version.services
+        if version.replicate != (self.old.replicate if self.old else ""):
+            yield f"~ replication: {version.replicate or OFF}"
         for name in sorted({*old, *new}):
             if name not in old or name not in new:
                 yield f"{'+' if name in new else '-'} service {name}"
@@ -250,18 +265,24 @@ def pull(
 
 
 def release(
-    session: Session, swarm: Swarm, record: StackRecord, previous: StackRecord | None, may_roll_back: bool = True
+    session: Session,
+    swarm: Swarm,
+    record: StackRecord,
+    previous: StackRecord | None,
+    may_roll_back: bool = True,
+    with_data: bool = False,
 ) -> list[str]:
     """Make a record's version the running one, and save the record; return a line for each service.
 
     :param previous: the master's record; with `may_roll_back`, the app returns to it if the version does not work
+    :param with_data: a replicated app then returns to its previous data too
     :raises Refused: ``not_deployed``, ``no_answer``
     """
     version, node = AppVersion.from_text(record.app), connect(session, record.node)
     name, saved = version.name, previous if version.name in swarm.apps else None
     with on_interrupt("Unless the new version was ready, it is rolled back: `rpiomega ps` shows the result."):
         with about_node(record.node):
-            result = node.step(ActivateApp(record.app, record.timeout))
+            result = node.step(ActivateApp(record.app, record.timeout, with_data=with_data))
         if not result.is_active:
             raise records.failure(session, result.error, result.outcome, result.logs)
         try:
@@ -273,9 +294,11 @@ def release(
                 raise error
         except NodeError as failure:
             if previous and previous.app != record.app and may_roll_back:
-                undone = node.step(ActivateApp(previous.app, record.timeout, revert=True))
+                undone = node.step(ActivateApp(previous.app, record.timeout, revert=True, with_data=with_data))
                 _commit(session, name, dataclasses.replace(previous, created=time.time()), saved)
-                failure.add_note(f"the rollback failed too: {undone.error}" if undone.error else "rolled back")
+                failure.add_note(
+                    f"the rollback failed too: {undone.error}" if undone.error else f"rolled back{undone.outcome}"
+                )
             elif not (previous or saved):
                 node.step(RemoveApp(name))
             raise

@@ -13,6 +13,7 @@ import time
 from omega.core import app_version
 from omega.core.app_version import AppVersion
 from omega.core.stack_record import StackRecord
+from rpiomega.actions import replication
 from rpiomega.actions.deploy import app, records
 from rpiomega.actions.deploy.update import installed_state
 from rpiomega.actions.managers import connect
@@ -38,9 +39,14 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
     records.require_own(session, name)
     session.require_confirmable()
     swarm = read_swarm(session)
+    if name in (replicated := replication.gather(session)).apps:  # needs no master, which may be the dead node
+        replication.move(session, swarm, replicated, name, target, timeout)
+        return
     holder, record = swarm.app_node(name), records.read(session, name).get(name)
     if not record:
         raise BadInput(f"the master has no record of {name}", "run `rpiomega deploy` in the project's folder")
+    if AppVersion.from_text(record.app).replicate:
+        raise Refused("cannot_move", f"{name} is replicated, but no manager reports its copies", "rpiomega status")
     if any(session.site.nodes[node].is_remote for node in (holder, target)) or not swarm.node_id(target):
         raise BadInput("an app moves only between nodes at home that are in service", "see `rpiomega status`")
     if holder == record.node == target:

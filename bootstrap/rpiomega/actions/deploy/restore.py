@@ -66,7 +66,8 @@ def restore_app(session: Session, name: str, at: float, timeout: int) -> None:
     record = records.read_version(session, name, connection.step(ReadDataVersion(name), dry_run=True))
     if not record:
         session.warn("warning: the master no longer has the version that wrote this data: starting the current one")
-    restored = dataclasses.replace(AppVersion.from_text((record or current).app), disks=version.disks)
+    restored = AppVersion.from_text((record or current).app)
+    restored = dataclasses.replace(restored, disks=version.disks, replicate=version.replicate)
     record = dataclasses.replace(
         record or current, created=time.time(), node=node, timeout=timeout, app=restored.to_text()
     )

@@ -46,6 +46,7 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
             return
     ingress_name = _ingress_name(session, project, request, previous)
     project = ingress.with_name(project, ingress_name) if ingress_name else project
+    project = dataclasses.replace(project, replicate=request.replicate or project.replicate)
     owners = {
         host: key for key, other in swarm.services.items() if other.state.stack != name for host in other.state.hosts
     }
@@ -69,6 +70,8 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
             app.AppDeployment(session, swarm, project, builds, previous).deploy(record, request.node, problems, permit)
         elif request.node:
             raise BadInput("--node is for apps", "give the stack's services a placement constraint")
+        elif project.replicate not in ("", compose.OFF):
+            raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
         else:
             _deploy_stack(session, swarm, project, builds, record, problems, permit)
     except Refused as error:

@@ -81,14 +81,14 @@ class _Updater:
                 service["image"] = newer.get(service["image"], service["image"])
             states = [service.state for service in self.swarm.services.values() if service.state.stack == name]
             nodes = {*self.swarm.node_names(node_id for state in states if state.data for node_id in state.nodes)}
-        backed_up = self._back_up(nodes)
+        backed_up, is_replicated = self._back_up(nodes), bool(version and version.replicate)
         try:
             if version:
-                session.say(*app.release(session, self.swarm, record, old), f"{name}: updated")
+                session.say(*app.release(session, self.swarm, record, old, with_data=is_replicated), f"{name}: updated")
             else:
                 release_stack(session, self.swarm, name, record)
         except NodeError as error:
-            if backed_up:
+            if backed_up and not is_replicated:
                 restore = f"rpiomega restore app {name}" if version else "rpiomega restore volume VOLUME --force"
                 at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(backed_up))
                 error.add_note(f"if the new version has changed the data: {restore} --at '{at}'")

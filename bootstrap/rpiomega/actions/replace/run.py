@@ -9,7 +9,7 @@ from pathlib import Path
 
 from omega.core.polling import until
 from omega.core.service_data import within
-from rpiomega.actions import master_archive, states
+from rpiomega.actions import master_archive, replication, states
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.backup_access import OLD_MASTER_NOTE, KeyRevocation
 from rpiomega.actions.evict import Eviction
@@ -173,6 +173,10 @@ class Replacement:
                 bootstrap,
                 accept_phase(self.session, nodes),
             ]
+        if site.replication.size and not self.eviction:  # their copies are newer than the node's backup
+            phases.append(
+                Phase("Fail its replicated apps over", lambda: replication.evacuate(self.session, nodes, True))
+            )
         if site.backup.bucket:
             phases += [recovery.install(nodes), recovery.restore_data(nodes)]
         if site.backup.bucket and is_master and self._is_only_consul_server():

@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from rpiomega import __version__, revision
 from rpiomega.health.doctor import backup, storage
 from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
-from rpiomega.health.status import remote, services
+from rpiomega.health.status import remote, replication, services
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
 
 # Checks that are expected to fail on a node that is switched off or rebooting.
-OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master", "monitoring")
+OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master", "monitoring", "pool")
 
 
 def evaluate(cluster: ClusterView) -> list[Finding]:
@@ -31,6 +31,7 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
         *_node_list(cluster),
         *_unfinished_joins(cluster),
         *services.check(cluster),
+        *replication.check(cluster),
     ]
     for name in cluster.facts:
         findings += _node(cluster, name)

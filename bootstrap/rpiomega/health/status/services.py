@@ -9,6 +9,7 @@ from omega.core import service_data
 from omega.core.app_runtime import FAILING, RUNNING, STOPPED, AppState, ServiceState
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.finding import Finding, apply_hint
+from rpiomega.health.status import replication
 from rpiomega.health.status.view import ClusterView, NodeEntry
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.services import ENDED, Service
@@ -16,8 +17,10 @@ from rpiomega.node.steps.services import ENDED, Service
 
 def check(cluster: ClusterView) -> Iterator[Finding]:
     """Yield the findings of all services."""
+    explained = replication.without_primary(cluster)
     for name, service in cluster.services.items():
-        if not any(waits_for_maintenance(service, record) for record in cluster.maintenance.values()):
+        waits = any(waits_for_maintenance(service, record) for record in cluster.maintenance.values())
+        if not (waits or name in explained):
             yield from _missing_tasks(cluster, name, service)
             yield from _app_services(cluster, name, service)
         yield from _unpinned_data(cluster, name, service)

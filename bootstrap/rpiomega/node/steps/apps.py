@@ -8,13 +8,13 @@ import os
 import socket
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Optional
 from urllib.parse import quote
 
-from omega.core import app_runtime, app_version, dockerd, files, layout, process, service_data
+from omega.core import app_runtime, app_version, dockerd, files, layout, process, replicas, service_data
 from omega.core.app_runtime import App, AppState, engine
 from omega.core.app_version import ALWAYS, APP_LABEL, ONCE, AppVersion
-from omega.core.polling import until_clear
+from omega.core.polling import NotYet, until_clear
 from omega.core.schema import Name
 from omega.core.service_data import within
 from rpiomega.node import app_release
@@ -22,6 +22,7 @@ from rpiomega.node.errors import Cancelled, StepError
 from rpiomega.node.step import Action, Step
 
 SIZE_TIMEOUT = 5  # seconds for the size of one path
+BUSY_TIMEOUT = 600  # seconds for a replicated app to finish starting
 
 
 def _app(step: Step[Any], name: str) -> App:
@@ -89,6 +90,10 @@ class InspectApp(Step[NodeFit]):
                 current = files.sha256(path) if os.path.isfile(path) else ""
                 (send if file.policy != ONCE and current in (sent.get(path), file.digest) else kept).append(path)
         disks = {path: _mount_point(path) for path in (app.folder, *host_paths)}
+        disks |= {app.folder: _mount_point(layout.APP_DATA)} if replicas.is_mounted(app.name) else {}
+        pool = replicas.read_status() or replicas.PoolState("it has no pool; run `rpiomega apply`")
+        problems += [pool.problem] * bool(version.replicate and pool.problem)
+        problems += ["it has no lease for the app; see `rpiomega status`"] * app.is_fenced()
         return NodeFit(
             problems=problems,
             has_data=service_data.has_content(app.folder) or bool(app_release.plain_volumes(version)),
@@ -207,11 +212,12 @@ class ActivateApp(Action[app_release.Activation]):
     version: str = field(repr=False)
     timeout: float
     revert: bool = False
+    with_data: bool = False
 
     def run(self) -> app_release.Activation:
         version = AppVersion.from_text(self.version)
         with (app := _app(self, version.name)).locked():
-            return app_release.activate(app, version, self.timeout, self.revert)
+            return app_release.activate(app, version, self.timeout, self.revert, self.with_data)
 
 
 @dataclass
@@ -283,6 +289,36 @@ class ReadApps(Step[dict[Name, AppState]]):
 
 
 @dataclass
+class ReadPool(Step[Optional[replicas.PoolState]]):
+    """Returns this node's status of replication; None if it has no pool."""
+
+    step_name = "read_pool"
+
+    def result(self) -> replicas.PoolState | None:
+        return replicas.read_status()
+
+
+@dataclass
+class CallReplica(Action[Optional[Name]]):
+    """Runs ``copy``, ``move`` or ``take_over`` of `omega.replication.replica.Replica`, once the app is not busy."""
+
+    step_name = "call_replica"
+
+    name: str
+    operation: str
+    arguments: dict[str, Any] = field(default_factory=dict)
+
+    def run(self) -> str | None:
+        def attempt() -> list[Any]:
+            try:
+                return [replicas.call("", self.operation, self.name, **self.arguments)]
+            except replicas.ReplicationError as error:
+                raise NotYet(error.message) if error.kind == "busy" else error from None
+
+        return _app(self, self.name).wait(self.name, attempt, BUSY_TIMEOUT)[0]
+
+
+@dataclass
 class ReadDataVersion(Step[str]):
     """Returns the ID of the version that has last written an app's data."""
 
@@ -324,6 +360,7 @@ class FindData(Step[dict[str, int]]):
         folder = app_version.folder_of(self.name)
         copies = [folder, *glob.glob(f"{folder}.moved*"), *glob.glob(f"{folder}.before-restore-*")]
         found = {path: _size(path) for path in copies if os.path.exists(path)}
+        found |= dict.fromkeys(glob.glob(f"{layout.POOL}/{self.name}"), -1)  # its snapshots share their blocks
         for volume in engine("GET", "/volumes")["Volumes"] or []:
             is_own = volume["Name"] in self.volumes or (volume["Labels"] or {}).get(dockerd.STACK_NAME) == self.name
             if is_own and not volume["Options"]:
@@ -341,6 +378,8 @@ class DeleteData(Action[None]):
     volumes: list[str]
 
     def run(self) -> None:
+        if os.path.isdir(f"{layout.POOL}/{self.name}"):
+            replicas.call("", "delete", self.name)
         RemoveApp(self.name).on(self.board).run()
         for item in FindData(self.name, self.volumes).result():
             if within(item, layout.APP_DATA):

@@ -8,9 +8,9 @@ import glob
 import json
 import os
 from dataclasses import dataclass, field
-from typing import Annotated, Any
+from typing import Annotated, Any, Optional
 
-from omega.core import app_runtime, dockerd, layout, mounts, remote_placement, service_data
+from omega.core import app_runtime, dockerd, layout, mounts, remote_placement, replicas, service_data
 from omega.core.app_runtime import AppState
 from omega.core.schema import Keys, Name
 from rpiomega.node import api, formula_tree, mark, saved, usage
@@ -109,6 +109,7 @@ class ClusterStatus:
     :param volumes: the names of its non-empty volumes
     :param anonymous: service -> container paths of its non-empty anonymous volumes
     :param apps: the apps on this node
+    :param pool: its status of replication
     :param absent_disks: the mount points of /etc/fstab that are not mounted
     :param busy: "Docker" or "Consul" if it has not responded because the node is overloaded; the rest is then
         incomplete
@@ -130,6 +131,7 @@ class ClusterStatus:
     volumes: list[str] = field(default_factory=list)
     anonymous: dict[str, list[str]] = field(default_factory=dict)
     apps: dict[Name, AppState] = field(default_factory=dict)
+    pool: Optional[replicas.PoolState] = None
     absent_disks: list[str] = field(default_factory=list)
     busy: str = ""
 
@@ -167,6 +169,7 @@ class ReadClusterStatus(Step[ClusterStatus]):
             usage=usage.read(self.board),
             **(_volumes(self.board) if info else {}),
             **(_apps() if info and self.board.live else {}),
+            pool=replicas.read_status() if self.board.live else None,
             busy=api.busy_daemon(self.board),  # after all queries
         )
 

@@ -1,0 +1,39 @@
+"""
+The lease of a replicated app on this node: a file in memory with the time at which it ends.
+
+`omega.replication.replica` renews it, and `omega.replication.fence` kills the app when it has ended.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omega.core import layout
+
+
+def now() -> float:
+    """Return the seconds since the boot. Unlike the monotonic clock, this clock also advances during a suspend."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def path(app: str) -> str:
+    """Return the file of an app's lease. It exists from the first renewal until the app has left this node."""
+    return f"{layout.APP_RUNTIME}/{app}/lease"
+
+
+def is_held(app: str) -> bool:
+    """Return whether an app may run on this node."""
+    try:
+        with open(path(app), encoding="ascii") as file:
+            return now() < float(file.read())
+    except (OSError, ValueError):
+        return False
+
+
+def write(app: str, deadline: float) -> None:
+    """Set the end of an app's lease, as a value of `now`."""
+    os.makedirs(os.path.dirname(path(app)), 0o700, exist_ok=True)
+    with open(f"{path(app)}.new", "w", encoding="ascii") as file:
+        file.write(repr(deadline))
+    os.replace(file.name, path(app))

@@ -1,0 +1,169 @@
+"""
+What other programs know of a manager's replication daemon (`omega.replication`): its files, its status and its API.
+
+The API is one JSON line in each direction, over TLS with the certificates of the Consul agents.
+"""
+
+from __future__ import annotations
+
+import glob
+import json
+import os
+import select
+import socket
+import ssl
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Optional
+
+from omega.core import files, layout, lease, schema
+from omega.core.errors import ClassifiedFailure
+from omega.core.schema import Name
+
+PORT = 5492  # replication.port in salt/rpiomega/defaults.yaml
+SETTINGS = "/etc/rpiomega/replication.json"  # node: this node's name; managers: {name: address}
+STATUS = "/run/rpiomega/replication.json"
+CERTIFICATES = "/etc/rpiomega/consul/tls"
+AUTO, MANUAL = "auto", "manual"  # `AppVersion.replicate`
+MAX_LAG = 300.0  # seconds: an older copy takes over only on the owner's command
+FULL = 0.85  # the share of a pool from which it counts as full
+CONNECT_TIMEOUT = 5.0  # seconds
+STATUS_LIFETIME = 60.0  # seconds
+# A request may take hours. With these options it fails two minutes after the peer has lost its power (tcp(7)).
+_KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_USER_TIMEOUT": 120_000}
+
+
+class ReplicationError(ClassifiedFailure):
+    """`kind`: unreachable (a daemon), consul, pool, busy (a deployment), or refused."""
+
+
+@dataclass(frozen=True)
+class ReplicaState:
+    """
+    A replicated app, as one manager sees it. Ages are in seconds.
+
+    :param epoch: increases with each change of the primary
+    :param leased: this node is the primary, and has the data and the lease
+    :param copy_age: on the primary and the standby: since the standby's copy was last known to be complete
+    :param problem: on the primary: why the last copy failed, or the standby could not run the app; on the standby: why
+        it would not take over by itself
+    :param failover_age: since the primary has taken over, unless that was a planned move
+    :param kept: the read-only snapshots on this node with writes that the app no longer has
+    """
+
+    epoch: int = 0
+    primary: Name = ""
+    standby: Name = ""
+    leased: bool = False
+    copy_age: Optional[float] = None
+    problem: str = ""
+    failover_age: Optional[float] = None
+    kept: list[Name] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class PoolState:
+    """The status of a manager. `problem`: why it takes no part; `used`: the share of its pool."""
+
+    problem: str = ""
+    used: float = 0.0
+    apps: dict[Name, ReplicaState] = field(default_factory=dict)
+
+
+def newest(pools: Mapping[str, PoolState]) -> dict[str, ReplicaState]:
+    """Return the most current state of each replicated app among the managers', preferably that of its primary."""
+    seen = [(app, node, state) for node, pool in pools.items() for app, state in pool.apps.items()]
+    seen.sort(key=lambda item: (item[2].epoch, item[1] == item[2].primary, item[1] == item[2].standby))
+    return {app: state for app, state in {app: state for app, _, state in seen}.items() if state.primary}
+
+
+def read_status() -> PoolState | None:
+    """Return this node's status; None if the node is not set up for replication."""
+    if not os.path.exists(SETTINGS):
+        return None
+    written, status = json.loads(files.read(STATUS) or "[null, null]")
+    if written is None or lease.now() - written > STATUS_LIFETIME:
+        return PoolState("rpiomega-replication is not running")
+    state: PoolState = schema.decode(PoolState, status, STATUS)
+    return state
+
+
+def live_volume(app: str) -> str:
+    """Return the path of an app's writable subvolume; "" unless this node is its primary, or has yet to learn better."""
+    return max(glob.glob(f"{layout.POOL}/{app}/live-*"), default="")
+
+
+def primaries() -> list[str]:
+    """Return the apps that have a `live_volume` on this node."""
+    return [path.split("/")[-2] for path in glob.glob(f"{layout.POOL}/*/live-*")]
+
+
+def is_mounted(app: str) -> bool:
+    """Return whether an app's folder is its subvolume. Each subvolume has a device number of its own."""
+    return bool(live_volume(app)) and os.path.ismount(f"{layout.APP_DATA}/{app}")
+
+
+def versions() -> list[str]:
+    """Return the text of each `AppVersion` that belongs to a snapshot in this node's pool."""
+    return list(filter(None, map(files.read, glob.glob(f"{layout.POOL}/*/version-*"))))
+
+
+def settings() -> dict[str, Any]:
+    """Return the content of SETTINGS. Raise ReplicationError if this node has none."""
+    if not (text := files.read(SETTINGS)):
+        hint = "set `replication.size` in the site file, and run `rpiomega apply`"
+        raise ReplicationError("refused", "this node has no pool", hint)
+    return dict(json.loads(text))
+
+
+def tls_context(protocol: Any) -> ssl.SSLContext:
+    """Return the context of a client or server. Each connection gets its own, because an eviction replaces the CA."""
+    context = ssl.SSLContext(protocol)
+    context.minimum_version, context.verify_mode = ssl.TLSVersion.TLSv1_3, ssl.CERT_REQUIRED
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0  # `call` would take one for the response
+    context.load_verify_locations(f"{CERTIFICATES}/ca.pem")
+    context.load_cert_chain(f"{CERTIFICATES}/cert.pem", f"{CERTIFICATES}/key.pem")
+    return context
+
+
+def keep_alive(channel: socket.socket) -> None:
+    """Make a connection fail if its peer disappears."""
+    channel.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option, value in _KEEPALIVE.items():
+        channel.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+
+
+def call(
+    node: str, operation: str, app: str, timeout: float | None = None, stream: Iterable[bytes] = (), **arguments: Any
+) -> Any:
+    """
+    Call a method of an app's `omega.replication.replica.Replica` on a manager, and return its result.
+
+    :param node: "" for this node
+    :param timeout: seconds for the response; None: as long as the peer is alive
+    :param stream: sent after the request, as blocks with a length of four bytes. An empty block marks the end
+    :raises ReplicationError: the method has failed, or the daemon is unreachable
+    """
+    site = settings()
+    node, source = node or site["node"], (site["managers"][site["node"]], 0)
+    if node not in site["managers"]:
+        raise ReplicationError("refused", f"{node} is not a manager", "replicated apps run only on managers")
+    try:
+        with socket.create_connection((site["managers"][node], PORT), CONNECT_TIMEOUT, source) as plain:
+            keep_alive(plain)
+            channel = tls_context(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(plain, server_hostname=node)
+        with channel, channel.makefile("rb") as reader:
+            channel.settimeout(timeout)
+            channel.sendall(json.dumps([operation, app, arguments]).encode() + b"\n")
+            for block in stream:
+                if select.select([channel], [], [], 0)[0]:  # an early response says why the peer wants no more
+                    break
+                channel.sendall(len(block).to_bytes(4, "big") + block)
+            response = json.loads(reader.readline())
+    except (OSError, ValueError) as error:
+        cause = getattr(error, "strerror", None) or ("timed out" if isinstance(error, OSError) else "connection closed")
+        raise ReplicationError("unreachable", f"{node} does not respond ({cause})", "rpiomega status") from None
+    if "error" in response:
+        raise ReplicationError(*response["error"])
+    return response["result"]

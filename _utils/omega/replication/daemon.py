@@ -1,0 +1,201 @@
+"""The unit rpiomega-replication on each manager: a thread for each loop of each app, and the server of the API."""
+
+from __future__ import annotations
+
+import functools
+import json
+import logging
+import os
+import signal
+import socketserver
+import ssl
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import asdict
+from typing import IO, Any
+
+from omega.core import files, layout, lease, process, replicas, stack_record
+from omega.core.app_runtime import App
+from omega.core.errors import Failure
+from omega.core.replicas import PoolState, ReplicationError
+from omega.replication import host, pool, records
+from omega.replication.member import Member
+from omega.replication.protocol import Record, Timing
+from omega.replication.replica import Replica
+
+MOUNT_POOL = "/usr/local/lib/rpiomega/pool.sh"
+TIMING_VARIABLE = "RPIOMEGA_REPLICATION_TIMING"  # for tests: fields of `Timing` as JSON
+MAX_REQUEST = 1 << 24  # bytes
+LOG_INTERVAL = 3600  # seconds between two lines about the same error
+log = logging.getLogger(__name__)
+
+
+class Daemon:
+    """All replicated apps of this manager."""
+
+    def __init__(self, node: str, timing: Timing) -> None:
+        self.node, self.timing = node, timing
+        self._replicas: dict[str, Replica] = {}
+        self._lock = threading.Lock()
+
+    def replica(self, name: str) -> Replica:
+        """Return an app's Replica; the first call starts its loops."""
+        with self._lock:
+            if name not in self._replicas:
+                replica = self._replicas[name] = Replica(name, self.node, self.timing)
+                _repeat(name, replica.member.ping, self.timing.tick)
+                _repeat(name, replica.follow, self.timing.tick, replica.member.changed)
+                _repeat(name, replica.maintain, self.timing.tick / 5)
+            return self._replicas[name]
+
+    def start(self) -> None:
+        """Start the loops. An app with a replicated version has one even without a record; see `Volume.follow`."""
+        for name in os.listdir(layout.APP_VERSIONS) if os.path.isdir(layout.APP_VERSIONS) else ():
+            if (version := App(name).installed()) and version.replicate:
+                self.replica(name)
+        _repeat("pool", self._report, self.timing.tick)
+        _repeat("records", self._read, self.timing.tick)
+
+    def shut_down(self) -> None:
+        """If the node is shutting down, let each primary send its last writes. A mere restart changes nothing."""
+        if process.run(["systemctl", "is-system-running"], 10).stdout.strip() == "stopping":
+            threads = [threading.Thread(target=_attempt, args=[each.shut_down]) for each in self._all()]
+            for thread in threads:
+                thread.start()
+            for thread in threads:
+                thread.join()
+
+    def execute(self, sender: str, operation: str, app: str, arguments: dict[str, Any], reader: IO[bytes]) -> Any:
+        """Run the request of a manager, and return its result."""
+        if not stack_record.NAME.fullmatch(app):
+            raise ReplicationError("refused", "invalid name of an app")
+        replica = self.replica(app)
+        methods: list[Callable[..., Any]] = [replica.copy, replica.move, replica.take_over, replica.await_primary]
+        methods += [replica.snapshots, replica.prepare, replica.delete]
+        methods += [replica.volume.enable, replica.volume.disable, replica.volume.checkpoint, replica.volume.rewind]
+        operations: dict[str, Callable[..., Any]] = {method.__name__: method for method in methods} | {
+            "ping": functools.partial(replica.member.answer, sender),
+            "offer": functools.partial(replica.offer, sender),
+            "receive": functools.partial(replica.receive, sender, _blocks(reader)),
+        }
+        if operation != "ping" and (problem := pool.problem()):
+            raise ReplicationError("pool", problem, "rpiomega status")
+        result = operations[operation](**arguments)
+        if operation != "ping":
+            self._report()
+        return result
+
+    def _all(self) -> list[Replica]:
+        with self._lock:
+            return list(self._replicas.values())
+
+    def _read(self) -> None:
+        with Member.consul:
+            asked, found = lease.now(), records.read()
+            for name, record in found.items():
+                if record.primary or os.path.isdir(f"{layout.POOL}/{name}"):
+                    self.replica(name)
+            for replica in (known := self._all()):
+                replica.member.observe(found.get(replica.name, Record()), asked)
+            for replica in known:
+                _attempt(replica.decide)
+
+    def _report(self) -> None:
+        if not os.path.ismount(layout.POOL):  # its disk may appear late
+            process.run([MOUNT_POOL], pool.TIMEOUT)
+        apps = {replica.name: replica.state() for replica in self._all()}
+        state = PoolState(host.problem(), pool.used() if os.path.ismount(layout.POOL) else 0.0, apps)
+        files.write(replicas.STATUS, json.dumps([lease.now(), asdict(state)]))
+
+
+def _attempt(action: Callable[[], object]) -> None:
+    try:
+        action()
+    except (Failure, OSError) as error:
+        log.error("%s", error)
+
+
+def _repeat(subject: str, action: Callable[[], object], interval: float, wake: threading.Event | None = None) -> None:
+    """Call `action` in a new thread every `interval` seconds, or when `wake` is set."""
+
+    def loop(event: threading.Event) -> None:
+        logged = ("", 0.0)
+        while True:
+            started = time.monotonic()
+            try:
+                action()
+            except (Failure, OSError) as error:
+                if str(error) != logged[0] or started - logged[1] > LOG_INTERVAL:
+                    log.warning("%s: %s", subject, error)
+                    logged = str(error), started
+            event.wait(started + interval - time.monotonic())
+            event.clear()
+
+    threading.Thread(target=loop, args=[wake or threading.Event()], daemon=True).start()
+
+
+def _blocks(reader: IO[bytes]) -> Iterator[bytes]:
+    """Yield the stream of `omega.core.replicas.call`. btrfs would take one that ends early for complete."""
+    while len(header := reader.read(4)) == 4:
+        if not (length := int.from_bytes(header, "big")):
+            return
+        yield reader.read(min(length, pool.BLOCK))
+    raise ReplicationError("unreachable", "the stream has ended early")
+
+
+class _Server(socketserver.ThreadingTCPServer):
+    """Serves only managers, because `btrfs receive` trusts its input."""
+
+    allow_reuse_address = daemon_threads = True
+    request_queue_size = 64
+    daemon: Daemon
+
+    def verify_request(self, request: Any, client_address: Any) -> bool:
+        return client_address[0] in replicas.settings()["managers"].values()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        replicas.keep_alive(request)
+        request.settimeout(replicas.CONNECT_TIMEOUT)
+        try:
+            channel = replicas.tls_context(ssl.PROTOCOL_TLS_SERVER).wrap_socket(request, server_side=True)
+            with channel, channel.makefile("rb") as reader:
+                sender = dict(pair for (pair,) in channel.getpeercert()["subject"])["commonName"]  # type: ignore
+                if replicas.settings()["managers"].get(sender) == client_address[0]:
+                    line = reader.readline(MAX_REQUEST)
+                    channel.settimeout(None)
+                    channel.sendall(json.dumps(self._respond(sender, line, reader)).encode() + b"\n")
+                    while reader.read(pool.BLOCK):  # closing with an unread stream would reset the connection
+                        pass
+        except (OSError, ValueError) as error:
+            log.debug("%s: %s", client_address[0], error)
+
+    def _respond(self, sender: str, line: bytes, reader: IO[bytes]) -> dict[str, Any]:
+        operation, app, arguments = json.loads(line)
+        try:
+            return {"result": self.daemon.execute(sender, operation, app, arguments, reader)}
+        except (Failure, OSError) as error:
+            kind, message, hint = (getattr(error, key, "") for key in ("kind", "message", "hint"))
+            is_peer = operation in ("offer", "receive", "prepare", "snapshots")
+            return {"error": [kind, f"{self.daemon.node}: " * is_peer + (message or str(error)), hint]}
+
+
+def _crash(arguments: Any) -> None:
+    """End the process, which systemd restarts: without one of its threads it would only seem to work."""
+    sys.excepthook(arguments.exc_type, arguments.exc_value, arguments.exc_traceback)
+    os._exit(1)
+
+
+def main() -> None:
+    """Run until SIGTERM."""
+    logging.basicConfig(format="%(message)s", level=logging.INFO)
+    threading.excepthook = _crash
+    stop = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stop.set())
+    server = _Server(("", replicas.PORT), socketserver.BaseRequestHandler)
+    server.daemon = Daemon(replicas.settings()["node"], Timing(**json.loads(os.environ.get(TIMING_VARIABLE, "{}"))))
+    server.daemon.start()
+    threading.Thread(target=server.serve_forever, args=[3600], daemon=True).start()
+    stop.wait()
+    server.daemon.shut_down()

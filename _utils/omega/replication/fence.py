@@ -1,0 +1,89 @@
+"""
+Kill a replicated app whose lease has ended. `main` is a process of its own under systemd's watchdog.
+
+It needs neither the replication daemon nor dockerd, and imports little, because it is always in memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import glob
+import json
+import os
+import signal
+import socket
+import sys
+import time
+
+from omega.core import layout, lease
+
+INTERVAL = 0.5  # seconds
+# The OCI bundle of each running container, with config.json and init.pid (containerd, docs/ops.md). The second place is
+# that of a containerd that dockerd has started itself.
+BUNDLES = tuple(f"{run}/io.containerd.runtime.v2.task" for run in ("/run/containerd", "/run/docker/containerd/daemon"))
+_MNT_DETACH = 2  # umount(2)
+
+
+def can_fence() -> bool:
+    """Return whether this node's containers are where `fence` looks for them."""
+    return any(map(os.path.isdir, BUNDLES))
+
+
+def unmount(app: str) -> bool:
+    """Detach an app's subvolume from its folder; return whether it was mounted. Containers keep their own mounts."""
+    return not ctypes.CDLL(None).umount2(os.fsencode(f"{layout.APP_DATA}/{app}"), _MNT_DETACH)
+
+
+def fence(app: str) -> bool:
+    """Keep an app's containers from starting, and kill those that run. Return whether none was left."""
+    gate, was_open = f"{layout.APP_RUNTIME}/{app}/gate", unmount(app)
+    with contextlib.suppress(FileNotFoundError):
+        os.rmdir(gate)
+        was_open = True
+    is_done = True
+    for bundle in [path for folder in BUNDLES for path in glob.glob(f"{folder}/moby/*")]:
+        try:
+            with open(f"{bundle}/config.json", encoding="utf-8") as file:
+                config = json.load(file)
+        except (OSError, ValueError):  # it has ended, or has not mounted anything yet
+            continue
+        is_own = any(mount.get("source") == gate for mount in config["mounts"])
+        # Swarm replaces the supervisor, and the new one starts the app when the lease is back.
+        is_supervisor = config["process"]["args"][-2:] == ["/usr/local/lib/rpiomega/supervisor.sh", app]
+        if is_own or (is_supervisor and was_open):
+            is_done = False
+            with contextlib.suppress(OSError, ValueError), open(f"{bundle}/init.pid", encoding="ascii") as file:
+                os.kill(int(file.read()), signal.SIGKILL)
+    return is_done
+
+
+def _is_open(app: str) -> bool:
+    return os.path.isdir(f"{layout.APP_RUNTIME}/{app}/gate") or os.path.ismount(f"{layout.APP_DATA}/{app}")
+
+
+def _leased_apps() -> list[str]:
+    return [path.split("/")[-2] for path in glob.glob(lease.path("*"))]
+
+
+def _stop(*_: object) -> None:
+    """Fence all apps, because nobody would watch their leases any more."""
+    for app in _leased_apps():
+        lease.write(app, 0)
+        fence(app)
+    sys.exit()
+
+
+def main() -> None:
+    """Watch the leases forever. SIGHUP loads the program again without touching an app."""
+    signal.signal(signal.SIGTERM, _stop)
+    signal.signal(signal.SIGHUP, lambda *_: os.execv(sys.executable, [sys.executable, "-IB", *sys.argv]))
+    systemd, fenced = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM), set[str]()
+    while True:
+        expired = {app for app in _leased_apps() if not lease.is_held(app)}
+        for app in filter(_is_open, expired):
+            print(f"{app}: the lease has ended; killing its containers", flush=True)
+            fenced.discard(app)
+        fenced = {app for app in expired if app in fenced or fence(app)}
+        systemd.sendto(b"READY=1\nWATCHDOG=1", os.environ["NOTIFY_SOCKET"].replace("@", "\0"))  # sd_notify(3)
+        time.sleep(INTERVAL)

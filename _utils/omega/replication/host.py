@@ -1,0 +1,80 @@
+"""What a replicated app needs of a manager besides its data: the engine, the images, the ports and the node label."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from typing import Any
+
+from omega.core import app_runtime, app_version, files
+from omega.core.app_runtime import App, AppError, engine
+from omega.core.app_version import APP_LABEL, AppVersion
+from omega.core.service_data import BIND, HERE, Data, within
+from omega.replication import fence, pool
+
+DOCKER_PID_FILE = "/run/docker.pid"
+_ALSO_RUNS = {"arm64": "arm", "amd64": "386"}
+
+
+def problem() -> str:
+    """Return why this node can run no replicated app, or "". Asking Docker's socket would start a stopped dockerd."""
+    pid = (files.read(DOCKER_PID_FILE) or "").strip()
+    if not (pid and os.path.isdir(f"/proc/{pid}")):
+        return pool.problem() or "Docker is not running"
+    return pool.problem() or ("" if fence.can_fence() else "containerd's bundles are not where the fence expects them")
+
+
+def prepare(app: App, version: AppVersion) -> str:
+    """Pull the images of a version; return why this node could not run it, or "". Raise AppError."""
+    if _own_node()["Spec"]["Availability"] != "active":
+        return "it is in maintenance"
+    return next(_obstacles(app, version), "")
+
+
+def _obstacles(app: App, version: AppVersion) -> Iterator[str]:
+    for path in version.paths():
+        if not (within(path, app.folder) or os.path.exists(path)):
+            yield f"it does not have {path}"
+    others = [item for item in app_runtime.containers() if item["Labels"].get(APP_LABEL) != app.name]
+    taken = {(str(port.get("PublicPort")), port["Type"]) for item in others for port in item["Ports"] or []}
+    for port in [port for service in version.services.values() for port in service.get("ports", [])]:
+        if (str(port.get("published")), port.get("protocol", "tcp")) in taken:
+            yield f"another container publishes port {port['published']}"
+    architecture = engine("GET", "/version")["Arch"]
+    for service in version.services.values():
+        try:
+            app.pull(version, service)
+        except AppError as error:
+            yield error.message
+            continue
+        built_for = app_runtime.image(service["image"])["Architecture"]
+        if built_for not in (architecture, _ALSO_RUNS.get(architecture)) and "platform" not in service:
+            yield f"the image {service['image'].partition('@')[0]} is for {built_for}"
+
+
+def has_label(app: str) -> bool:
+    """Return whether the swarm pins an app to this node. Raise AppError."""
+    return bool((_own_node()["Spec"].get("Labels") or {}).get(_label(app)) == HERE)
+
+
+def take_label(app: str) -> None:
+    """Pin an app to this node, so that Swarm moves its supervisor here. Raise AppError."""
+    own, key = _own_node()["ID"], _label(app)
+    for node in sorted(engine("GET", "/nodes"), key=lambda node: node["ID"] == own):
+        current = node["Spec"].get("Labels") or {}
+        labels = {name: value for name, value in current.items() if name != key} | (
+            {key: HERE} if node["ID"] == own else {}
+        )
+        if labels != current:
+            path = f"/nodes/{node['ID']}/update?version={node['Version']['Index']}"
+            engine("POST", path, {**node["Spec"], "Labels": labels})
+
+
+def _label(app: str) -> str:
+    return Data(BIND, app_version.folder_of(app)).label
+
+
+def _own_node() -> Any:
+    if not (node_id := engine("GET", "/info")["Swarm"]["NodeID"]):
+        raise AppError("engine", "this node is not in the swarm", "rpiomega apply")
+    return engine("GET", f"/nodes/{node_id}")

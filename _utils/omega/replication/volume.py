@@ -1,0 +1,184 @@
+"""
+Make an app's folder on this node follow its record: promote a snapshot, mount it under the lease, and retire it.
+
+A change of the record is the commit of each operation, and `Volume.follow` completes one that was interrupted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import logging
+import os
+import shutil
+import threading
+
+from omega.core import app_version, files, layout, lease, mounts, replicas, service_data
+from omega.core.app_runtime import STATE_FILE, App
+from omega.core.polling import until
+from omega.core.replicas import ReplicationError
+from omega.replication import fence, host, pool
+from omega.replication.member import Member
+from omega.replication.pool import CHECKPOINT, AppPool
+from omega.replication.protocol import Record
+
+FENCE_TIMEOUT = 60.0  # seconds for killed containers to end
+log = logging.getLogger(__name__)
+
+
+class Volume:
+    """The writable data of an app. All methods raise Failure, and hold `lock` while they change it."""
+
+    def __init__(self, app: App, member: Member, own_pool: AppPool) -> None:
+        self.app, self.member, self.pool = app, member, own_pool
+        self.lock = threading.RLock()
+
+    def has_data(self) -> bool:
+        """Return whether this node has the data of the record's epoch, or the snapshot to promote."""
+        record = self.member.record
+        return self.pool.live_epoch == record.epoch or record.base in self.pool.names()
+
+    def follow(self) -> None:
+        """Take the next steps towards the role that the record gives this node."""
+        with self.lock:
+            record, name = self.member.view.record, self.app.name
+            if not record or host.problem():
+                return
+            is_primary = record.primary == self.member.node
+            if record.index and self.pool.live and not (is_primary and self.pool.live_epoch == record.epoch):
+                self._retire(record)
+            if (is_primary or not record.primary) and not self.has_data():
+                self._adopt(record)
+            elif is_primary and not self.pool.live:
+                self._promote(record)
+            if self.pool.live and lease.is_held(name) and not replicas.is_mounted(name):
+                self._mount()
+
+    def fence(self) -> None:
+        """End the lease, and wait until no container of the app is left."""
+        self.member.revoke()
+        until(lambda: fence.fence(self.app.name), FENCE_TIMEOUT, f"the containers of {self.app.name} to end", pause=0.1)
+
+    def stop(self) -> None:
+        """Stop the app gracefully. The caller holds the app's lock."""
+        if version := self.app.installed():
+            self.app.stop(version)
+
+    def enable(self, mode: str) -> None:
+        """Move the app's plain folder into the pool. The caller holds the app's lock, and starts the app again."""
+        with self.lock:
+            if not self.pool.live:
+                self._import(self.member.refresh(), mode)
+            self.follow()
+
+    def disable(self) -> None:
+        """Move the app's data out of the pool, into a plain folder. As for `enable`."""
+        with self.lock:
+            if not self.app.is_leased():
+                raise ReplicationError("refused", f"this node has no lease for {self.app.name}", "rpiomega status")
+            staging, live = f"{self.app.folder}.new", self.pool.live
+            try:
+                pool.copy_tree(live, staging, shutil.disk_usage(layout.APP_DATA).free, self.stop)
+                fence.unmount(self.app.name)
+                os.rename(staging, self.app.folder)
+            finally:
+                files.remove_tree(staging)
+            files.sync_folder(layout.APP_DATA)
+            self.switch_off()
+            files.remove(lease.path(self.app.name))
+            self.pool.delete(os.path.basename(live))
+            if version := self._installed_with(""):
+                files.write(self.app.version_file, version, 0o600)
+
+    def switch_off(self) -> None:
+        """Write a record without a primary. Unlike a missing key, it tells all nodes to delete their copies."""
+        with self.member.consul:
+            record = self.member.refresh()
+            if record.primary or not record.index:
+                self.member.write(Record(record.epoch, index=record.index))
+
+    def checkpoint(self) -> None:
+        """Stop the app, and take the snapshot to which `rewind` returns. As for `enable`."""
+        with self.lock:
+            self.stop()
+            self.pool.clone(self.pool.live, CHECKPOINT)
+
+    def rewind(self) -> str:
+        """Return the data of the stopped app to the checkpoint; return the path of the snapshot with the later data."""
+        with self.lock:
+            live = self.pool.live
+            self.pool.clone(self.pool.path(CHECKPOINT), "rewound.new", read_only=False)
+            fence.unmount(self.app.name)
+            kept = self.pool.keep_live()
+            os.rename(self.pool.path("rewound.new"), live)
+            self.pool.sync()
+            self.follow()
+            return kept
+
+    def _installed_with(self, mode: str) -> str:
+        version = self.app.installed()
+        return dataclasses.replace(version, replicate=mode).to_text() if version else ""
+
+    def _import(self, record: Record, mode: str) -> None:
+        if record.primary not in ("", self.member.node):
+            raise ReplicationError("refused", f"{record.primary} is the primary of {self.app.name}", "rpiomega status")
+        # A new card gets the app's folder from a backup, which is older than the standby's copy.
+        has_standby = record.standby in replicas.settings()["managers"]
+        if has_standby and replicas.call(record.standby, "snapshots", self.app.name):
+            hint = f"rpiomega move {self.app.name} --to {record.standby}"
+            raise ReplicationError("refused", f"{record.standby} has a copy of {self.app.name}", hint)
+        folder = os.path.realpath(self.app.folder)
+        if disks := [point for point in mounts.known() if service_data.within(point, folder)]:
+            raise ReplicationError("refused", f"a disk is mounted at {disks[0]}", "set the node's `app_data` instead")
+        os.makedirs(folder, 0o700, exist_ok=True)
+        try:
+            pool.copy_tree(folder, imported := self.pool.create("import.new"), pool.spare_bytes(), self.stop)
+            self.pool.commit(base := self.pool.begin_snapshot(imported, self._installed_with(mode)))
+        finally:
+            self.pool.delete("import.new")
+        self.pool.sync()
+        self.member.write(Record(record.epoch + 1, self.member.node, base=base, index=record.index))
+        self._promote(self.member.record)
+        files.remove_tree(self._set_aside())
+
+    def _adopt(self, record: Record) -> None:
+        """Replicate the app again after Consul has lost its key, or after its folder was restored on a new card."""
+        version, epoch = self.app.installed(), self.pool.live_epoch
+        has_folder = os.path.exists(f"{self.app.folder}/{STATE_FILE}")
+        if not (version and version.replicate and (epoch or has_folder) and host.has_label(self.app.name)):
+            return
+        if epoch:
+            self.member.write(Record(epoch, self.member.node))
+            return
+        with self.app.locked(wait=False):
+            self._import(record, version.replicate)
+
+    def _promote(self, record: Record) -> None:
+        log.info("%s: this node is the primary, from snapshot %s", self.app.name, record.base)
+        if version := self.pool.version(record.base):
+            files.write(self.app.version_file, version, 0o600)
+        self.pool.clone(self.pool.path(record.base), f"live-{record.epoch}", read_only=False)
+
+    def _mount(self) -> None:
+        if os.path.isdir(app_version.gate_of(self.app.name)):  # the app runs on a plain folder
+            fence.fence(self.app.name)
+        if service_data.has_content(self.app.folder):
+            log.warning("%s: the folder's former content is kept in %s", self.app.name, self._set_aside())
+        os.makedirs(self.app.folder, 0o700, exist_ok=True)
+        pool.run("mount", "--bind", self.pool.live, self.app.folder)
+        files.remove(self.app.error_file)  # wakes a supervisor that waits for the lease
+
+    def _set_aside(self) -> str:
+        os.rename(self.app.folder, moved := files.free_name(f"{self.app.folder}.moved"))
+        return moved
+
+    def _retire(self, record: Record) -> None:
+        self.fence()
+        self.app.remove(self.app.installed())
+        if record.base and self.pool.is_current(record.base):
+            self.pool.delete(os.path.basename(self.pool.live))
+        else:
+            log.warning("%s: the writes that were not copied are kept in %s", self.app.name, self.pool.keep_live())
+        with contextlib.suppress(OSError):  # a backup would save the empty directory
+            os.rmdir(self.app.folder)
+        files.remove(lease.path(self.app.name))

@@ -1,0 +1,112 @@
+{#- On each manager: the pool of the replicated apps, their daemon and their fence. See docs/how-to/replication.md. -#}
+{% from 'rpiomega/map.jinja' import omega, roles with context %}
+{% set programs, replication = omega.consul.programs, omega.replication %}
+{% set managers = {} %}
+{% for name, entry in omega.nodes.items() if 'manager' in entry.get('roles', []) %}
+{% do managers.update({name: entry.address}) %}
+{% endfor %}
+
+{% if replication.size and 'manager' in roles %}
+include:
+  - packages.dpkg
+  - apps
+  - consul
+
+replication.packages:
+  pkg.installed:
+    - pkgs: [btrfs-progs, rsync]
+    - install_recommends: False
+    - cache_valid_time: 900
+
+replication.library:
+  file.recurse:
+    - name: {{ programs }}/omega/replication
+    - source: salt://_utils/omega/replication
+    - include_pat: 'E@^[a-z]+\.py$'
+    - dir_mode: '0755'
+    - file_mode: '0644'
+
+replication.programs:
+  file.managed:
+    - names:
+      - {{ programs }}/replication:
+        - source: salt://replication/files/replication.py
+      - {{ programs }}/pool.sh:
+        - source: salt://replication/files/pool.sh
+        - mode: '0755'
+      - /etc/systemd/system/rpiomega-replication.service:
+        - source: salt://replication/files/replication.service
+      - /etc/systemd/system/rpiomega-fence.service:
+        - source: salt://replication/files/fence.service
+    - require:
+      - file: rpiomega.library
+
+replication.pool:
+  cmd.run:
+    - name: {{ programs }}/pool.sh {{ replication.size }}
+    - unless: >-
+        mountpoint -q {{ replication.pool }} &&
+        [ "$(stat -c %s {{ replication.image }})" = "$(numfmt --from=iec {{ replication.size }})" ]
+    - stateful:
+      - test_name: echo "changed=yes comment='Would create, grow or mount the pool'"
+    - require:
+      - sls: apps
+      - pkg: replication.packages
+      - file: replication.programs
+
+replication.settings:
+  file.serialize:
+    - name: {{ replication.settings }}
+    - dataset: {{ {'node': grains['id'], 'managers': managers} | json }}
+    - serializer: json
+    - mode: '0644'
+    - require:
+      - cmd: replication.pool
+
+{#- A new card that got an app's folder from a backup. After a failover, the master's record names another node. #}
+{% for name in pillar.get('rpiomega_secrets', {}).get('replicated_apps', {})
+    if salt['file.file_exists'](omega.apps.data ~ '/' ~ name ~ '/.rpiomega.json') %}
+replication.version.{{ name }}:
+  file.managed:
+    - name: {{ omega.apps.versions }}/{{ name }}/compose.json
+    - contents_pillar: rpiomega_secrets:replicated_apps:{{ name }}
+    - replace: False
+    - show_changes: False
+    - mode: '0600'
+    - makedirs: True
+    - watch_in:
+      - service: replication.daemon
+{% endfor %}
+
+replication.fence:
+  service.running:
+    - name: rpiomega-fence
+    - reload: True
+    - watch:
+      - file: rpiomega.library
+      - file: replication.library
+      - file: replication.programs
+
+replication.daemon:
+  service.running:
+    - name: rpiomega-replication
+    - enable: True
+    - require:
+      - file: replication.settings
+      - service: replication.fence
+      - consul_agent: consul.agent
+    - watch:
+      - file: rpiomega.library
+      - file: replication.library
+      - file: replication.programs
+{% elif salt['file.find'](replication.pool, name='live-*', mindepth=2, maxdepth=2) %}
+replication.in_use:
+  test.fail_without_changes:
+    - name: replication
+    - comment: >-
+        {{ grains['id'] }} runs a replicated app, so it keeps its pool: undo the change of the site file, then move the
+        app, or run `rpiomega deploy --replicate=off`
+{% elif salt['file.file_exists'](replication.settings) %}
+include:
+  - replication.clean
+{% endif %}
