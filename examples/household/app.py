@@ -3,6 +3,7 @@
 app.py sqlite FILE, app.py postgres HOST    a store that writes all the time
     GET /                {"ticks": number of its own writes, "entries": {id: value}}
     POST /ID/VALUE       adds an entry; answers after the commit
+app.py files FOLDER                         the same with a file for each entry, and without writes of its own
 app.py web STORE...                         the API; with the variable NODES the front end, which calls the API
     GET /                its hostname and the stores' ticks; /STORE/... is passed on to that store
 """
@@ -145,6 +146,24 @@ class Store:
                 time.sleep(2)
 
 
+class Files:
+    """Entries as uploaded files."""
+
+    def __init__(self, folder):
+        self.folder = Path(folder)
+
+    def answer(self, method, path):
+        """Return the answer to a request."""
+        if method != "POST":
+            return {"ticks": 0, "entries": {file.name: file.read_text() for file in self.folder.iterdir()}}
+        key, value = re.fullmatch(r"/(\w+)/(\w+)", path).groups()
+        (self.folder / key).write_text(value)
+        for written in (self.folder / key, self.folder):
+            os.fsync(handle := os.open(written, os.O_RDONLY))
+            os.close(handle)
+        return []
+
+
 class Web:
     """The API reaches the stores by their names. The front end reaches the API's port on one of NODES."""
 
@@ -192,5 +211,8 @@ if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     kind, *arguments = sys.argv[1:]
     server = ThreadingHTTPServer(("", 8000), Handler)
-    server.app = Web(arguments) if kind == "web" else Store({"sqlite": SQLite, "postgres": Postgres}[kind](*arguments))
+    if kind in ("sqlite", "postgres"):
+        server.app = Store({"sqlite": SQLite, "postgres": Postgres}[kind](*arguments))
+    else:
+        server.app = Web(arguments) if kind == "web" else Files(*arguments)
     server.serve_forever()

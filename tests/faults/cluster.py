@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import subprocess
@@ -29,11 +30,11 @@ MEMBER = "swarm_|-swarm.member_|-"
 class Cluster(Nodes):
     """The lab's nodes and the state of their cluster."""
 
-    def __init__(self, say=print) -> None:
-        """`say` receives a progress line for slow operations, such as building the lab."""
+    def __init__(self, say=print, blank: state.Lab | None = None) -> None:
+        """`say` receives a progress line for slow operations. `blank`: the lab to create, unless it exists."""
         self.say = say
-        lab = state.load(NAME) or state.Lab(NAME, os.environ.get("RPIOMEGA_RELEASE", "trixie"), COUNT)
-        super().__init__(lab)
+        self._blank = blank or state.Lab(NAME, os.environ.get("RPIOMEGA_RELEASE", "trixie"), COUNT)
+        super().__init__(state.load(self._blank.name) or copy.deepcopy(self._blank))
         self.applied: list[dict] = []  # every state run of the current row, for the invariants
         # Since the start of the session: all returns of states, functions and commands, and each secret's values.
         self.said: list[str] = []
@@ -68,7 +69,7 @@ class Cluster(Nodes):
     def ensure(self) -> None:
         """Create the missing parts of the lab and its cluster; a second call only probes them."""
         if not self._all_on():
-            self.say(f"lab {NAME}: its nodes are made or started")
+            self.say(f"lab {self.lab.name}: its nodes are made or started")
             self._thaw()
             lifecycle.up(engine.connect(), self.lab, self.say)
         for node in self.names:
@@ -78,7 +79,7 @@ class Cluster(Nodes):
         if has and has != results.commit():
             wrong.append(f"the master has commit {has}, the checkout {results.commit()}")
         if wrong:
-            self.say(f"lab {NAME}: the checkout's commit is brought and applied, because: {'; '.join(wrong)}")
+            self.say(f"lab {self.lab.name}: the checkout's commit is brought and applied, because: {'; '.join(wrong)}")
             self.build()
         self.steady()
 
@@ -112,8 +113,8 @@ class Cluster(Nodes):
 
     def rebuild(self) -> None:
         """Remove and recreate the lab; results are stored elsewhere (results.py)."""
-        lifecycle.down(engine.connect(), NAME)
-        self.lab = state.Lab(NAME, self.lab.release, COUNT)
+        lifecycle.down(engine.connect(), self.lab.name)
+        self.lab = copy.deepcopy(self._blank)
         self.ensure()
 
     def change_site(self, change) -> None:

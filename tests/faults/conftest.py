@@ -29,8 +29,8 @@ from nodes import TROUBLE
 from repair import repair
 
 OUTCOME, SHOWN = pytest.StashKey(), pytest.StashKey()
-# Rows that destroy the swarm run last.
-LAST = ("test_losses.py", "test_forming.py")
+# The rows with a lab of their own run before the shared lab starts. Rows that destroy the swarm run last.
+ORDER = {"test_replication.py": -1, "test_losses.py": 1, "test_forming.py": 2}
 
 
 def pytest_configure(config):
@@ -56,7 +56,7 @@ def pytest_collection_modifyitems(config, items):
 
     kept = [item for item in items if wanted(item)]
     config.hook.pytest_deselected(items=[item for item in items if not wanted(item)])
-    items[:] = sorted(kept, key=lambda item: LAST.index(item.path.name) if item.path.name in LAST else -1)
+    items[:] = sorted(kept, key=lambda item: ORDER.get(item.path.name, 0))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -68,9 +68,15 @@ def pytest_runtest_makereport(item, call):
 
 
 @pytest.fixture(scope="session")
-def cluster(request):
+def say(request):
+    """Prints a line of progress at once."""
+    return request.config.stash[SHOWN].say
+
+
+@pytest.fixture(scope="session")
+def cluster(say):
     """The lab `faults`, healthy and with a service on every node. It is kept for the next run."""
-    made = Cluster(request.config.stash[SHOWN].say)
+    made = Cluster(say)
     made.ensure()
     leaks.watch_events(made)
     leaks.follow(made)

@@ -89,7 +89,7 @@ def read_status() -> PoolState | None:
 
 
 def live_volume(app: str) -> str:
-    """Return the path of an app's writable subvolume; "" unless this node is its primary, or has yet to learn better."""
+    """Return the path of an app's writable subvolume; "" unless this node is or was just its primary."""
     return max(glob.glob(f"{layout.POOL}/{app}/live-*"), default="")
 
 

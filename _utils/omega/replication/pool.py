@@ -20,7 +20,7 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from datetime import datetime
 
 from omega.core import app_version, files, layout, lease, process, replicas
@@ -181,8 +181,8 @@ class AppPool:
         for path in paths:
             files.remove(path)
 
-    def send(self, name: str, parent: str) -> Iterator[bytes]:
-        """Yield the stream of a begun snapshot: its difference to `parent`, if any. Only a complete one ends with b""."""
+    def send(self, name: str, parent: str) -> Generator[bytes, None, None]:
+        """Yield the stream of a begun snapshot: its difference to `parent`, if any. If complete, it ends with b""."""
         options = ["-p", self.path(parent)] if parent else []
         with _btrfs("send", "--quiet", *options, self.path(f"{name}.new")) as program:
             assert program.stdout

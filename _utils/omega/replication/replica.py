@@ -172,9 +172,9 @@ class Replica:
                 log.info("%s: %s is the standby", self.name, node)
                 self._problem, self._failing_since = "", None
                 return node
-            error = _combined(problems)
-            self._problem = error.message
-            raise error
+            failure = _combined(problems)
+            self._problem = failure.message
+            raise failure
 
     def move(self, target: str = "", avoid: Sequence[str] = ()) -> str:
         """Stop the app, and hand it over with all its data; return the new primary, once Swarm pins the app there.

@@ -204,7 +204,7 @@ class Removal:
             # After the node has left, it has no Consul agent, which the later calls need.
             _, self._manager = connect_manager(self.session, avoid=name)
             swarm = self._manager.call("swarm.removal", node=name)
-            self._replicated = replication.gather(self.session, [name]).leaving([name])
+            self._replicated = replication.gather(self.session).leaving([name])
             for app in self._replicated:
                 swarm["data"].pop(f"{app}_{SUPERVISOR}", None)
         self.facts = RemovalFacts(has_key, responds, consul, swarm)

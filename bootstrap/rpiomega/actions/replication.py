@@ -43,8 +43,8 @@ class Replicas:
         return sorted(app for app, state in apps.items() if state.leased or self.standby_copy(app) is not None)
 
 
-def gather(session: Session, without: Collection[str] = ()) -> Replicas:
-    """Query the managers, except those in `without`. Contacts no node if the site has no replication."""
+def gather(session: Session) -> Replicas:
+    """Query the managers. Contacts no node if the site has no replication."""
     result = Replicas()
 
     def query(row: Row) -> None:
@@ -52,7 +52,7 @@ def gather(session: Session, without: Collection[str] = ()) -> Replicas:
             result.pools[row.name] = pool
 
     if session.site.replication.size:
-        session.run([node.name for node in session.site.managers if node.name not in without], query, quiet=True)
+        session.run([node.name for node in session.site.managers], query, quiet=True)
     return result
 
 
@@ -134,11 +134,11 @@ def move(session: Session, swarm: Swarm, found: Replicas, app: str, target: str,
 def evacuate(session: Session, nodes: Collection[str], are_lost: bool = False) -> None:
     """Move the replicated apps off some nodes. Raise NodeError.
 
-    :param are_lost: never contact these nodes; the standbys take over, however old their copies are
+    :param are_lost: their boards will not return, so the standbys take over, however old their copies are
     """
-    found = gather(session, nodes if are_lost else ())
+    found = gather(session)
     for app in found.leaving(nodes):
-        if found.apps[app].leased or are_lost:
+        if found.apps[app].leased != are_lost:
             session.say(*[loss(found, app)] * are_lost)
             session.say(f"{app} has moved to {_switch(session, found.apps[app], app, avoid=nodes)}")
 

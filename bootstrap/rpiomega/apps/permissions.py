@@ -187,7 +187,7 @@ def _of_service(service: dict[str, Any], site: Site, is_stack: bool) -> Iterator
 def _node_ports(site: Site) -> set[str]:
     """Return the ports of docs/reference/states.md on which the site's nodes listen."""
     tcp = [site.users.port, 8500, 8600, *built_images.PORTS.values(), *[9090, 9093, 19100] * bool(site.monitoring_node)]
-    tcp += [3142] * site.cache.packages + [5000] * site.cache.images
+    tcp += [replicas.PORT] * bool(site.replication.size) + [3142] * site.cache.packages + [5000] * site.cache.images
     return {*CLUSTER_PORTS, "8600/udp", *(f"{port}/tcp" for port in tcp)}
 
 

@@ -1,0 +1,89 @@
+"""The replicated app of a lab (examples/household/replicated.yml), and a client outside that records its writes."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import secrets
+import threading
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from omega.core.polling import until
+from rpiomega_lab import household, ingress
+from rpiomega_lab.engine import LabError
+from rpiomega_lab.state import Lab
+
+APP, PORT, HOST_NAME = "diary", 8082, "diary.local"
+STORES = ("orders", "notes", "uploads")  # PostgreSQL, SQLite, files
+INTERVAL = 0.25  # seconds between two writes to a node
+
+
+@dataclass(frozen=True)
+class Write:
+    """An acknowledged write. `time`: of the response, on the monotonic clock."""
+
+    time: float
+    node: str
+    store: str
+    key: str
+
+
+def prepare(lab: Lab) -> str:
+    """Copy the project beside the site file, and return its Compose file."""
+    return str(Path(household.prepare(lab)[0][0]).with_name("replicated.yml"))
+
+
+def answers_by_name(lab: Lab) -> bool:
+    """Return True if all stores answer through the ingress; raise LabError otherwise."""
+    return bool(ingress.get(lab.address(ingress.HOST), HOST_NAME, lab.ca_file, timeout=2))
+
+
+class Client:
+    """Writes to the app's port on all nodes at once, so that two running copies would both get writes."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab, self.writes, self._stop = lab, list[Write](), threading.Event()
+        self._threads = [threading.Thread(target=self._write, args=[node], daemon=True) for node in lab.node_names()]
+        for thread in self._threads:
+            thread.start()
+
+    def stop(self) -> None:
+        """End the writes."""
+        self._stop.set()
+        for thread in self._threads:
+            thread.join()
+
+    def await_write(self, timeout: float = 120, after: float = 0.0) -> Write:
+        """Wait until each store has acknowledged a write after a time, by default now; return the last write."""
+        after = after or time.monotonic()
+
+        def last() -> Write | None:
+            recent = [write for write in self.writes if write.time > after]
+            return recent[-1] if {write.store for write in recent} == {*STORES} else None
+
+        return until(last, timeout, f"{APP} to take writes", extend=False, failure=lambda late: LabError(late.message))
+
+    def changes(self) -> list[tuple[Write, Write]]:
+        """Return the last write before, and the first after, each change of the answering node."""
+        writes = sorted(self.writes, key=lambda write: write.time)
+        return [(before, after) for before, after in zip(writes, writes[1:]) if before.node != after.node]
+
+    def missing(self) -> list[Write]:
+        """Return the acknowledged writes that the running app does not have. Reading SQLite checks its integrity."""
+        node, writes = self.await_write().node, list(self.writes)
+        entries = {store: household.request("GET", self._url(node, store))["entries"] for store in STORES}
+        return [write for write in writes if entries[write.store].get(write.key) != write.key]
+
+    def _url(self, node: str, store: str) -> str:
+        return f"http://{self.lab.node_address(node)}:{PORT}/{store}"
+
+    def _write(self, node: str) -> None:
+        for store in itertools.cycle(STORES):
+            if self._stop.wait(INTERVAL):
+                return
+            key = f"w{secrets.token_hex(8)}"
+            with contextlib.suppress(LabError):
+                household.request("POST", f"{self._url(node, store)}/{key}/{key}", 2)
+                self.writes.append(Write(time.monotonic(), node, store, key))

@@ -1,0 +1,434 @@
+"""
+Rows R1 to R10: a replicated app, on a lab of its own with an ingress and backups, and with shorter intervals.
+
+A client outside writes all the time. After each row no two nodes may have answered in turns, the databases are intact,
+and each write that the app lacks is in a kept snapshot.
+"""
+
+import json
+import os
+import time
+
+import leaks
+import pytest
+import replicated
+from cluster import COUNT, Cluster
+from replicated import POOL, TIMING, await_protection, entries, record
+
+from omega.core import replicas
+from omega.replication import records
+from omega.replication.pool import SNAPSHOT
+from rpiomega_lab import diary, engine, lifecycle, registry, state
+from rpiomega_lab.diary import APP
+
+FAILOVER = TIMING.silence + TIMING.takeover + 2 * TIMING.tick  # seconds from a fault to the takeover, at most
+FOLDER = f"/srv/rpiomega-data/{APP}"
+CHECKSUM = f"cd {FOLDER}/volumes && find . -type f -printf '%p %U %m ' -exec sha256sum {{}} \\; | sort | sha256sum"
+# Drops what follows the first 50 MB of a stream, so that a cut finds it half done.
+STALL = f"""nft -f - <<'END'
+table inet faults {{ chain input {{
+    type filter hook input priority 0; tcp dport {replicas.PORT} quota over 50 mbytes drop
+}}; }}
+END"""
+# Sends a request with the certificate in the folder argv[2] to the address argv[1]; prints the response.
+FORGE = f"""
+import socket, ssl, sys
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+context.load_cert_chain(sys.argv[2] + '/cert.pem', sys.argv[2] + '/key.pem')
+try:
+    channel = context.wrap_socket(socket.create_connection((sys.argv[1], {replicas.PORT}), 5))
+    channel.sendall(sys.argv[3].encode() + b'\\n')
+    print(channel.recv(1000).decode())
+except OSError:
+    pass
+"""
+
+
+class ReplicaCluster(Cluster):
+    """The lab `replicas`: three managers with pools, and a worker."""
+
+    def build(self):
+        replicated.add_cards(self, self.names)
+        self.change_site(lambda site: (replicated.with_pools(site), site.update(backup={"bucket": "lab-backup"})))
+        self.rpiomega("accept")
+        self.rpiomega("backup", "init", "--admin-key-file", str(self.lab.folder / "b2-admin"))
+        super().build()
+        self.rpiomega("ca", "--out", str(self.lab.ca_file))
+        self.deploy()
+
+    def deploy(self, *options):
+        return self.rpiomega("deploy", diary.prepare(self.lab), "--yes", *options)
+
+    def findings(self):
+        """Return {check: finding} of `rpiomega status`."""
+        found = json.loads(self.rpiomega("status", "--json", check=False).stdout)["findings"]
+        return {finding["check"]: finding for finding in found}
+
+    def third(self, roles):
+        return next(node for node in self.managers if node not in (roles.primary, roles.standby))
+
+    def stays(self, what, seconds, probe):
+        """Assert that `probe()` stays true for a time in which the product could do the wrong thing."""
+        end = time.monotonic() + seconds
+        self.wait(what, seconds + 60, lambda: (probe() or pytest.fail(f"no longer: {what}")) and time.monotonic() > end)
+
+
+@pytest.fixture(scope="module")
+def cluster(say):
+    made = ReplicaCluster(say, state.Lab("replicas", nodes=COUNT, ingress=True, b2=True))
+    made.ensure()
+    leaks.note(made)
+    yield made
+    if not os.environ.get("RPIOMEGA_KEEP_LAB"):
+        lifecycle.down(engine.connect(), made.lab.name)
+
+
+@pytest.fixture
+def group():
+    """The checks after a run of rows are those of the other lab."""
+    return []
+
+
+@pytest.fixture
+def client(cluster, fault):
+    """A client of the app, which is protected by a current copy. After the row, all is healed and checked."""
+    for node in cluster.managers:
+        cluster.run(node, f"btrfs subvolume delete {POOL}/kept-*", check=False)
+    writer = diary.Client(cluster.lab)
+    try:
+        writer.await_write()
+        await_protection(cluster)
+        yield writer
+        assert fault.heal() == []
+        cluster.wait_healthy(240)
+        await_protection(cluster)
+        cluster.wait("the former primary to retire", 60, lambda: len(with_live(cluster)) == 1)
+        assert replicated.violations(cluster, writer) == []
+    finally:
+        writer.stop()
+
+
+def with_live(cluster):
+    return [node for node in cluster.managers if any(name.startswith("live-") for name in entries(cluster, node))]
+
+
+def cut(fault, cluster, *nodes):
+    """Cut the power of nodes, so that what was not flushed to their cards is lost. Return the time."""
+    for node in nodes:
+        replicated.break_card(cluster, node)
+    fault.power_off(*nodes)
+    return time.monotonic()
+
+
+def runs_on(client, node, after):
+    return any(write.node == node and write.time > after for write in client.writes)
+
+
+def containers(cluster, node):
+    """Return the IDs and start times of the app's running containers on a node."""
+    listed = f"docker ps -q --filter label=rpiomega.app={APP}"
+    return cluster.run(node, f"{listed} | xargs -r docker inspect -f '{{{{.Id}}}} {{{{.State.StartedAt}}}}'").out
+
+
+def fail_over(fault, cluster, client, roles, since):
+    """Wait until the standby serves the app by HTTPS; return the seconds of writes that it lacks."""
+    fault.recovers("an answer by HTTPS", lambda: runs_on(client, roles.standby, since) and answers(cluster))
+    missing = client.missing()
+    lost = since - missing[0].time if missing else 0
+    fault.lost = f"{len(missing)} writes of {lost:.0f} s, kept on the old card" if missing else "nothing"
+    return lost
+
+
+def answers(cluster):
+    try:
+        return diary.answers_by_name(cluster.lab)
+    except engine.LabError:
+        return False
+
+
+def test_r1_power_of_the_primary(fault, cluster, client):
+    roles = record(cluster)
+    fault.begins("a power cut of the primary that loses unflushed data")
+    assert fail_over(fault, cluster, client, roles, cut(fault, cluster, roles.primary)) <= TIMING.copy * 1.25
+
+
+def test_r1_power_of_the_master_with_both_leaders(fault, cluster, client):
+    master = cluster.master
+    cluster.rpiomega("move", APP, "--to", master, "--yes")
+    assert client.missing() == []
+    # A leader that is restarted loses the election, and another manager wins by chance.
+    for _ in range(30):
+        if (leader := cluster.leading()) != master:
+            fault.restart_docker(leader)
+        elif (leader := cluster.consul_leader()) != master:
+            fault.kill_consul(leader)
+            cluster.wait("another leader", 60, lambda: cluster.consul_leader())
+        else:
+            break
+        cluster.wait_healthy(120)
+    roles = await_protection(cluster)
+    assert (roles.primary, cluster.leading(), cluster.consul_leader()) == (master,) * 3
+    fault.stop_unit(roles.standby, "salt-minion")
+    fault.rule(roles.standby, f"OUTPUT -d {registry.url(cluster.lab).split('/')[2].split(':')[0]} -j REJECT")
+    fault.begins("a power cut of the master, which is the primary and both leaders; no Salt, no registry")
+    assert fail_over(fault, cluster, client, roles, cut(fault, cluster, master)) <= TIMING.copy * 1.25
+
+
+def test_r2_the_primary_is_back_before_the_takeover(fault, cluster, client):
+    roles = record(cluster)
+    fault.begins("a power cut of the primary, which is switched on when the standby has claimed the app")
+    cut(fault, cluster, roles.primary)
+    cluster.wait("the claim", FAILOVER, lambda: record(cluster).claimed)
+    since = time.monotonic()
+    fault.power_on(roles.primary)
+    fault.recovers("the app on the same node", lambda: runs_on(client, roles.primary, since))
+    assert (record(cluster).epoch, client.missing()) == (roles.epoch, [])
+
+
+def test_r2_a_clean_shutdown_fails_over_later_and_loses_nothing(fault, cluster, client):
+    roles = record(cluster)
+    fault.begins("`systemctl poweroff` on the primary")
+    fault.touched.add(roles.primary)
+    fault.undo_later("the primary", lambda: fault.power_on(roles.primary))
+    cluster.run(roles.primary, "systemctl poweroff", check=False)
+    cluster.wait("the primary to be off", 120, lambda: not cluster.is_on(roles.primary))
+    since = time.monotonic()
+    cluster.stays("no claim during a reboot", TIMING.silence + 2 * TIMING.tick, lambda: not record(cluster).claimed)
+    assert fail_over(fault, cluster, client, roles, since) == 0
+    fault.power_on(roles.primary)
+    await_protection(cluster)
+    assert [name for name in entries(cluster, roles.primary) if name.startswith("kept-")] == []
+
+
+def test_r3_the_old_primary_returns(fault, cluster, client):
+    roles = record(cluster)
+    cluster.run(roles.primary, f"head -c 50M /dev/urandom > {FOLDER}/large")
+    fault.undo_later("the file", lambda: cluster.run(record(cluster).primary, f"rm {FOLDER}/large"))
+    await_protection(cluster)
+    copied = client.await_write().time
+    fault.begins("a failover, then the power returns")
+    fail_over(fault, cluster, client, roles, since := cut(fault, cluster, roles.primary))
+    fault.power_on(roles.primary)
+    assert await_protection(cluster).standby == roles.primary
+    received = int(cluster.run(roles.primary, "cat /sys/class/net/eth0/statistics/rx_bytes").out)
+    fault.measured["MB received since its boot"] = round(received / 1e6)
+    assert received < 45e6, "the copy was not incremental"
+    assert not runs_on(client, roles.primary, since) and containers(cluster, roles.primary) == ""
+    assert copied < since and cluster.findings()["replica-kept"]["node"] == roles.primary
+
+
+@pytest.mark.parametrize("stopped", ["", "rpiomega-replication", "rpiomega-fence"])
+def test_r4_the_primary_is_cut_off_from_the_managers(fault, cluster, client, stopped):
+    roles = record(cluster)
+    others = [node for node in cluster.managers if node != roles.primary]
+    fault.begins(f"the primary reaches the client, but no manager{f'; SIGSTOP for {stopped}' if stopped else ''}")
+    fault.partition(roles.primary, others)
+    since = time.monotonic()
+    if stopped:
+        fault.undo_later(stopped, lambda: cluster.run(roles.primary, f"systemctl kill -s CONT {stopped}"))
+        cluster.wait("most of the lease", TIMING.lease, lambda: fault.since() > TIMING.lease - 2 * TIMING.tick)
+        cluster.run(roles.primary, f"systemctl kill -s STOP {stopped}")
+    fault.recovers("the app on the standby", lambda: runs_on(client, roles.standby, since))
+    assert fault.heal() == []
+    await_protection(cluster)
+    fenced = max(write.time for write in client.writes if write.node == roles.primary) - since
+    fault.measured["last answer of the old primary, s"] = round(fenced, 1)
+    fault.lost = "the last writes, kept on the old card"
+    assert fenced <= TIMING.lease + 5
+
+
+def test_r5_only_the_link_to_the_standby_fails(fault, cluster, client):
+    roles, before = record(cluster), containers(cluster, record(cluster).primary)
+    fault.begins("the standby drops the primary's pings and copies")
+    fault.rule(roles.standby, f"INPUT -s {cluster.address(roles.primary)} -p tcp --dport {replicas.PORT} -j DROP")
+    fault.recovers("a warning", lambda: "replica-behind" in cluster.findings())
+    cluster.stays("the same primary", FAILOVER, lambda: record(cluster).epoch == roles.epoch)
+    assert containers(cluster, roles.primary) == before
+
+
+def test_r5_only_consuls_quorum_fails(fault, cluster, client):
+    roles, before = record(cluster), containers(cluster, record(cluster).primary)
+    fault.begins("two of Consul's three servers are stopped")
+    fault.stop_consul(roles.standby, cluster.third(roles))
+    fault.recovers("a finding", lambda: any("quorum" in check for check in cluster.findings()))
+    cluster.stays("the same containers", FAILOVER, lambda: containers(cluster, roles.primary) == before)
+    assert replicated.state(cluster, roles.primary)["copy_age"] < 2 * TIMING.copy
+
+
+@pytest.mark.parametrize("role", ["primary", "standby"])
+def test_r6_a_power_cut_during_a_send(fault, cluster, client, role):
+    roles, large = record(cluster), f"{FOLDER}/large"
+    cluster.run(roles.standby, STALL)
+    fault.undo_later("the file", lambda: cluster.run(record(cluster).primary, f"rm -f {large}"))
+    cluster.run(roles.primary, f"head -c 200M /dev/urandom > {POOL}/large && sync && cp --reflink {POOL}/large {large}")
+    digest = cluster.run(roles.primary, f"rm {POOL}/large && sha256sum < {large}").out
+    half = f"find {POOL}/*.new/large -size +40M"
+    cluster.wait("half of the stream", 60, lambda: cluster.run(roles.standby, half, check=False).out)
+    fault.begins(f"a power cut of the {role} after 50 of 200 MB")
+    since = cut(fault, cluster, getattr(roles, role))
+    if role == "primary":
+        cluster.run(roles.standby, "nft delete table inet faults")
+        fail_over(fault, cluster, client, roles, since)
+        cluster.run(roles.standby, f"test ! -e {large}")
+        return
+    fault.power_on(roles.standby)
+    fault.recovers("the next copy", lambda: await_protection(cluster, fault.timeout))
+    newest = max(filter(SNAPSHOT.fullmatch, entries(cluster, roles.standby)))
+    assert cluster.run(roles.standby, f"sha256sum < {POOL}/{newest}/large").out == digest
+    assert (record(cluster).epoch, client.missing()) == (roles.epoch, [])
+
+
+def test_r7_the_third_manager_replaces_the_standby(fault, cluster, client):
+    roles = record(cluster)
+    fault.begins("the standby stays off")
+    cut(fault, cluster, roles.standby)
+    fault.recovers("a new standby", lambda: record(cluster).standby == cluster.third(roles))
+    assert await_protection(cluster).epoch == roles.epoch
+
+
+def test_r7_an_old_copy_takes_over_only_by_hand(fault, cluster, client):
+    roles = record(cluster)
+    fault.rule(roles.primary, f"OUTPUT ! -o lo -p tcp --dport {replicas.PORT} -j REJECT")
+    cluster.wait("an old copy", 2 * TIMING.max_lag, lambda: replicated.state(cluster, roles.standby)["problem"])
+    cluster.wait("the last claim to be reset", 30, lambda: not record(cluster).claimed)
+    since = cut(fault, cluster, roles.primary)
+    cluster.stays("no claim", TIMING.silence + 2 * TIMING.tick, lambda: not record(cluster).claimed)
+    command = ["move", APP, "--to", roles.standby]
+    assert " ".join(command) in cluster.findings()["replica-down"]["hint"]
+    assert cluster.rpiomega(*command, check=False).returncode == 2, "it must ask"
+    fault.begins("no copy for longer than the limit, a power cut of the primary, then `rpiomega move`")
+    output = cluster.rpiomega(*command, "--yes").stdout
+    assert fail_over(fault, cluster, client, roles, since) >= TIMING.max_lag and " ago" in output
+
+
+def test_r8_the_primary_boots_last(fault, cluster, client):
+    roles = record(cluster)
+    cut(fault, cluster, *cluster.managers)
+    for node in (roles.standby, cluster.third(roles)):
+        fault.power_on(node)
+    cluster.wait("the standby to read the record", 120, lambda: replicated.state(cluster, roles.standby).get("primary"))
+    cluster.stays("no claim", TIMING.silence + 2 * TIMING.tick, lambda: not record(cluster).claimed)
+    fault.begins("a power cut of all managers; the primary boots long after the others")
+    fault.touched.update(cluster.names)
+    since = time.monotonic()
+    fault.power_on(roles.primary)
+    fault.recovers("the app on the same node", lambda: runs_on(client, roles.primary, since))
+    assert (record(cluster).epoch, client.missing()) == (roles.epoch, [])
+
+
+def test_r8_the_standby_dies_before_the_label_has_moved(fault, cluster, client):
+    roles = record(cluster)
+    since = cut(fault, cluster, roles.primary)
+    cluster.wait("the claim", FAILOVER, lambda: record(cluster).claimed)
+    cluster.run(roles.standby, "kill -STOP $(cat /run/docker.pid)")
+    cluster.wait("the takeover", FAILOVER, lambda: record(cluster).primary == roles.standby)
+    cut(fault, cluster, roles.standby)
+    fault.touched.update(cluster.names)
+    fault.begins("a power cut of the standby after its takeover, before it could move the label")
+    fault.power_on(roles.standby)
+    fail_over(fault, cluster, client, roles, since)
+
+
+def test_r9_the_primarys_pool_turns_read_only(fault, cluster, client):
+    roles = record(cluster)
+    fault.begins("the card below the primary's pool fails")
+    fault.undo_later("the card", lambda: (fault.power_off(roles.primary), fault.power_on(roles.primary)))
+    replicated.break_card(cluster, roles.primary)
+    fail_over(fault, cluster, client, roles, time.monotonic())
+    assert cluster.findings()["pool"]["node"] == roles.primary
+
+
+def test_r9_the_standbys_pool_fills(fault, cluster, client):
+    roles, before = record(cluster), containers(cluster, record(cluster).primary)
+    filler = f"{POOL}/../filler"
+    fault.undo_later("the filler", lambda: cluster.run(roles.standby, f"rm {filler} && sync"))
+    fault.undo_later("the file", lambda: cluster.run(roles.primary, f"rm {FOLDER}/large"))
+    size = f"$(($(df -m --output=avail {POOL} | tail -n 1) - 140))M"
+    cluster.run(roles.standby, f"fallocate -l {size} {filler}")
+    fault.begins("the standby's pool has room for less than a new file of the app")
+    cluster.run(roles.primary, f"head -c 100M /dev/urandom > {FOLDER}/large")
+    fault.recovers("a warning", lambda: "full" in replicated.state(cluster, roles.primary)["problem"])
+    assert {"pool-full", "replica-behind"} <= cluster.findings().keys()
+    assert containers(cluster, roles.primary) == before
+    newest = max(filter(SNAPSHOT.fullmatch, entries(cluster, roles.standby)))
+    cluster.run(roles.standby, f"test -s {POOL}/{newest}/volumes/notes/notes.db")
+
+
+def test_r10_the_data_through_all_operations(fault, cluster):
+    def checksum():
+        (row,) = json.loads(cluster.rpiomega("ps", APP, "--json").stdout)
+        return cluster.run(row["nodes"][0], CHECKSUM).out
+
+    def uploads():
+        return cluster.rpiomega("exec", "uploads", "--", "sh", "-c", "cat /data/* | sha256sum").stdout
+
+    fault.touched.update(cluster.names)
+    fault.undo_later("replication", cluster.deploy)
+    fault.begins("off, on, maintenance, backup, failover, restore, off")
+    expected = uploads()
+    cluster.deploy("--replicate=off")
+    assert (uploads(), with_live(cluster)) == (expected, [])
+    cluster.deploy("--replicate")
+    assert uploads() == expected
+
+    first = record(cluster).primary
+    cluster.rpiomega("stop", APP)
+    stopped = checksum()
+    cluster.rpiomega("maintenance", first)
+    cluster.rpiomega("maintenance", first, "--end")
+    assert (record(cluster).standby, checksum()) == (first, stopped)
+
+    cluster.rpiomega("start", APP)
+    second, began = record(cluster).primary, time.time()
+    cluster.rpiomega("backup", "now", second)
+    assert cluster.run(second, f"docker events --since {began} --until $(date +%s) --filter event=pause").out == ""
+    cluster.rpiomega("backup", "drill", second)
+
+    cluster.rpiomega("stop", APP)
+    stopped = checksum()
+    await_protection(cluster)
+    cut(fault, cluster, second)
+    cluster.wait("the failover", FAILOVER + 30, lambda: replicated.state(cluster, first)["leased"])
+    fault.power_on(second)
+    cluster.wait_healthy(120)
+    assert checksum() == stopped
+
+    await_protection(cluster)
+    cluster.wait_salt(cluster.names)
+    cluster.rpiomega("move", APP, "--to", second, "--yes")
+    cluster.run(second, f"rm {FOLDER}/volumes/uploads/*")
+    cluster.rpiomega("restore", "app", APP, "--yes")
+    assert uploads() == expected
+    cluster.deploy("--replicate=off")
+    fault.recovers("the same uploads", lambda: uploads() == expected)
+
+
+def test_r10_a_worker_forges_requests(fault, cluster, client):
+    roles, (worker,) = record(cluster), cluster.workers
+    before, third = containers(cluster, roles.primary), cluster.third(roles)
+    fault.begins("a worker sends pings, streams and commands, writes the record, and evicts the primary from Consul")
+    for name in ("cert.pem", "key.pem"):  # as if it could also take a manager's address
+        cluster.put(third, f"/root/stolen/{name}", cluster.run(worker, f"cat {replicas.CERTIFICATES}/{name}").out)
+    fault.undo_later("the stolen key", lambda: cluster.run(third, "rm -r /root/stolen"))
+
+    def forge(sender, folder, target, *request):
+        cluster.put(sender, "/root/forge.py", FORGE)
+        return cluster.run(
+            sender, f"python3 /root/forge.py {cluster.address(target)} {folder} '{json.dumps(request)}'"
+        ).out
+
+    assert "result" in forge(third, replicas.CERTIFICATES, roles.standby, "snapshots", APP, {}), "a manager may"
+    requests = [("ping", {"token": roles.token, "is_shutting_down": True}), ("snapshots", {}), ("take_over", {})]
+    requests += [("receive", {"name": "", "parent": "", "version": ""}), ("move", {}), ("delete", {})]
+    for sender, folder in ((worker, replicas.CERTIFICATES), (third, "/root/stolen")):
+        for target in (roles.primary, roles.standby):
+            assert [forge(sender, folder, target, name, APP, given) for name, given in requests] == [""] * len(requests)
+    key = f"/v1/kv/{records.PREFIX}{APP}"
+    assert [status for status, _ in cluster.ask(worker, ["consul", "PUT", key, {}], ["consul", "DELETE", key])] == [
+        403
+    ] * 2
+    eviction = ["consul", "PUT", "/v1/catalog/deregister", {"Node": roles.primary}]
+    cluster.ask(worker, eviction, ["consul", "PUT", f"/v1/agent/force-leave/{roles.primary}"])
+    cluster.stays("the same containers", TIMING.lease + 5, lambda: containers(cluster, roles.primary) == before)
+    fault.recovers("the same record", lambda: record(cluster) == roles)
