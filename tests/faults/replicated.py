@@ -24,6 +24,7 @@ mkdir -p {CARD} /etc/systemd/system/rpiomega-replication.service.d
 printf '%s\\n' '[Service]' {json.dumps(f"Environment='{TIMING_VARIABLE}={json.dumps(dataclasses.asdict(TIMING))}'")} \\
     > /etc/systemd/system/rpiomega-replication.service.d/faults.conf
 if ! grep -q {CARD} /etc/fstab; then
+    command -v mkfs.ext4 || {{ apt-get update -qq && apt-get install -qqy --no-install-recommends e2fsprogs; }}
     truncate -s 4G {FOLDER}/card.img && mkfs.ext4 -q {FOLDER}/card.img
     echo '{FOLDER}/card.img {CARD} ext4 loop,noatime 0 0' >> /etc/fstab && mount {CARD}
 fi"""
@@ -35,7 +36,7 @@ fcntl.ioctl(os.open('{CARD}', os.O_RDONLY), 0x8004587D, struct.pack('I', 2))" ""
 def add_cards(cluster, nodes) -> None:
     """Give nodes a card for their apps, and the shorter intervals."""
     for node in nodes:
-        cluster.run(node, _SET_UP)
+        cluster.run(node, _SET_UP, 300)
 
 
 def with_pools(site: dict) -> None:
@@ -93,7 +94,8 @@ def violations(cluster, client: diary.Client) -> list[str]:
         if after.time - before.time < 4 * diary.INTERVAL
     ]
     missing, node = client.missing(), client.writes[-1].node
-    check = "CREATE EXTENSION IF NOT EXISTS amcheck; SELECT bt_index_check('entries_pkey', true), bt_index_check('ticks_pkey', true)"
+    check = "CREATE EXTENSION IF NOT EXISTS amcheck; "
+    check += "SELECT bt_index_check('entries_pkey', true), bt_index_check('ticks_pkey', true)"
     done = cluster.run(node, f'docker exec {APP}-db-1 psql -U postgres app -c "{check}"', check=False)
     found += [f"PostgreSQL is damaged: {done.err}"] if done.code else []
     for writer, store in sorted({(write.node, write.store) for write in missing}):

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from omega.core import app_version, built_images, layout, routes, service_data
+from omega.core import app_version, built_images, layout, replicas, routes, service_data
 from omega.core.service_data import within
 from rpiomega.apps import ingress
 from rpiomega.apps.compose import CLOCK_FILES, Project, all_labels, bound_directory, without_extensions
