@@ -1,4 +1,5 @@
 # make demo        a whole cluster of virtual Pis on this machine     make demo-down   remove it
+# make demo-failover  after `make demo`: pull the plug of a replicated app
 # make cloud-demo  the same with two cloud nodes, at stand-ins for AWS and Google Cloud; `make demo-down` removes it
 # make test        lint, unit tests, the basics with real daemons     make lint        only the linters
 # make test-cluster  the journey on virtual Pis, then the tests marked `cluster`; CI runs this and `make test`
@@ -31,11 +32,15 @@ options = $(if $(NODES),--nodes $(NODES)) $(if $(RELEASE),--release $(RELEASE)) 
 started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
-.PHONY: demo cloud-demo demo-down test test-cluster test-long test-vm faults nemesis lint lab-stacks bench
+.PHONY: demo demo-failover cloud-demo demo-down test test-cluster test-long test-vm faults nemesis lint lab-stacks bench
 .PHONY: screenshots kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
+
+demo-failover:
+	@sh bootstrap/workstation.sh lab
+	@.venv/bin/rpiomega lab failover
 
 cloud-demo:
 	@sh bootstrap/workstation.sh cloudlab

@@ -31,6 +31,7 @@ nav:
       - how-to/ingress.md
       - how-to/names.md
       - how-to/monitoring.md
+      - how-to/replication.md
       - how-to/backup.md
       - how-to/restore.md
       - how-to/nodes.md

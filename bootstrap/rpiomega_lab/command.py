@@ -11,7 +11,7 @@ import click
 
 from rpiomega_lab import engine, image, ingress, lifecycle, machine, network, pi, registry, state
 from rpiomega_lab.cloud import instances, internet
-from rpiomega_lab.demo import print_app_urls
+from rpiomega_lab.demo import print_app_urls, run_failover
 from rpiomega_lab.demo import run as run_demo
 from rpiomega_lab.demo import run_cloud as run_cloud_demo
 from rpiomega_lab.engine import LabError
@@ -125,6 +125,14 @@ def demo(name: str, **options: Any) -> None:
     click.echo(f"Remove the lab: {'make demo-down' if name == 'demo' else f'.venv/bin/rpiomega lab down{option}'}")
     if not options["cloud"]:
         print_app_urls(cluster)
+
+
+@lab.command()
+@NAME
+def failover(name: str) -> None:
+    """Deploy a replicated app on the demo's cluster, and cut the power of its node."""
+    current = state.existing(name)
+    run_failover(current, Phases(current.results / "failover.log"))
 
 
 @lab.command()

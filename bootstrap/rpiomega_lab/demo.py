@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from rpiomega_lab import everywhere, household, ingress, remote, sitefile, smoke
+from rpiomega_lab import diary, engine, everywhere, household, ingress, pi, remote, sitefile, smoke
 from rpiomega_lab.cloud import apis
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
@@ -68,6 +68,31 @@ def print_app_urls(lab: Lab) -> None:
     else:
         click.echo(f"This lab has no ingress: {ingress.NO_TRAEFIK}.")
     click.echo(f"Open the household app: {household.check(lab)}")
+
+
+def run_failover(lab: Lab, phases: Phases) -> None:
+    """Deploy a replicated app on the demo's cluster, and pull the plug of its node. Raise LabError."""
+    log = phases.log
+    with phases.phase("replication: {size: 1G}, and rpiomega apply"):
+        sitefile.update(lab, {"replication": {"size": "1G"}})
+        _rpiomega(lab, "apply", APPLY_TIMEOUT, log)
+    with phases.phase("rpiomega deploy examples/household/replicated.yml"):
+        _rpiomega(lab, shlex.join(["deploy", diary.prepare(lab)]), APPLY_TIMEOUT, log)
+    _rpiomega(lab, f"ps {diary.APP}", 120)
+    client = diary.Client(lab)
+    node = client.await_write().node
+    board = pi.find(engine.connect(), lab, node)
+    with phases.phase(f"Cut the power of {node}, and wait for the app"):
+        pi.kill(board)
+        successor, missing = client.await_write(lab.timeout(300)).node, client.missing()
+    client.stop()
+    click.echo(f"{diary.APP} runs on {successor}. Its last {len(missing)} writes are only on the card of {node}.")
+    with phases.phase(f"Switch {node} on"):
+        board.start()
+        pi.wait_booted(lab, node, board)
+    click.echo(
+        f"In a minute, this shows their place: .venv/bin/rpiomega status --site {os.path.relpath(lab.site_file)}"
+    )
 
 
 def run_cloud(bring_up: Callable[[], Lab], phases: Phases) -> Lab:

@@ -18,6 +18,15 @@ from rpiomega_lab.state import Lab
 APP, PORT, HOST_NAME = "diary", 8082, "diary.local"
 STORES = ("orders", "notes", "uploads")  # PostgreSQL, SQLite, files
 INTERVAL = 0.25  # seconds between two writes to a node
+# A file system of the lab's own for a node's apps. It can lose its power, and its device counts the writes.
+CARD = "/mnt/card"
+ADD_CARD = f"""set -e; ! grep -q {CARD} /etc/fstab || exit 0
+command -v mkfs.ext4 || {{ apt-get update -qq && apt-get install -qqy --no-install-recommends e2fsprogs; }}
+truncate -s 4G /var/lib/card.img && mkfs.ext4 -q -E lazy_itable_init=0 /var/lib/card.img
+echo '/var/lib/card.img {CARD} ext4 loop,noatime 0 0' >> /etc/fstab && mount --mkdir {CARD}"""
+# EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH: what has not reached the device is lost.
+BREAK_CARD = f"""mountpoint -q {CARD} && python3 -c "import fcntl, os, struct
+fcntl.ioctl(os.open('{CARD}', os.O_RDONLY), 0x8004587D, struct.pack('I', 2))" """
 
 
 @dataclass(frozen=True)

@@ -56,7 +56,9 @@ def run_section(name: str, nodes: int | None) -> dict:
     if existing:
         lab = state.existing(existing)
     else:
-        lab = state.Lab(f"bench{name}", nodes=nodes or default_nodes, ingress=name in ("apps", "compose"))
+        lab = state.Lab(
+            f"bench{name}", nodes=nodes or default_nodes, ingress=name in ("apps", "compose", "replication")
+        )
     section = Section(
         date=time.strftime("%Y-%m-%d"),
         commit=subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], text=True).strip(),

@@ -65,6 +65,17 @@ COMPOSE = {
     "Memory of a supervisor with a route, MB": "supervisor",
     "Twenty apps answer after a power cut of all nodes, s": "return",
 }
+REPLICATION = {
+    "From a power cut to an answer by HTTPS, s": "failover",
+    "Writes lost in a cut just before the next copy, s": "lost",
+    "Downtime of `rpiomega restart`, s": "restart",
+    "Downtime of `rpiomega move`, s": "move",
+    "Written to the card without replication, MB per minute": "ext4",
+    "Written to the primary's card, MB per minute": "primary",
+    "Written to the standby's card, MB per minute": "standby",
+    "Written to both cards while the app is stopped, MB per minute": "idle",
+    "Memory of the daemon and the fence, MB": "memory",
+}
 COMPUTING = {"The Dask job on one node, s": "one node", "On three nodes, s": "all nodes"}
 DASHBOARD = {
     "`rpiomega status`": "status",
@@ -119,6 +130,7 @@ def goals(results: dict) -> list[tuple[str, float | None, str, str, float]]:
         *_monitoring_goals(results),
         *_app_goals(results),
         *_compose_goals(results),
+        *_replication_goals(results),
     ]
 
 
@@ -138,6 +150,19 @@ def _compose_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         ("An app's throughput against a stack's, large responses", ratio["large"], "times", "at least", 0.8),
         ("Memory of an app's supervisor", values["supervisor"], "MB", "at most", 15),
         ("Apps that return after a power cut, of twenty", values["returned"], "apps", "at least", 20),
+    ]
+
+
+def _replication_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
+    values = collections.defaultdict(lambda: MISSING, results.get("replication", {}).get("values", {}))
+    longer = {key: values[key] - values["restart"] for key in ("failover", "move")}
+    return [
+        ("A failover, against the app's restart", longer["failover"], "s longer", "at most", 120),
+        ("Writes lost in a failover", values["lost"], "s", "at most", 75),
+        ("A planned move of a replicated app, against its restart", longer["move"], "s longer", "at most", 10),
+        ("Writes to the primary's card, against ext4", values["primary"] / values["ext4"], "times", "at most", 3),
+        ("Writes for an idle replicated app", values["idle"], "MB per minute", "at most", 0),
+        ("Memory of replication on a node", values["memory"], "MB", "at most", 30),
     ]
 
 
@@ -260,6 +285,7 @@ def markdown(results: dict) -> str:
         "Memory": [images.get("memory"), _columns("MiB", memory)],
         "A cloud node": [times({"`rpiomega cloud up` to a task": ("cloud", "cloud up")}), _columns("", tunnel)],
         "Apps under Compose": [_values(results, "compose", COMPOSE)],
+        "A replicated app": [_values(results, "replication", REPLICATION)],
         "Computing": [_values(results, "computing", COMPUTING)],
         "A stack and the ingress": [
             times(of("apps", APPS)),

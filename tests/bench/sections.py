@@ -140,6 +140,7 @@ SECTIONS = {
     "computing": (computing, 3),
     "compose": (compose, 3),
     "monitoring": (monitoring, 3),
+    "replication": (replication, 3),
 }
 
 

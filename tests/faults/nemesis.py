@@ -3,6 +3,7 @@
 The same seed gives the same schedule (`--show` prints it). Invocations and observations are logged as JSON lines to
 .lab/<lab>-results/nemesis-<seed>.jsonl; the checker (history.py) reads the log after each episode and at the end. An
 episode is one to three overlapping faults, then healing, after which the cluster must become healthy within a timeout.
+A client writes to a replicated app all the time; replicated.py checks what it has seen after each episode.
 """
 
 from __future__ import annotations
@@ -22,11 +23,14 @@ import entries  # noqa: E402 - beside this file
 import history  # noqa: E402
 import invariants  # noqa: E402
 import leaks  # noqa: E402
+import replicated  # noqa: E402
 import results  # noqa: E402
 from cluster import Cluster, failures  # noqa: E402
 from inject import Injector  # noqa: E402
 from moves import Operator  # noqa: E402
 from nodes import TROUBLE  # noqa: E402
+
+from rpiomega_lab import diary  # noqa: E402
 
 LOCK = "rpiomega/swarm/faults/lock"
 CONVERGE = 240
@@ -97,6 +101,7 @@ class Nemesis:
         self.entries: list[dict] = []
         self._guard, self._over = threading.Lock(), threading.Event()
         self._applies: list[threading.Thread] = []
+        self._app: dict[str, int] = {}
         self._forced: set[str] = set()  # NodeIDs whose entries an operator removed
         self._names: dict[str, str] = {}  # NodeID -> the node that reported it
         self._holders: dict[str, list] = {name: [] for name in cluster.managers}
@@ -244,16 +249,19 @@ class Nemesis:
         watcher = threading.Thread(target=self.observe, daemon=True)
         watcher.start()
         end, taken, found = time.monotonic() + 60 * minutes, [], []
-        before = invariants.baseline(self.cluster)
+        before, client = invariants.baseline(self.cluster), diary.Client(self.cluster.lab)
         for number, moves in enumerate(schedule(self.seed, self.cluster.names), 1):
             self.contend()
             print(f"episode {number}: " + "; ".join(_words(move) for move in moves), flush=True)
             taken.append(self.episode(moves))
             self.collect()
             found = history.violations(list(self.entries), self.cluster.managers)
+            found += self._check_app(client)
             print(f"  whole after {taken[-1] and round(taken[-1], 1)} s; {len(found)} violations", flush=True)
             if found or time.monotonic() > end:
                 break
+        client.stop()
+        self._app = {"writes": len(client.writes), "failovers": len(client.changes())}
         self._over.set()
         watcher.join(60)
         if not found:
@@ -265,6 +273,13 @@ class Nemesis:
         good = [seconds for seconds in taken if seconds is not None]
         self._save(minutes, taken, good, found)
         return found
+
+    def _check_app(self, client: diary.Client) -> list[str]:
+        try:
+            replicated.await_protection(self.cluster, CONVERGE)
+            return replicated.violations(self.cluster, client)
+        except TROUBLE as error:
+            return [f"the replicated app: {error}"]
 
     def _save(self, minutes, taken, good, found):
         locks = [entry["event"] for entry in self.entries if entry["kind"] == "lock"]
@@ -278,6 +293,7 @@ class Nemesis:
                 "struck": {kind: struck.count(kind) for kind in KINDS if kind in struck},
                 "healthy again, s": {"worst": round(max(good, default=0), 1), "of": len(good)},
                 "lock": {"held": locks.count("held"), "writes": locks.count("written")},
+                "app": self._app,
                 "problems": found,
             },
             self.cluster.commit(),
@@ -308,7 +324,8 @@ def main() -> None:
         return
     cluster.ensure()
     leaks.follow(cluster)
-    found = Nemesis(cluster, options.seed).run(options.minutes)
+    with replicated.deployed(cluster):
+        found = Nemesis(cluster, options.seed).run(options.minutes)
     print("\n".join(found) or f"seed {options.seed}: no violation")
     sys.exit(bool(found))
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import dataclasses
+import contextlib
 import json
+import re
 import time
+from pathlib import Path
 
-from nodes import FOLDER, Failed
+from nodes import Failed
 
 from omega.core import layout
 from omega.replication import records
@@ -17,38 +19,44 @@ from rpiomega_lab.diary import APP
 
 # Shorter than the product's. A virtual Pi needs 20 s to boot, so the takeover is shortened least.
 TIMING = Timing(tick=2, lease=12, silence=18, takeover=30, reboot=40, copy=10, max_lag=80, replace_standby=90)
-CARD, POOL = "/mnt/card", f"{layout.POOL}/{APP}"
-# The pool is on a file system of the test's own, which can lose its power while the container's kernel goes on.
-_SET_UP = f"""set -e
-mkdir -p {CARD} /etc/systemd/system/rpiomega-replication.service.d
-printf '%s\\n' '[Service]' {json.dumps(f"Environment='{TIMING_VARIABLE}={json.dumps(dataclasses.asdict(TIMING))}'")} \\
-    > /etc/systemd/system/rpiomega-replication.service.d/faults.conf
-if ! grep -q {CARD} /etc/fstab; then
-    command -v mkfs.ext4 || {{ apt-get update -qq && apt-get install -qqy --no-install-recommends e2fsprogs; }}
-    truncate -s 4G {FOLDER}/card.img && mkfs.ext4 -q {FOLDER}/card.img
-    echo '{FOLDER}/card.img {CARD} ext4 loop,noatime 0 0' >> /etc/fstab && mount {CARD}
-fi"""
-# EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH: what has not reached the device is lost.
-_CUT_CARD = f"""python3 -c "import fcntl, os, struct
-fcntl.ioctl(os.open('{CARD}', os.O_RDONLY), 0x8004587D, struct.pack('I', 2))" """
+POOL = f"{layout.POOL}/{APP}"
+DROP_IN = "/etc/systemd/system/rpiomega-replication.service.d/faults.conf"
 
 
 def add_cards(cluster, nodes) -> None:
     """Give nodes a card for their apps, and the shorter intervals."""
     for node in nodes:
-        cluster.run(node, _SET_UP, 300)
+        cluster.run(node, diary.ADD_CARD, 300)
+        cluster.put(node, DROP_IN, f"[Service]\nEnvironment='{TIMING_VARIABLE}={json.dumps(vars(TIMING))}'\n")
 
 
 def with_pools(site: dict) -> None:
     """Change a site so that the managers keep a pool on their card."""
     site["replication"] = {"size": "1G"}
     for node in site["nodes"].values():
-        node["app_data"] = f"{CARD}/apps"
+        node["app_data"] = f"{diary.CARD}/apps"
+
+
+@contextlib.contextmanager
+def deployed(cluster):
+    """Give the shared lab pools and the app during the block."""
+    add_cards(cluster, cluster.names)
+    cluster.change_site(with_pools)
+    cluster.wait_salt(cluster.names)
+    cluster.must_apply()
+    plain = Path(diary.prepare(cluster.lab))  # this lab has no ingress
+    plain.write_text(re.sub(".*x-ingress.*\n", "", plain.read_text()))
+    cluster.rpiomega("deploy", str(plain))
+    yield
+    cluster.rpiomega("rm", APP, "--volumes", "--yes")
+    cluster.change_site(lambda site: site.pop("replication"))
+    cluster.wait_salt(cluster.names)
+    cluster.must_apply()
 
 
 def break_card(cluster, node: str) -> None:
     """Make a node's card fail from now on, without a flush."""
-    cluster.run(node, f"mountpoint -q {CARD} && {_CUT_CARD}")
+    cluster.run(node, diary.BREAK_CARD)
 
 
 def record(cluster) -> Record:
@@ -63,6 +71,11 @@ def record(cluster) -> Record:
 def entries(cluster, node: str) -> list[str]:
     """Return the names in the app's directory of a node's pool."""
     return cluster.run(node, f"ls {POOL}", check=False).out.split()
+
+
+def with_live(cluster) -> list[str]:
+    """Return the nodes that have a writable subvolume of the app."""
+    return [node for node in cluster.on() if any(name.startswith("live-") for name in entries(cluster, node))]
 
 
 def state(cluster, node: str) -> dict:
@@ -94,6 +107,7 @@ def violations(cluster, client: diary.Client) -> list[str]:
         if after.time - before.time < 4 * diary.INTERVAL
     ]
     missing, node = client.missing(), client.writes[-1].node
+    cluster.wait("the former primaries to retire", 60, lambda: with_live(cluster) == [node])
     check = "CREATE EXTENSION IF NOT EXISTS amcheck; "
     check += "SELECT bt_index_check('entries_pkey', true), bt_index_check('ticks_pkey', true)"
     done = cluster.run(node, f'docker exec {APP}-db-1 psql -U postgres app -c "{check}"', check=False)

@@ -66,11 +66,16 @@ def others(known: dict[str, dict]) -> list[str]:
             found.append(f"- {key}: {GROUP}: {outcome}, in {entry['took']} s{problems}")
         elif key.startswith("nemesis"):
             whole, lock = entry["healthy again, s"], entry["lock"]
+            app = (
+                "; a replicated app took {writes} writes, with {failovers} failovers".format(**entry["app"])
+                if "app" in entry
+                else ""
+            )
             struck = ", ".join(f"{count} {kind}" for kind, count in entry["struck"].items())
             found.append(
                 f"- {key}, {entry['minutes']:g} minutes: {outcome}; {entry['episodes']} episodes ({struck}), "
                 f"healthy again after {whole['worst']:g} s at worst; the lock held {lock['held']} times, "
-                f"{lock['writes']} writes under it{problems}"
+                f"{lock['writes']} writes under it{app}{problems}"
             )
     return found
 

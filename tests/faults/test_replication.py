@@ -13,7 +13,7 @@ import leaks
 import pytest
 import replicated
 from cluster import COUNT, Cluster
-from replicated import POOL, TIMING, await_protection, entries, record
+from replicated import POOL, TIMING, await_protection, entries, record, with_live
 
 from omega.core import replicas
 from omega.replication import records
@@ -103,14 +103,9 @@ def client(cluster, fault):
         assert fault.heal() == []
         cluster.wait_healthy(240)
         await_protection(cluster)
-        cluster.wait("the former primary to retire", 60, lambda: len(with_live(cluster)) == 1)
         assert replicated.violations(cluster, writer) == []
     finally:
         writer.stop()
-
-
-def with_live(cluster):
-    return [node for node in cluster.managers if any(name.startswith("live-") for name in entries(cluster, node))]
 
 
 def cut(fault, cluster, *nodes):

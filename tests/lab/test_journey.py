@@ -16,6 +16,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import browser
@@ -29,6 +30,7 @@ import yaml
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
 from ntfy import TOPIC, Ntfy
 
+from omega.replication.protocol import Timing
 from rpiomega import site as sites
 from rpiomega_lab import demo, engine, everywhere, household, ingress, registry, remote, state
 
@@ -155,7 +157,7 @@ def test_init(cluster):
 def test_up(cluster):
     # The engine inside the lab's packages is older than Docker 29, where this image store is the default.
     docker = {"version": OLDER, "daemon": {"features": {"containerd-snapshotter": True}}}
-    cluster.edit_site(docker=docker, monitoring={"node": MONITOR})
+    cluster.edit_site(docker=docker, monitoring={"node": MONITOR}, replication={"size": "1G"})
     cluster.must("up", "--reboot", timeout=3000)
 
     facts = "hostname; dpkg -S /usr/bin/salt-minion; sudo docker info -f '{{.Driver}}'"
@@ -277,7 +279,7 @@ def test_a_container_reaches_no_port_of_the_cluster(cluster):
 
 
 def test_an_app_reaches_no_private_port_of_another(cluster):
-    (node,) = commands.parsed(cluster.rpiomega("ps", "shop", "--json"))[0]["nodes"]
+    node = node_of_app(cluster, "shop")
     assert port_scan.servers_reached(cluster, MONITOR, "household-api", node, "shop-web", "shop_supervisor") == set()
 
 
@@ -288,21 +290,26 @@ def miniflux(cluster, method, path, body=None):
     return json.loads(ingress.request(address, "miniflux.local", cluster.lab.ca_file, method, path, body, headers))
 
 
+def categories(cluster, timeout=120):
+    """Wait until Miniflux answers; return the titles of its categories."""
+    listed = cluster.wait("Miniflux", lambda: miniflux(cluster, "GET", "/v1/categories"), timeout)
+    return {item["title"] for item in listed}
+
+
 def check_programs(cluster):
     """Check that Miniflux and Mosquitto run, with their data and the update."""
-    assert "Boards" in [
-        item["title"] for item in cluster.wait("Miniflux", lambda: miniflux(cluster, "GET", "/v1/categories"))
-    ]
+    assert "Boards" in categories(cluster)
     subscribe = f"mosquitto_sub -h {cluster.lab.node_address(MONITOR)} -t door -C 1 -W 20"
     script = f"head -c 1 /dev/ttyUSB0 && cat /release && {subscribe}"
     assert cluster.must("exec", "broker", "--", "sh", "-c", script).split() == ["\0new", "open"]
 
 
 def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
-    """Two programs that we did not write. Mosquitto's data is in a volume that only its image declares."""
+    """Two programs that we did not write; one is replicated. Mosquitto's data is in a volume of its image."""
     example = (household.EXAMPLE.parent / "miniflux/compose.yaml").read_text()
     passwords = "DB_PASSWORD=battery\nADMIN_PASSWORD=correct-horse\n"
-    cluster.must("deploy", project(cluster, "miniflux", {"compose.yaml": example, ".env": passwords}), "--node", MASTER)
+    compose_file = project(cluster, "miniflux", {"compose.yaml": example, ".env": passwords})
+    cluster.must("deploy", "--replicate", compose_file, "--node", MASTER)
     miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "Boards"}))
     deploy = "deploy", project(cluster, "mosquitto", MOSQUITTO), "--node", MONITOR
     assert cluster.rpiomega(*deploy, "--yes").returncode == 2
@@ -406,9 +413,18 @@ def test_an_app_moves_with_its_data(cluster):
     cluster.must("move", household.APP, "--to", VICTIM, "--yes")
     household.check(cluster.lab)
     assert cluster.node_of("db") == VICTIM
+    miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "Moved"}))
+    cluster.must("move", "miniflux", "--to", VICTIM, "--yes")
+    assert node_of_app(cluster, "miniflux") == VICTIM and "Moved" in categories(cluster)
 
 
-def test_a_power_cut_of_the_databases_node_sends_an_alert_and_its_recovery(cluster, tmp_path):
+def node_of_app(cluster, app):
+    (node,) = commands.parsed(cluster.rpiomega("ps", app, "--json"))[0]["nodes"]
+    return node
+
+
+def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster, tmp_path):
+    """tests/faults/test_replication.py counts the lost writes, and `make bench` the seconds."""
     phone, others = Ntfy(cluster.lab), cluster.others(VICTIM)
     with cluster.powered_off(VICTIM):
         cluster.wait(
@@ -417,11 +433,12 @@ def test_a_power_cut_of_the_databases_node_sends_an_alert_and_its_recovery(clust
         )
         status = cluster.rpiomega("status", "--json")
         sections = dashboard(cluster, tmp_path)
-        (alert,) = phone.take_messages(1)
+        assert {"Boards", "Moved"} <= categories(cluster, timeout=180)
+        failover, alert = sorted(phone.take_messages(2), key=lambda message: "miniflux" not in message["title"])
         assert cluster.running("db", others) == [], "the database runs on a node that does not have its data"
         show_address = f"ip address show to {cluster.lab.address(ingress.HOST)}"
         assert len([other for other in others if cluster.on(other, show_address)]) == 1
-    assert VICTIM in alert["title"]
+    assert VICTIM in alert["title"] and node_of_app(cluster, "miniflux") in failover["title"]
     assert status.returncode == 1
     findings = json.loads(status.stdout)["findings"]
     assert any("household is down" in finding["message"] for finding in findings), findings
@@ -463,7 +480,17 @@ def renewed(cluster, node, before):
 
 def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     """The stolen board keeps running until it is replaced. test_stolen_board.py has a worker and the master."""
+    cluster.must("move", "miniflux", "--to", VICTIM, "--yes")
     cluster.must("backup", "now", VICTIM)
+    miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "After the backup"}))
+    posted = time.monotonic()
+
+    def is_copied():
+        asked = time.monotonic()
+        age = commands.parsed(cluster.rpiomega("ps", "miniflux", "--json"))[0]["replica"]["copy_age"]
+        return age + Timing().tick < asked - posted
+
+    cluster.wait("a copy of Miniflux", is_copied)
     site, before = cluster.lab.site_file.read_text(), backup_credentials(cluster, VICTIM)
     still_valid = thief.steal(cluster, VICTIM)
     cluster.must("remove", VICTIM, "--compromised", "--yes", *cluster.admin_key)
@@ -481,6 +508,7 @@ def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     old_ca = cluster.lab.ca_file.read_text()
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
     assert cluster.lab.ca_file.read_text() != old_ca
+    assert node_of_app(cluster, "miniflux") != VICTIM and "After the backup" in categories(cluster)
     wait_for_shop(cluster, 2)
     delete = ("backup", "delete", VICTIM, "--yes", *cluster.admin_key)
     assert cluster.rpiomega(*delete).returncode == 1, "the retired repository has the only backup"
@@ -531,7 +559,7 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
 
 
 def test_rm_keeps_the_data_until_volumes_is_given(cluster):
-    (node,) = commands.parsed(cluster.rpiomega("ps", "shop", "--json"))[0]["nodes"]
+    node = node_of_app(cluster, "shop")
     cluster.must("rm", "shop", "--yes")
     assert "shop" not in cluster.on(MASTER, "docker service ls") + cluster.on(node, "docker ps -a")
     assert "version 2" in cluster.on(node, "cat /srv/rpiomega-data/shop/volumes/data/index.html")

@@ -220,3 +220,19 @@ def test_overdue_backups_and_drills_alert_unless_their_failure_has(history):
     for raft in ("swarm", "consul"):
         history.on_managers("rpiomega_quorum_voters", 2, raft=raft)
     history.expect(98, ["BackupOverdue node=pi3", "DrillOverdue node=pi3", "BackupFailed node=pi4"])
+
+
+def test_a_failover_is_one_alert_and_its_absent_standby_none(history):
+    history.outages.append(("pi2", 5, 30))
+    history.set("pi3", "rpiomega_replication_failover_age_seconds", 100, (7, 15), service="shop")
+    history.set("pi3", "rpiomega_replication_has_standby", 0, (7, 17), service="shop")
+    history.set("pi3", "rpiomega_replication_copy_age_seconds", 400, (11, 17), service="shop")
+    history.expect(20, [PI2_DOWN, "FailedOver node=pi3 service=shop"], {17: [PI2_DOWN]})
+
+
+def test_a_full_pool_on_the_standby_alerts_and_then_the_old_copy(history):
+    history.set("pi3", "rpiomega_replication_pool_used_ratio", 0.9, (4, 40))
+    history.set("pi2", "rpiomega_replication_has_standby", 0, (5, 40), service="shop")
+    history.set("pi2", "rpiomega_replication_copy_age_seconds", 400, (10, 40), service="shop")
+    full, behind = "PoolFull node=pi3", "CopyBehind service=shop"
+    history.expect(26, [full, behind, "NoStandby service=shop"], {8: [full], 13: [full, behind]})

@@ -219,6 +219,7 @@ REFUSED = {
     "lock in a transaction": lambda c: c.txn([{"verb": "set", "key": LOCK, "value": b"stray"}]),
     "the record": lambda c: c.put("rpiomega/swarm/record", b"{}"),
     "the worker token": lambda c: c.put("rpiomega/swarm/worker-token", b"{}"),
+    "a replicated app": lambda c: c.put("rpiomega/replicas/shop", b"{}"),
     "another node's entry": lambda c: c.put("rpiomega/swarm/nodes/server1", b"{}"),
     "another node's session": lambda c: c.session_create("x", node="server1"),
     "another node's health": lambda c: register(c, forgery("server1", Service={"Service": "docker", "ID": "docker"})),

@@ -130,6 +130,11 @@ def next_record(view: View, now: float, timing: Timing, copy: str, may_claim: bo
     return replace(record, claimed=True) if is_silent and may_claim else None
 
 
+def with_standby(record: Record, node: str) -> Record:
+    """Return the record with another standby. A claim of the former standby must not count for the new one."""
+    return replace(record, standby=node, claimed=False)
+
+
 def handed_over(record: Record, node: str, base: str) -> Record:
     """Return the record in which `node` is the primary. The former primary becomes the standby."""
     return Record(record.epoch + 1, node, record.primary, base=base, index=record.index)

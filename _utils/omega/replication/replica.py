@@ -168,7 +168,7 @@ class Replica:
                     problems.append(error)
                     continue
                 with self.member.consul:
-                    self.member.write(replace(self._require_primary(), standby=node))
+                    self.member.write(protocol.with_standby(self._require_primary(), node))
                 log.info("%s: %s is the standby", self.name, node)
                 self._problem, self._failing_since = "", None
                 return node
