@@ -7,6 +7,7 @@ and each write that the app lacks is in a kept snapshot.
 
 import json
 import os
+import secrets
 import time
 
 import leaks
@@ -15,15 +16,25 @@ import replicated
 from cluster import COUNT, Cluster
 from replicated import POOL, TIMING, await_protection, entries, record, with_live
 
-from omega.core import replicas
+from omega.core import layout, replicas
 from omega.replication import records
 from omega.replication.pool import SNAPSHOT
 from rpiomega_lab import diary, engine, lifecycle, registry, state
 from rpiomega_lab.diary import APP
 
 FAILOVER = TIMING.silence + TIMING.takeover + 2 * TIMING.tick  # seconds from a fault to the takeover, at most
-FOLDER = f"/srv/rpiomega-data/{APP}"
+FOLDER = f"{layout.APP_DATA}/{APP}"
 CHECKSUM = f"cd {FOLDER}/volumes && find . -type f -printf '%p %U %m ' -exec sha256sum {{}} \\; | sort | sha256sum"
+NOTEBOOK = """\
+x-replicate: manual
+services:
+  main:
+    image: eclipse-mosquitto:2
+    entrypoint: [sh, -c, "grep -qs {release} /release || exec sleep infinity; echo migrated > /data/schema; exit 1"]
+    init: true
+    volumes: [data:/data]
+volumes: {{data: {{}}}}
+"""
 # Drops what follows the first 50 MB of a stream, so that a cut finds it half done.
 STALL = f"""nft -f - <<'END'
 table inet faults {{ chain input {{
@@ -336,7 +347,7 @@ def test_r9_the_primarys_pool_turns_read_only(fault, cluster, client):
 
 def test_r9_the_standbys_pool_fills(fault, cluster, client):
     roles, before = record(cluster), containers(cluster, record(cluster).primary)
-    filler = f"{POOL}/../filler"
+    filler = f"{layout.POOL}/filler"
     fault.undo_later("the filler", lambda: cluster.run(roles.standby, f"rm {filler} && sync"))
     fault.undo_later("the file", lambda: cluster.run(roles.primary, f"rm {FOLDER}/large"))
     size = f"$(($(df -m --output=avail {POOL} | tail -n 1) - 140))M"
@@ -397,6 +408,37 @@ def test_r10_the_data_through_all_operations(fault, cluster):
     assert uploads() == expected
     cluster.deploy("--replicate=off")
     fault.recovers("the same uploads", lambda: uploads() == expected)
+
+
+def test_r10_a_failed_update_a_shutdown_and_a_removal(fault, cluster):
+    release, project = secrets.token_hex(4), cluster.lab.folder / "notebook" / "compose.yaml"
+    project.parent.mkdir(exist_ok=True)
+    project.write_text(NOTEBOOK.format(release=release))
+    fault.touched.update(cluster.names)
+    fault.undo_later("the app", lambda: cluster.rpiomega("rm", "notebook", "--volumes", "--yes", check=False))
+    first, data = "rpiomega-2", "volumes/data/schema"
+    cluster.rpiomega("deploy", str(project), "--node", first)
+    cluster.rpiomega("exec", "notebook", "--", "sh", "-c", "echo old > /data/schema")
+    fault.begins("an update whose new version changes the data and fails; `shutdown`; `rm`")
+    registry.publish_release(engine.connect(), cluster.lab, "eclipse-mosquitto:2", f"echo {release} > $out/release")
+    assert cluster.rpiomega("update", "notebook", "--no-backup", check=False).returncode == 1
+    assert cluster.rpiomega("exec", "notebook", "--", "cat", "/data/schema").stdout == "old\n"
+    assert cluster.run(first, f"cat {layout.POOL}/notebook/kept-*/{data}").out == "migrated"
+
+    fault.undo_later("the node", lambda: fault.power_on(first))
+    cluster.rpiomega("shutdown", first, "--yes")
+    (row,) = json.loads(cluster.rpiomega("ps", "notebook", "--json").stdout)
+    assert (row["running"], row["replica"]["standby"]) == (1, first)
+    fault.power_on(first)
+    cluster.wait_healthy(120)
+    cluster.wait_salt(cluster.names)
+
+    cluster.rpiomega("rm", "notebook", "--yes")
+    assert cluster.run(row["nodes"][0], f"cat {layout.APP_DATA}/notebook/{data}").out == "old"
+    cluster.rpiomega("deploy", str(project))
+    cluster.rpiomega("rm", "notebook", "--volumes", "--yes")
+    remains = f"ls -d {layout.APP_DATA}/notebook* {layout.POOL}/notebook"
+    fault.recovers("no data", lambda: not any(cluster.run(node, remains, check=False).out for node in cluster.names))
 
 
 def test_r10_a_worker_forges_requests(fault, cluster, client):

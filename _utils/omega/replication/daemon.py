@@ -51,7 +51,10 @@ class Daemon:
             return self._replicas[name]
 
     def start(self) -> None:
-        """Start the loops. An app with a replicated version has one even without a record; see `Volume.follow`."""
+        """Start the loops, also for the apps that may have lost their record; see `Volume.follow`."""
+        self._report()
+        for name in replicas.primaries():
+            self.replica(name)
         for name in os.listdir(layout.APP_VERSIONS) if os.path.isdir(layout.APP_VERSIONS) else ():
             if (version := App(name).installed()) and version.replicate:
                 self.replica(name)

@@ -52,9 +52,10 @@ def _obstacles(app: App, version: AppVersion) -> Iterator[str]:
             yield f"the image {service['image'].partition('@')[0]} is for {built_for}"
 
 
-def has_label(app: str) -> bool:
-    """Return whether the swarm pins an app to this node. Raise AppError."""
-    return bool((_own_node()["Spec"].get("Labels") or {}).get(_label(app)) == HERE)
+def is_pinned_here(app: str) -> bool | None:
+    """Return whether the swarm pins an app to this node; None if it pins it to no node. Raise AppError."""
+    labels = {node["ID"]: (node["Spec"].get("Labels") or {}).get(_label(app)) for node in engine("GET", "/nodes")}
+    return labels.get(_own_node()["ID"]) == HERE if any(labels.values()) else None
 
 
 def take_label(app: str) -> None:

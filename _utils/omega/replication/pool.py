@@ -137,6 +137,10 @@ class AppPool:
         live, taken = _show(self.live), _show(self.path(snapshot))
         return (live["UUID"], live["Generation"]) == (taken["Parent UUID"], taken["Gen at creation"])
 
+    def nested(self) -> list[str]:
+        """Return the subvolumes that the app has created in its folder. A snapshot has them as empty directories."""
+        return re.findall(r" path [^/]+/[^/]+/(.*)", run("btrfs", "subvolume", "list", "-o", self.live))
+
     def sync(self) -> None:
         """Write all changes of the pool to the card."""
         run("sync", "--file-system", layout.POOL)

@@ -152,7 +152,8 @@ class Replica:
             try:
                 if record.standby:
                     self._send(record.standby, must_run=True)
-                    self._problem, self._failing_since = "", None
+                    nested = [f"{path!a} is a subvolume, which is not copied" for path in self.pool.nested()]
+                    self._problem, self._failing_since = "; ".join(nested[:3]), None
                     return record.standby
             except ReplicationError as error:
                 if error.kind == "busy":

@@ -143,15 +143,14 @@ class Volume:
 
     def _adopt(self, record: Record) -> None:
         """Replicate the app again after Consul has lost its key, or after its folder was restored on a new card."""
-        version, epoch = self.app.installed(), self.pool.live_epoch
-        has_folder = os.path.exists(f"{self.app.folder}/{STATE_FILE}")
-        if not (version and version.replicate and (epoch or has_folder) and host.has_label(self.app.name)):
+        if epoch := self.pool.live_epoch:
+            if host.is_pinned_here(self.app.name) is not False:  # after `rpiomega reset`, the labels are gone too
+                self.member.write(Record(epoch, self.member.node))
             return
-        if epoch:
-            self.member.write(Record(epoch, self.member.node))
-            return
-        with self.app.locked(wait=False):
-            self._import(record, version.replicate)
+        version, has_folder = self.app.installed(), os.path.exists(f"{self.app.folder}/{STATE_FILE}")
+        if version and version.replicate and has_folder and host.is_pinned_here(self.app.name):
+            with self.app.locked(wait=False):
+                self._import(record, version.replicate)
 
     def _promote(self, record: Record) -> None:
         log.info("%s: this node is the primary, from snapshot %s", self.app.name, record.base)
@@ -175,7 +174,7 @@ class Volume:
     def _retire(self, record: Record) -> None:
         self.fence()
         self.app.remove(self.app.installed())
-        if record.base and self.pool.is_current(record.base):
+        if record.base and self.pool.is_current(record.base) and not self.pool.nested():
             self.pool.delete(os.path.basename(self.pool.live))
         else:
             log.warning("%s: the writes that were not copied are kept in %s", self.app.name, self.pool.keep_live())

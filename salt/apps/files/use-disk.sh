@@ -7,6 +7,11 @@ if [ "$(findmnt --noheadings --output TARGET --target "$existing" | tail -n 1)" 
     echo "app_data $target: no disk is mounted there: mount it (lsblk -f, /etc/fstab), then apply again" >&2
     exit 1
 fi
+if mountpoint -q /srv/rpiomega-pool; then
+    echo "app_data: the pool of the replicated apps is in use; start a maintenance of this node, run as root:" \
+        "systemctl stop rpiomega-replication && umount /srv/rpiomega-pool, then apply again" >&2
+    exit 1
+fi
 if [ -n "$(ls -A "$folder/" 2>/dev/null)" ]; then
     echo "app_data: $folder has data, so nothing was changed; start a maintenance of this node, run as root:" \
         "rsync -aHAXS --numeric-ids --mkpath $folder/ $target/ && mv -T $folder $folder.old, then apply again" >&2
