@@ -28,6 +28,7 @@ from tests.bench.cloud import cloud
 from tests.bench.compose import compose, computing
 from tests.bench.meter import Meter
 from tests.bench.monitoring import monitoring
+from tests.bench.replication import replication
 
 ANSIBLE = Path(__file__).with_name("ansible")
 RUNS = 3

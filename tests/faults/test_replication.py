@@ -61,9 +61,10 @@ class ReplicaCluster(Cluster):
 
     def build(self):
         replicated.add_cards(self, self.names)
-        self.change_site(lambda site: (replicated.with_pools(site), site.update(backup={"bucket": "lab-backup"})))
-        self.rpiomega("accept")
-        self.rpiomega("backup", "init", "--admin-key-file", str(self.lab.folder / "b2-admin"))
+        if not self.commit():
+            self.change_site(lambda site: (replicated.with_pools(site), site.update(backup={"bucket": "lab-backup"})))
+            self.rpiomega("accept")
+            self.rpiomega("backup", "init", "--admin-key-file", str(self.lab.folder / "b2-admin"))
         super().build()
         self.rpiomega("ca", "--out", str(self.lab.ca_file))
         self.deploy()
@@ -162,7 +163,7 @@ def test_r1_power_of_the_primary(fault, cluster, client):
 def test_r1_power_of_the_master_with_both_leaders(fault, cluster, client):
     master = cluster.master
     cluster.rpiomega("move", APP, "--to", master, "--yes")
-    assert client.missing() == []
+    assert client.missing() == [] and "replica-kept" not in cluster.findings()
     # A leader that is restarted loses the election, and another manager wins by chance.
     for _ in range(30):
         if (leader := cluster.leading()) != master:

@@ -135,7 +135,8 @@ class AppPool:
             return False
         self.sync()
         live, taken = _show(self.live), _show(self.path(snapshot))
-        return (live["UUID"], live["Generation"]) == (taken["Parent UUID"], taken["Gen at creation"])
+        # Whether a snapshot itself raises the generation of its source depends on the kernel.
+        return live["UUID"] == taken["Parent UUID"] and int(live["Generation"]) <= int(taken["Gen at creation"])
 
     def nested(self) -> list[str]:
         """Return the subvolumes that the app has created in its folder. A snapshot has them as empty directories."""
