@@ -10,6 +10,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from omega.core import replicas
 from omega.core.polling import until
 from rpiomega_lab import household, ingress
 from rpiomega_lab.engine import LabError
@@ -27,6 +28,9 @@ echo '/var/lib/card.img {CARD} ext4 loop,noatime 0 0' >> /etc/fstab && mount --m
 # EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH: what has not reached the device is lost.
 BREAK_CARD = f"""mountpoint -q {CARD} && python3 -c "import fcntl, os, struct
 fcntl.ioctl(os.open('{CARD}', os.O_RDONLY), 0x8004587D, struct.pack('I', 2))" """
+# Drops what follows the first 50 MB of a snapshot, so that a power cut finds it half sent.
+STALL_STREAMS = f"""nft 'add table inet faults; add chain inet faults input {{ type filter hook input priority 0; }}
+add rule inet faults input tcp dport {replicas.PORT} quota over 50 mbytes drop'"""
 
 
 @dataclass(frozen=True)

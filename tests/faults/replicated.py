@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-import re
 import time
-from pathlib import Path
 
 from nodes import Failed
 
@@ -44,9 +42,7 @@ def deployed(cluster):
     cluster.change_site(with_pools)
     cluster.wait_salt(cluster.names)
     cluster.must_apply()
-    plain = Path(diary.prepare(cluster.lab))  # this lab has no ingress
-    plain.write_text(re.sub(".*x-ingress.*\n", "", plain.read_text()))
-    cluster.rpiomega("deploy", str(plain))
+    cluster.rpiomega("deploy", diary.prepare(cluster.lab))
     yield
     cluster.rpiomega("rm", APP, "--volumes", "--yes")
     cluster.change_site(lambda site: site.pop("replication"))

@@ -35,12 +35,6 @@ services:
     volumes: [data:/data]
 volumes: {{data: {{}}}}
 """
-# Drops what follows the first 50 MB of a stream, so that a cut finds it half done.
-STALL = f"""nft -f - <<'END'
-table inet faults {{ chain input {{
-    type filter hook input priority 0; tcp dport {replicas.PORT} quota over 50 mbytes drop
-}}; }}
-END"""
 # Sends a request with the certificate in the folder argv[2] to the address argv[1]; prints the response.
 FORGE = f"""
 import socket, ssl, sys
@@ -266,7 +260,7 @@ def test_r5_only_consuls_quorum_fails(fault, cluster, client):
 @pytest.mark.parametrize("role", ["primary", "standby"])
 def test_r6_a_power_cut_during_a_send(fault, cluster, client, role):
     roles, large = record(cluster), f"{FOLDER}/large"
-    cluster.run(roles.standby, STALL)
+    cluster.run(roles.standby, diary.STALL_STREAMS)
     fault.undo_later("the file", lambda: cluster.run(record(cluster).primary, f"rm -f {large}"))
     cluster.run(roles.primary, f"head -c 200M /dev/urandom > {POOL}/large && sync && cp --reflink {POOL}/large {large}")
     digest = cluster.run(roles.primary, f"rm {POOL}/large && sha256sum < {large}").out
