@@ -126,7 +126,8 @@ class Cluster(Nodes):
 
     def rpiomega(self, *arguments: str, timeout: float = 900, check: bool = True) -> subprocess.CompletedProcess:
         """Run the product's command with the lab's site file."""
-        command = [sys.executable, "-m", "rpiomega", *arguments, "--site", str(self.lab.site_file)]
+        end, site = arguments.index("--") if "--" in arguments else len(arguments), str(self.lab.site_file)
+        command = [sys.executable, "-m", "rpiomega", *arguments[:end], "--site", site, *arguments[end:]]
         done = subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
         self.said.append(done.stdout + done.stderr)
         if check and done.returncode:
