@@ -430,6 +430,7 @@ def test_r10_a_failed_update_a_shutdown_and_a_removal(fault, cluster):
 
     cluster.rpiomega("rm", "notebook", "--yes")
     assert cluster.run(row["nodes"][0], f"cat {layout.APP_DATA}/notebook/{data}").out == "old"
+    project.write_text(NOTEBOOK.format(release="none"))  # after `rm`, a deployment takes the newest image
     cluster.rpiomega("deploy", str(project))
     cluster.rpiomega("rm", "notebook", "--volumes", "--yes")
     remains = f"ls -d {layout.APP_DATA}/notebook* {layout.POOL}/notebook"
