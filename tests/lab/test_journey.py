@@ -509,6 +509,7 @@ def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
     assert cluster.lab.ca_file.read_text() != old_ca
     assert node_of_app(cluster, "miniflux") != VICTIM and "After the backup" in categories(cluster)
+    cluster.on(VICTIM, "cd /srv/rpiomega-data && test -d miniflux.moved && test ! -e miniflux")
     wait_for_shop(cluster, 2)
     delete = ("backup", "delete", VICTIM, "--yes", *cluster.admin_key)
     assert cluster.rpiomega(*delete).returncode == 1, "the retired repository has the only backup"

@@ -51,6 +51,9 @@ class Volume:
                 self._adopt(record)
             elif is_primary and not self.pool.live:
                 self._promote(record)
+            elif not is_primary and self._restored_mode():  # its backups would pass it off as current
+                log.warning("%s: the older data of a backup is kept in %s", name, self._set_aside())
+                self.app.remove(None)
             if self.pool.live and lease.is_held(name) and not replicas.is_mounted(name):
                 self._mount()
 
@@ -120,11 +123,11 @@ class Volume:
         return dataclasses.replace(version, replicate=mode).to_text() if version else ""
 
     def _import(self, record: Record, mode: str) -> None:
-        if record.primary not in ("", self.member.node):
+        managers = replicas.settings()["managers"]
+        if record.primary in managers and record.primary != self.member.node:
             raise ReplicationError("refused", f"{record.primary} is the primary of {self.app.name}", "rpiomega status")
         # A new card gets the app's folder from a backup, which is older than the standby's copy.
-        has_standby = record.standby in replicas.settings()["managers"]
-        if has_standby and replicas.call(record.standby, "snapshots", self.app.name):
+        if record.standby in managers and replicas.call(record.standby, "snapshots", self.app.name):
             hint = f"rpiomega move {self.app.name} --to {record.standby}"
             raise ReplicationError("refused", f"{record.standby} has a copy of {self.app.name}", hint)
         folder = os.path.realpath(self.app.folder)
@@ -147,10 +150,14 @@ class Volume:
             if host.is_pinned_here(self.app.name) is not False:  # after `rpiomega reset`, the labels are gone too
                 self.member.write(Record(epoch, self.member.node))
             return
-        version, has_folder = self.app.installed(), os.path.exists(f"{self.app.folder}/{STATE_FILE}")
-        if version and version.replicate and has_folder and host.is_pinned_here(self.app.name):
+        if (mode := self._restored_mode()) and host.is_pinned_here(self.app.name):
             with self.app.locked(wait=False):
-                self._import(record, version.replicate)
+                self._import(record, mode)
+
+    def _restored_mode(self) -> str:
+        """Return the app's mode if it should be replicated, but its data is a plain folder; otherwise ""."""
+        version = self.app.installed() if os.path.exists(f"{self.app.folder}/{STATE_FILE}") else None
+        return version.replicate if version else ""
 
     def _promote(self, record: Record) -> None:
         log.info("%s: this node is the primary, from snapshot %s", self.app.name, record.base)
