@@ -77,6 +77,8 @@ class Replica:
         record, now = self.member.record, lease.now()
         if files.locked(f"{self.app.runtime}/lock"):
             self._deployed = now
+        if record.primary == self.node and self.pool.live_epoch != record.epoch:
+            return
         if record.epoch != self._next_copy[0]:
             self._problem, self._failing_since = "", None
         elif now < self._next_copy[1]:

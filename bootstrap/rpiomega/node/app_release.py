@@ -82,11 +82,18 @@ def activate(app: App, version: AppVersion, timeout: float, revert: bool, with_d
 
 def start(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
     """Call `App.start`, and wait until the services are ready. Raise TimedOut, or Failure if a service has failed."""
+    bring_up(app, version, timeout, only)
+    await_ready(app, version, timeout, only)
+    app.record_finished(version)
+
+
+def bring_up(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
+    """The part of `start` that needs the app's lock."""
     timer: Timer | None = None
     while True:
         try:
             app.start(version, only)
-            break
+            return
         except AppError as error:
             # Compose gives up on a dependency that is slower than its health check allows, although it may recover.
             if error.kind != "unhealthy":
@@ -96,8 +103,11 @@ def start(app: App, version: AppVersion, timeout: float, only: Collection[str] =
             app.wait(app.name, Readiness(app, version, started).probe, timer.remaining(timeout))
             if timer.remaining(timeout) <= 0:
                 raise
+
+
+def await_ready(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
+    """The rest of `start`."""
     app.wait(app.name, Readiness(app, version, only or version.services).probe, timeout)
-    app.record_finished(version)
 
 
 class Readiness:

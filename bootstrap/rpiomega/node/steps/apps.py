@@ -249,8 +249,12 @@ class ControlApp(Action[None]):
                 app.stop(version, [] if self.action == "hold" else names)
             if self.action in ("stop", "start", "restart"):
                 app.remember(stopped=sorted(stopped | {*names} if self.action == "stop" else stopped - {*names}))
-            if self.action in ("start", "restart", "resume"):
+            if self.action in ("start", "restart"):
                 app_release.start(app, version, self.timeout, self.services)
+            if self.action == "resume":
+                app_release.bring_up(app, version, self.timeout)
+        if self.action == "resume":  # a new supervisor needs the lock before it can serve the routes
+            app_release.await_ready(app, version, self.timeout)
 
 
 @dataclass
@@ -378,7 +382,8 @@ class DeleteData(Action[None]):
     volumes: list[str]
 
     def run(self) -> None:
-        if os.path.isdir(f"{layout.POOL}/{self.name}"):
+        pool = replicas.read_status() or replicas.PoolState()
+        if self.name in pool.apps or os.path.isdir(f"{layout.POOL}/{self.name}"):
             replicas.call("", "delete", self.name)
         RemoveApp(self.name).on(self.board).run()
         for item in FindData(self.name, self.volumes).result():
