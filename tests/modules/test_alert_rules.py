@@ -224,6 +224,9 @@ def test_overdue_backups_and_drills_alert_unless_their_failure_has(history):
 
 def test_a_failover_is_one_alert_and_its_absent_standby_none(history):
     history.outages.append(("pi2", 5, 30))
+    history.service("shop", 1, (0, 5), pinned_node="pi2")
+    history.service("shop", 0, (5, 7), pinned_node="pi2")
+    history.service("shop", 0, (7, 9), pinned_node="pi3")
     history.set("pi3", "rpiomega_replication_failover_age_seconds", 100, (7, 15), service="shop")
     history.set("pi3", "rpiomega_replication_has_standby", 0, (7, 17), service="shop")
     history.set("pi3", "rpiomega_replication_copy_age_seconds", 400, (11, 17), service="shop")
