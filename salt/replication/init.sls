@@ -44,11 +44,10 @@ replication.programs:
 replication.pool:
   cmd.run:
     - name: {{ programs }}/pool.sh {{ replication.size }}
-    - unless: >-
-        mountpoint -q {{ replication.pool }} &&
-        [ "$(stat -c %s {{ replication.image }})" = "$(numfmt --from=iec {{ replication.size }})" ]
     - stateful:
-      - test_name: echo "changed=yes comment='Would create, grow or mount the pool'"
+      - test_name: >-
+          [ "$(stat -c %s {{ replication.image }})" = "$(numfmt --from=iec {{ replication.size }})" ] ||
+          echo "changed=yes comment='Would create or grow the pool'"
     - require:
       - sls: apps
       - pkg: replication.packages
