@@ -20,7 +20,7 @@ def test_goals_are_met_missed_or_not_measured():
         "cluster": section(setup=101, apply=2.1, **{"salt apply": 2}),
         "slow": section(setup=899),
     }
-    assert verdicts(results) == ["no", "yes", "no", "", "yes", *[""] * 21]
+    assert verdicts(results) == ["no", "yes", "no", "", "yes", *[""] * 27]
 
 
 def test_a_ratio_of_two_runs_has_no_verdict():
@@ -33,7 +33,7 @@ def test_a_ratio_of_two_runs_has_no_verdict():
 def test_ps_has_half_a_second_extra_and_one_failed_request_misses_the_goal():
     apps = section(deploy=16, ps=0.75, **{"stack deploy": 10, "service ls": 0.2})
     apps["requests"] = {"redeploy": {"failed": 0}, "maintenance": {"failed": 1}}
-    assert verdicts({"apps": apps})[-11:-6] == ["no", "yes", "yes", "no", ""]
+    assert verdicts({"apps": apps})[-17:-12] == ["no", "yes", "yes", "no", ""]
 
 
 def test_a_failed_section_is_named_and_has_no_verdict_or_plot():
