@@ -3,7 +3,8 @@
 The same seed gives the same schedule (`--show` prints it). Invocations and observations are logged as JSON lines to
 .lab/<lab>-results/nemesis-<seed>.jsonl; the checker (history.py) reads the log after each episode and at the end. An
 episode is one to three overlapping faults, then healing, after which the cluster must become healthy within a timeout.
-A client writes to a replicated app all the time; replicated.py checks what it has seen after each episode.
+A client writes to a replicated app all the time; replicated.py checks what it has seen after each episode. Every second
+episode also has a fault of the app's primary, which ends shortly before or after the takeover.
 """
 
 from __future__ import annotations
@@ -88,6 +89,14 @@ def schedule(seed: int, names: list[str]):
             at, seconds = round(dice.uniform(0, 15), 1), round(dice.uniform(5, 40), 1)
             moves.append(Move(at, kind, node, seconds, dice.choice(["both", "in", "out"]), others))
         yield sorted(moves, key=lambda move: move.at)
+
+
+def against(primary: str, managers: list[str], dice: random.Random) -> Move:
+    """Return a fault of the replicated app's primary. Those of `schedule` are too short for a failover."""
+    others = tuple(name for name in managers if name != primary)
+    seconds = round(replicated.TIMING.silence + replicated.TIMING.takeover + dice.uniform(-10, 25), 1)
+    kind, direction = dice.choice(["power", "partition"]), dice.choice(["both", "in", "out"])
+    return Move(round(dice.uniform(0, 15), 1), kind, primary, seconds, direction, others)
 
 
 class Nemesis:
@@ -177,6 +186,7 @@ class Nemesis:
         self.note("invoke", fault=move.kind, nodes=nodes, direction=move.direction, seconds=move.seconds)
         if move.kind == "power":
             if self.cluster.is_on(node):
+                replicated.break_card(self.cluster, node)
                 injector.power_off(node)
         elif move.kind == "freeze":
             injector.freeze(node)
@@ -250,7 +260,11 @@ class Nemesis:
         watcher.start()
         end, taken, found = time.monotonic() + 60 * minutes, [], []
         before, client = invariants.baseline(self.cluster), diary.Client(self.cluster.lab)
+        dice = random.Random(self.seed)
         for number, moves in enumerate(schedule(self.seed, self.cluster.names), 1):
+            if number % 2 == 0:
+                extra = against(replicated.record(self.cluster).primary, self.cluster.managers, dice)
+                moves = sorted([*moves, extra], key=lambda move: move.at)
             self.contend()
             print(f"episode {number}: " + "; ".join(_words(move) for move in moves), flush=True)
             taken.append(self.episode(moves))
