@@ -96,14 +96,15 @@ class Replica:
             with contextlib.suppress(AppError):  # the swarm may be electing a leader
                 self.prepare(version)
         elif record.standby != self.node:
-            with self._transfer, self.volume.lock:
-                record, is_idle = self.member.record, now - self._offered > self.timing.replace_standby
-                if (
-                    record.index
-                    and self.node not in (record.primary, record.standby)
-                    and (is_idle or not record.primary)
-                ):
-                    self.pool.delete(*self.pool.names("(?!kept-|live-).*"))
+            self._delete_unused_copy()
+
+    def _delete_unused_copy(self) -> None:
+        """A copy that was offered recently is kept: this node may be about to become the standby."""
+        with self._transfer, self.volume.lock:
+            record = self.member.record
+            is_unused = not record.primary or lease.now() - self._offered > self.timing.replace_standby
+            if record.index and is_unused and self.node not in (record.primary, record.standby):
+                self.pool.delete(*self.pool.names("(?!kept-|live-).*"))
 
     def shut_down(self) -> None:
         """At the shutdown of a primary: stop the app, send its last writes, and ask the standby for patience."""
@@ -150,34 +151,15 @@ class Replica:
     def copy(self) -> str:
         """Send the changes to the standby, and return its name. Replace a standby that has failed for too long."""
         with self._transfer:
-            record, problems = self._require_primary(), []
+            standby = self._require_primary().standby
             try:
-                if record.standby:
-                    self._send(record.standby, must_run=True)
-                    nested = [f"{path!a} is a subvolume, which is not copied" for path in self.pool.nested()]
-                    self._problem, self._failing_since = "; ".join(nested[:3]), None
-                    return record.standby
+                standby = self._copy_or_replace(standby)
             except ReplicationError as error:
-                if error.kind == "busy":
-                    raise
-                problems.append(error)
-            self._failing_since = self._failing_since or lease.now()
-            is_due = lease.now() - self._failing_since > self.timing.replace_standby
-            candidates = self._candidates(self.node, record.standby)
-            for node in candidates if is_due or record.standby not in replicas.settings()["managers"] else ():
-                try:
-                    self._seed(node)
-                except ReplicationError as error:
-                    problems.append(error)
-                    continue
-                with self.member.consul:
-                    self.member.write(protocol.with_standby(self._require_primary(), node))
-                log.info("%s: %s is the standby", self.name, node)
-                self._problem, self._failing_since = "", None
-                return node
-            failure = _combined(problems)
-            self._problem = failure.message
-            raise failure
+                self._problem = self._problem if error.kind == "busy" else error.message
+                raise
+            nested = [f"{path!a} is a subvolume, which is not copied" for path in self.pool.nested()]
+            self._problem, self._failing_since = "; ".join(nested[:3]), None
+            return standby
 
     def move(self, target: str = "", avoid: Sequence[str] = ()) -> str:
         """Stop the app, and hand it over with all its data; return the new primary, once Swarm pins the app there.
@@ -185,16 +167,9 @@ class Replica:
         :param target: by default the standby, or else any manager that can run the app and is not in `avoid`
         """
         with self._transfer:
-            standby, problems = self._require_primary().standby, []
+            standby = self._require_primary().standby
             others = [node for node in (standby, *self._candidates(self.node, standby)) if node and node not in avoid]
-            for node in [target] if target else others:
-                try:
-                    self._seed(node)
-                    break
-                except ReplicationError as error:
-                    problems.append(error)
-            else:
-                raise _combined(problems)
+            node = self._seed([target] if target else others)
             with self.app.locked():
                 try:
                     self.volume.stop()
@@ -218,10 +193,37 @@ class Replica:
         names = sorted(replicas.settings()["managers"], key=lambda name: (name < self.node, name))
         return [name for name in names if name not in excluded]
 
-    def _seed(self, node: str) -> None:
-        """Send a copy to a manager, if that could run the app."""
-        _require_fit(node, call(node, "prepare", self.name, version=self._version()))
-        self._send(node)
+    def _copy_or_replace(self, standby: str) -> str:
+        errors = []
+        if standby:
+            try:
+                self._send(standby, must_run=True)
+                return standby
+            except ReplicationError as error:
+                if error.kind == "busy":
+                    raise
+                errors.append(error)
+        self._failing_since = self._failing_since or lease.now()
+        is_due = lease.now() - self._failing_since > self.timing.replace_standby
+        if standby in replicas.settings()["managers"] and not is_due:
+            raise _combined(errors)
+        node = self._seed(self._candidates(self.node, standby), errors)
+        with self.member.consul:
+            self.member.write(protocol.with_standby(self._require_primary(), node))
+        log.info("%s: %s is the standby", self.name, node)
+        return node
+
+    def _seed(self, nodes: Sequence[str], earlier: Sequence[ReplicationError] = ()) -> str:
+        """Send a copy to the first manager that could run the app, and return its name; else raise all errors."""
+        errors = list(earlier)
+        for node in nodes:
+            try:
+                _require_fit(node, call(node, "prepare", self.name, version=self._version()))
+                self._send(node)
+                return node
+            except ReplicationError as error:
+                errors.append(error)
+        raise _combined(errors)
 
     def _version(self) -> str:
         if not (version := files.read(self.app.version_file)):
