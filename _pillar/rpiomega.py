@@ -83,7 +83,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         node_secrets["stacks"] = records
     if apps := stack_record.apps_on(records, minion_id):
         node_secrets["apps"] = apps
-    if "manager" in site_nodes.roles(site, minion_id) and (apps := stack_record.apps_on(records, None)):
+    if "manager" in site_nodes.roles(site, minion_id) and (apps := stack_record.replicated_apps(records)):
         node_secrets["replicated_apps"] = apps
     if site_nodes.monitoring_node(site) == minion_id:
         node_secrets["alerts"] = store.alert_secrets(site)

@@ -68,9 +68,9 @@ class Client:
         for thread in self._threads:
             thread.join()
 
-    def await_write(self, timeout: float = 120, after: float = 0.0) -> Write:
-        """Wait until each store has acknowledged a write after a time, by default now; return the last write."""
-        after = after or time.monotonic()
+    def await_write(self, timeout: float = 120) -> Write:
+        """Wait until each store has acknowledged a new write; return the last one."""
+        after = time.monotonic()
 
         def last() -> Write | None:
             recent = [write for write in self.writes if write.time > after]

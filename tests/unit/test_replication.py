@@ -105,7 +105,7 @@ def test_two_managers_keep_a_replicated_app_but_take_no_new_one(folder):
 def test_the_recorded_node_does_not_get_the_version_of_a_replicated_app(folder):
     text = version(folder).to_text()
     records = {"shop": StackRecord(0, 1, False, {}, {}, [], app=text, node="b").to_text()}
-    assert (stack_record.apps_on(records, "b"), stack_record.apps_on(records, None)) == ({}, {"shop": text})
+    assert (stack_record.apps_on(records, "b"), stack_record.replicated_apps(records)) == ({}, {"shop": text})
 
 
 def pools(**states):

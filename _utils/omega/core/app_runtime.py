@@ -12,6 +12,7 @@ import json
 import math
 import os
 import re
+import socket
 import subprocess
 import tempfile
 import time
@@ -93,6 +94,23 @@ def containers(*labels: str) -> list[dict[str, Any]]:
     """Return the containers that have all these labels (KEY or KEY=VALUE), running or not."""
     filters = quote(json.dumps({"label": labels} if labels else {}))
     return list(engine("GET", f"/containers/json?all=true&filters={filters}"))
+
+
+def port_conflicts(version: AppVersion) -> Iterator[str]:
+    """Yield the published ports that this node cannot bind, with the cause. Those that the app holds do not count."""
+    own = containers(f"{APP_LABEL}={version.name}")
+    held = {(port.get("PublicPort"), port["Type"]) for item in own for port in item["Ports"] or []}
+    for port in [port for service in version.services.values() for port in service.get("ports", [])]:
+        number, protocol = str(port.get("published", "")), port.get("protocol", "tcp")
+        if number.isdigit() and (int(number), protocol) not in held:
+            address = port.get("host_ip", "")
+            family = socket.AF_INET6 if ":" in address else socket.AF_INET
+            with socket.socket(family, socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol != "udp")
+                try:
+                    probe.bind((address, int(number)))
+                except OSError as error:
+                    yield f"port {address}:{number}/{protocol}: {error.strerror}".replace(" :", " ")
 
 
 def image(name: str) -> Any:

@@ -30,6 +30,11 @@ def folder_of(app: str) -> str:
     return f"{layout.APP_DATA}/{app}"
 
 
+def label_of(app: str) -> str:
+    """Return the key of the node label that pins an app."""
+    return service_data.Data(service_data.BIND, folder_of(app)).label
+
+
 def gate_of(app: str) -> str:
     """Return the directory that all containers of an app mount. Without it, not even dockerd can start them."""
     return f"{layout.APP_RUNTIME}/{app}/gate"

@@ -1,7 +1,7 @@
 """
 The lease of a replicated app on this node: a file in memory with the time at which it ends.
 
-`omega.replication.replica` renews it, and `omega.replication.fence` kills the app when it has ended.
+`omega.replication.member` renews it, and `omega.replication.fence` kills the app when it has ended.
 """
 
 from __future__ import annotations

@@ -77,6 +77,11 @@ def newest(pools: Mapping[str, PoolState]) -> dict[str, ReplicaState]:
     return {app: state for app, state in {app: state for app, _, state in seen}.items() if state.primary}
 
 
+def on_standby(pools: Mapping[str, PoolState], app: str) -> ReplicaState:
+    """Return what the standby of an app reports of it; an empty state if it reports nothing."""
+    return pools.get(newest(pools)[app].standby, PoolState()).apps.get(app, ReplicaState())
+
+
 def read_status() -> PoolState | None:
     """Return this node's status; None if the node is not set up for replication."""
     if not os.path.exists(SETTINGS):

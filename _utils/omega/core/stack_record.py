@@ -10,6 +10,7 @@ import contextlib
 import json
 import os
 import re
+from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
@@ -110,15 +111,21 @@ def add_to_history(secrets: str, name: str, version: str, text: str) -> None:
         files.remove(entry.path)
 
 
-def apps_on(records: dict[str, str], node: str | None) -> dict[str, str]:
-    """Return {app: its version as text} for a node's apps; for None the replicated ones. `records`: of `read_all`."""
-    versions = {}
+def apps_on(records: dict[str, str], node: str) -> dict[str, str]:
+    """Return {app: its version as text} for the apps of a node that are not replicated. `records`: of `read_all`."""
+    return {name: record.app for name, record, mode in _apps(records) if record.node == node and not mode}
+
+
+def replicated_apps(records: dict[str, str]) -> dict[str, str]:
+    """Like `apps_on`, for the replicated apps. After a failover, their records name the wrong node."""
+    return {name: record.app for name, record, mode in _apps(records) if mode}
+
+
+def _apps(records: dict[str, str]) -> Iterator[tuple[str, StackRecord, str]]:
     for name, text in records.items():
         with contextlib.suppress(ValueError, TypeError, KeyError):  # the state `swarm.stack` reports a damaged record
-            record = StackRecord.from_text(text)
-            if record.app and node == (None if AppVersion.from_text(record.app).replicate else record.node):
-                versions[name] = record.app
-    return versions
+            if (record := StackRecord.from_text(text)).app:
+                yield name, record, AppVersion.from_text(record.app).replicate
 
 
 def is_versioned(name: str, stack: str) -> bool:

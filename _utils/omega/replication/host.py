@@ -8,8 +8,8 @@ from typing import Any
 
 from omega.core import app_runtime, app_version, files
 from omega.core.app_runtime import App, AppError, engine
-from omega.core.app_version import APP_LABEL, AppVersion
-from omega.core.service_data import BIND, HERE, Data, within
+from omega.core.app_version import AppVersion
+from omega.core.service_data import HERE, within
 from omega.replication import fence, pool
 
 DOCKER_PID_FILE = "/run/docker.pid"
@@ -35,11 +35,7 @@ def _obstacles(app: App, version: AppVersion) -> Iterator[str]:
     for path in version.paths():
         if not (within(path, app.folder) or os.path.exists(path)):
             yield f"it does not have {path}"
-    others = [item for item in app_runtime.containers() if item["Labels"].get(APP_LABEL) != app.name]
-    taken = {(str(port.get("PublicPort")), port["Type"]) for item in others for port in item["Ports"] or []}
-    for port in [port for service in version.services.values() for port in service.get("ports", [])]:
-        if (str(port.get("published")), port.get("protocol", "tcp")) in taken:
-            yield f"another container publishes port {port['published']}"
+    yield from app_runtime.port_conflicts(version)
     architecture = engine("GET", "/version")["Arch"]
     for service in version.services.values():
         try:
@@ -54,13 +50,14 @@ def _obstacles(app: App, version: AppVersion) -> Iterator[str]:
 
 def is_pinned_here(app: str) -> bool | None:
     """Return whether the swarm pins an app to this node; None if it pins it to no node. Raise AppError."""
-    labels = {node["ID"]: (node["Spec"].get("Labels") or {}).get(_label(app)) for node in engine("GET", "/nodes")}
+    key = app_version.label_of(app)
+    labels = {node["ID"]: (node["Spec"].get("Labels") or {}).get(key) for node in engine("GET", "/nodes")}
     return labels.get(_own_node()["ID"]) == HERE if any(labels.values()) else None
 
 
 def take_label(app: str) -> None:
     """Pin an app to this node, so that Swarm moves its supervisor here. Raise AppError."""
-    own, key = _own_node()["ID"], _label(app)
+    own, key = _own_node()["ID"], app_version.label_of(app)
     for node in sorted(engine("GET", "/nodes"), key=lambda node: node["ID"] == own):
         current = node["Spec"].get("Labels") or {}
         labels = {name: value for name, value in current.items() if name != key} | (
@@ -69,10 +66,6 @@ def take_label(app: str) -> None:
         if labels != current:
             path = f"/nodes/{node['ID']}/update?version={node['Version']['Index']}"
             engine("POST", path, {**node["Spec"], "Labels": labels})
-
-
-def _label(app: str) -> str:
-    return Data(BIND, app_version.folder_of(app)).label
 
 
 def _own_node() -> Any:

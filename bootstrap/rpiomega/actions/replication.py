@@ -35,7 +35,7 @@ class Replicas:
 
     def standby_copy(self, app: str) -> float | None:
         """Return the age in seconds of the copy that an app's standby reports; None if it reports none."""
-        return self.pools.get(self.apps[app].standby, PoolState()).apps.get(app, ReplicaState()).copy_age
+        return replicas.on_standby(self.pools, app).copy_age
 
     def leaving(self, nodes: Collection[str]) -> list[str]:
         """Return the apps whose primary is one of these nodes, and that could run elsewhere."""

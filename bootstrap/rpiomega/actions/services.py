@@ -14,7 +14,7 @@ from typing import Any
 from omega.core import app_version
 from omega.core.app_runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, App, AppState, ServiceState
 from omega.core.replicas import PoolState
-from omega.core.service_data import ANONYMOUS, BIND, MISSING, Data
+from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.managers import connect, query_manager
 from rpiomega.errors import BadInput, Refused, about_node
 from rpiomega.node.step import Step
@@ -71,7 +71,7 @@ class Swarm:
 
     def holder(self, app: str) -> tuple[str, bool]:
         """Return the node that has an app's folder, or "", and whether the folder is missing there."""
-        label = folder_label(app)
+        label = app_version.label_of(app)
         holders = sorted((node.down, node_id) for node_id, node in self.nodes.items() if label in node.data)
         if holders:
             return self.node_name(holders[0][1]), self.nodes[holders[0][1]].data[label] == MISSING
@@ -130,11 +130,6 @@ class Swarm:
             hint = f"did you mean `{similar[0]}`?" if similar else "`rpiomega ps` lists the services"
             raise BadInput(f"there is no service {name}", hint)
         return full[matches[0]]
-
-
-def folder_label(app: str) -> str:
-    """Return the key of the node label that pins an app."""
-    return Data(BIND, app_version.folder_of(app)).label
 
 
 def read_swarm(session: Session) -> Swarm:

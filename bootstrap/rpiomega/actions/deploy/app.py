@@ -16,7 +16,7 @@ from rpiomega.actions import replication
 from rpiomega.actions.build import Builds, stream
 from rpiomega.actions.deploy import checks, records
 from rpiomega.actions.managers import connect
-from rpiomega.actions.services import Swarm, folder_label
+from rpiomega.actions.services import Swarm
 from rpiomega.apps import app as apps
 from rpiomega.apps import compose, ingress
 from rpiomega.apps.compose import OFF, Project
@@ -105,7 +105,7 @@ class AppDeployment:
         record = dataclasses.replace(record, with_registry_auth=False)  # the version has the logins
 
         if not is_remote and self.swarm.holder(self.name)[0] != node:
-            Node(self.swarm.manager).step(LabelData(folder_label(self.name), self.swarm.node_id(node)))
+            Node(self.swarm.manager).step(LabelData(app_version.label_of(self.name), self.swarm.node_id(node)))
         self._upload(node, sources)
         session.say(*self._changes(version))
         is_unchanged = fit.installed == version.id and not sources and not any(self._changes(version))

@@ -17,7 +17,7 @@ from rpiomega.actions import replication
 from rpiomega.actions.deploy import app, records
 from rpiomega.actions.deploy.update import installed_state
 from rpiomega.actions.managers import connect
-from rpiomega.actions.services import Swarm, folder_label, read_swarm
+from rpiomega.actions.services import Swarm, read_swarm
 from rpiomega.actions.volume.plan import MoveRequest, check_move
 from rpiomega.actions.volume.run import Copier
 from rpiomega.apps import permissions
@@ -144,7 +144,7 @@ class _Mover(Copier):
         self.session.say(f"{self.name} runs on {self.target}, after {time.monotonic() - stopped_at:.0f} s of downtime")
 
     def _pin(self, node: str) -> None:
-        Node(self.swarm.manager).step(LabelData(folder_label(self.name), self.swarm.node_id(node)))
+        Node(self.swarm.manager).step(LabelData(app_version.label_of(self.name), self.swarm.node_id(node)))
 
     def _control(self, node: str, action: str) -> None:
         connect(self.session, node).step(ControlApp(self.name, action, timeout=self.timeout))

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from omega.core import app_version
 from omega.core.service_data import VOLUME, Data
 from rpiomega.actions.build import collect_images
 from rpiomega.actions.deploy import records
-from rpiomega.actions.services import folder_label, read_swarm
+from rpiomega.actions.services import read_swarm
 from rpiomega.errors import CallError, NodeError, on_interrupt
 from rpiomega.node.steps.apps import DeleteData, FindData, RemoveApp
 from rpiomega.node.steps.services import LabelData
@@ -73,7 +74,7 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
         for node in [node for node, items in found.items() if items or node == holder]:
             session.node(node).step(DeleteData(name, volumes))
         labels = [Data(VOLUME, item).label for _, item, _ in doomed if not item.startswith("/")]
-        for label in [folder_label(name), *labels] if with_data else ():
+        for label in [app_version.label_of(name), *labels] if with_data else ():
             Node(swarm.manager).step(LabelData(label, ""))
     session.say(
         f"{name} was removed", *(f"deleted {item} on {node}" for node, item, _ in doomed), *_kept_lines("kept", kept)

@@ -10,7 +10,7 @@ from omega.core.app_version import AppVersion
 from rpiomega.actions import restore as node_restore
 from rpiomega.actions.deploy import app, records
 from rpiomega.actions.managers import connect
-from rpiomega.actions.services import folder_label, read_swarm
+from rpiomega.actions.services import read_swarm
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import RestoreRequest
 from rpiomega.errors import BadInput, NodeError, NodesFailed, on_interrupt
@@ -74,6 +74,6 @@ def restore_app(session: Session, name: str, at: float, timeout: int) -> None:
     # From now on, no failure may start the newer version on the older data.
     connection.step(InstallVersion(record.app))
     if swarm.holder(name)[1]:
-        Node(swarm.manager).step(LabelData(folder_label(name), swarm.node_id(node)))
+        Node(swarm.manager).step(LabelData(app_version.label_of(name), swarm.node_id(node)))
     lines = app.release(session, swarm, record, current, may_roll_back=False)
     session.say(f"app {name} was restored on {node}", *lines)

@@ -39,8 +39,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
             hint = f"copy what you need, then: rpiomega ssh {node} -- sudo btrfs subvolume delete {path}"
             yield Finding(node, "replica-kept", "note", f"writes that {app} no longer has are kept in {path}", hint)
     for app, state in replicas.newest(pools).items():
-        on_standby = pools.get(state.standby, PoolState()).apps.get(app, ReplicaState())
-        yield from _running(app, state) if state.leased else [_down(app, state, on_standby)]
+        yield from _running(app, state) if state.leased else [_down(app, state, replicas.on_standby(pools, app))]
 
 
 def _running(app: str, state: ReplicaState) -> Iterator[Finding]:

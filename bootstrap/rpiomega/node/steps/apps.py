@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import glob
 import os
-import socket
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Optional
@@ -72,16 +71,19 @@ class InspectApp(Step[NodeFit]):
 
     def result(self) -> NodeFit:
         version = AppVersion.from_text(self.version)
-        app, others = App(version.name), app_runtime.containers()
-        own = [item for item in others if item["Labels"].get(APP_LABEL) == app.name]
-        others = [item for item in others if item not in own and app_version.SUPERVISOR_LABEL not in item["Labels"]]
+        app = App(version.name)
+        others = [
+            item
+            for item in app_runtime.containers()
+            if item["Labels"].get(APP_LABEL) != app.name and app_version.SUPERVISOR_LABEL not in item["Labels"]
+        ]
         installed, sent = app.installed(), app.memory()["sent"]
         host_paths = [path for path in version.paths() if not within(path, app.folder)]
         volumes = [name for name in version.external("volumes") if engine("GET", f"/volumes/{quote(name)}")]
         absent = {*version.external("volumes")} - {*volumes}
         absent |= {device for device in version.devices() if not os.path.exists(device)}
         problems = [f"it does not have {name}" for name in sorted(absent)]
-        problems += [*self._software_problems(), *_data_problems(app, version), *_conflicts(version, own, others)]
+        problems += [*self._software_problems(), *_data_problems(app, version), *_conflicts(version, others)]
         send, kept = list[str](), list[str]()
         for path, file in version.files.items():
             if not os.path.lexists(path) or (file.policy == ALWAYS and sent.get(path) != file.digest):
@@ -136,7 +138,7 @@ def _data_problems(app: App, version: AppVersion) -> Iterator[str]:
             yield f"{path} is missing; run `rpiomega restore app {app.name}`, or to start empty: sudo mkdir -p {path}"
 
 
-def _conflicts(version: AppVersion, own: list[dict[str, Any]], others: list[dict[str, Any]]) -> Iterator[str]:
+def _conflicts(version: AppVersion, others: list[dict[str, Any]]) -> Iterator[str]:
     """Yield what other containers or programs hold of the app's names, volumes and ports."""
     names = {f"/{service.get('container_name')}" for service in version.services.values()}
     volumes = {
@@ -153,18 +155,7 @@ def _conflicts(version: AppVersion, own: list[dict[str, Any]], others: list[dict
         owner = ((engine("GET", f"/volumes/{quote(name)}") or {}).get("Labels") or {}).get(APP_LABEL, version.name)
         if owner != version.name:
             yield f"volume {name} belongs to the app {owner}; declare it as `external`"
-    held = {(port.get("PublicPort"), port["Type"]) for item in own for port in item["Ports"] or []}
-    for port in [port for service in version.services.values() for port in service.get("ports", [])]:
-        number, protocol = str(port.get("published", "")), port.get("protocol", "tcp")
-        if number.isdigit() and (int(number), protocol) not in held:
-            address = port.get("host_ip", "")
-            family = socket.AF_INET6 if ":" in address else socket.AF_INET
-            with socket.socket(family, socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM) as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol != "udp")
-                try:
-                    probe.bind((address, int(number)))
-                except OSError as error:
-                    yield f"port {address}:{number}/{protocol}: {error.strerror}; publish another".replace(" :", " ")
+    yield from (f"{conflict}; publish another" for conflict in app_runtime.port_conflicts(version))
 
 
 def _is_partner(container: dict[str, Any], version: AppVersion) -> bool:
