@@ -16,7 +16,6 @@ import json
 import os
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import browser
@@ -30,7 +29,6 @@ import yaml
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
 from ntfy import TOPIC, Ntfy
 
-from omega.replication.protocol import Timing
 from rpiomega import site as sites
 from rpiomega_lab import demo, engine, everywhere, household, ingress, registry, remote, state
 
@@ -479,18 +477,11 @@ def renewed(cluster, node, before):
 
 
 def test_a_stolen_manager_is_evicted_and_replaced(cluster):
-    """The stolen board keeps running until it is replaced. test_stolen_board.py has a worker and the master."""
-    cluster.must("move", "miniflux", "--to", VICTIM, "--yes")
+    """The stolen board keeps running until it is replaced. test_stolen_board.py has a worker and the master.
+
+    test_replicated_nodes.py checks the data of a replicated app whose primary is lost.
+    """
     cluster.must("backup", "now", VICTIM)
-    miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "After the backup"}))
-    posted = time.monotonic()
-
-    def is_copied():
-        asked = time.monotonic()
-        age = commands.parsed(cluster.rpiomega("ps", "miniflux", "--json"))[0]["replica"]["copy_age"]
-        return age + Timing().tick < asked - posted
-
-    cluster.wait("a copy of Miniflux", is_copied)
     site, before = cluster.lab.site_file.read_text(), backup_credentials(cluster, VICTIM)
     still_valid = thief.steal(cluster, VICTIM)
     cluster.must("remove", VICTIM, "--compromised", "--yes", *cluster.admin_key)
@@ -508,8 +499,6 @@ def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     old_ca = cluster.lab.ca_file.read_text()
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
     assert cluster.lab.ca_file.read_text() != old_ca
-    assert node_of_app(cluster, "miniflux") != VICTIM and "After the backup" in categories(cluster)
-    cluster.on(VICTIM, "cd /srv/rpiomega-data && test -d miniflux.moved && test ! -e miniflux")
     wait_for_shop(cluster, 2)
     delete = ("backup", "delete", VICTIM, "--yes", *cluster.admin_key)
     assert cluster.rpiomega(*delete).returncode == 1, "the retired repository has the only backup"
@@ -528,8 +517,7 @@ def test_the_masters_archive_has_its_secrets(cluster, tmp_path):
 
 
 def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, tmp_path):
-    """The owner has the kit, and the SSH key of the blank boards."""
-    cluster.must("backup", "now")
+    """The owner has the kit, the SSH key of the blank boards, and the backup that followed the replacement."""
     swarm = cluster.swarm_id()
     cluster.new_cards(*cluster.names)
     cluster.forget_host_keys(*cluster.names)
