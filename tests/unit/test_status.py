@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from rich.console import Console
 
 from omega.core import schema
+from omega.core.app_version import SERVICES_LABEL
 from rpiomega import __version__
 from rpiomega.cloud.driver import CloudError, Instance
 from rpiomega.cloud.inventory import Inventory
@@ -688,6 +689,19 @@ def test_a_crash_loop_is_reported_while_its_task_is_running(site, facts, states,
     facts["a"]["deployed"] = {"web": vars(services.service(entry, [*tasks, task("running", age, age, image)], []))}
     findings = [(each.hint, "exit (3)" in each.message) for each in evaluate_facts(site, facts)[1].values()]
     assert findings == ([("rpiomega logs web", True)] if is_reported else [])
+
+
+@pytest.mark.parametrize(("nodes", "is_reported"), [("aaaa", True), ("abab", False), ("aaab", False)])
+def test_the_moves_of_an_app_are_no_crash_loop(nodes, is_reported):
+    def task(number, node):
+        created, ended = (time.strftime("%FT%TZ", time.gmtime(time.time() - 20 * (n - number))) for n in (4, 3))
+        state = "running" if number == 3 else "failed"
+        identity = {"ServiceID": "1", "Slot": 1, "NodeID": node, "DesiredState": state}
+        return identity | {"CreatedAt": created, "Status": {"State": state, "Timestamp": ended}}
+
+    spec = {"Mode": {}, "TaskTemplate": {}, "Labels": {SERVICES_LABEL: "web"}}
+    entry = {"ID": "1", "Spec": spec, "ServiceStatus": {"DesiredTasks": 1}}
+    assert services.service(entry, [task(*each) for each in enumerate(nodes)], []).crash_looping == is_reported
 
 
 def test_a_stopped_prometheus_and_a_failing_receiver_are_reported_for_the_monitoring_node(site, facts):

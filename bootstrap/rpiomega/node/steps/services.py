@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import time
 from dataclasses import dataclass, field
@@ -194,6 +195,9 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         errors.append((ENDED, _changed(own[-1])))
     waits = [constraint for constraint in constraints_of(spec) if constraint.startswith(MAINTENANCE_CONSTRAINT)]
     pins, is_global = service_data.pinned_labels(spec), service_data.is_global(spec)
+    app_services = re.findall("[^,]+", (spec.get("Labels") or {}).get(app_version.SERVICES_LABEL, ""))
+    # Each move of a replicated app kills its supervisor, which says nothing about the one on the next node.
+    here = [list(group) for _, group in itertools.groupby(own, lambda task: task.get("NodeID"))][-1] if own else []
     return Service(
         running=len(running),
         desired=dockerd.desired_tasks(entry, own),
@@ -201,8 +205,8 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         error=errors[-1][0][:MAX_ERROR] if errors else "",
         error_time=errors[-1][1] if errors else 0.0,
         pulling={task["NodeID"]: _changed(task) for task in own if task["Status"]["State"] == "preparing"},
-        app_services=re.findall("[^,]+", (spec.get("Labels") or {}).get(app_version.SERVICES_LABEL, "")),
-        crash_looping=dockerd.is_crash_looping(own, time.time()),
+        app_services=app_services,
+        crash_looping=dockerd.is_crash_looping(here if app_services else own, time.time()),
         awaited_node=waits[0].removeprefix(MAINTENANCE_CONSTRAINT) if waits else "",
         data=service_data.of_service(spec),
         pins=pins,
