@@ -4,6 +4,7 @@ The app's failover is manual, so each change of the primary is the command's. te
 The lost node is also the standby of a second app.
 """
 
+import json
 import os
 
 import commands
@@ -129,3 +130,9 @@ def test_remove_moves_the_app_with_its_last_write(cluster):
     cluster.must("remove", WORKER, "--yes", *cluster.admin_key)
     assert served_by(cluster, standby) == "last"
     cluster.wait("another standby", lambda: {*roles(cluster)} == {MASTER, SECOND})
+
+
+def test_a_removed_app_is_not_reported_as_down(cluster):
+    cluster.must("rm", APP, "--yes")
+    findings = json.loads(cluster.rpiomega("status", "--json").stdout)["findings"]
+    assert [finding for finding in findings if finding["check"] == "replica-down"] == []

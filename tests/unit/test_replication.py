@@ -1,6 +1,8 @@
 """Replication on the workstation: what may be replicated, the findings of `status`, and what `move` asks a node."""
 
 import dataclasses
+import json
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -9,7 +11,8 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 from site_problems import kinds, on_workstation
 
-from omega.core import stack_record
+from omega.core import lease, replicas, stack_record
+from omega.core.app_runtime import STOPPED, AppState, ServiceState
 from omega.core.replicas import PoolState, ReplicaState
 from omega.core.stack_record import StackRecord
 from rpiomega.actions import replication
@@ -18,7 +21,7 @@ from rpiomega.apps import app, compose
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput
 from rpiomega.health.status import replication as findings
-from rpiomega.node.steps.apps import CallReplica, ControlApp, ReadPool
+from rpiomega.node.steps.apps import CallReplica, ControlApp, ReadApps, ReadPool
 from rpiomega.node.steps.service_list import ListServices, NodeDetails, ServiceList
 from rpiomega.remote import reach
 from rpiomega.site import Site
@@ -151,7 +154,18 @@ def test_move_takes_over_only_on_the_standby_of_a_dead_primary(folder, monkeypat
         ReadPool: lambda node, step: reported.get(node.remote.name),
         CallReplica: lambda node, step: made.append((node.remote.name, step.operation)),
         ControlApp: None,
+        ReadApps: {"shop": AppState(services={"web": ServiceState(STOPPED)})},
     }
     FakeNode(answers).install(monkeypatch)
     result = CliRunner().invoke(cli.main, ["move", "shop", *words.split(), "--site", "site.sls"])
     assert (result.exit_code, made) == (code, calls), result.output
+
+
+def test_the_loss_is_not_understated_by_an_old_status_or_a_slow_query(tmp_path, monkeypatch):
+    for name in ("SETTINGS", "STATUS"):
+        monkeypatch.setattr(replicas, name, str(tmp_path / "file"))
+    monkeypatch.setattr(lease, "now", lambda: 1000.0)
+    (tmp_path / "file").write_text(json.dumps([996.0, dataclasses.asdict(pools(c=WAITING)["c"])]))
+    found = replication.Replicas({"c": replicas.read_status()}, asked=time.time() - 30)
+    taken = time.localtime(found.asked - WAITING.copy_age - 4)
+    assert time.strftime("%H:%M:%S", taken) in replication.loss(found, "shop")

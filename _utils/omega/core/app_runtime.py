@@ -78,6 +78,11 @@ class AppState:
     hint: str = ""
     pulling: float = 0.0
 
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the owner has stopped a service."""
+        return any(service.state == STOPPED for service in self.services.values())
+
 
 def engine(method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Any:
     """Return the response of the Engine API; None for status 404. Raise AppError for any other failure."""

@@ -89,6 +89,8 @@ def read_status() -> PoolState | None:
     written, status = json.loads(files.read(STATUS) or "[null, null]")
     if written is None or lease.now() - written > STATUS_LIFETIME:
         return PoolState("rpiomega-replication is not running")
+    for app in status["apps"].values():  # an age must not understate what a takeover loses
+        app["copy_age"] = None if app["copy_age"] is None else app["copy_age"] + lease.now() - written
     state: PoolState = schema.decode(PoolState, status, STATUS)
     return state
 

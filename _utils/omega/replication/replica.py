@@ -245,7 +245,7 @@ class Replica:
             name = parent if is_current else self.pool.begin_snapshot(self.pool.live, version)
         try:
             with contextlib.closing(self.pool.send(name, parent)) as stream:
-                arguments = {"name": name, "parent": parent, "version": version}
+                arguments = {"name": name, "parent": parent, "version": version, "age": lease.now() - started}
                 problem = call(node, "receive", self.name, None, () if is_current else stream, **arguments)
         except Failure:
             self.pool.delete(f"{name}.new")
@@ -276,9 +276,12 @@ class Replica:
         self._offered = lease.now()
         return self.snapshots()
 
-    def receive(self, sender: str, stream: Iterable[bytes], name: str, parent: str, version: str) -> str:
-        """Store a snapshot unless this node has it; return why this node could not run the app, or ""."""
-        started = lease.now()
+    def receive(self, sender: str, stream: Iterable[bytes], name: str, parent: str, version: str, age: float) -> str:
+        """Store a snapshot unless this node has it; return why this node could not run the app, or "".
+
+        :param age: seconds since the snapshot had all of the app's writes
+        """
+        started = lease.now() - age
         self._require_sender(sender)
         if not SNAPSHOT.fullmatch(name):
             raise ReplicationError("refused", "invalid name of a snapshot")

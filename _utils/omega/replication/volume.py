@@ -98,7 +98,7 @@ class Volume:
         with self.member.consul:
             record = self.member.refresh()
             if record.primary or not record.index:
-                self.member.write(Record(record.epoch, index=record.index))
+                self.member.write(Record(record.epoch + 1, index=record.index))
 
     def checkpoint(self) -> None:
         """Stop the app, and take the snapshot to which `rewind` returns. As for `enable`."""

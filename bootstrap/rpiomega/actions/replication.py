@@ -24,9 +24,10 @@ GUIDE = "see `rpiomega help replication`"
 
 @dataclass(frozen=True)
 class Replicas:
-    """The status of each manager that responds and has a pool."""
+    """The status of each manager that responds and has a pool. `asked`: the Unix time before the first query."""
 
     pools: dict[str, PoolState] = field(default_factory=dict)
+    asked: float = field(default_factory=time.time)
 
     @property
     def apps(self) -> dict[str, ReplicaState]:
@@ -78,7 +79,7 @@ def problems(site: Site, version: AppVersion, old: AppVersion | None) -> Iterato
 def node_problems(site: Site, node: str, fit: NodeFit) -> Iterator[str]:
     """Yield why an app cannot be replicated from the node that it belongs on."""
     if site.nodes[node] not in site.managers:
-        yield f"replicated apps run only on managers, and {node} is a worker; move the app first"
+        yield f"replicated apps run only on managers, and {node} is a worker; choose a manager, or move the app to one"
     for other in fit.partners:
         yield f"container {other} on {node} shares its data or network, and would stay behind in a failover"
 
@@ -98,37 +99,43 @@ def first_copy(session: Session, node: str, version: AppVersion) -> None:
 
 def loss(found: Replicas, app: str) -> str:
     """Describe what an app loses if its standby takes over now."""
-    state, age = found.apps[app], found.standby_copy(app) or 0.0
-    taken = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time() - age))
+    # The query of a dead primary times out long after the standby has answered.
+    state, taken = found.apps[app], found.asked - (found.standby_copy(app) or 0.0)
+    when = f"{time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(taken))} ({report.short_age(time.time() - taken)} ago)"
     return (
-        f"{app} starts on {state.standby} with its data as of {taken} ({report.short_age(age)} ago); "
+        f"{app} starts on {state.standby} with its data as of {when}; "
         f"later writes are only on the card of {state.primary}"
     )
 
 
-def move(session: Session, swarm: Swarm, found: Replicas, app: str, target: str, timeout: int) -> None:
-    """Move a replicated app after a confirmation, and wait until it is ready.
+def move(session: Session, swarm: Swarm, found: Replicas, app: str, target: str, timeout: int) -> bool:
+    """Move a replicated app after a confirmation, and wait until its services are ready; return whether it has moved.
 
     :raises BadInput: the target is no manager in service
     :raises Refused: ``cannot_move``: the primary is down, and the target has no copy
     """
     state = found.apps[app]
+    if session.site.nodes[target] not in session.site.managers:
+        raise BadInput(f"{app} is replicated, and {target} is a worker", "choose a manager")
     if target not in found.pools or not swarm.node_id(target):
-        raise BadInput(f"{app} is replicated, and {target} is not a manager in service", "see `rpiomega status`")
+        raise BadInput(
+            f"{app} is replicated, and {target} is down, in maintenance, or has no pool", "see `rpiomega status`"
+        )
     if state.primary == target:
         session.say(f"{app} is already on {target}")
-        return
+        return False
     if not state.leased and (target != state.standby or found.standby_copy(app) is None):
         has_copy = found.standby_copy(app) is not None
         hint = f"rpiomega move {app} --to {state.standby}" if has_copy else f"switch {state.primary} on; {GUIDE}"
         raise Refused("cannot_move", f"{state.primary} does not run {app}, and {target} has no copy", hint)
     lossless = f"{app} stops on {state.primary}, and starts on {target} with all its data"
     session.say(lossless if state.leased else f"{state.primary} does not run {app}: {loss(found, app)}")
-    if session.confirm():
-        with on_interrupt("The managers finish the move: `rpiomega ps` shows the result."):
-            _switch(session, state, app, target)
-            connect(session, target).step(ControlApp(app, "resume", timeout=timeout))
-        session.say(f"{app} runs on {target}")
+    if not session.confirm():
+        return False
+    with on_interrupt("The managers finish the move: `rpiomega ps` shows the result."):
+        _switch(session, state, app, target)
+        connect(session, target).step(ControlApp(app, "resume", timeout=timeout))
+    return True
 
 
 def evacuate(session: Session, nodes: Collection[str], are_lost: bool = False) -> None:

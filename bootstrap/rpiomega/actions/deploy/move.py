@@ -22,7 +22,7 @@ from rpiomega.actions.volume.plan import MoveRequest, check_move
 from rpiomega.actions.volume.run import Copier
 from rpiomega.apps import permissions
 from rpiomega.errors import BadInput, NodeError, Refused, on_interrupt
-from rpiomega.node.steps.apps import ControlApp, InspectApp, InstallVersion, RemoveApp
+from rpiomega.node.steps.apps import ControlApp, InspectApp, InstallVersion, ReadApps, RemoveApp
 from rpiomega.node.steps.services import LabelData
 from rpiomega.node.steps.volume import ChangeVolume, InspectVolumes, InstallCopies, InstallRsync
 from rpiomega.remote import report
@@ -40,7 +40,8 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
     session.require_confirmable()
     swarm = read_swarm(session)
     if name in (replicated := replication.gather(session)).apps:  # needs no master, which may be the dead node
-        replication.move(session, swarm, replicated, name, target, timeout)
+        if replication.move(session, swarm, replicated, name, target, timeout):
+            _report_replicated(session, swarm, name, target)
         return
     holder, record = swarm.app_node(name), records.read(session, name).get(name)
     if not record:
@@ -59,6 +60,20 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
     if session.confirm():
         with on_interrupt(f"Run the same command again. If {name} is down meanwhile: rpiomega start {name}"):
             mover.run(holder == target, is_stopped)
+
+
+def _report_replicated(session: Session, swarm: Swarm, name: str, node: str) -> None:
+    """Say that a replicated app has moved, once its URLs answer. Only the master knows them, and it may be down."""
+    if connect(session, node).step(ReadApps(), dry_run=True)[name].is_stopped:
+        session.say(f"{name} is on {node}; its stopped services stay stopped")
+        return
+    try:
+        record = records.read(session, name).get(name)
+    except NodeError:
+        record = None
+    if record and (error := app.request_urls(session, swarm, dataclasses.replace(record, node=node))[1]):
+        raise error
+    session.say(f"{name} runs on {node}")
 
 
 class _Mover(Copier):

@@ -80,7 +80,8 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
         f"{name} was removed", *(f"deleted {item} on {node}" for node, item, _ in doomed), *_kept_lines("kept", kept)
     )
     if kept and not with_data:
-        session.say(f"the backups still include this data; to delete it: rpiomega rm {name} --volumes")
+        backed_up = "the backups still include this data; " * bool(session.site.backup.bucket)
+        session.say(f"{backed_up}to delete it: rpiomega rm {name} --volumes")
     collect_images(session, name, {})
 
 

@@ -7,7 +7,6 @@ import dataclasses
 import time
 from collections.abc import Sequence
 
-from omega.core.app_runtime import STOPPED
 from omega.core.app_version import AppVersion
 from omega.core.stack_record import StackRecord
 from rpiomega.actions import backup
@@ -48,7 +47,7 @@ def installed_state(session: Session, swarm: Swarm, name: str, record: StackReco
     if not state or state.version != AppVersion.from_text(record.app).id:
         cause = f"{node} runs another version than the master has recorded, as after an interrupted deployment"
         raise Refused("other_version", cause, "run `rpiomega deploy` in the project's folder")
-    return node, any(service.state == STOPPED for service in state.services.values())
+    return node, state.is_stopped
 
 
 class _Updater:

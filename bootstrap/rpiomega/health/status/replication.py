@@ -36,7 +36,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
             yield Finding(node, "pool-full", "warning", f"its pool is {pool.used:.0%} full", hint)
         for app, name in [(app, name) for app, state in pool.apps.items() for name in state.kept]:
             path = f"{layout.POOL}/{app}/{name}"
-            hint = f"copy what you need, then: rpiomega ssh {node} -- sudo btrfs subvolume delete {path}"
+            hint = f"copy what you need ({GUIDE}), then: rpiomega ssh {node} -- sudo btrfs subvolume delete {path}"
             yield Finding(node, "replica-kept", "note", f"writes that {app} no longer has are kept in {path}", hint)
     for app, state in replicas.newest(pools).items():
         yield from _running(app, state) if state.leased else [_down(app, state, replicas.on_standby(pools, app))]

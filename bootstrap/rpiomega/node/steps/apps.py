@@ -356,6 +356,7 @@ class FindData(Step[dict[str, int]]):
         copies = [folder, *glob.glob(f"{folder}.moved*"), *glob.glob(f"{folder}.before-restore-*")]
         found = {path: _size(path) for path in copies if os.path.exists(path)}
         found |= dict.fromkeys(glob.glob(f"{layout.POOL}/{self.name}"), -1)  # its snapshots share their blocks
+        found |= dict.fromkeys(glob.glob(f"{layout.POOL}/{self.name}/kept-*"), -1)
         for volume in engine("GET", "/volumes")["Volumes"] or []:
             is_own = volume["Name"] in self.volumes or (volume["Labels"] or {}).get(dockerd.STACK_NAME) == self.name
             if is_own and not volume["Options"]:
