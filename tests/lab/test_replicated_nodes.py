@@ -14,7 +14,7 @@ from lab_cluster import Cluster
 
 from omega.core import layout
 from omega.replication.daemon import MOUNT_POOL
-from rpiomega_lab import state
+from rpiomega_lab import remote, state
 
 pytestmark = pytest.mark.long
 APP, OTHER = "notebook", "calendar"
@@ -65,8 +65,10 @@ def write(cluster, text, app=APP):
     cluster.must("exec", app, "--", "sh", "-c", f"echo {text} > /data/note")
 
 
-def served_by(cluster, node, app=APP):
-    return cluster.wait(f"{app} on {node}", lambda: cluster.on(node, f"curl -fsS localhost:{PORTS[app]}/note"))
+def served_by(cluster, node, app=APP, path="note"):
+    url = f"http://localhost:{PORTS[app]}/{path}"
+    program = f"import urllib.request as web; print(web.urlopen('{url}').read().decode())"
+    return cluster.wait(f"{app} on {node}", lambda: cluster.on(node, remote.quote("python3", "-c", program)).strip())
 
 
 def test_a_pool_grows_in_use_but_not_beyond_its_card(cluster):
@@ -85,7 +87,7 @@ def test_a_pool_grows_in_use_but_not_beyond_its_card(cluster):
 def test_the_app_does_not_move_to_a_node_whose_program_holds_its_port(cluster):
     before = roles(cluster)
     cluster.on(SECOND, f"systemd-run --unit other python3 -m http.server {PORT}")
-    cluster.wait("the other program", lambda: cluster.on(SECOND, f"curl -fsS localhost:{PORT}"))
+    served_by(cluster, SECOND, path="")
     done = cluster.rpiomega("move", APP, "--to", SECOND, "--yes")
     cluster.on(SECOND, "systemctl stop other")
     assert (done.returncode, str(PORT) in done.stderr, roles(cluster)) == (1, True, before)

@@ -117,7 +117,7 @@ class AppDeployment:
         known = [app_version.folder_of(self.name), *self.old.host_data()] if self.old else []
         has_data = any(use == "data" for use in version.paths().values())
         paths = {app_version.folder_of(self.name), *version.host_data()} - {*known}
-        checks.announce_backup(session, node, paths if has_data else ())
+        checks.announce_backup(session, node, paths if has_data else (), pauses=not version.replicate)
         self.builds.collect()
 
     def _choose_node(self, chosen: str) -> tuple[str, NodeFit]:

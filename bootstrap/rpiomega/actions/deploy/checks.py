@@ -87,8 +87,8 @@ def service_lines(states: Mapping[str, str], urls: Mapping[str, list[str]]) -> l
     return ["  ".join([f"  {name:<{width}}", states[name], *urls.get(name, ())]).rstrip() for name in sorted(states)]
 
 
-def announce_backup(session: Session, node: str, paths: Collection[str]) -> None:
-    """Say that the backups will include these paths of a node, and how large they are."""
+def announce_backup(session: Session, node: str, paths: Collection[str], pauses: bool = True) -> None:
+    """Say that the backups will include these paths of a node, how large they are, and whether that pauses the app."""
     if not paths:
         return
     if not session.site.backup.bucket or node not in session.site.backed_up:
@@ -96,6 +96,5 @@ def announce_backup(session: Session, node: str, paths: Collection[str]) -> None
         return
     for path, size in session.node(node).step(MeasureData(sorted(paths)), dry_run=True).items():
         session.say(f"backup: {path} on {node}, {report.size(size) if size >= 0 else 'too large to measure quickly'}")
-    session.say(
-        "note: services are paused while their data is read; to exclude a path, see `rpiomega help apps backups`"
-    )
+    pause = "services are paused while their data is read; " * pauses
+    session.say(f"note: {pause}to exclude a path, see `rpiomega help apps backups`")
