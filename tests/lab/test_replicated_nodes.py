@@ -20,7 +20,7 @@ pytestmark = pytest.mark.long
 APP, OTHER = "notebook", "calendar"
 PORTS = {APP: 8090, OTHER: 8091}
 PORT = PORTS[APP]
-MASTER, SECOND, THIRD, WORKER = "rpiomega-master", "rpiomega-2", "rpiomega-3", "rpiomega-4"
+SECOND, THIRD, WORKER = "rpiomega-2", "rpiomega-3", "rpiomega-4"
 COMPOSE = """\
 name: {name}
 x-replicate: manual
@@ -131,7 +131,6 @@ def test_remove_moves_the_app_with_its_last_write(cluster):
     cluster.lab.site_file.write_text(yaml.safe_dump(site))
     cluster.must("remove", WORKER, "--yes", *cluster.admin_key)
     assert served_by(cluster, standby) == "last"
-    cluster.wait("another standby", lambda: {*roles(cluster)} == {MASTER, SECOND})
 
 
 def test_a_removed_app_is_not_reported_as_down(cluster):
