@@ -41,9 +41,11 @@ class Server:
     address: str = "127.0.0.1"
     process: subprocess.Popen | None = None
 
+    def __post_init__(self):
+        Path("/run/sshd").mkdir(exist_ok=True)  # `sshd -T` needs it too
+
     def start(self):
         """Start and wait until it listens."""
-        Path("/run/sshd").mkdir(exist_ok=True)
         with (self.folder / "log").open("ab") as log:
             # With the real home, each command would first run the .bashrc of this machine's owner.
             options = ["-f", self.folder / "sshd_config", "-o", f'SetEnv "HOME={self.folder}"']
