@@ -6,6 +6,7 @@ marks.
 
 from __future__ import annotations
 
+import collections
 import json
 import sys
 import textwrap
@@ -19,29 +20,35 @@ PAGE = results.ROOT / "docs/explanation/reliability.md"
 BEGIN, END = "<!-- begin of the table: python -m tests.faults.report -->", "<!-- end of the table -->"
 # The checks of invariants.check_group.
 GROUP = "no secret found by its value, nothing changed by a second apply, nothing written by test=True"
-HEAD = "| row | fault | what was injected | result | seconds (timeout) | lost |\n|---|---|---|---|---|---|"
+HEALED = "healthy after healing, s"
+HEAD = f"| row | what was injected | result | seconds (timeout) | {HEALED} | lost |\n|---|---|---|---|---|---|"
 
 
 def lines(known: dict[str, dict]) -> list[str]:
     """Return one table line per test, in row order; rows without a result are marked as not run.
 
-    A result from a commit other than the latest measured is labelled with its commit.
+    A result from a commit other than the main one is labelled with its commit.
     """
     found, marks = [], of_others(known)
     for key, row in results.table().items():
         entries = [entry for entry in known.values() if entry.get("row") == key]
-        fault = row["fault"].replace("|", "/")
         if not entries:
-            found.append(f"| {key} | {fault} | | not run | | |")
+            fault = row["fault"].replace("|", "/")
+            found.append(f"| {key} | {fault} | not run | | | |")
         for entry in entries:
-            found.append(f"| {key} | {fault} | {_middle(entry, row, marks)} |")
+            found.append(f"| {key} | {_middle(entry, row, marks)} |")
     return found
 
 
+def main_commit(known: dict[str, dict]) -> str:
+    """Return the commit with the most results; of several, the latest measured."""
+    counts = collections.Counter(entry["commit"] for entry in known.values())
+    return max((counts[entry["commit"]], entry["at"], entry["commit"]) for entry in known.values())[2] if known else ""
+
+
 def of_others(known: dict[str, dict]) -> dict[str, str]:
-    """Return the label for each commit other than the latest measured."""
-    newest = max((entry["at"], entry["commit"]) for entry in known.values())[1] if known else ""
-    others = {entry["commit"] for entry in known.values()} - {newest}
+    """Return the label for each commit other than the main one."""
+    others = {entry["commit"] for entry in known.values()} - {main_commit(known)}
     return {of: f" at {of}" for of in others}
 
 
@@ -49,11 +56,13 @@ def _middle(entry: dict, row: dict, marks: dict[str, str]) -> str:
     commit = marks.get(entry["commit"], "")
     if entry["outcome"] == results.SKIPPED:
         reason = entry["reason"].removeprefix("Skipped: ").replace("|", "/")
-        return f"{reason} | skipped | ({row['timeout_s']}) | "
-    more = "; ".join(f"{name}: {value}" for name, value in entry["measured"].items() if not name.startswith("_"))
+        return f"{reason} | skipped | ({row['timeout_s']}) | | "
+    measured = dict(entry["measured"])
+    healed = measured.pop(HEALED, "")
+    more = "; ".join(f"{name}: {value}" for name, value in measured.items() if not name.startswith("_"))
     what = entry["injected"].replace("|", "/") + (f" ({more})" if more else "")
     seconds = "" if entry["seconds"] is None else f"{entry['seconds']:g} "
-    return f"{what} | {entry['outcome']}{commit} | {seconds}({entry['timeout']}) | {entry['lost']}"
+    return f"{what} | {entry['outcome']}{commit} | {seconds}({entry['timeout']}) | {healed} | {entry['lost']}"
 
 
 def others(known: dict[str, dict]) -> list[str]:
@@ -85,11 +94,10 @@ def summary(known: dict[str, dict]) -> str:
     rows = results.table()
     by_row = {key: [e["outcome"] for e in known.values() if e.get("row") == key] for key in rows}
     passed = sum(bool(found) and set(found) == {results.PASSED} for found in by_row.values())
-    commits = [e["commit"] for e in sorted(known.values(), key=lambda entry: entry["at"])]
     days = sorted({entry["at"][:10] for entry in known.values()})
     return (
         f"{passed} of {len(rows)} rows passed with all their tests, on {', '.join(days) or 'no day'} "
-        f"(commit {', '.join(dict.fromkeys(commits)) or 'none'}). "
+        f"(commit {main_commit(known) or 'none'}, unless a result names another). "
         "Each time is one measurement on a noisy shared machine."
     )
 
