@@ -35,10 +35,9 @@ COMMANDS = {
     "`rpiomega status`": "status",
     "`rpiomega maintenance`, no services": "maintenance",
     "`rpiomega maintenance --end`": "maintenance end",
-    "First module sync of one minion": "module sync",
 }
-JOBS = {"One SSH job": "ssh job", "One Salt call (`test.ping`)": "salt call", "Idle cluster": "idle"}
 SLOW = {"`rpiomega apply`": "apply", "`salt '*' state.apply`": "salt apply", **COMMANDS}
+CLOUD = {"`rpiomega cloud up` to a task": ("cloud", "cloud up")}
 TUNNEL = {
     "Download through the bare tunnel, MiB/s": "bare",
     "Download over an overlay network, MiB/s": "overlay",
@@ -83,7 +82,7 @@ DASHBOARD = {
     "Loading the served page": "page",
 }
 REQUESTS = {"sent": "Sent", "failed": "Failed", "slowest": "Slowest, s"}
-RUN = {"run": "Run", "date": "Date", "commit": "Commit", "host": "Host", "version": "ansible-core"}
+RUN = {"date": "Date", "commit": "Commit", "host": "Host", "version": "ansible-core"}
 COLUMNS = {
     "seconds": "Wall time, s",
     "master": "Master, CPU s",
@@ -91,6 +90,8 @@ COLUMNS = {
     "workstation": "Workstation, CPU s",
     "outside": "Other load, cores",
 }
+# The columns of the tables of commands. Their CPU times are only in results.json.
+WALL = {key: COLUMNS[key] for key in ("seconds", "outside")}
 
 
 def value(results: dict, section: str, name: str, key: str = "seconds") -> float:
@@ -242,23 +243,17 @@ def markdown(results: dict) -> str:
     """Return the generated part of the page. Rows and parts without data are omitted."""
     images = {name: f"![{title}](benchmarks/{name}.svg)" for name, (title, _) in plots(results).items()}
 
-    def times(rows: dict[str, tuple[str, str]]) -> str:
+    def times(rows: dict[str, tuple[str, str]], columns: dict[str, str] = COLUMNS) -> str:
         cells = [
-            [label, *(_number(value(results, *source, key)) for key in COLUMNS)]
+            [label, *(_number(value(results, *source, key)) for key in columns)]
             for label, source in rows.items()
             if not math.isnan(value(results, *source))
         ]
-        return _table(["", *COLUMNS.values()], cells)
+        return _table(["", *columns.values()], cells)
 
     def of(section: str, names: dict[str, str]) -> dict[str, tuple[str, str]]:
         return {label: (section, name) for label, name in names.items()}
 
-    setups = {label: results[section] for section, label in SETUPS.items() if section in results}
-    phases = {label: data.get("phases", {}) for label, data in setups.items()}
-    for label, data in setups.items():
-        if "salt install" in data:
-            phases[label] = phases[label] | {"Part of the bootstrap: install Salt on the master": data["salt install"]}
-    states = {label: data.get("states", {}) for label, data in setups.items()}
     memory = results.get("cluster", {}).get("memory", {})
     memory = {node: sizes | {"Total": sum(sizes.values())} for node, sizes in memory.items()}
     large = {"`salt '*' state.apply`, 12 nodes": ("scale", "salt apply")}
@@ -270,25 +265,19 @@ def markdown(results: dict) -> str:
         for name, counts in apps.get("requests", {}).items()
     }
     ingress = {"MiB": apps["memory"] | {"Total": sum(apps["memory"].values())}} if "memory" in apps else {}
-    runs = [
-        [f"`{name}`", *(str(data.get(key, "")) for key in RUN), ", ".join(data["failed"])]
-        for name, data in results.items()
-    ]
     parts = {
         "Goals": [goals_table(results)],
-        "Setup": [images.get("setup"), times(SETUP), images.get("cpu"), _columns("Phase, s", phases)],
-        "Slowest states of the first apply": [_columns("State on the master, s", states)],
-        "Apply without changes": [images.get("apply"), times(APPLY | large)],
-        "Salt's floor": [times(FLOOR)],
-        "Commands and jobs": [times(of("cluster", COMMANDS | JOBS))],
-        "Commands at 0.2 CPU": [times(of("slow", SLOW))],
+        "Setup": [images.get("setup"), times(SETUP), images.get("cpu")],
+        "Apply without changes": [images.get("apply"), times(APPLY | large | FLOOR, WALL)],
+        "Commands": [times(of("cluster", COMMANDS), WALL)],
+        "Commands at 0.2 CPU": [times(of("slow", SLOW), WALL)],
         "Memory": [images.get("memory"), _columns("MiB", memory)],
-        "A cloud node": [times({"`rpiomega cloud up` to a task": ("cloud", "cloud up")}), _columns("", tunnel)],
+        "A cloud node": [times(CLOUD, WALL), _columns("", tunnel)],
         "Apps under Compose": [_values(results, "compose", COMPOSE)],
         "A replicated app": [_values(results, "replication", REPLICATION)],
         "Computing": [_values(results, "computing", COMPUTING)],
         "A stack and the ingress": [
-            times(of("apps", APPS)),
+            times(of("apps", APPS), WALL),
             _columns("Requests", requests),
             _columns("Memory of the ingress", ingress),
         ],
@@ -296,10 +285,26 @@ def markdown(results: dict) -> str:
             times(of("monitoring", DASHBOARD)),
             _columns("Memory, MB", results.get("monitoring", {}).get("memory", {})),
         ],
-        "Runs": [_table(["Section", *RUN.values(), "Failed"], runs)],
+        "Runs": [_runs(results)],
     }
     blocks = [[f"## {heading}", *filter(None, content)] for heading, content in parts.items() if any(content)]
     return "\n\n".join(text for block in blocks for text in block)
+
+
+def _runs(results: dict) -> str:
+    """Return a table with one row for each run."""
+    runs = collections.defaultdict(dict)
+    for name, data in results.items():
+        runs[data["run"]][f"`{name}`"] = data
+    rows = [
+        [
+            ", ".join(sections),
+            *(", ".join(dict.fromkeys(data[key] for data in sections.values() if data.get(key))) for key in RUN),
+            ", ".join(failure for data in sections.values() for failure in data["failed"]),
+        ]
+        for sections in runs.values()
+    ]
+    return _table(["Sections", *RUN.values(), "Failed"], rows)
 
 
 def updated_page(results: dict, text: str) -> str:
