@@ -1,5 +1,6 @@
 """Which boot files get the cgroup flags, and how a damaged file is reported."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -32,8 +33,9 @@ def board(tmp_path):
 
 
 def texts(board):
-    """Return path -> text of every file of a board, copies left out."""
+    """Return path -> text of every file on a board's card, copies left out."""
     files = [path for path in Path(board.root).rglob("*") if path.is_file() and path.suffix != ".before-rpiomega"]
+    files = [path for path in files if not path.is_relative_to(board.path("/run"))]
     return {f"/{path.relative_to(board.root)}": path.read_bytes().decode() for path in files}
 
 
@@ -145,3 +147,14 @@ def test_another_boot_loader_is_not_edited_and_the_flags_are_named(board, path):
     step = Cmdline().on(board({path: "text\n"}))
     assert not step.check() and not step.reboot
     assert " ".join(FLAGS) in step.notes[0]
+
+
+@pytest.mark.parametrize(("path", "text"), [("boot/firmware/cmdline.txt", LINE), ("boot/armbianEnv.txt", "x=1\n")])
+def test_a_boot_file_that_the_boot_loader_ignores_is_named_instead_of_another_reboot(board, path, text):
+    found = board({path: text, "proc/cmdline": LINE, "run/utmp": ""})
+    changed(found)
+    step = Cmdline().on(found)
+    assert not step.check() and step.reboot
+    shutil.rmtree(found.path("/run"))  # a reboot
+    assert not step.check() and not step.reboot
+    assert path in step.notes[0] and " ".join(FLAGS) in step.notes[0]

@@ -135,6 +135,7 @@ def test_a_reboot_is_reported_as_needed_or_as_done(sent, monkeypatch, rebooting,
     row = Row(site.master.name)
     run._steps(row, site.master)
     assert [line for line in row.notes if "reboot" in line] == [note]
+    assert sent.steps.count(Cmdline()) == 1 + rebooting, "the flags are checked again after the reboot"
 
 
 def test_a_user_who_stops_while_the_master_is_asked_sees_no_traceback(monkeypatch):

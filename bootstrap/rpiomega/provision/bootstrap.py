@@ -139,6 +139,7 @@ class Bootstrap:
             remote = reboot(remote, node, static)
             row.notes.remove(f"reboot needed {reasons}")
             row.notes.append(f"rebooted {reasons}")
+            Node(remote, row.event).step(Cmdline(), dry_run=True)  # adds a note if the flags have had no effect
         inventory = outcomes[ReadInventory].result
         if is_master:
             fingerprint = self._install_master(remote, row, inventory)

@@ -11,6 +11,10 @@ from rpiomega.node.files import File
 from rpiomega.node.kernel_line import FLAGS
 from rpiomega.node.step import Diff, Step
 
+# Exists from our edit until the next boot. The file's time would not do: a board has no clock while it boots.
+PENDING = "/run/rpiomega-cmdline.pending"
+MANUAL_HINT = f"add {' '.join(FLAGS)} to the kernel command line in the boot loader's configuration, then reboot"
+
 
 @dataclass
 class Cmdline(Step[None]):
@@ -32,26 +36,30 @@ class Cmdline(Step[None]):
         for file in desired:
             diff += file.diff(self.board)
         if not self.effective():
-            self._explain(bool(desired), bool(diff))
+            self._explain([file.path for file in desired], bool(diff))
         return diff
 
-    def _explain(self, has_boot_file: bool, changes: bool) -> None:
+    def _explain(self, paths: list[str], changes: bool) -> None:
         """Note why the controller is not effective, and whether a reboot will change that."""
         if self.board.container():
             self.notes.append("memory cgroup is not effective: in a container the host's kernel decides")
-        elif not has_boot_file:
-            self.notes.append(
-                f"memory cgroup is off and {self.board.model() or 'this board'} has no known boot file: add "
-                f"{' '.join(FLAGS)} to the kernel command line in the boot loader's configuration, then reboot"
-            )
+        elif not paths:
+            model = self.board.model() or "this board"
+            self.notes.append(f"memory cgroup is off and {model} has no known boot file: {MANUAL_HINT}")
         elif not changes and self._booted_with_flags():
             self.notes.append(
                 "memory cgroup is off although the kernel command line enables it: memory limits will not work"
             )
-        else:
+        elif changes or self.board.exists(PENDING):
             self.reboot = "to enable the memory cgroup"
+        else:
+            self.notes.append(
+                f"memory cgroup is off: the boot loader ignores {paths[0]}, unless you have edited that file since "
+                f"the last boot; {MANUAL_HINT}"
+            )
 
     def apply(self) -> None:
+        files.write(self.board.path(PENDING), "")
         for file in self._files():
             old, backup = self.board.read(file.path), file.path + BACKUP_SUFFIX
             if old and old != file.text and not self.board.exists(backup):
