@@ -182,6 +182,28 @@ def test_password_logins_are_disabled_only_after_a_verified_key_login(tree):
     assert not tree.exists("/etc/ssh/sshd_config.d/10-rpiomega.conf")
 
 
+@pytest.fixture(params=["usr/sbin/dropbear", "etc/systemd/system/multi-user.target.wants/dropbear.service"])
+def dropbear(request, tmp_path):
+    """A board whose SSH server is Dropbear, as on DietPi."""
+    board = plant(tmp_path, "bookworm")
+    (tmp_path / "etc/ssh/ssh_host_ed25519_key.pub").unlink()
+    (tmp_path / request.param).parent.mkdir(parents=True)
+    (tmp_path / request.param).touch()
+    return board
+
+
+def test_password_logins_of_dropbear_are_refused_before_anything_is_written(dropbear):
+    before = contents(dropbear.root)
+    with pytest.raises(StepError, match="Dropbear"):
+        settle(Sshd, dropbear, passwords="off", proven=True)
+    assert contents(dropbear.root) == before
+
+
+def test_dropbear_gets_no_host_keys_of_openssh(dropbear):
+    """They would replace its real key in known_hosts."""
+    assert not MachineId().on(dropbear).check()
+
+
 def test_interrupted_sshd_reload_is_repeated(tmp_path, monkeypatch):
     tree = plant(tmp_path, "trixie")
     for passwords in ("off", "keep"):

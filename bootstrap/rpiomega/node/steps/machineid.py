@@ -18,6 +18,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
+from rpiomega.node.steps.sshd import uses_dropbear
 
 MACHINE_ID = "/etc/machine-id"
 DBUS = "/var/lib/dbus/machine-id"
@@ -74,9 +75,10 @@ class MachineId(Step[list[str]]):
             diff.add("generate a machine-id: there is none")
         elif self.machine_id and "machine_id" not in done:
             diff.add(f"generate a new machine-id: {self.machine_id} has the same")
-        if not identity.host_keys(self.board):
+        openssh = not uses_dropbear(self.board)  # otherwise new keys would replace the real key in known_hosts
+        if openssh and not identity.host_keys(self.board):
             diff.add("generate SSH host keys: there are none")
-        elif self.host_keys and "host_keys" not in done:
+        elif openssh and self.host_keys and "host_keys" not in done:
             diff.add(f"generate new SSH host keys: {self.host_keys} has the same")
         if (self.machine_id or self.host_keys) and diff:
             self._check_not_in_swarm()

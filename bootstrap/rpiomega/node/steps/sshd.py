@@ -6,6 +6,7 @@ import os
 from dataclasses import dataclass
 
 from rpiomega.node import files
+from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import links
@@ -19,6 +20,12 @@ PENDING = "/var/lib/rpiomega/reload-ssh"
 ARMBIAN_WIZARD = "/root/.not_logged_in_yet"
 KEYWORDS = ("PasswordAuthentication", "KbdInteractiveAuthentication")
 TEXT = "# Written by rpiomega (system.ssh_passwords of the site file).\n" + "".join(f"{key} no\n" for key in KEYWORDS)
+
+
+def uses_dropbear(board: Board) -> bool:
+    """Return whether Dropbear is enabled, or is the only SSH server, as on DietPi. It reads nothing in /etc/ssh."""
+    enabled = board.glob("/etc/systemd/system/*.wants/dropbear.*")
+    return bool(enabled) or (board.exists("/usr/sbin/dropbear") and not board.exists("/usr/sbin/sshd"))
 
 
 @dataclass
@@ -36,6 +43,12 @@ class Sshd(Step[None]):
 
     def check(self) -> Diff:
         self.notes[:] = []
+        if self.passwords == "off" and uses_dropbear(self.board):
+            hint = (
+                "switch to OpenSSH (DietPi: `dietpi-software`); or set system.ssh_passwords to keep, and add -s to "
+                "DROPBEAR_EXTRA_ARGS in /etc/default/dropbear"
+            )
+            raise StepError("password logins stay on: the SSH server is Dropbear, and only OpenSSH is supported", hint)
         if self.passwords != "off" and self.board.exists(ARMBIAN_WIZARD):
             self.notes.append(
                 "root may still accept Armbian's default password over SSH: log in as root and finish the first-login "
@@ -55,7 +68,7 @@ class Sshd(Step[None]):
         before = self.board.read(PATH)
         files.write(self.board.path(PENDING), "")
         self._file().apply(self.board)
-        if self.board.live:
+        if self.board.live and not uses_dropbear(self.board):
             checked = self.board.shell.run(["sshd", "-t"], timeout=15)
             if checked.code:
                 File(PATH, before, 0o644).apply(self.board)
