@@ -12,6 +12,7 @@ from pathlib import Path
 
 import commands
 import pytest
+import yaml
 
 from omega.core import schema
 from rpiomega.node import steps as step_package
@@ -147,11 +148,12 @@ def test_a_container_is_not_asked_to_reboot(board, run):
     assert "the host's kernel decides" in done["notes"][0]
 
 
-def test_cloud_init_managed_hosts_get_our_template(board, run):
-    (board / "boot/firmware/user-data").write_text("hostname: raspberrypi\nmanage_etc_hosts: true\n", encoding="utf-8")
+def test_our_settings_override_the_user_data_of_cloud_init(board, run):
+    (board / "boot/firmware/user-data").write_text("hostname: raspberrypi\nmanage_etc_hosts: localhost\n")
     run(board)
-    template = (board / "etc/cloud/templates/hosts.debian.tmpl").read_text()
-    assert template == "## template:jinja\n" + (board / "etc/hosts").read_text()
+    (drop_in,) = board.glob("etc/systemd/system/cloud-.service.d/*.conf")
+    settings = board / drop_in.read_text().partition("\nEnvironment=CLOUD_CFG=/")[2].strip()
+    assert yaml.safe_load(settings.read_text()) == {"preserve_hostname": True, "manage_etc_hosts": False}
 
 
 def test_a_source_removed_from_the_site_file_is_removed_from_the_board(board, run):

@@ -17,13 +17,15 @@ END = "# rpiomega: end"
 # Match only generated lines between the markers, so that a lost marker cannot cause the user's lines to be removed.
 _BLOCK = re.compile(r"^# rpiomega: begin.*\n(?:[\d.]+\t\S+\n)*# rpiomega: end.*\n?", re.MULTILINE)
 _STRAY = re.compile(r"^# rpiomega: (?:begin|end).*\n?", re.MULTILINE)
-# Raspberry Pi Imager asks cloud-init to write /etc/hosts from the old name at every boot.
-_MANAGES_HOSTS = re.compile(r"^\s*manage_etc_hosts:\s*[\"']?(true|template|yes|on)\b", re.MULTILINE | re.IGNORECASE)
-_USER_DATA = ("/boot/firmware/user-data", "/boot/user-data", "/var/lib/cloud/instance/user-data.txt")
+CLOUD_PATH = "/etc/cloud/cloud.cfg.d/99-rpiomega-hostname.cfg"
 CLOUD = """# Written by rpiomega: without this, cloud-init restores the first boot's name at every boot.
 preserve_hostname: true
 manage_etc_hosts: false
 """
+# User data, such as Raspberry Pi Imager's, overrides cloud.cfg.d; the file in CLOUD_CFG overrides user data
+# (cloudinit/helpers.py, ConfigMerger). The units differ between releases: this folder applies to all named cloud-*.
+DROP_IN_PATH = "/etc/systemd/system/cloud-.service.d/rpiomega-hostname.conf"
+DROP_IN = f"# Written by rpiomega.\n[Service]\nEnvironment=CLOUD_CFG={CLOUD_PATH}\n"
 
 
 def edit_hosts(text: str, name: str, old: str, others: dict[str, str]) -> str:
@@ -105,9 +107,5 @@ class Hostname(Step[None]):
         if self.cluster:
             desired.append(File(mark.PATH, mark.text(self.cluster, name), 0o644))
         if self.board.exists("/etc/cloud"):
-            desired.append(File("/etc/cloud/cloud.cfg.d/99-rpiomega-hostname.cfg", CLOUD))
-            if any(_MANAGES_HOSTS.search(self.board.read(path) or "") for path in _USER_DATA):
-                # User data overrides cloud.cfg.d, so give cloud-init a template with the desired content.
-                template = "## template:jinja\n" + hosts
-                desired.append(File("/etc/cloud/templates/hosts.debian.tmpl", template))
+            desired += [File(CLOUD_PATH, CLOUD), File(DROP_IN_PATH, DROP_IN)]
         return desired

@@ -15,7 +15,7 @@ from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
 from rpiomega.node.formula_tree import BARE
 from rpiomega.node.step import Diff, Step
-from rpiomega.node.steps.hostname import without_block
+from rpiomega.node.steps.hostname import DROP_IN_PATH, without_block
 from rpiomega.node.steps.machineid import in_swarm
 
 SALT_UNITS = ("salt-minion.service", "salt-master.service")
@@ -46,6 +46,7 @@ KEPT = {
     "/etc/ssh/sshd_config.d/10-rpiomega.conf": "disables SSH password logins",
     "/var/lib/rpiomega/network": "the network configuration before the static address",
     "/etc/cloud/cloud.cfg.d/*rpiomega*": "keeps cloud-init from changing the board's settings",
+    DROP_IN_PATH: "keeps cloud-init from restoring the first hostname",
     "/etc/rpi/swap.conf.d/90-rpiomega.conf": "swap settings",
     "/usr/*bin/dockerd": "the Docker Engine, which has containers or was not installed by rpiomega",
     "/etc/apt/sources.list.d/docker.sources": "the source of Docker's updates",
@@ -91,7 +92,6 @@ BOOTSTRAP_FOLDERS = (
     "/var/lib/rpiomega",
     "/usr/local/share/ca-certificates/rpiomega",
 )
-HOSTS_FILES = ("/etc/hosts", "/etc/cloud/templates/hosts.debian.tmpl")
 
 
 @dataclass(frozen=True)
@@ -275,7 +275,7 @@ class RemoveSalt(Step[None]):
         return paths
 
     def _hosts_files(self) -> list[File]:
-        return [File(path, without_block(text)) for path in HOSTS_FILES if (text := self.board.read(path))]
+        return [File("/etc/hosts", without_block(text))] if (text := self.board.read("/etc/hosts")) else []
 
 
 def _existing(board: Board, descriptions: dict[str, str]) -> dict[str, str]:
