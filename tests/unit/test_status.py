@@ -203,6 +203,16 @@ def test_an_unreachable_node_has_the_hint_of_its_error(site, facts):
     assert findings["w", "unreachable"].hint == "switch it on; if the board is lost: rpiomega replace w"
 
 
+@pytest.mark.parametrize("blank", [False, True])
+def test_the_hint_to_replace_the_master_has_the_option_that_it_needs(site, facts, blank):
+    errors = take_offline(facts, "m")
+    if blank:
+        nothing = {"error": "no answer", "members": {}, "leader": "", "peers": [], "record": {}}
+        facts["m"], errors = {"blank": True, "swarm": {"error": "not running"}, "consul": nothing}, {}
+    hints = [each.hint for each in evaluate_facts(site, facts, errors)[1].values() if "replace m" in each.hint]
+    assert hints and all("rpiomega replace m --from FILE" in hint for hint in hints)
+
+
 def test_replace_is_not_suggested_for_a_node_that_the_cluster_sees(site, facts):
     del facts["m"]
     _, findings = evaluate_facts(site, facts, {"m": SshError("unreachable", "no answer", "switch it on")})

@@ -28,8 +28,11 @@ def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
 
     :param avoid: a node to use only if no other manager is available, such as the node that is being drained
     :raises Refused: ``no_manager``
+    :raises SshError: the master is down
     """
     name, manager, _ = query_manager(session, IsManager(), avoid)
+    if name != session.site.master.name:
+        session.master()  # fail before any change, and not with the timeout of ``salt-call``
     return name, manager
 
 
@@ -42,6 +45,7 @@ def query_manager(session: Session, step: Step[Result], avoid: str = "") -> tupl
     names = sorted((node.name for node in site.managers), key=lambda name: (name == avoid, name != site.master.name))
 
     problems, hint = [], ""
+    notes: list[str] = []
     for name in names:
         try:
             # Do not wait for a node that is off while there are other candidates.
@@ -52,4 +56,8 @@ def query_manager(session: Session, step: Step[Result], avoid: str = "") -> tupl
         except NodeError as error:
             problems.append(f"{name}: {error.message}")
             hint = hint or error.hint
-    raise Refused("no_manager", f"no swarm manager is available: {'; '.join(problems)}", hint or "rpiomega status")
+            notes += getattr(error, "__notes__", [])
+    cause = f"no swarm manager is available: {'; '.join(problems)}"
+    refusal = Refused("no_manager", cause, hint or "rpiomega status")
+    refusal.__notes__ = notes
+    raise refusal

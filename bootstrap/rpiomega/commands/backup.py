@@ -109,7 +109,7 @@ def list_(session: Session, nodes: tuple[str, ...], volume: str) -> None:
     if bulk.errors:
         session.warn(
             f"not listed: the snapshots of {', '.join(bulk.errors)}. Each node lists its own repository; "
-            "to recover a lost node: rpiomega replace NODE"
+            f"to recover a lost node: {'; '.join(map(session.site.replace_command, bulk.errors))}"
         )
     bulk.check()
 

@@ -30,7 +30,7 @@ from rpiomega.site.document import settings
 # Seconds that the other nodes wait for an unreachable board. They always wait for the master.
 PROBE_TIMEOUT = 20.0
 STEP = "site"
-MOVED_ROLE_HINT = "give the role master back to its node; `rpiomega replace` moves that node to another board"
+MOVED_ROLE_HINT = "give the role master back to its node; to change its board: rpiomega replace NODE --from FILE"
 
 
 class Conflict(NamedTuple):
@@ -62,7 +62,8 @@ class Preflight:
     def _probe(self, name: str, log: Callable[[str], None]) -> None:
         try:
             remote = reach.board(self.pool, self.site, self.site.nodes[name], log, any_mark=True)
-            remote.connect(self.wait)
+            with reach.explain_master_down(self.site, name):
+                remote.connect(self.wait)
             peer = next((node.address for node in self.site.nodes.values() if node.name != name), "")
             data = membership(remote, peer)
         except BaseException as error:  # noqa: BLE001 - `passed` raises it in the node's worker
@@ -182,7 +183,7 @@ def require_not_evicted(site: Site, names: Iterable[str], master: Membership) ->
 
 
 def _eviction(site: Site, name: str) -> tuple[str, str]:
-    hint = f"switch it off, connect a blank board, and run `rpiomega replace {name}`"
+    hint = f"switch it off, connect a blank board, and run `{site.replace_command(name)}`"
     if name in site.cloud_nodes:
         hint = f"`rpiomega remove {name} --compromised` deletes its instance, and frees the name"
     return f"{name} was evicted as compromised, and the machine may still be the same", hint

@@ -7,8 +7,9 @@ connect through this module.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -72,8 +73,21 @@ def board(
 def connected(pool: Pool, site: Site, name: str, wait: float, log: Callable[[str], None] = lambda line: None) -> Board:
     """Return the connection to the node `name`, as soon as it answers. Raise SshError if it does not in `wait` s."""
     found = board(pool, site, site.nodes[name], log)
-    found.connect(wait)
+    with explain_master_down(site, name):
+        found.connect(wait)
     return found
+
+
+@contextlib.contextmanager
+def explain_master_down(site: Site, name: str) -> Iterator[None]:
+    """Add notes to the error of connecting to a master that is down. They are printed only if it ends the command."""
+    try:
+        yield
+    except SshError as error:
+        if error.transient and name == site.master.name:
+            error.add_note(f"The master {name} is down, and this command needs it. Apps on other nodes keep running.")
+            error.add_note(f"If its board is lost: {site.replace_command(name)}   # the recovery kit, or its archive")
+        raise
 
 
 @dataclass

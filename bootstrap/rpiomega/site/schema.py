@@ -91,6 +91,10 @@ class Site(Section):
         """Return the node that runs the Salt master."""
         return next(node for node in self.nodes.values() if "master" in node.roles)
 
+    def replace_command(self, name: str) -> str:
+        """Return the command that replaces a node's board, for hints."""
+        return f"rpiomega replace {name}{' --from FILE' if name == self.master.name else ''}"
+
     @property
     def managers(self) -> list[Node]:
         """Return the swarm managers in file order."""

@@ -74,7 +74,6 @@ def save(session: Session, name: str, record: StackRecord | None) -> None:
 def transaction(session: Session, name: str, record: StackRecord | None) -> Node:
     """Return a connection to a manager that saves or deletes a record when the manager's transaction asks for it."""
     manager = connect_manager(session)[1]
-    session.master()  # a master that is down shall fail the command before any change
 
     def on_event(event: Event) -> None:
         if event["event"] == "progress" and event.get("commit"):

@@ -107,7 +107,7 @@ def _unreachable(cluster: ClusterView) -> Iterator[Finding]:
             yield Finding(name, "busy", "error", error.message, error.hint)
             continue
         lost = cluster.is_member(name) and cluster.may_be_lost(name) and name in cluster.site.home_nodes
-        replace = f"; if the board is lost: rpiomega replace {name}" if lost else ""
+        replace = f"; if the board is lost: {cluster.site.replace_command(name)}" if lost else ""
         yield Finding(name, "unreachable", "error", error.message, error.hint + replace)
 
 
@@ -122,7 +122,7 @@ def _not_bootstrapped(cluster: ClusterView) -> Iterator[Finding]:
             yield Finding(name, "bootstrap", "error", message, hint)
         elif cluster.is_member(name):
             message = "the board is blank, but its predecessor is still a member of the cluster"
-            yield Finding(name, "bootstrap", "error", message, f"rpiomega replace {name}")
+            yield Finding(name, "bootstrap", "error", message, cluster.site.replace_command(name))
         else:
             new.append(name)
     if new:
@@ -318,7 +318,7 @@ def _salt_services(cluster: ClusterView, name: str) -> Iterator[Finding]:
         running_on = next((node for node, facts in cluster.facts.items() if facts.services.get(unit)), "")
         if unit == "salt-master" and running_on and not cluster.facts[name].site:
             message = f"the site file makes this node the master, but salt-master runs on {running_on}"
-            hint = f"give the role master back to {running_on}; `rpiomega replace` moves that node to another board"
+            hint = f"give the role master back to {running_on}; to change its board: rpiomega replace NODE --from FILE"
         yield Finding(name, unit, "error", message, hint)
 
 

@@ -75,7 +75,7 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
             return manager, f"no node has its {data}", f"restore it (`rpiomega help restore`), then {apply_hint()}"
         node = holder.name
         if holder.state != "ready" and cluster.may_be_lost(node):
-            hint = f"switch {node} on; if the board is lost: rpiomega replace {node}"
+            hint = f"switch {node} on; if the board is lost: {cluster.site.replace_command(node)}"
             return node, f"its {data} is on {node}, which is offline", hint
         if holder.state != "ready":
             cause = f"its {data} is on {node}, which the swarm lists as {holder.state}"
