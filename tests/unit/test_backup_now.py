@@ -40,6 +40,8 @@ def call(tmp_path, monkeypatch):
             return type("Remote", (), {"connect": lambda self, wait: None, "name": node.name})()
 
         def follow(node, _step):
+            node.on_event({"event": "start", "step": "backup_follow"})
+            node.on_event({"event": "progress", "step": "backup_follow", "what": "saving", "group": "volume:db"})
             return BackupFollowResult(results[node.remote.name], "")
 
         monkeypatch.setattr(reach, "board", board)
@@ -61,6 +63,14 @@ def test_saved_data_including_partial_results_is_shown_before_failures(call):
     ):
         assert line in saved, done.output
     assert "w: backup: volume:db: volume:db is broken\n  next: docker start db\n" in failed
+
+
+@pytest.mark.parametrize(("command", "lines"), [("now", 2), ("drill", 1)])
+def test_the_progress_is_only_in_the_log(call, tmp_path, command, lines):
+    done = call(command, "m", m=GOOD)
+    assert (done.exit_code, len(done.output.splitlines())) == (0, lines), done.output
+    log = (tmp_path / "logs/m.log").read_text()
+    assert "saving volume:db" in log and "backup_follow" not in log
 
 
 def test_json_has_the_result_of_a_run_that_failed_beside_its_error(call):

@@ -62,7 +62,7 @@ def run(session: Session, names: list[str], job: str) -> tuple[dict[str, dict[st
     """
     session.require_backups()
     results: dict[str, dict[str, Any]] = {}
-    bulk = session.bulk(names)
+    bulk = session.bulk(names, quiet=True)
     bulk.run(lambda row: runs.run(session, row, job, results), session.pool.cancel)
     return results, bulk
 

@@ -50,5 +50,5 @@ def run(session: Session, node: str, request: RestoreRequest) -> dict[str, Any]:
     def work(row: Row) -> None:
         result.update(restores.run(session, row, request))
 
-    session.run([node], work).check()
+    session.run([node], work, quiet=True).check()
     return result

@@ -23,6 +23,7 @@ def run(session: Session, row: Row, job: str, results: dict[str, dict[str, Any]]
     :raises NodeError: the job failed, or ended without a result
     """
     node = session.node(row.name, row)
+    node.on_event = lambda event: row.event({**event, "step": job})  # in place of our steps' names
     started = node.step(BackupStart(job))
     if started.attached:
         row.notes.append(f"a {job} was already running: this is its result")
