@@ -7,11 +7,14 @@ include:
   {% endif %}
   - packages.proxy
 
-packages.development:
+{#- Two states, because a recovery defers the first. Services may need the site's packages, such as nfs-common. #}
+{% for state, names in [('development', omega.packages.development), ('extra', packages)] if names %}
+packages.{{ state }}:
   pkg.installed:
-    - pkgs: {{ (omega.packages.development + packages) | unique | json }}
+    - pkgs: {{ names | unique | list | json }}
     - install_recommends: False
     {#- Seconds. On a new node, the state docker has just updated the package lists. #}
     - cache_valid_time: 900
     - require:
       - file: packages.proxy
+{% endfor %}

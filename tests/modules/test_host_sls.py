@@ -58,14 +58,14 @@ def render(minion):
 
 def test_packages_come_from_formula_site_role_and_node(render):
     site = {"packages": {"extra": ["tmux"], "roles": {"manager": ["jq"], "worker": ["iotop"]}}}
-    wanted = {name: set(render("packages", name, **site)["packages.development"]["pkgs"]) for name in NODES}
+    wanted = {name: set(render("packages", name, **site)["packages.extra"]["pkgs"]) for name in NODES}
     own = {"tmux", "jq", "iotop", "htop"}
     assert {name: found & own for name, found in wanted.items()} == {
         "pi1": {"tmux", "jq"},
         "pi2": {"tmux", "jq", "htop"},
         "pi3": {"tmux", "iotop"},
     }
-    assert all("git" in found for found in wanted.values())
+    assert all("git" in render("packages", name, **site)["packages.development"]["pkgs"] for name in NODES)
 
 
 @pytest.mark.parametrize("sls", ["backup", "consul,consul.snapshots", "upgrades"])

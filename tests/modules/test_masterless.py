@@ -1,5 +1,6 @@
 """`salt-call` from a checkout, with its Saltfile: one node without a master."""
 
+import json
 import pathlib
 import re
 import shutil
@@ -8,6 +9,8 @@ import sys
 
 import commands
 import pytest
+
+from rpiomega.actions.recovery import TOOLS
 
 pytestmark = pytest.mark.cluster
 
@@ -56,8 +59,23 @@ def test_each_role_gets_its_states_and_none_for_a_master(call, minion_id):
 
 def test_the_sites_packages_are_installed_once_apt_knows_dockers_repository(call):
     """Such as docker-compose-plugin; without it none of the others would be installed either."""
+    site = call.tree / "pillar/site.sls"
+    site.write_text(site.read_text().replace("extra: []", "extra: [docker-compose-plugin]"))
     low = [chunk["__id__"] for chunk in answer(call("rpiomega-master", "state.show_lowstate"))]
-    assert low.index("packages.proxy") < low.index("docker.repository") < low.index("packages.development")
+    assert low.index("packages.proxy") < low.index("docker.repository") < low.index("packages.extra")
+
+
+@pytest.mark.parametrize("minion_id", ["rpiomega-master", "rpiomega-4"])
+def test_a_recovery_defers_only_the_tools_and_no_other_state_requires_them(call, minion_id):
+    def applied(*arguments):
+        pillar = "pillar={rpiomega: {packages: {extra: [nfs-common]}}}"
+        results = answer(call(minion_id, "state.apply", *arguments, pillar, "mock=True", "test=True"))
+        assert [state for state in results.values() if state["result"] is False] == []
+        return {state["__id__"] for state in results.values()}
+
+    everything, first = applied(), applied(f"exclude={json.dumps(TOOLS)}")
+    assert everything - first == {"packages.development", "b2.cli", "b2.account"}
+    assert everything - first <= applied("packages,b2") and "packages.extra" in first
 
 
 def test_the_master_installs_packages_while_consul_elects_a_leader_and_registers_the_tokens_early(call):

@@ -3,6 +3,7 @@
 import contextlib
 import time
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from fake_node import FakeNode
@@ -13,10 +14,12 @@ from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.replace import board, run
 from rpiomega.backup import restore
 from rpiomega.backup.archive import content, live
+from rpiomega.backup.archive.encrypted import EncryptedArchive
 from rpiomega.errors import CallError, NodesFailed
+from rpiomega.node import backup_kit
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
-from rpiomega.node.steps.backup_secrets import BackupSecrets
+from rpiomega.node.steps.backup_secrets import BackupKit, BackupSecrets
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.services import Services
@@ -28,6 +31,9 @@ from rpiomega.site import Site
 
 PREPARE = "rpiomega.modules,docker,firewall,backup.config"
 CONSUL = f"{PREPARE},consul"
+TOOLS = "rpiomega.modules,packages,b2"
+KIT = {**dict.fromkeys(backup_kit.FIELDS, "text"), "nodes": ["m"]}
+APPLY = run.Replacement._apply
 
 
 class Cluster:
@@ -44,8 +50,11 @@ class Cluster:
         return lambda *_, **__: self.events.append(("*", operation)) or result
 
     def apply(self, node, arguments):
-        self.events.append((node.remote.name, arguments["mods"] or "highstate"))
-        return {"swarm.stack.shop": {"result": True, "warnings": self.warnings}}
+        highstate = "highstate" if arguments.get("exclude") else "highstate with build tools"
+        self.events.append((node.remote.name, arguments.get("mods") or highstate))
+        node.on_event({"event": "progress", "what": "an internal step"})
+        changed = {"result": True, "changes": {"new": 1}, "comment": "an internal change"}
+        return {"swarm.stack.shop": {"result": True, "warnings": self.warnings}, "docker.install": changed}
 
     def restore(self, _session, row, request):
         self.events.append((row.name, request.scope))
@@ -74,6 +83,7 @@ def cluster(monkeypatch):
         {
             "state.apply": cluster.apply,
             ReadBackupState: lambda *_: BackupState(state={"restored": cluster.restored}),
+            BackupKit: lambda _node, step: cluster.record(("kit", step.hash), True)(),
             BackupSecrets: SimpleNamespace(oldest={}, keys={}),
             Services: cluster.record("services", SimpleNamespace(services={})),
         }
@@ -120,7 +130,7 @@ def restore_all(session, new_swarm=False, skip_failed=False, files=()):
 
 WORKER = ["wait_offline", "revoke", "b2_key", "trust", "bootstrap"]
 MASTER = ["trust", "secrets", "b2_key", "bootstrap", "reconnect_minions"]
-JOIN = ["apply", "services", "finish"]
+JOIN = ["apply", "services", TOOLS, "finish"]
 
 
 @pytest.mark.parametrize(
@@ -155,7 +165,7 @@ def test_a_stolen_master_is_restored_without_salts_keys_and_then_rotates_the_oth
     run_phases(session, run.Replacement(session, run.ReplaceRequest("m", compromised=True), files).phases())
     assert [item.path for item in written] == [content.CONSUL_CA]
     assert cluster.of("m").count("bootstrap") == 2, "the other nodes get the new master key"
-    assert cluster.of("m")[-5:] == ["services", "evict", "rotate_consul", "rotate_swarm", "finish"]
+    assert cluster.of("m")[-6:] == ["services", "evict", "rotate_consul", "rotate_swarm", TOOLS, "finish"]
 
 
 def test_a_dry_run_of_replace_changes_nothing(cluster, session):
@@ -167,7 +177,7 @@ def test_a_dry_run_of_replace_changes_nothing(cluster, session):
 def test_a_master_without_a_backup_of_consul_starts_a_new_cluster(cluster, session):
     cluster.not_saved = "consul"
     replace(session, "m")
-    assert cluster.of("m")[-4:] == ["consul", *JOIN]
+    assert cluster.of("m")[-5:] == ["consul", *JOIN]
 
 
 def test_a_master_without_a_backup_of_the_swarm_needs_new_swarm(cluster, session):
@@ -176,7 +186,7 @@ def test_a_master_without_a_backup_of_the_swarm_needs_new_swarm(cluster, session
         replace(session, "m")
     assert "apply" not in cluster.of("m")
     replace(session, "m", new_swarm=True)
-    assert cluster.of("m")[-4:] == ["new_swarm", *JOIN]
+    assert cluster.of("m")[-5:] == ["new_swarm", *JOIN]
 
 
 @pytest.mark.parametrize("swarm", ["swarm", "new_swarm"])
@@ -192,14 +202,15 @@ def test_a_cluster_is_restored_before_the_highstate(cluster, session, swarm):
         swarm,
         "highstate",
         "services",
+        TOOLS,
     ]
-    assert cluster.of("w") == ["secrets", "b2_key", "bootstrap", PREPARE, "node", "highstate", "services"]
+    assert cluster.of("w") == ["secrets", "b2_key", "bootstrap", PREPARE, "node", "highstate", "services", TOOLS]
 
 
 def test_a_cluster_without_backups_gets_its_secrets_before_the_highstate(cluster, session):
     session.site = site(bucket="")
     restore_all(session)
-    assert cluster.of("m") == ["secrets", "bootstrap", "highstate", "services"]
+    assert cluster.of("m") == ["secrets", "bootstrap", "highstate", "services", TOOLS]
 
 
 @pytest.mark.parametrize(("warning", "unbuilt"), [(built_images.MISSING, {"shop"}), ("another warning", set())])
@@ -207,7 +218,7 @@ def test_the_registry_starts_on_its_restored_folder_and_missing_images_are_repor
     cluster.warnings = [warning]
     shared = restore_all(session, files=[MasterFile(f"{layout.SECRETS}/{built_images.ENABLED}", "file")])
     registry = "rpiomega.modules,docker,firewall,registry"
-    assert cluster.of("m")[-6:] == ["node", "consul", "swarm", registry, "highstate", "services"]
+    assert cluster.of("m")[-7:] == ["node", "consul", "swarm", registry, "highstate", "services", TOOLS]
     assert shared.unbuilt == unbuilt
 
 
@@ -236,3 +247,36 @@ def test_a_restore_that_b2_refuses_is_repeated_with_lent_access(cluster, session
     monkeypatch.setattr(recovery, "lend_access", lend_access)
     replace(session, "w")
     assert cluster.of("w") == [*WORKER, PREPARE, "lend", "node", "end_loan", *JOIN]
+
+
+@pytest.fixture(params=["replace", "restore cluster"])
+def recover(request, cluster, session, monkeypatch, tmp_path):
+    """recover(source) runs the action that restores the master from a kit or an archive."""
+    archive = content.MasterArchive(session.site, 0, [])
+    session.site_file = tmp_path / "missing.sls"
+    monkeypatch.setattr(run.master_archive, "load", lambda *_: archive)
+    monkeypatch.setattr(run.upload, "check_workstation", lambda _session: None)
+    monkeypatch.setattr(run, "unresponsive_minions", lambda *_: [])
+    monkeypatch.setattr(run.Replacement, "_apply", APPLY)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    if request.param == "replace":
+        return lambda source: run.replace(session, run.ReplaceRequest("m", source=source))
+    return lambda source: restore_cluster.restore_cluster(session, restore_cluster.ClusterRestoreRequest(source))
+
+
+def test_the_services_are_back_before_the_build_tools_and_then_the_kit_counts_as_checked(cluster, recover):
+    recover(KIT)
+    events = [event for event in cluster.of("m") if event != "finish"]
+    assert events[-4:] == ["highstate", "services", TOOLS, ("kit", backup_kit.digest(KIT))]
+
+
+def test_an_archive_does_not_check_the_kit(cluster, recover):
+    recover(Mock(spec=EncryptedArchive))
+    assert not [event for event in cluster.of("m") if event[0] == "kit"]
+
+
+def test_steps_and_changes_are_only_in_the_log(cluster, recover, capsys, tmp_path):
+    recover(KIT)
+    output, log = capsys.readouterr().out, (tmp_path / "m.log").read_text()
+    assert "an internal" not in output and str(tmp_path) in output
+    assert "an internal step" in log and "an internal change" in log

@@ -6,17 +6,21 @@ an empty volume.
 
 from __future__ import annotations
 
+import contextlib
+import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import built_images, consul_agent, layout
-from rpiomega.actions import build
+from rpiomega.actions import build, master_archive
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.backup_access import lend_access
 from rpiomega.actions.states import StateRun, apply_states
 from rpiomega.backup import restore
 from rpiomega.errors import CallError, NodeError
+from rpiomega.node import backup_kit
+from rpiomega.node.steps.backup_secrets import BackupKit
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.services import Services
 from rpiomega.remote.bulk import Row
@@ -27,6 +31,8 @@ from rpiomega.remote.session import Session
 RESTORE_STATES = ["docker", "firewall", "backup.config"]
 # The restore of a node's data lists these as skipped; other phases or other nodes restore them.
 RESTORED_ELSEWHERE = ("swarm", "consul", "salt", f"volume {consul_agent.VOLUME}")
+# No service needs these states, which take minutes on a board. The highstate excludes them; see `install_tools`.
+TOOLS = [{"id": "packages.development"}, {"sls": "b2"}]
 SERVICES_TIMEOUT = 240.0
 
 
@@ -75,9 +81,20 @@ class Recovery:
         """Return the phase that waits for the services and lists them. `manager()` returns the node to query."""
         return Phase("Wait for the services", lambda: self.session.run([manager()], self._wait_for_services).check())
 
+    def install_tools(self, names: Sequence[str]) -> NodePhase:
+        """Return the phase that completes the highstate with TOOLS."""
+        return NodePhase("Install the development packages", names, lambda row: self.apply(row, ["packages", "b2"]))
+
+    def record_kit(self, source: master_archive.Source | None) -> None:
+        """Record on the restored master that its recovery kit works, if `source` is a kit and is current."""
+        if isinstance(source, dict):
+            with contextlib.suppress(NodeError):  # it must not hide the report; `status` then asks for a check
+                self.session.master().step(BackupKit(backup_kit.digest(source), int(time.time())))
+
     def apply(self, row: Row, states: Sequence[str] = ()) -> None:
-        """Apply states on a row's node; by default the highstate."""
-        self.record_unbuilt(apply_states(self.session.node(row.name, row), states))
+        """Apply states on a row's node; by default the highstate without TOOLS."""
+        options = {} if states else {"exclude": TOOLS}
+        self.record_unbuilt(apply_states(self.session.node(row.name, row), states, **options))
 
     def record_unbuilt(self, run: StateRun) -> None:
         """Add the stacks that a state run has skipped for lack of their built images to `unbuilt`."""

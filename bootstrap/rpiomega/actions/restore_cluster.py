@@ -62,6 +62,7 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     :raises Refused: see `master_archive.load` and `require_former_manager`
     :raises NodesFailed: a phase failed, or a node is still running
     """
+    session.brief = True
     source = request.source
     archive = master_archive.load(session, source, request.passphrase_file, request.at)
     session.site = load(session.site_file, files=not session.dry_run) if session.site_file.exists() else archive.site
@@ -84,7 +85,10 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     completed = run_phases(
         session, phases(recovery, keys, files_for_new_boards(archive), request.new_swarm, request.force)
     )
+    if completed:
+        session.say(f"logs: {session.log_folder}")
     if completed and session.site.backup.bucket:
+        recovery.record_kit(source)
         session.say(f"note: {OLD_MASTER_NOTE}")
     return recovery.lost + recovery.unbuilt_lines() + recovery.down, keys
 
@@ -156,7 +160,7 @@ def phases(
     result.append(NodePhase("Apply the states", nodes, recovery.apply))
     if site.swarm.enabled:
         result.append(recovery.wait_for_services(lambda: manager))
-    return result
+    return [*result, recovery.install_tools(nodes)]
 
 
 def refuse_live_node(membership: Membership, restored: dict[str, Any]) -> None:
@@ -165,7 +169,10 @@ def refuse_live_node(membership: Membership, restored: dict[str, Any]) -> None:
     :param restored: the node's record of an earlier restore on this card
     """
     if membership.swarm and not restored:
-        hint = "recover single nodes with `rpiomega replace NODE`; finish a new swarm by applying the states"
+        hint = (
+            "recover single nodes with `rpiomega replace NODE` (the master: add --from FILE); finish a new swarm by "
+            "applying the states"
+        )
         raise Refused("alive", "this node is still a member of the swarm, so the cluster is not lost", hint)
 
 

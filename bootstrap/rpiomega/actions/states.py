@@ -91,9 +91,9 @@ def _call(node: Node, **arguments: Any) -> StateRun:
     return parse(returned)
 
 
-def apply_states(node: Node, names: Sequence[str] = ()) -> StateRun:
+def apply_states(node: Node, names: Sequence[str] = (), **arguments: Any) -> StateRun:
     """Apply the named states on one node, by default the highstate. Raise NodeError if a state fails."""
-    run = _call(node, mods=",".join([SYNC_MODULES, *names]) if names else None)
+    run = _call(node, mods=",".join([SYNC_MODULES, *names]) if names else None, **arguments)
     if failures := run.failures:
         first = failures[0]
         more = f" (and {len(failures) - 1} more)" if len(failures) > 1 else ""
@@ -150,14 +150,14 @@ def group(runs: dict[str, StateRun], entries: Callable[[StateRun], list[Entry]])
     return nodes
 
 
-def lines(runs: dict[str, StateRun], dry_run: bool = False) -> list[str]:
-    """Return the lines that list the changes, warnings and failures, each once."""
+def lines(runs: dict[str, StateRun], dry_run: bool = False, changes: bool = True) -> list[str]:
+    """Return the lines that list the `changes`, warnings and failures, each once."""
 
     def heading(label: str, entry: Entry, names: list[str]) -> str:
         return f"{label} {entry.state} ({'all nodes' if len(names) == len(runs) > 1 else ', '.join(names)})"
 
     output = []
-    for entry, names in group(runs, lambda run: run.changes).items():
+    for entry, names in group(runs, lambda run: run.changes if changes else []).items():
         output.append(f"{heading('would change' if dry_run else 'changed', entry, names)}: {entry.message}")
     for entry, names in group(runs, lambda run: run.warnings).items():
         output.append(f"{heading('warning', entry, names)}: {' '.join(entry.message.split())}")

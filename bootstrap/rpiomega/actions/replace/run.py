@@ -14,7 +14,7 @@ from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.backup_access import OLD_MASTER_NOTE, KeyRevocation
 from rpiomega.actions.evict import Eviction
 from rpiomega.actions.managers import connect_manager
-from rpiomega.actions.recovery import Recovery
+from rpiomega.actions.recovery import TOOLS, Recovery
 from rpiomega.actions.remove import Removal, RemovalRequest
 from rpiomega.actions.replace import board
 from rpiomega.actions.run_lock import run_lock
@@ -72,6 +72,7 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
         ``key_not_revoked``: the node is replaced, but the old board's B2 key is still valid
     :raises Failure: a phase failed, or services are down or built images are missing afterwards
     """
+    session.brief = True
     site_missing = not session.has_site_file
     if not site_missing:
         _validate(load(session.site_file, files=False), request)
@@ -89,7 +90,9 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
         if not run_phases(session, replacement.phases(), confirm=True):
             return False
     recovery = replacement.recovery
-    session.say(*(f"note: {line}" for line in recovery.lost))
+    session.say(f"logs: {session.log_folder}", *(f"note: {line}" for line in recovery.lost))
+    if not request.compromised:  # that voids the kit
+        recovery.record_kit(request.source)
     if eviction := replacement.eviction:
         replacement.keys.rotate_all()
         session.say(*eviction.report())
@@ -193,8 +196,7 @@ class Replacement:
             ]
         if self.eviction:
             phases += self.eviction.rotation_phases()
-        phases.append(Phase("Mark the replacement as complete", self._finish))
-        return phases
+        return [*phases, recovery.install_tools(nodes), Phase("Mark the replacement as complete", self._finish)]
 
     def _is_only_consul_server(self) -> bool:
         return self.site.consul_servers == [self.name]
@@ -309,8 +311,8 @@ class Replacement:
             raise NodeError(f"{self.name} does not respond to the master", f"rpiomega doctor {self.name}")
         session.say(*(f"{name}: skipped: does not respond to the master" for name in unresponsive))
         self._restore_labels()
-        runs = states.apply_highstate(session, [name for name in targets if name not in unresponsive])
-        session.say(*states.lines(runs), states.summary(runs))
+        runs = states.apply_highstate(session, [name for name in targets if name not in unresponsive], exclude=TOOLS)
+        session.say(*states.lines(runs, changes=False), states.summary(runs))
         for run in runs.values():
             self.recovery.record_unbuilt(run)
         if failures := runs[self.name].failures:
