@@ -58,17 +58,17 @@ def test_saved_data_including_partial_results_is_shown_before_failures(call):
     assert done.exit_code == 1
     saved, _, failed = done.output.partition("a: ssh: no route to host\n")
     for line in (
-        "m: saved in 8 s: 1 group, 2.5 MB added of 120 MB\n  files (hot): 2.5 MB added, 120 MB in 12 files\n",
-        "w: saved in 8 s: 1 of 2 groups, 2.5 MB added of 120 MB\n  files (hot): 2.5 MB added, 120 MB in 12 files\n",
+        "m: saved in 8 s: 1 group, 2.5 MB added of 120 MB\n",
+        "w: saved in 8 s: 1 of 2 groups, 2.5 MB added of 120 MB\n",
     ):
         assert line in saved, done.output
     assert "w: backup: volume:db: volume:db is broken\n  next: docker start db\n" in failed
 
 
-@pytest.mark.parametrize(("command", "lines"), [("now", 2), ("drill", 1)])
-def test_the_progress_is_only_in_the_log(call, tmp_path, command, lines):
+@pytest.mark.parametrize("command", ["now", "drill"])
+def test_the_progress_is_only_in_the_log(call, tmp_path, command):
     done = call(command, "m", m=GOOD)
-    assert (done.exit_code, len(done.output.splitlines())) == (0, lines), done.output
+    assert (done.exit_code, len(done.output.splitlines())) == (0, 1), done.output
     log = (tmp_path / "logs/m.log").read_text()
     assert "saving volume:db" in log and "backup_follow" not in log
 

@@ -95,7 +95,6 @@ def test_a_run_is_started_by_its_unit_and_its_result_shown(backup, node):
     done = backup("now")
     assert done.returncode == 0, done.stdout
     assert "1 group, 2.5 MB added of 120 MB" in done.stdout
-    assert "  files (hot): 2.5 MB added, 120 MB in 12 files" in done.stdout
     assert node.starts() == ["backup"]
 
 

@@ -9,8 +9,9 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from rpiomega.health.finding import Finding, print_findings
-from rpiomega.health.status.render import backup_cells
+from rpiomega.health.finding import Finding
+from rpiomega.health.status.cells import backup_cells
+from rpiomega.health.terminal import print_findings
 from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import count, size
 
@@ -55,18 +56,21 @@ def print_snapshots(console: Console, by_node: dict[str, list[dict[str, Any]]]) 
         console.print("no snapshots", highlight=False)
 
 
-def group_lines(result: dict[str, Any], include_failed: bool = True) -> list[str]:
-    """Return a line for each group of a backup, each warning, and each item that the backup skipped."""
+def group_lines(result: dict[str, Any], brief: bool = False) -> list[str]:
+    """Return a line for each group of a backup, each warning, and each item that the backup skipped.
+
+    :param brief: only the warnings, and the skipped items that the owner has not excluded
+    """
     lines = []
     for group in result.get("groups") or []:
-        if group.get("ok"):
+        if group.get("ok") and not brief:
             lines.append(_describe_group(group))
-        elif include_failed:
+        elif not brief:
             hint = f"; next: {group['hint']}" if group.get("hint") else ""
             lines.append(f"{group['name']} FAILED: {group.get('message') or 'unknown cause'}{hint}")
         lines += [f"{group['name']}: warning: {text}" for text in group.get("warnings") or []]
-    lines += [f"{item['name']} is not saved: {item['why']}" for item in result.get("skipped") or []]
-    return lines
+    skipped = [item for item in result.get("skipped") or [] if item.get("hint") or not brief]
+    return lines + [f"{item['name']} is not saved: {item['why']}" for item in skipped]
 
 
 def summary(job: str, result: dict[str, Any]) -> str:
