@@ -18,7 +18,8 @@ from rpiomega.health.doctor import backup as findings
 from rpiomega.health.status.render import backup_cells
 from rpiomega.node import backup, backup_kit
 from rpiomega.node.board import Board
-from rpiomega.remote.report import Terminal, age, size
+from rpiomega.remote.report import age, size
+from rpiomega.remote.terminal import Terminal
 from rpiomega.site import Site
 
 HOUR, DAY = 3600, 86400

@@ -16,7 +16,7 @@ from omega.core.polling import until
 from rpiomega.errors import NodeError, NodesFailed, Stopped
 from rpiomega.provision.keys import Key, fail_unusable
 from rpiomega.remote import bulk as bulks
-from rpiomega.remote import report
+from rpiomega.remote import report, terminal
 from rpiomega.remote.bulk import Bulk
 from rpiomega.site import Node
 
@@ -35,7 +35,7 @@ def unread():
 
 def test_a_non_utf8_line_is_logged_and_displayed(tmp_path, capsys):
     """Such as an old comment in /etc/hosts, beside which something changes."""
-    bulk = Bulk(["a"], tmp_path, 1, report.console())
+    bulk = Bulk(["a"], tmp_path, 1, terminal.console())
     bulk.rows["a"].event({**DONE, "diff": ["-# f\udcfcr die K\udcfcche"]})
     report.write(sys.stdout, bulk.diffs())
     assert "K\\udcfcche" in capsys.readouterr().out
@@ -59,7 +59,7 @@ def test_without_a_terminal_a_long_run_prints_the_current_step(tmp_path, monkeyp
 
 def test_a_full_disk_under_the_logs_stops_no_node(tmp_path):
     (tmp_path / "a.log").symlink_to("/dev/full")
-    bulk = Bulk(["a"], tmp_path, 1, report.console())
+    bulk = Bulk(["a"], tmp_path, 1, terminal.console())
     assert bulk.run(lambda row: row.start("ssh"), lambda: None)
     assert bulk.rows["a"].state == "done"
     (note,) = bulk.rows["a"].notes
@@ -119,7 +119,7 @@ def test_a_signal_that_does_not_wake_the_main_thread_still_ends_the_run(tmp_path
         assert stop.wait(20), "nobody ended this node"
         raise Stopped
 
-    bulk = Bulk(["a"], tmp_path, 1, report.console())
+    bulk = Bulk(["a"], tmp_path, 1, terminal.console())
     try:
         assert bulk.run(work, stop.set) is False
     finally:
@@ -167,7 +167,7 @@ def test_check_raises_the_errors_of_the_nodes_that_failed(tmp_path, stopped):
         if row.name == "b" and stopped:
             raise Stopped
 
-    bulk = Bulk(["a", "b", "c"], tmp_path, 1, report.console())
+    bulk = Bulk(["a", "b", "c"], tmp_path, 1, terminal.console())
     bulk.run(work, lambda: None)
     bulk.interrupted = stopped
     with pytest.raises(Stopped if stopped else NodesFailed) as caught:

@@ -478,7 +478,7 @@ def test_a_master_with_another_site_file_is_a_warning(site, facts, tmp_path, mon
 
     def findings(served):
         answers = {**decoded, "m": dataclasses.replace(decoded["m"], site=served)}
-        monkeypatch.setattr(gather, "_query", lambda _site, _node, name: {ReadClusterStatus: answers[name]})
+        monkeypatch.setattr(gather, "_ask", lambda _site, _node, name: {ReadClusterStatus: answers[name]})
         monkeypatch.setattr(gather.Session, "node", lambda *_: None)
         done = CliRunner().invoke(cli.main, ["status", "--site", str(file), "--json", "--log-dir", str(tmp_path)])
         return [finding["check"] for finding in json.loads(done.output)["findings"]]
@@ -717,7 +717,9 @@ def test_the_moves_of_an_app_are_no_crash_loop(nodes, is_reported):
 def test_a_stopped_prometheus_and_a_failing_receiver_are_reported_for_the_monitoring_node(site, facts):
     site = Site.model_validate(site.model_dump(include={"cluster", "nodes"}) | {"monitoring": {"node": "b"}})
     cluster, _ = evaluate_facts(site, facts)
-    cluster.monitoring = MonitoringHealth(["rpiomega-prometheus"], {"ntfy": "status code 403"})
+    cluster.monitoring = {"b": MonitoringHealth(stale="no samples")}
+    assert [(item.check, item.severity) for item in evaluate.evaluate(cluster)] == [("monitoring", "error")]
+    cluster.monitoring = {"b": MonitoringHealth(["rpiomega-prometheus"], {"ntfy": "status code 403"})}
     findings = {(finding.node, finding.check): finding for finding in evaluate.evaluate(cluster)}
     assert set(findings) == {("b", "monitoring"), ("b", "alert-delivery")}
     assert "status code 403" in findings["b", "alert-delivery"].message
@@ -785,7 +787,7 @@ def test_b16_a_dead_link_is_told_from_a_dead_node(site, facts, ssh_error, invent
     if ssh_error or "w" not in site.nodes:
         del facts["w"]
     cluster, _ = evaluate_facts(site, facts, {"w": ssh_error} if ssh_error else {})
-    cluster.inventory = inventory
+    cluster.instances, cluster.provider_errors = inventory.by_node, inventory.errors
     cluster.tunnel_failures = {"w": [ADDRESS[name] for name in "mab"]} if "w" in facts else {}
     assert {finding.check: finding.severity for finding in evaluate.evaluate(cluster)} == expected
 

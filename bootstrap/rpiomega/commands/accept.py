@@ -6,7 +6,7 @@ import click
 
 from rpiomega.commands import options
 from rpiomega.provision.accept import accept as accept_keys
-from rpiomega.remote import report
+from rpiomega.remote import terminal
 from rpiomega.remote.session import Session
 
 
@@ -22,6 +22,6 @@ def accept(session: Session, nodes: tuple[str, ...]) -> None:
     bulk = session.bulk(session.select(nodes))
     keys = accept_keys(session, bulk)
     session.say(*bulk.notes())
-    report.keys(session.console, keys)
+    terminal.keys(session.console, keys)
     bulk.check()
     session.say(f"next: rpiomega apply{session.site_option}")

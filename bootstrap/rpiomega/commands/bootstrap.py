@@ -12,7 +12,7 @@ from rpiomega.commands import options
 from rpiomega.commands.cli import exit_code
 from rpiomega.errors import Stopped
 from rpiomega.provision.bootstrap import Bootstrap, Options
-from rpiomega.remote import report
+from rpiomega.remote import report, terminal
 from rpiomega.remote.bulk import Bulk
 from rpiomega.remote.session import Session
 
@@ -58,7 +58,7 @@ def _print_result(session: Session, run: Bootstrap, bulk: Bulk) -> None:
     if session.dry_run:
         session.say(*bulk.diffs())
     session.say(*bulk.notes())
-    report.keys(session.console, run.keys)
+    terminal.keys(session.console, run.keys)
     if session.as_json:
         for key in run.keys:
             _print_event({"event": "key", "node": key.name, "state": key.state, "minion": key.fingerprint})

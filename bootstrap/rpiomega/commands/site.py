@@ -8,7 +8,7 @@ import click
 from rich.table import Table
 
 from rpiomega.commands import options
-from rpiomega.remote import report
+from rpiomega.remote import terminal
 from rpiomega.site import load, selection
 from rpiomega.site.selection import RegisteredSites
 
@@ -29,7 +29,7 @@ def ls() -> None:
     table = Table("NAME", "SITE FILE", box=None, pad_edge=False)
     for name, file in registered.sites.items():
         table.add_row(name + " *" * (name == registered.current), f"{file}{'' if file.exists() else ' (missing)'}")
-    report.console().print(table)
+    terminal.console().print(table)
 
 
 @site.command()

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
+from typing import TYPE_CHECKING
 
-from rich.console import Console
-from rich.text import Text
-
-from rpiomega.remote.report import local, printable
-from rpiomega.site import Site
+if TYPE_CHECKING:
+    from rpiomega.site import Site
 
 # Severity -> its style, the most severe first.
 SEVERITIES = {"error": "bold red", "warning": "yellow", "note": "dim"}
+# The checks whose hint is an alternative to that of their cause.
+OWN_HINT = ("replica-down",)
+_NODE_LIST = re.compile(r"\b(apply|bootstrap|doctor|drill|now|on|status) NODE")  # where a hint can name several nodes
 
 
 @dataclass(frozen=True)
@@ -23,6 +25,7 @@ class Finding:
     :param severity: a key of SEVERITIES; only errors make a command fail
     :param message: what is wrong, in one line
     :param hint: what to type or do
+    :param cause: the offline node of which this problem is a consequence, or ""
     """
 
     node: str
@@ -30,6 +33,7 @@ class Finding:
     severity: str
     message: str
     hint: str
+    cause: str = ""
 
     def as_dict(self) -> dict[str, str]:
         """Return the finding as JSON data."""
@@ -42,16 +46,29 @@ def ordered(findings: Iterable[Finding]) -> list[Finding]:
     return sorted(findings, key=lambda finding: (severities.index(finding.severity), finding.node, finding.check))
 
 
-def print_findings(out: Console, findings: Iterable[Finding]) -> None:
-    """Print two lines for each finding. Control characters are escaped, because the text comes from the nodes."""
-    for finding in findings:
-        text = Text.assemble(
-            (finding.severity, SEVERITIES[finding.severity]),
-            " ",
-            (printable(finding.node), "bold"),
-            f": {printable(local(finding.message))}\n  hint: {printable(finding.hint)}",
-        )
-        out.print(text, soft_wrap=True)
+def grouped(findings: Iterable[Finding]) -> list[tuple[Finding, list[str]]]:
+    """Return one finding for each cause, with a line for each of its consequences.
+
+    Findings that differ only in their node become one, whose `node` lists all of them.
+    """
+    findings, groups = list(findings), dict[Finding, list[Finding]]()
+    for finding in [finding for finding in findings if not finding.cause]:
+        hint = re.sub(rf"(?<![\w-]){re.escape(finding.node)}(?![\w-])", "NODE", finding.hint)
+        is_cause = any(other.cause == finding.node for other in findings)
+        groups.setdefault(finding if is_cause else replace(finding, node="", hint=hint), []).append(finding)
+    result = []
+    for template, (first, *others) in groups.items():
+        lines = [
+            f"{finding.message} ({finding.hint})" if finding.check in OWN_HINT else finding.message
+            for finding in findings
+            if finding.cause == first.node
+        ]
+        findings = [finding for finding in findings if finding.cause != first.node]
+        if names := [finding.node for finding in others if finding.node != first.node]:
+            hint = _NODE_LIST.sub(r"\1 NODES", template.hint).replace("NODES", " ".join([first.node, *names]))
+            first = replace(first, node=", ".join([first.node, *names]), hint=hint)
+        result.append((first, list(dict.fromkeys(lines))))
+    return result
 
 
 def apply_hint(*nodes: str) -> str:

@@ -1,39 +1,19 @@
-"""Formatting of results for the terminal.
+"""Formatting of results as text. Standard library only, because the cluster's page uses it too.
 
-Any text may come from a node. `write` and `Terminal` therefore escape all that they print, including line breaks, with
-which a node could print a line that seems to be about another node.
+Any text may come from a node. `write` and `terminal.Terminal` therefore escape all that they print, including line
+breaks, with which a node could print a line that seems to be about another node.
 """
 
 from __future__ import annotations
 
 import re
-import sys
 import time
 from collections.abc import Iterable
-from typing import Any, TextIO
-
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
+from typing import TextIO
 
 from omega.core import rfc3339
 
 MAX_LINE = 4000  # characters
-
-
-class Terminal(Console):
-    """A console that prints each string, also in a table, as `printable` text without markup. Use `Text` for styles."""
-
-    def render_str(self, text: str, **options: Any) -> Text:
-        """Convert a string to `Text`; rich calls this for every string that it prints or measures."""
-        return super().render_str(printable(text), **{**options, "markup": False, "emoji": False})
-
-
-def console(stderr: bool = False) -> Console:
-    """Return a console for standard output or error. Without a terminal it is 200 columns wide, to avoid truncation."""
-    if (sys.stderr if stderr else sys.stdout).isatty():
-        return Terminal(stderr=stderr)
-    return Terminal(stderr=stderr, width=200, force_terminal=False)
 
 
 def write(stream: TextIO, lines: Iterable[str]) -> None:
@@ -45,23 +25,6 @@ def write(stream: TextIO, lines: Iterable[str]) -> None:
 def count(number: int, noun: str) -> str:
     """Return a number with its noun: `1 node`, `3 nodes`."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
-
-
-def keys(out: Console, minion_keys: list[Any]) -> None:
-    """Print each minion's fingerprint beside the fingerprint that the master has."""
-    if not minion_keys:
-        return
-    if not out.is_terminal:
-        for key in minion_keys:
-            on_master = " ".join(key.on_master.values()) or "none"
-            out.out(f"{key.name}: key {key.state}: minion {key.fingerprint} master {on_master}", highlight=False)
-        return
-    table = Table("node", "key", "on the minion / on the master", box=None)
-    for key in minion_keys:
-        table.add_row(key.name, key.state, key.fingerprint)
-        for fingerprint in key.on_master.values() or ["none"]:
-            table.add_row("", "", fingerprint)
-    out.print(table)
 
 
 def age(seconds: float) -> str:

@@ -15,7 +15,7 @@ from rich.console import Console
 
 from rpiomega import paths
 from rpiomega.errors import BadInput
-from rpiomega.remote import reach, report
+from rpiomega.remote import reach, report, terminal
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings, SshError
@@ -182,7 +182,7 @@ class Session:
         """
         names = list(names)
         jobs = max(len(names), 1) if all_at_once else self.jobs
-        bulk = Bulk(names, self.log_folder, jobs, report.console(stderr=True) if quiet else self.console)
+        bulk = Bulk(names, self.log_folder, jobs, terminal.console(stderr=True) if quiet else self.console)
         if quiet or self.brief:
             bulk.print_lines = False
         return bulk
@@ -202,7 +202,7 @@ class Session:
     @property
     def console(self) -> Console:
         """A console for tables, on the same stream as `say`."""
-        return report.console(stderr=self.as_json)
+        return terminal.console(stderr=self.as_json)
 
     def say(self, *lines: str) -> None:
         """Print lines on standard output, or on standard error with `as_json`. Workers of `run` may call this."""

@@ -9,21 +9,22 @@ from collections.abc import Mapping
 
 from pydantic import Field, PrivateAttr
 
-from omega.core import quorum
+from omega.core import quorum, silence
+from rpiomega.roles import Roles
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
 from rpiomega.site.firewall import Firewall
 from rpiomega.site.ingress import Ingress
 from rpiomega.site.maintenance import Cache, Journal, Replication, Time, Upgrades
 from rpiomega.site.monitoring import Monitoring
-from rpiomega.site.remote import Cloud, Wireguard
+from rpiomega.site.remote import Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
 from rpiomega.site.values import Name, Section
 
 __all__ = ["Consul", "Node", "Site"]
 
 
-class Site(Section):
+class Site(Section, Roles):
     """The settings under the top-level key of the site file."""
 
     cluster: Name = Field(description="Cluster name.")
@@ -72,40 +73,17 @@ class Site(Section):
         return self._entries | self.nodes
 
     @property
-    def cloud_nodes(self) -> dict[str, Cloud]:
-        """Return node -> its cloud settings, for the cloud nodes with or without an instance."""
-        return {name: node.cloud for name, node in self.all_nodes.items() if node.cloud}
-
-    @property
-    def home_nodes(self) -> dict[str, Node]:
-        """Return the nodes that are not remote."""
-        return {name: node for name, node in self.nodes.items() if not node.is_remote}
-
-    @property
-    def backed_up(self) -> list[str]:
-        """Return the names of the nodes that have backups if the site has a bucket: all but the cloud nodes."""
-        return [name for name, node in self.nodes.items() if not node.cloud]
-
-    @property
-    def master(self) -> Node:
-        """Return the node that runs the Salt master."""
-        return next(node for node in self.nodes.values() if "master" in node.roles)
-
-    def replace_command(self, name: str) -> str:
-        """Return the command that replaces a node's board, for hints."""
-        return f"rpiomega replace {name}{' --from FILE' if name == self.master.name else ''}"
-
-    @property
-    def managers(self) -> list[Node]:
-        """Return the swarm managers in file order."""
-        return [node for node in self.nodes.values() if "manager" in node.roles]
-
-    @property
     def monitoring_node(self) -> str:
         """Return the name of the node that runs Prometheus, or "" if the site file has no section `monitoring`."""
         if "monitoring" not in self.model_fields_set:
             return ""
         return self.monitoring.node or self.master.name
+
+    @property
+    def monitoring_deputy(self) -> str:
+        """Return the name of the manager that sends an alert when the monitoring node fails, or ""."""
+        managers = [node.name for node in self.managers]
+        return silence.deputy(self.monitoring_node, managers) if self.monitoring.receivers - {"heartbeat"} else ""
 
     @property
     def consul_servers(self) -> list[str]:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.core.errors import steps
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import age
-from rpiomega.site import Site
+
+if TYPE_CHECKING:
+    from rpiomega.site import Site
 
 HOUR, DAY = 3600, 86400
 MAX_CLOCK_SKEW = HOUR  # a time stamp further in the future is an error

@@ -9,27 +9,18 @@ from dataclasses import asdict, replace
 from rich.console import Console
 
 from rpiomega.health.doctor.run import Diagnosis
-from rpiomega.health.finding import SEVERITIES, Finding, print_findings
+from rpiomega.health.finding import SEVERITIES
+from rpiomega.health.terminal import print_findings
 from rpiomega.remote.report import count
 
 
 def text(out: Console, diagnosis: Diagnosis, seconds: float) -> None:
-    """Print the findings and a summary line. A finding that several nodes share is printed once."""
-    groups: dict[Finding, list[str]] = {}
-    for finding in diagnosis.findings:
-        template = replace(finding, node="", hint=finding.hint.replace(finding.node, "NODE"))
-        groups.setdefault(template, []).append(finding.node)
-    print_findings(out, (_for_nodes(template, names) for template, names in groups.items()))
+    """Print the findings and a summary line."""
+    print_findings(out, (replace(item, message=f"{item.check}: {item.message}") for item in diagnosis.findings))
     totals = Counter(finding.severity for finding in diagnosis.findings)
     problems = ", ".join(count(totals[severity], severity) for severity in SEVERITIES if totals[severity])
     examined = count(len(diagnosis.facts), "node")
     out.print(f"{examined} examined in {seconds:.1f} s: {problems or 'no problems'}", highlight=False)
-
-
-def _for_nodes(template: Finding, names: list[str]) -> Finding:
-    """Return a finding with `names` in place of NODE."""
-    message, hint = f"{template.check}: {template.message}", template.hint.replace("NODE", " ".join(names))
-    return replace(template, node=", ".join(names), message=message, hint=hint)
 
 
 def as_json(diagnosis: Diagnosis, seconds: float) -> str:

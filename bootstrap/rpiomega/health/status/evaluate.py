@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from dataclasses import replace
 
 from rpiomega import __version__, revision
 from rpiomega.health.doctor import backup, storage
 from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
 from rpiomega.health.status import remote, replication, services
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
+from rpiomega.node.steps.alerts import NO_SAMPLES_HINT, MonitoringHealth
 from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
 
 # Checks that are expected to fail on a node that is switched off or rebooting.
 OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master", "monitoring", "pool")
+OUTAGES = ("unreachable", "busy", "node", "link")  # the checks that report an offline node
 
 
 def evaluate(cluster: ClusterView) -> list[Finding]:
@@ -39,8 +42,19 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
     explained = remote.explained(about_remote)
     findings = [finding for finding in findings if (finding.node, finding.check) not in explained] + about_remote
     findings = [finding for finding in findings if not _caused_by_maintenance(cluster, finding)]
+    findings = _with_causes(ordered([*findings, *_maintenance(cluster)]), cluster.unreachable)
     # An offline node comes first, because it causes most of the other errors.
-    return sorted(ordered([*findings, *_maintenance(cluster)]), key=lambda finding: finding.check != "unreachable")
+    return sorted(findings, key=lambda finding: finding.check != "unreachable")
+
+
+def _with_causes(findings: list[Finding], offline: Collection[str]) -> list[Finding]:
+    """Make the findings about an offline node consequences of its outage. Drop the causes that have no finding."""
+    outages = {finding.node: finding for finding in findings if finding.check in OUTAGES and finding.node in offline}
+    result = []
+    for finding in findings:
+        cause = next((node for node in (finding.cause, finding.node) if node in outages), "")
+        result.append(replace(finding, cause="" if finding in outages.values() else cause))
+    return result
 
 
 def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
@@ -57,15 +71,16 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     yield from _consul_membership(cluster, name)
     yield from _master_archive(cluster, name)
     yield from backup.check(name, cluster.backups.get(name), cluster.site)
-    if name == cluster.site.monitoring_node:
-        yield from _monitoring(cluster, name)
+    yield from _monitoring(name, cluster.monitoring.get(name, MonitoringHealth()))
 
 
-def _monitoring(cluster: ClusterView, name: str) -> Iterator[Finding]:
-    for unit in cluster.monitoring.stopped:
+def _monitoring(name: str, health: MonitoringHealth) -> Iterator[Finding]:
+    if health.stale:
+        yield Finding(name, "monitoring", "error", f"{health.stale}, so no alert can start", NO_SAMPLES_HINT)
+    for unit in health.stopped:
         hint = f"{apply_hint(name)}; if it stops again, on {name}: sudo journalctl -u {unit}"
         yield Finding(name, "monitoring", "warning", f"{unit} is not running, so no alert can be sent", hint)
-    for receiver, error in cluster.monitoring.errors.items():
+    for receiver, error in health.errors.items():
         message = f"the receiver {receiver} is not accepting alerts: {error}"
         yield Finding(name, "alert-delivery", "warning", message, "rpiomega alerts test")
 
@@ -107,8 +122,8 @@ def _unreachable(cluster: ClusterView) -> Iterator[Finding]:
             yield Finding(name, "busy", "error", error.message, error.hint)
             continue
         lost = cluster.is_member(name) and cluster.may_be_lost(name) and name in cluster.site.home_nodes
-        replace = f"; if the board is lost: {cluster.site.replace_command(name)}" if lost else ""
-        yield Finding(name, "unreachable", "error", error.message, error.hint + replace)
+        new_board = f"; if the board is lost: {cluster.site.replace_command(name)}" if lost else ""
+        yield Finding(name, "unreachable", "error", error.message, error.hint + new_board)
 
 
 def _not_bootstrapped(cluster: ClusterView) -> Iterator[Finding]:
@@ -193,8 +208,11 @@ def _swarm_init(cluster: ClusterView) -> Iterator[Finding]:
 
 def _quorums(cluster: ClusterView) -> Iterator[Finding]:
     master = cluster.site.master.name
-    yield from _quorum(master, "Swarm", cluster.swarm, cluster.swarm_leader, "nothing can be deployed or rescheduled")
-    yield from _quorum(master, "Consul", cluster.consul, cluster.consul_leader, "no node can join or be promoted")
+    for finding in (
+        *_quorum(master, "Swarm", cluster.swarm, cluster.swarm_leader, "nothing can be deployed or rescheduled"),
+        *_quorum(master, "Consul", cluster.consul, cluster.consul_leader, "no node can join or be promoted"),
+    ):
+        yield replace(finding, cause=cluster.offline_manager)
 
 
 def _quorum(node: str, component: str, quorum: Quorum, leader: str, impact: str) -> Iterator[Finding]:
@@ -208,7 +226,7 @@ def _quorum(node: str, component: str, quorum: Quorum, leader: str, impact: str)
         hint = "wait a minute for the election, then rpiomega status; if there is still no leader: rpiomega doctor"
         yield Finding(node, check, "error", f"{component} has no leader ({voters}): {impact}", hint)
     elif quorum.total >= 3 and quorum.failure_tolerance == 0:
-        message = f"{component} will lose its quorum at the next failure ({voters})"
+        message = f"the cluster does not survive the loss of another manager ({voters})"
         yield Finding(node, check, "warning", message, "bring the missing nodes back before any restart or upgrade")
 
 

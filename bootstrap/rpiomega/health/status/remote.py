@@ -21,7 +21,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
             yield from _without_instance(cluster, name)
         elif node.is_remote:
             yield from _link(cluster, name)
-        if (instance := cluster.inventory.by_node.get(name)) and instance.state == "running":
+        if (instance := cluster.instances.get(name)) and instance.state == "running":
             message = f"{instance.type} at {instance.provider} in {instance.location}, {instance.remaining()}"
             yield Finding(name, "lifetime", "note", message, f"to delete it now: rpiomega cloud down {name}")
 
@@ -33,11 +33,11 @@ def explained(findings: list[Finding]) -> set[tuple[str, str]]:
 
 def _without_instance(cluster: ClusterView, name: str) -> Iterator[Finding]:
     hint = f"rpiomega cloud down {name}, or for a new instance: rpiomega cloud up {name}"
-    if instance := cluster.inventory.by_node.get(name):
+    if instance := cluster.instances.get(name):
         yield Finding(name, "instance", "warning", f"its instance {instance.id} is {instance.state}", hint)
     elif not cluster.is_member(name):
         return
-    elif error := cluster.inventory.errors.get(cluster.site.cloud_nodes[name].provider):
+    elif error := cluster.provider_errors.get(cluster.site.cloud_nodes[name].provider):
         yield Finding(name, "instance", "warning", f"cannot find its instance: {error.message}", error.hint)
     else:
         message = "its instance has ended: the lifetime is over, or the provider has reclaimed it"
@@ -60,11 +60,11 @@ def _link(cluster: ClusterView, name: str) -> Iterator[Finding]:
 def _silent_node(cluster: ClusterView, name: str) -> Finding:
     """Return the finding for a remote node that neither the workstation nor the cluster can reach."""
     cloud, internet = cluster.site.nodes[name].cloud, "check the Internet connection at home"
-    error = cluster.inventory.errors.get(cloud.provider) if cloud else None
+    error = cluster.provider_errors.get(cloud.provider) if cloud else None
     if error and error.kind == "unreachable":
         return Finding(name, "link", "error", "the link is down: its provider is unreachable, too", internet)
     message = f"the node is down, or home is offline: {cluster.unreachable[name].message}"
-    if name in cluster.inventory.by_node:
+    if name in cluster.instances:
         message = f"the node does not respond, although its instance runs: {cluster.unreachable[name].message}"
     hint = (
         f"see the provider's console, or rpiomega cloud down {name}" if cloud else f"check the machine, and {internet}"

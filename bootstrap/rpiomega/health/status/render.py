@@ -8,33 +8,23 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from rpiomega.health.doctor.backup import MAX_CLOCK_SKEW
-from rpiomega.health.finding import Finding, print_findings
+from rpiomega.health.finding import Finding
+from rpiomega.health.status.cells import backup_cells, swarm_cell
 from rpiomega.health.status.view import ClusterView, Quorum
-from rpiomega.node.backup import BackupState
+from rpiomega.health.terminal import print_findings
 from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.remote.report import age, count
+from rpiomega.remote.report import count
+
+COLUMNS = ("node", "address", "roles", "swarm", "consul", "docker", "b2", "containers", "backup", "proven")
 
 
 def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
-    """Print the node table, the two quorums, the service table, and each finding with its hint."""
-    node_rows = rows(cluster)
-    backup_columns = ("BACKUP", "PROVEN") if cluster.site.backup.bucket else ()
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for column in ("NODE", "ADDRESS", "ROLES", "SWARM", "CONSUL", "DOCKER", "B2", "CONTAINERS", *backup_columns):
-        table.add_column(column)
+    """Print the node table, the two quorums, the service table, and the findings by cause."""
+    node_rows = [{**row, "node": row["name"], "roles": ",".join(row["roles"])} for row in rows(cluster)]
+    columns = [column for column in COLUMNS if any(row.get(column) for row in node_rows)]
+    table = Table(*map(str.upper, columns), box=None, pad_edge=False, header_style="bold")
     for row in node_rows:
-        table.add_row(
-            row["name"],
-            row["address"],
-            ",".join(row["roles"]),
-            row["swarm"],
-            row["consul"],
-            row["docker"],
-            row["b2"],
-            str(row["containers"] or ""),
-            *(row[column.lower()] for column in backup_columns),
-        )
+        table.add_row(*(str(row[column] or "") for column in columns))
     out.print(table)
     out.print(f"{f'swarm {cluster.cluster_id}'.strip()}: {_swarm_summary(cluster)}", highlight=False)
     stale = " (cached by the agents, may be stale)" if cluster.consul_stale else ""
@@ -100,44 +90,6 @@ def service_rows(cluster: ClusterView) -> list[dict[str, Any]]:
         }
         for name, service in sorted(cluster.services.items())
     ]
-
-
-def backup_cells(facts: BackupState | None) -> tuple[str, str]:
-    """Return the ages of a node's last successful backup and drill, for a table; empty if `facts` is None."""
-    if not facts:
-        return "", ""
-    return _job_cell(facts, "backup", "success", "last"), _job_cell(facts, "drill", "proven", "drill")
-
-
-def _job_cell(facts: BackupState, job: str, success_key: str, result_key: str) -> str:
-    succeeded_at, result = facts.state.get(success_key), facts.state.get(result_key)
-    if not succeeded_at:
-        cell = "never"
-    elif succeeded_at - facts.now > MAX_CLOCK_SKEW:
-        cell = "in the future"
-    else:
-        cell = age(facts.now - succeeded_at)
-    if facts.running == job:
-        return f"{cell}, running"
-    return f"{cell}, failed" if result and not result.get("ok") else cell
-
-
-def swarm_cell(cluster: ClusterView, name: str) -> str:
-    """Return a node's role in the swarm, or its state if it has none, for a table."""
-    if name not in cluster.site.nodes:
-        return "no instance"
-    if name in cluster.busy:
-        return "busy"
-    if name not in cluster.facts:
-        states = (node.state for node in cluster.swarm_nodes if node.name == name and not node.is_former)
-        return next(states, "unknown")
-    swarm = cluster.facts[name].swarm
-    if swarm.state != "active":
-        return swarm.state or "no engine"
-    if cluster.is_unlisted(name):
-        return "not in the node list"
-    role = "manager" if swarm.manager else "worker"
-    return f"{role}, leader" if name == cluster.swarm_leader else role
 
 
 def _consul_cell(cluster: ClusterView, name: str) -> str:

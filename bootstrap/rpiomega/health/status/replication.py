@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from omega.core import layout, replicas
 from omega.core.replicas import PoolState, ReplicaState
@@ -39,7 +40,8 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
             hint = f"copy what you need ({GUIDE}), then: rpiomega ssh {node} -- sudo btrfs subvolume delete {path}"
             yield Finding(node, "replica-kept", "note", f"writes that {app} no longer has are kept in {path}", hint)
     for app, state in replicas.newest(pools).items():
-        yield from _running(app, state) if state.leased else [_down(app, state, replicas.on_standby(pools, app))]
+        for finding in _running(app, state) if state.leased else [_down(app, state, replicas.on_standby(pools, app))]:
+            yield replace(finding, cause=state.standby * state.leased)  # after a failover, that is the old primary
 
 
 def _running(app: str, state: ReplicaState) -> Iterator[Finding]:
@@ -50,8 +52,8 @@ def _running(app: str, state: ReplicaState) -> Iterator[Finding]:
         copied = f"was last copied {short_age(age)} ago" if age is not None else "is not being copied"
         yield Finding(state.primary, "replica-behind", "warning", f"{app} {copied}{cause}", GUIDE)
     if state.failover_age is not None and state.failover_age < RECENT:
-        message = f"{app} failed over to this node {short_age(state.failover_age)} ago"
-        yield Finding(state.primary, "replica-failover", "note", message, "nothing to do: it stays here")
+        message = f"{app} failed over to {state.primary} {short_age(state.failover_age)} ago"
+        yield Finding(state.primary, "replica-failover", "note", message, "nothing to do: it stays there")
 
 
 def _down(app: str, state: ReplicaState, on_standby: ReplicaState) -> Finding:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
+from typing import Any
 
 from omega.core import service_data
 from omega.core.app_runtime import FAILING, RUNNING, STOPPED, AppState, ServiceState
@@ -14,6 +15,8 @@ from rpiomega.health.status.view import ClusterView, NodeEntry
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.services import ENDED, Service
 
+NO_NODE = "no suitable node"  # the beginning of the scheduler's error
+
 
 def check(cluster: ClusterView) -> Iterator[Finding]:
     """Yield the findings of all services."""
@@ -23,6 +26,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
         if not (waits or name in explained):
             yield from _missing_tasks(cluster, name, service)
             yield from _app_services(cluster, name, service)
+            yield from _silent(cluster, name, service)
         yield from _unpinned_data(cluster, name, service)
     yield from _volume_copies(cluster)
     yield from _not_backed_up(cluster)
@@ -47,13 +51,29 @@ def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Iterato
     # A service that is moving off a node in maintenance may have no task for a moment.
     may_be_moving = cluster.maintenance and node == cluster.reporting_manager
     severity = "warning" if running or may_be_moving else "error"
-    yield Finding(node, "service", severity, f"{message}: {cause}" if cause else message, hint)
+    # Without an error of its own, a service lacks tasks because a node has left.
+    offline = min(cluster.unreachable, default="") if not cause or cause.startswith(NO_NODE) else ""
+    yield Finding(node, "service", severity, f"{message}: {cause}" if cause else message, hint, offline)
+
+
+def is_silent(cluster: ClusterView, name: str, service: Service) -> bool:
+    """Return whether a service runs, but its URL fails, and nothing that is known of its containers explains that."""
+    apps = [cluster.app_on(node.name, name) for node in cluster.nodes_of(service) if service.app_services]
+    return bool(service.silent and cluster.running_tasks(service) > 0 and all(app.should_answer for app in apps))
+
+
+def _silent(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
+    if is_silent(cluster, name, service):
+        nodes = [node.name for node in cluster.nodes_of(service)] or [cluster.reporting_manager]
+        message = f"{name} is down: it runs, but does not answer at {service.silent}"
+        hint = f"rpiomega logs {name}, then rpiomega restart {name}"
+        yield Finding(max(nodes, key=cluster.unreachable.__contains__), "service", "error", message, hint)
 
 
 def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
     """Yield a finding for each service of an app that fails, or is stopped, although the app's supervisor runs."""
     for node in cluster.nodes_of(service) if service.app_services else ():
-        app = cluster.facts.get(node.name, ClusterStatus()).apps.get(name, AppState())
+        app = cluster.app_on(node.name, name)
         for key in service.app_services:
             state = app.services.get(key, ServiceState(RUNNING))
             if state.state in FAILING:
@@ -126,13 +146,17 @@ def _not_backed_up(cluster: ClusterView) -> Iterator[Finding]:
         last = (cluster.backups[node.name].state.get("last") or {}) if node.name in cluster.backups else {}
         if not last.get("groups"):
             continue
-        covered: set[str] = set()
-        for group in (*last["groups"], *(last.get("skipped") or ())):
-            covered |= {group["name"].removeprefix("volume:"), *(group.get("volumes") or ())}
+        covered = covered_by(last, "groups", "skipped")
         on_node = [data for label, data in by_label.items() if node.data.get(label) == HERE]
         if missing := [str(data) for data in on_node if data.source not in covered]:
             message = f"not in the last backup: {', '.join(missing)}"
             yield Finding(node.name, "backup-incomplete", "warning", message, f"rpiomega backup now {node.name}")
+
+
+def covered_by(run: dict[str, Any], *keys: str) -> set[str]:
+    """Return the volumes and folders that the result of a backup lists under `keys`."""
+    groups = [group for key in keys for group in run.get(key) or ()]
+    return {name for group in groups for name in (group["name"].removeprefix("volume:"), *(group.get("volumes") or ()))}
 
 
 def _unpinned_data(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:

@@ -8,17 +8,20 @@ from __future__ import annotations
 import time
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from omega.core import quorum, rfc3339
-from rpiomega.cloud.inventory import Inventory
+from omega.core.app_runtime import AppState
+from omega.core.errors import ClassifiedFailure
 from rpiomega.errors import NodeError, is_busy
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.alerts import MonitoringHealth
 from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Published, SwarmNode
 from rpiomega.node.steps.services import Service
-from rpiomega.remote.ssh_errors import SshError
-from rpiomega.site import Site
+
+if TYPE_CHECKING:
+    from rpiomega.cloud.driver import CloudError, Instance
+    from rpiomega.site import Site
 
 
 @dataclass
@@ -77,9 +80,10 @@ class ClusterView:
     record: dict[str, Any] = field(default_factory=dict)  # the swarm's record in Consul
     published: dict[str, Published] = field(default_factory=dict)  # node -> its NodeIDs in Consul
     maintenance: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> its record in Consul
-    inventory: Inventory = field(default_factory=Inventory)  # the instances of the cloud nodes
+    instances: dict[str, Instance] = field(default_factory=dict)  # by cloud node
+    provider_errors: dict[str, CloudError] = field(default_factory=dict)  # provider -> why it could not be queried
     tunnel_failures: dict[str, list[str]] = field(default_factory=dict)  # remote node -> addresses that it cannot reach
-    monitoring: MonitoringHealth = field(default_factory=MonitoringHealth)
+    monitoring: dict[str, MonitoringHealth] = field(default_factory=dict)  # of the monitoring node and its deputy
     site_file_differs: bool = False  # between the master and the workstation
     own_formula: str = ""  # the digest of the workstation's formula
     now: float = field(default_factory=time.time)  # seconds since 1970
@@ -111,7 +115,7 @@ class ClusterView:
         """Return whether neither SSH nor the other nodes show that a node's board is running."""
         error = self.unreachable.get(name)
         # A rewritten card has a new host key.
-        silent = isinstance(error, SshError) and error.kind in ("unreachable", "silent", "host key")
+        silent = isinstance(error, ClassifiedFailure) and error.kind in ("unreachable", "silent", "host key")
         return silent and not self.seen_alive(name)
 
     @property
@@ -128,6 +132,16 @@ class ClusterView:
     def nodes_of(self, service: Service) -> list[NodeEntry]:
         """Return the nodes that run a task of a service."""
         return [node for node in self.swarm_nodes if node.id in service.nodes]
+
+    def app_on(self, node: str, name: str) -> AppState:
+        """Return what a node reports of an app; an empty state if it reports nothing."""
+        return self.facts.get(node, ClusterStatus()).apps.get(name, AppState())
+
+    @property
+    def offline_manager(self) -> str:
+        """Return the first voter of the swarm or of Consul that is unreachable, or ""."""
+        voters = [node.name for node in (*self.site.managers, self.site.master)]
+        return next((name for name in voters if name in self.unreachable), "")
 
     def running_tasks(self, service: Service) -> int:
         """Return the number of a service's running tasks.
