@@ -30,6 +30,37 @@ apps.supervisor:
     - require:
       - file: rpiomega.library
 
+{#- For the dashboard. A board without a clock knows the time of its boot only once it has reached a time server. #}
+{% for job, module, after_boot, interval in [
+    ('boot-event', 'events', '3min', ''), ('update-check', 'app_updates', '20min', '12h')] %}
+apps.{{ job }}:
+  file.managed:
+    - names:
+      - /etc/systemd/system/rpiomega-{{ job }}.service:
+        - contents: |
+            # Managed by Salt, salt/apps/init.sls.
+            [Service]
+            Type=oneshot
+            WorkingDirectory={{ omega.consul.programs }}
+            ExecStart=/usr/bin/python3 -Es -m omega.core.{{ module }}
+      - /etc/systemd/system/rpiomega-{{ job }}.timer:
+        - contents: |
+            # Managed by Salt, salt/apps/init.sls.
+            [Timer]
+            OnStartupSec={{ after_boot }}
+            {{ 'OnUnitActiveSec=' ~ interval if interval }}
+
+            [Install]
+            WantedBy=timers.target
+  service.running:
+    - name: rpiomega-{{ job }}.timer
+    - enable: True
+    - require:
+      - file: rpiomega.library
+    - watch:
+      - file: apps.{{ job }}
+{% endfor %}
+
 {% set has_image = 'docker image inspect ' ~ apps.supervisor_image ~ ' >/dev/null 2>&1' %}
 apps.supervisor.image:
   cmd.run:

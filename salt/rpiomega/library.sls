@@ -1,9 +1,9 @@
 {#- The modules of omega.core that programs outside Salt import: the apps' supervisor, replication, and metrics. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set modules = [
-    'app_runtime', 'app_version', 'constraints', 'consul_agent', 'dockerd', 'errors', 'files', 'job', 'layout', 'lease',
-    'local_api', 'mounts', 'polling', 'process', 'quorum', 'replicas', 'rfc3339', 'routes', 'schema', 'service_data',
-    'stack_record', 'timer'] %}
+    'app_runtime', 'app_updates', 'app_version', 'constraints', 'consul_agent', 'dockerd', 'errors', 'events', 'files',
+    'job', 'layout', 'lease', 'local_api', 'local_names', 'mounts', 'polling', 'process', 'prometheus', 'quorum',
+    'replicas', 'rfc3339', 'routes', 'schema', 'service_data', 'silence', 'stack_record', 'timer', 'urls'] %}
 
 rpiomega.library:
   file.recurse:

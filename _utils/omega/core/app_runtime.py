@@ -7,6 +7,7 @@ keeps them apart. Containers are stopped but not removed, which keeps their imag
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import json
 import math
@@ -28,6 +29,7 @@ from omega.core import (
     layout,
     lease,
     local_api,
+    local_names,
     mounts,
     process,
     replicas,
@@ -39,6 +41,7 @@ from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, until
 
 ENGINE_TIMEOUT = 120.0  # seconds
+OUTDATED = "/run/rpiomega/outdated-images.json"  # written by omega.core.app_updates
 STATE_FILE = ".rpiomega.json"  # in the app's folder
 # A container that exits within so many seconds before or after the start of a stop did not end by itself. At a shutdown
 # the supervisor may get its SIGTERM last.
@@ -70,18 +73,36 @@ class ServiceState:
 
 @dataclass(frozen=True)
 class AppState:
-    """An app on its node. `problem`, with its `hint`, keeps it from starting; `pulling`: since which Unix time."""
+    """
+    An app on its node.
+
+    :param problem: what keeps it from starting, with a `hint`
+    :param pulling: since which Unix time
+    :param is_busy: a command is changing it, or a backup has paused it
+    :param release: the image of its main service, with a version number if it has one
+    :param deployed: the Unix time of the last deployment or update
+    :param is_outdated: a registry had a newer image at the last check
+    """
 
     version: str = ""
     services: dict[str, ServiceState] = field(default_factory=dict)
     problem: str = ""
     hint: str = ""
     pulling: float = 0.0
+    is_busy: bool = False
+    release: str = ""
+    deployed: float = 0.0
+    is_outdated: bool = False
 
     @property
     def is_stopped(self) -> bool:
         """Whether the owner has stopped a service."""
         return any(service.state == STOPPED for service in self.services.values())
+
+    @property
+    def should_answer(self) -> bool:
+        """Whether all services run undisturbed, so that nothing explains a URL that fails."""
+        return not self.is_busy and all(service.state in (RUNNING, FINISHED) for service in self.services.values())
 
 
 def engine(method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Any:
@@ -134,10 +155,29 @@ def is_routed(supervisor: dict[str, Any]) -> bool:
     return bool(supervisor["HostConfig"]["NetworkMode"] != "host")
 
 
+def versions() -> list[AppVersion]:
+    """Return the installed version of each app on this node."""
+    names = sorted(os.listdir(layout.APP_VERSIONS)) if os.path.isdir(layout.APP_VERSIONS) else []
+    return [version for name in names if (version := App(name).installed())]
+
+
 def states() -> dict[str, AppState]:
     """Return the state of each app of which this node has a version."""
-    apps = map(App, sorted(os.listdir(layout.APP_VERSIONS)) if os.path.isdir(layout.APP_VERSIONS) else [])
-    return {app.name: app.state(version) for app in apps if (version := app.installed())}
+    return {version.name: App(version.name).state(version) for version in versions()}
+
+
+def registry_digest(name: str, logins: dict[str, Any]) -> str:
+    """Return the digest that a tag has in its registry now; "" if it has none. `logins`: besides `own_logins`."""
+    login = {**own_logins(), **logins}.get(app_version.registry_of(name), {})
+    user, _, password = base64.b64decode(login.get("auth", "")).decode().partition(":")
+    header = base64.urlsafe_b64encode(json.dumps({"username": user, "password": password}).encode()).decode()
+    found = engine("GET", f"/distribution/{quote(name)}/json", headers={"X-Registry-Auth": header})
+    return str(found["Descriptor"]["digest"]) if found else ""
+
+
+def outdated_images() -> list[str]:
+    """Return the images, with their digests, whose tags had moved on at the last check."""
+    return list(json.loads(files.read(OUTDATED) or "[]"))
 
 
 def absent_disk(path: str, recorded: str = "") -> str:
@@ -203,9 +243,9 @@ class App:
         Return what the app's folder records.
 
         :return: version (the ID of the data's last writer), sent ({path: digest} of the project's files), finished
-            ({job: its definition}), stopped (the services that the owner has stopped)
+            ({job: its definition}), stopped (the services that the owner has stopped), deployed (a Unix time)
         """
-        empty: dict[str, Any] = {"version": "", "sent": {}, "finished": {}, "stopped": []}
+        empty: dict[str, Any] = {"version": "", "sent": {}, "finished": {}, "stopped": [], "deployed": 0.0}
         try:
             saved = json.loads(files.read(f"{self.folder}/{STATE_FILE}") or "{}")
             return {key: saved[key] if type(saved.get(key)) is type(value) else value for key, value in empty.items()}
@@ -304,6 +344,8 @@ class App:
         zone = os.path.realpath("/etc/localtime").partition("/zoneinfo/")[2] or "Etc/UTC"
         os.makedirs(app_version.gate_of(self.name), exist_ok=True)
         files.write(app_version.timezone_of(self.name), f"{zone}\n")
+        local_names.write_certificates(self.name)
+        files.write(app_version.running_file_of(self.name), _compose_file(version), 0o600)
 
     def stop(self, version: AppVersion, only: Collection[str] = ()) -> None:
         """Stop these services; by default all, and then nothing starts them before `open_gate`."""
@@ -361,7 +403,7 @@ class App:
         """Run a command of Compose for a version, which need not be the installed one."""
         os.makedirs(self.runtime, 0o700, exist_ok=True)
         with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=self.runtime, suffix=".json") as file:
-            file.write(version.to_text())
+            file.write(_compose_file(version))
             file.flush()
             code, output = self.run(["docker", "compose", "--file", file.name, *arguments], f"compose {arguments[0]}")
         if code:
@@ -391,16 +433,23 @@ class App:
 
     def state(self, version: AppVersion) -> AppState:
         """Return the state of the app and its services. Changes nothing."""
-        found, stopped = self.containers(), self.memory()["stopped"]
-        finished, services = self._finished(version, found)[0], {}
+        found, memory = self.containers(), self.memory()
+        finished, stopped, services = self._finished(version, found)[0], memory["stopped"], {}
         for name in version.services:
             own = [_service_state(item) for item in found if item["Labels"][SERVICE_LABEL] == name]
             state = min(own, key=lambda item: item.state not in FAILING, default=ServiceState(DOWN, "not started"))
             if state.state == DOWN and name in (*finished, *stopped):
                 state = ServiceState(FINISHED if name in finished else STOPPED)
             services[name] = state
-        result, lock = AppState(version.id, services), f"{self.runtime}/pulling"
-        if files.locked(lock):
+        result = AppState(
+            version.id,
+            services,
+            is_busy=files.locked(f"{self.runtime}/lock") or any(item["State"] == "paused" for item in found),
+            release=_release(version, found),
+            deployed=memory["deployed"],
+            is_outdated=bool({*outdated_images()} & {service["image"] for service in version.services.values()}),
+        )
+        if files.locked(lock := f"{self.runtime}/pulling"):
             return replace(result, pulling=os.path.getmtime(lock))
         if not any(state.state == DOWN for state in services.values()):
             return result
@@ -412,6 +461,24 @@ class App:
 def own_logins() -> dict[str, Any]:
     """Return the `auths` of root's `docker login` on this node."""
     return dict(json.loads(files.read("/root/.docker/config.json") or "{}").get("auths") or {})
+
+
+def _compose_file(version: AppVersion) -> str:
+    def driver_of(network: str) -> str:
+        return str((engine("GET", f"/networks/{quote(network)}") or {}).get("Driver", "bridge"))
+
+    return local_names.added_to(version, driver_of).to_text()
+
+
+def _release(version: AppVersion, found: list[dict[str, Any]]) -> str:
+    """Return "NAME TAG" of the image of the service that has a route, or else a port."""
+    routed = [forward.service for forward in version.forwards]
+    main = min(version.services, key=lambda name: (name not in routed, not version.services[name].get("ports")))
+    name, _, tag = version.services[main]["image"].partition("@")[0].rpartition("/")[2].partition(":")
+    labels: dict[str, str] = next((item["Labels"] for item in found if item["Labels"][SERVICE_LABEL] == main), {})
+    if not re.search(r"\d\.\d", tag):  # such as latest, or 2
+        tag = labels.get("org.opencontainers.image.version") or tag or "latest"
+    return f"{name} {tag}"
 
 
 def _may_be_job(version: AppVersion, name: str) -> bool:

@@ -20,6 +20,7 @@ SERVICES_LABEL = "rpiomega.services"  # on that service: the app's services, sep
 DEFINITION_LABEL = "rpiomega.definition"  # on an app's container: a digest of its settings and files
 SERVICE_LABEL = "com.docker.compose.service"
 EXTENSION = "x-rpiomega"
+GATE = "/.rpiomega"  # where the containers mount `gate_of`
 FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
 # When a file or directory of the project replaces the node's copy.
 ALWAYS, ONCE, UNLESS_MODIFIED = "always", "once", "unless-modified"
@@ -43,6 +44,16 @@ def gate_of(app: str) -> str:
 def timezone_of(app: str) -> str:
     """Return the file that stands in for /etc/timezone, which Debian 13 no longer has."""
     return f"{layout.APP_RUNTIME}/{app}/timezone"
+
+
+def name_of(service: dict[str, Any]) -> str:
+    """Return the name under which the owner knows a service of the Engine API: a supervisor stands for its app."""
+    return str((service["Spec"].get("Labels") or {}).get(SUPERVISOR_LABEL) or service["Spec"]["Name"])
+
+
+def running_file_of(app: str) -> str:
+    """Return the Compose file with which an app's containers were last started, with the additions of its node."""
+    return f"{layout.APP_RUNTIME}/{app}/compose.json"
 
 
 def staged_name(path: str) -> str:
@@ -89,6 +100,7 @@ class AppVersion:
     :param disks: {path of the node: the mount point of its disk}, unless that is the root file system
     :param logins: `auths` of Docker's config.json, for the images that need a login
     :param replicate: "" or a mode of `omega.core.replicas`: the app starts only under a lease
+    :param fixed_images: those that the project itself names with a digest
     """
 
     compose: dict[str, Any] = field(repr=False)
@@ -97,6 +109,7 @@ class AppVersion:
     disks: dict[str, str] = field(default_factory=dict)
     logins: dict[str, Any] = field(default_factory=dict, repr=False)
     replicate: str = ""
+    fixed_images: list[str] = field(default_factory=list)
 
     @property
     def name(self) -> str:

@@ -4,6 +4,7 @@
 SECRETS = "/etc/rpiomega/secrets"
 EVICTED = "evicted.{}"  # in SECRETS: exists from the eviction of a node until `rpiomega replace`
 LOCAL_CA = "local-ca"  # in SECRETS: the CA for .local names; see omega.secrets.store
+DASHBOARD_PASSWORD = "dashboard.password"  # in SECRETS
 FORMULA = "/srv/rpiomega/formula"
 PILLAR = "/srv/rpiomega/pillar"
 SITE_FILE = f"{PILLAR}/site.sls"

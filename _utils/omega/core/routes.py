@@ -19,6 +19,8 @@ NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps",
 INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
 HTTP, HTTPS = "web", "websecure"  # the entry points
 ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
+# Of a router on port 80 that takes precedence over the redirection to HTTPS, whose priority is in salt/ingress.
+PLAIN_PRIORITY = 1_000_002
 MAX_NAME_LENGTH = 253  # RFC 1035, section 2.3.4, as text
 # Traefik ignores the case of a label's key, except for the router's name.
 _RULE_LABEL = re.compile(r"traefik\.http\.routers\.[^.]+\.rule", re.IGNORECASE)
@@ -43,13 +45,15 @@ def entries(extension: Any) -> list[Any]:
 
 def problem(entry: Any) -> str:
     """Return what is wrong with one of `entries`, or ""."""
-    if not isinstance(entry, dict) or set(entry) - {"scheme"} != {"name", "port"}:
-        return "needs the keys name and port, and allows only scheme besides"
+    if not isinstance(entry, dict) or set(entry) - {"scheme", "tls"} != {"name", "port"}:
+        return "needs the keys name and port, and allows only scheme and tls besides"
     name, port = entry["name"], str(entry["port"])
     if not (isinstance(name, str) and re.fullmatch(_DNS_LABEL, name)):
         return "needs a name of lowercase letters, digits and -, without .local"
     if not (re.fullmatch("[1-9][0-9]*", port) and int(port) <= 65535):
         return "needs a port from 1 to 65535"
+    if not isinstance(entry.get("tls", True), bool):
+        return "needs true or false for tls"
     return "" if entry.get("scheme", "http") in ("http", "https") else "needs the scheme http or https"
 
 
@@ -61,6 +65,15 @@ def paths(spec: dict[str, Any]) -> dict[str, str]:
         for host in hosts({"Labels": {key: rule}}):
             found[host] = min(found.get(host, "~"), path[1] if path else "")
     return found
+
+
+def urls(spec: dict[str, Any]) -> list[str]:
+    """Return a URL for each of the `paths` of a service; none if Traefik ignores the service."""
+    labels = spec.get("Labels") or {}
+    routers = [key.removesuffix(".priority") for key, value in labels.items() if value == str(PLAIN_PRIORITY)]
+    plain = hosts({"Labels": {f"{router}.rule": labels.get(f"{router}.rule", "") for router in routers}})
+    found = {} if is_disabled(labels) else paths(spec)
+    return [f"{'http' if host in plain else 'https'}://{host}{path}" for host, path in sorted(found.items())]
 
 
 def hosts(spec: dict[str, Any]) -> list[str]:

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from omega.core import app_version, files, layout, lease, replicas
+from omega.core import app_version, events, files, layout, lease, replicas
 from omega.core.app_runtime import App, AppError
 from omega.core.app_version import AppVersion
 from omega.core.errors import Failure
@@ -60,6 +60,7 @@ class Replica:
         if record and record.epoch != self.member.record.epoch:
             log.warning("%s: taking over from %s", self.name, record.standby)
             self.member.write(replace(record, failed_over=time.time()))
+            events.record(f"{self.name} failed over from {record.standby}", "warning")
         elif record:
             log.info("%s: %s", self.name, "claiming the record" if record.claimed else "confirming the record")
             self.member.write(record)

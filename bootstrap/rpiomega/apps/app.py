@@ -22,7 +22,6 @@ from rpiomega.apps import ingress
 from rpiomega.apps.compose import Project, bound_directory, mount_problem, without_extensions
 from rpiomega.errors import BadInput
 
-GATE = "/.rpiomega"  # where the containers mount `app_version.gate_of`
 # Before the node gets the project.
 HANDLED = ("build", "develop", "env_file", "extends", "label_file", "profiles", "pull_policy")
 
@@ -71,6 +70,7 @@ class _Converter:
     def _service(self, name: str, service: dict[str, Any]) -> dict[str, Any]:
         service = {key: value for key, value in without_extensions(service).items() if key not in HANDLED}
         service.setdefault("image", f"{self.project.name}-{name.lower()}")  # until it is built
+        self.result.version.fixed_images.extend([service["image"]] * ("@" in service["image"]))
         labels = {
             key: value for key, value in service.get("deploy", {}).get("labels", {}).items() if "rpiomega." in key
         }
@@ -95,8 +95,8 @@ class _Converter:
                 mount.setdefault("bind", {})["create_host_path"] = service_data.is_system_path(source)
             elif mount["type"] == "volume" and not mount.get("source"):
                 mount["source"] = _new_volume(self.compose, name, mount["target"])
-        gate = {"type": "bind", "source": app_version.gate_of(self.project.name), "target": GATE, "read_only": True}
-        service["volumes"].append({**gate, "bind": {"create_host_path": False}})
+        gate = {"type": "bind", "source": app_version.gate_of(self.project.name), "target": app_version.GATE}
+        service["volumes"].append({**gate, "read_only": True, "bind": {"create_host_path": False}})
         return service
 
     def _on_node(self, source: str, read_only: bool) -> str:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from omega.core import app_version, files, process, replicas, rfc3339, service_data
+from omega.core import app_version, events, files, process, replicas, rfc3339, service_data
 from omega.core.app_runtime import DOWN, FAILING, FINISHED, RUNNING, STOPPED, App, AppError, engine
 from omega.core.app_version import APP_LABEL, SERVICE_LABEL, AppVersion
 from omega.core.errors import Failure
@@ -74,9 +74,14 @@ def activate(app: App, version: AppVersion, timeout: float, revert: bool, with_d
         if previous or not is_slow:
             patient = App(app.name, app.report)  # a rollback goes on after Ctrl-C
             outcome = _roll_back(patient, version, previous, memory["stopped"], timeout, rewind)
+            events.record(f"The deployment of {app.name} failed", "error")
             return Activation(cause, False, outcome, logs)
         result = Activation(cause, True, "it keeps running: `rpiomega ps` shows when it is ready", logs)
     files.write(app.version_file, version.to_text(), 0o600)
+    if version.id != memory["version"]:  # not a move, or a deployment without changes
+        app.remember(deployed=time.time())
+        change = "rolled back" if revert else "updated" if previous else "deployed"
+        events.record(f"{app.name} was {change}", "warning" if revert else "ok")
     return result
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 from dataclasses import dataclass
 from typing import Optional
 
+from omega.core import events
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 
@@ -41,7 +43,7 @@ def read(board: Board) -> Usage:
         cores=os.cpu_count(),
         memory_total=memory.get("MemTotal"),
         memory_available=memory.get("MemAvailable"),
-        uptime=_first_number(board, "/proc/uptime"),
+        uptime=events.uptime(board.path("/proc")),
     )
 
 
@@ -49,6 +51,18 @@ def temperature(board: Board) -> float | None:
     """Return the CPU's temperature in degrees Celsius, or None without a sensor."""
     millidegrees = _first_number(board, TEMPERATURE)
     return None if millidegrees is None else millidegrees / 1000
+
+
+def container_memory(board: Board, container: str) -> int:
+    """Return the proportional set size of a container's processes in bytes, which needs no memory cgroup."""
+    total = 0
+    # The paths of Docker's two cgroup drivers: docs.docker.com/engine/containers/runmetrics
+    for group in (f"system.slice/docker-{container}.scope", f"docker/{container}"):
+        with contextlib.suppress(StepError):  # a process has just ended
+            for pid in (board.read(f"/sys/fs/cgroup/{group}/cgroup.procs") or "").split():
+                sizes = re.findall(r"^Pss: +(\d+) kB", board.read(f"/proc/{pid}/smaps_rollup") or "", re.MULTILINE)
+                total += sum(map(int, sizes)) * 1024
+    return total
 
 
 def _first_number(board: Board, path: str) -> float | None:

@@ -7,11 +7,13 @@ import dataclasses
 import glob
 import json
 import os
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.core import app_runtime, dockerd, layout, mounts, remote_placement, replicas, service_data
+from omega.core import app_runtime, dockerd, events, layout, mounts, remote_placement, replicas, service_data
 from omega.core.app_runtime import AppState
+from omega.core.app_version import APP_LABEL
 from omega.core.schema import Keys, Name
 from rpiomega.node import api, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
@@ -111,6 +113,8 @@ class ClusterStatus:
     :param apps: the apps on this node
     :param pool: its status of replication
     :param absent_disks: the mount points of /etc/fstab that are not mounted
+    :param memory: app, stack or single service -> the bytes that its containers use on this node
+    :param log: see `omega.core.events`
     :param busy: "Docker" or "Consul" if it has not responded because the node is overloaded; the rest is then
         incomplete
     """
@@ -133,14 +137,18 @@ class ClusterStatus:
     apps: dict[Name, AppState] = field(default_factory=dict)
     pool: Optional[replicas.PoolState] = None
     absent_disks: list[str] = field(default_factory=list)
+    memory: dict[str, int] = field(default_factory=dict)
+    log: list[events.Event] = field(default_factory=list)
     busy: str = ""
 
 
 @dataclass
 class ReadClusterStatus(Step[ClusterStatus]):
-    """Returns what `rpiomega status` shows of a node."""
+    """Returns what `rpiomega status` shows of a node. With `ingress`, an address, the leader requests all routes."""
 
     step_name = "cluster_status"
+
+    ingress: str = ""
 
     def result(self) -> ClusterStatus:
         info, error = api.docker_info(self.board)
@@ -150,7 +158,8 @@ class ReadClusterStatus(Step[ClusterStatus]):
         if swarm.manager:
             nodes, error = api.docker(self.board, "/nodes")
             swarm = dataclasses.replace(swarm, error=swarm.error or error)
-            deployed = services.read(self.board, nodes) if nodes else None
+            is_leader = any(node.leader and node.id == swarm.node_id for node in map(_node, nodes or []))
+            deployed = services.read(self.board, nodes, self.ingress * is_leader) if nodes else None
         folders = [info["DockerRootDir"]] if (info or {}).get("DockerRootDir") else []
         version = formula_tree.version(self.board)
         return ClusterStatus(
@@ -169,6 +178,7 @@ class ReadClusterStatus(Step[ClusterStatus]):
             usage=usage.read(self.board),
             **(_volumes(self.board) if info else {}),
             **(_apps() if info and self.board.live else {}),
+            log=events.read(self.board.path(events.PATH)),
             pool=replicas.read_status() if self.board.live else None,
             busy=api.busy_daemon(self.board),  # after all queries
         )
@@ -221,19 +231,23 @@ def _swarm(info: dict[str, Any], error: str) -> Swarm:
 
 
 def _volumes(board: Board) -> dict[str, Any]:
-    """Return `volumes` and `anonymous` of ClusterStatus."""
+    """Return `volumes`, `anonymous` and `memory` of ClusterStatus."""
     listed = (api.docker(board, "/volumes")[0] or {}).get("Volumes") or []
     # One with options is a network volume, or a folder that may be on one.
     full = {one["Name"] for one in listed if not one.get("Options") and service_data.has_content(one["Mountpoint"])}
     anonymous: dict[str, list[str]] = {}
+    memory: Counter[str] = Counter()
     for container in api.docker(board, "/containers/json")[0] or []:
         labels = container.get("Labels") or {}
+        if owner := labels.get(APP_LABEL) or labels.get(dockerd.STACK_NAME) or labels.get(dockerd.SERVICE_NAME):
+            memory[owner] += usage.container_memory(board, container["Id"])
         for mount in container.get("Mounts") or []:
             name, target = mount.get("Name", ""), mount["Destination"]
             exempt = service_data.exemption(labels, name, target)
             if name in full and service_data.is_anonymous(name) and dockerd.SERVICE_NAME in labels and not exempt:
                 anonymous.setdefault(labels[dockerd.SERVICE_NAME], []).append(target)
-    return {"volumes": sorted(name for name in full if not service_data.is_anonymous(name)), "anonymous": anonymous}
+    named = sorted(name for name in full if not service_data.is_anonymous(name))
+    return {"volumes": named, "anonymous": anonymous, "memory": dict(memory)}
 
 
 def _apps() -> dict[str, Any]:

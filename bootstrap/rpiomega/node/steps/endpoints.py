@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import http.client
-import json
 import socket
-import ssl
 from dataclasses import dataclass, field
 from typing import Annotated, Any
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 
-from omega.core import app_runtime, app_version, routes
+from omega.core import app_runtime, urls
 from omega.core.app_runtime import AppError
 from omega.core.schema import Matches
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Step
 
-REQUEST_TIMEOUT = 10  # seconds
 GREETING_TIMEOUT = 0.3  # seconds within which Docker's proxy closes a connection that it cannot pass on
 NOT_HTTP = "not HTTP"
 
@@ -45,13 +41,9 @@ class ResolveImages(Step[dict[str, Resolution]]):
         return {image: self._resolve(image) for image in self.images}
 
     def _resolve(self, image: str) -> Resolution:
-        login = {**app_runtime.own_logins(), **self.logins}.get(app_version.registry_of(image), {})
-        user, _, password = base64.b64decode(login.get("auth", "")).decode().partition(":")
-        header = base64.urlsafe_b64encode(json.dumps({"username": user, "password": password}).encode()).decode()
         try:
-            found = app_runtime.engine("GET", f"/distribution/{quote(image)}/json", headers={"X-Registry-Auth": header})
-            if found:
-                return Resolution(found["Descriptor"]["digest"])
+            if digest := app_runtime.registry_digest(image, self.logins):
+                return Resolution(digest)
             error = "the registry does not have it"
         except AppError as refusal:
             error = " ".join(refusal.message.split())
@@ -99,26 +91,14 @@ class RequestUrls(Step[dict[str, Answer]]):
 
 def _request(url: str, ingress: str) -> Answer:
     parts = urlsplit(url)
-    host, address = parts.hostname or "", (ingress or parts.hostname, parts.port or 443)
     try:
         if parts.scheme != "tcp":
-            with contextlib.closing(http.client.HTTPConnection(parts.netloc)) as connection:
-                connection.sock = socket.create_connection(address, REQUEST_TIMEOUT)
-                if parts.scheme == "https":  # `rpiomega verify` checks the certificates
-                    connection.sock = ssl._create_unverified_context().wrap_socket(
-                        connection.sock, server_hostname=host
-                    )
-                connection.request("GET", parts.path or "/")
-                response = connection.getresponse()
-            if ingress and response.status == http.client.NOT_FOUND and not response.getheader(routes.ROUTED_HEADER):
-                return Answer(False, "the ingress has no route for it")
-            is_error = response.status >= http.client.INTERNAL_SERVER_ERROR and response.status != 501
-            return Answer(not is_error, f"status {response.status}" if is_error or response.status == 404 else "")
+            return Answer(*urls.request(url, ingress))
     except (OSError, http.client.HTTPException) as error:
         if ingress:
             return Answer(False, str(error))
     try:
-        with socket.create_connection(address, REQUEST_TIMEOUT) as plain:
+        with socket.create_connection((parts.hostname, parts.port or 0), urls.TIMEOUT) as plain:
             plain.settimeout(GREETING_TIMEOUT)
             with contextlib.suppress(socket.timeout):
                 if not plain.recv(1):

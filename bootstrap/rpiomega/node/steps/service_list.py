@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import service_data
+from omega.core import app_version, service_data
 from omega.core.schema import Name
 from rpiomega.node import api
 from rpiomega.node.errors import StepError
@@ -60,7 +60,7 @@ class ListServices(Step[ServiceList]):
     def result(self) -> ServiceList:
         nodes, entries, tasks = self._get("/nodes"), self._get("/services?status=true"), self._get("/tasks")
         return ServiceList(
-            {services.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
+            {app_version.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
             {node["ID"]: _node(node) for node in nodes},
             [network["Name"] for network in self._get("/networks") if network["Driver"] == "overlay"],
         )

@@ -5,12 +5,12 @@ from __future__ import annotations
 import itertools
 import re
 import time
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass, field, replace
+from typing import Annotated, Any
 
-from omega.core import app_version, constraints, dockerd, remote_placement, rfc3339, routes, service_data
+from omega.core import app_version, constraints, dockerd, remote_placement, rfc3339, routes, service_data, urls
 from omega.core.constraints import constraints_of
-from omega.core.schema import Name
+from omega.core.schema import Matches, Name
 from omega.core.service_data import Data
 from rpiomega.node import api
 from rpiomega.node.board import Board
@@ -22,6 +22,7 @@ MAX_ERROR = 2000  # characters; a worker reports the errors, and must not make t
 NO_IMAGE = "No such image"
 # The placement constraint of a service that waits for a node in maintenance (omega.swarm.maintenance: here).
 MAINTENANCE_CONSTRAINT = "node.labels.rpiomega.maintenance=="
+Url = Annotated[str, Matches(r"https?://[\w./-]+")]
 
 
 @dataclass(frozen=True)
@@ -49,7 +50,10 @@ class Service:
     :param is_global: whether it is a global service
     :param stack: the name of its stack
     :param needs_remote: whether a constraint on the label of remote nodes keeps it off the nodes at home
-    :param hosts: its names in Traefik
+    :param hosts: its names in Traefik, and `urls` an address for each
+    :param silent: "URL: problem" if one of them was requested, and does not work
+    :param image: without its digest
+    :param updated: the Unix time of the last change of its spec
     :param error_time: the Unix time of `error`
     :param pulling: since which Unix time a node, by its NodeID, has been pulling the service's image
     :param app_services: if it supervises an app, that app's services
@@ -68,6 +72,10 @@ class Service:
     stack: str = ""
     needs_remote: bool = False
     hosts: list[Name] = field(default_factory=list)
+    urls: list[Url] = field(default_factory=list)
+    silent: str = ""
+    image: str = ""
+    updated: float = 0.0
     ports: list[Port] = field(default_factory=list)
     error_time: float = 0.0
     pulling: dict[str, float] = field(default_factory=dict)
@@ -173,17 +181,19 @@ class LabelData(Action[None]):
             self.board.shell.must([*update, "--label-add", label, self.node_id], "rpiomega status")
 
 
-def read(board: Board, nodes: list[dict[str, Any]]) -> dict[str, Service] | None:
-    """Return the swarm's services by name, None if this manager's engine does not list them. `nodes`: decoded."""
+def read(board: Board, nodes: list[dict[str, Any]], ingress: str = "") -> dict[str, Service] | None:
+    """Return the swarm's services by name, None if this manager's engine does not list them.
+
+    :param nodes: the response to ``/nodes``
+    :param ingress: also request the routes of the running services from this address
+    """
     found, tasks = api.docker(board, "/services?status=true")[0], api.docker(board, "/tasks")[0]
     if found is None or tasks is None:
         return None
-    return {name_of(entry): service(entry, tasks, nodes) for entry in found}
-
-
-def name_of(entry: dict[str, Any]) -> str:
-    """Return the name under which the owner knows a service: a supervisor stands for its app."""
-    return str((entry["Spec"].get("Labels") or {}).get(app_version.SUPERVISOR_LABEL) or entry["Spec"]["Name"])
+    entries = {app_version.name_of(entry): entry for entry in found}
+    services = {name: service(entry, tasks, nodes) for name, entry in entries.items()}
+    running = {name: entry["Spec"] for name, entry in entries.items() if ingress and services[name].running}
+    return services | {name: replace(services[name], silent=why) for name, why in urls.probe(running, ingress).items()}
 
 
 def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> Service:
@@ -215,6 +225,9 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         stack=(spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""),
         needs_remote=remote_placement.requires_label(spec),
         hosts=routes.hosts(spec),
+        urls=routes.urls(spec),
+        image=(spec["TaskTemplate"].get("ContainerSpec") or {}).get("Image", "").partition("@")[0],
+        updated=rfc3339.seconds(entry["UpdatedAt"]) if "UpdatedAt" in entry else 0.0,
         ports=[
             Port(port["PublishedPort"], port["Protocol"], port.get("PublishMode") != "host")
             for port in (entry.get("Endpoint") or {}).get("Ports") or []

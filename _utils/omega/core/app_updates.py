@@ -1,0 +1,31 @@
+"""
+Find out for which images of this node's apps the registry has a newer one. Downloads no image.
+
+salt/apps runs this module twice a day. `rpiomega update` asks the registries itself.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+
+from omega.core import app_runtime, files
+
+
+def check() -> None:
+    """Write `app_runtime.OUTDATED`. An image whose registry does not answer keeps its last result."""
+    before, outdated = app_runtime.outdated_images(), set()
+    for version in app_runtime.versions():
+        for pinned in {service["image"] for service in version.services.values()}:
+            name, _, digest = pinned.partition("@")
+            is_outdated = pinned in before
+            # An image that the project itself pins to a digest has no tag that could move.
+            if digest and pinned not in version.fixed_images:
+                with contextlib.suppress(app_runtime.AppError):
+                    is_outdated = app_runtime.registry_digest(name, version.logins) not in ("", digest)
+            outdated |= {pinned} if is_outdated else set()
+    files.write(app_runtime.OUTDATED, json.dumps(sorted(outdated)))
+
+
+if __name__ == "__main__":
+    check()
