@@ -31,10 +31,11 @@ from omega.secrets import store as secrets_store
 from omega.site import check, file
 from omega.site import nodes as site_nodes
 
-SCHEMA_FILE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "site_schema.json")
+FORMULA = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+SCHEMA_FILE = os.path.join(FORMULA, "_pillar", "site_schema.json")
 
 
-def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archives=""):
+def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archives="", programs=""):
     """Return the secrets of ``minion_id``, generating them on first use.
 
     :param minion_id: the minion's ID, authenticated by its accepted key
@@ -42,8 +43,10 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     :param secrets: directory of the secret store, accessible only to its owner
     :param masters_site: for masterless runs, the path of a master's site file; the run is refused if this file exists
     :param archives: a directory in ``file_roots`` that the master can write to, for the archive of the modules
-    :return: ``{"rpiomega_secrets": {...}, "rpiomega_modules": digest}``, or ``{}`` for an unknown minion. With remote
-        nodes in the tunnel also ``rpiomega`` (their addresses) and ``rpiomega_wireguard`` (the minion's configuration)
+    :param programs: the same for the archive of the dashboard; default: ``archives``
+    :return: ``{"rpiomega_secrets": {...}, "rpiomega_modules": digest}``, or ``{}`` for an unknown minion. With an
+        ingress also ``rpiomega_programs`` (a digest). With remote nodes in the tunnel also ``rpiomega`` (their
+        addresses) and ``rpiomega_wireguard`` (the minion's configuration)
     :raises SaltRenderError: the site file is missing or invalid (one line per problem), or the node was evicted
     """
     if masters_site and os.path.exists(masters_site):
@@ -73,6 +76,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         "b2": store.b2_for(site, minion_id),
         "backup": store.backup_for(site, minion_id),
         "local_ca": store.local_ca_for(site, minion_id),
+        "dashboard": store.dashboard_for(site, minion_id),
         "registry": store.registry_for(site, minion_id),
         "acme": store.acme_for(site, minion_id),
     }
@@ -85,12 +89,14 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         node_secrets["apps"] = apps
     if "manager" in site_nodes.roles(site, minion_id) and (apps := stack_record.replicated_apps(records)):
         node_secrets["replicated_apps"] = apps
-    if site_nodes.monitoring_node(site) == minion_id:
+    if minion_id in (site_nodes.monitoring_node(site), site_nodes.monitoring_deputy(site)):
         node_secrets["alerts"] = store.alert_secrets(site)
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
     roots = (__opts__.get("file_roots") or {}).get("base") or []
     result = {"rpiomega_secrets": node_secrets, "rpiomega_modules": modules.served(roots, archives)}
+    if (site.get("ingress") or {}).get("address") and (programs or archives):
+        result["rpiomega_programs"] = modules.programs(FORMULA, programs or archives)
     if connected:
         result.update(rpiomega={"nodes": connected}, rpiomega_wireguard=wireguard.render(site, peers, minion_id))
     return result

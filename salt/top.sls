@@ -30,6 +30,7 @@ base:
     {#- Before ingress, which includes swarm: deployments need these states, and the network of the ingress. #}
     {% if omega.swarm.enabled %}
     - registry
+    - names.resolver
     - apps
     - replication
     {% endif %}
@@ -38,6 +39,7 @@ base:
     - swarm
     - keepalived
     - names
+    - dashboard
     {% endif %}
     - acme
     - backup

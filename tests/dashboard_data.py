@@ -5,6 +5,7 @@ import math
 import re
 
 from omega.core import schema
+from omega.core.app_version import folder_of, label_of
 from rpiomega.health.dashboard.snapshot import Snapshot
 from rpiomega.health.status import view
 from rpiomega.node.backup import BackupState
@@ -34,10 +35,13 @@ def services(down):
         return {"running": len(running), "desired": len(nodes), "nodes": running, "stack": "shop", **more}
 
     return {
-        "shop_web": service("pi-1", "pi-2", hosts=["shop.local"]),
+        "shop_web": service("pi-1", "pi-2", urls=["https://shop.local"], image="example/shop:1.2"),
         "shop_db": service("pi-2", data=[{"kind": "volume", "source": "shop_db"}], pins=[DB_LABEL]),
         "shop_worker": service("pi-3"),
         "dns": service("pi-4", stack="", ports=[{"number": 53, "protocol": "udp", "on_all_nodes": False}]),
+        "rpiomega-ingress_traefik": service(*[node for node in MANAGERS if node not in down], stack="rpiomega-ingress"),
+        "notes": service("pi-2", stack="notes", app_services=["web"], urls=["https://notes.local"])
+        | {"data": [{"kind": "bind", "source": folder_of("notes")}], "pins": [label_of("notes")]},
     }
 
 
@@ -47,7 +51,7 @@ def facts(down=()):
     nodes = [
         {"id": f"id-{name}", "name": name, "state": "down" if name in down else "ready", "leader": name == "pi-3"}
         | {"manager": name in MANAGERS, "reachable": name in MANAGERS and name not in down}
-        | {"data": {DB_LABEL: "here"} if name == "pi-2" else {}}
+        | {"data": {DB_LABEL: "here", label_of("notes"): "here"} if name == "pi-2" else {}}
         for name in ROLES
     ]
     members = {
@@ -73,6 +77,8 @@ def facts(down=()):
             }
             | {"celsius": None if name == "pi-4" else 45 + 3 * number, "uptime": 12 * DAY},
         }
+    app = {"version": "1", "services": {"web": {"state": "running"}}, "release": "notes 3.1", "deployed": NOW - 3 * DAY}
+    result["pi-2"] |= {"apps": {"notes": app}, "memory": {"notes": 42 * 10**6}}
     return {name: entry for name, entry in result.items() if name not in down}
 
 
@@ -112,3 +118,9 @@ def sections(page):
     """Return the text of each section of a page by its ID."""
     markup = re.findall(r'<section id="(\w+)"[^>]*>(.*?)</section>', page, re.DOTALL)
     return {name: " ".join(html.unescape(re.sub("<[^>]*>", "", content)).split()) for name, content in markup}
+
+
+def tiles(page):
+    """Return the text of each tile of a page, without its name, by that name."""
+    texts = [" ".join(re.sub("<[^>]*>", " ", tile).split()) for tile in re.findall("<article.*?</article>", page, re.S)]
+    return dict(text.split(" ", 1) for text in texts)

@@ -11,12 +11,12 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from rpiomega_lab import household, state
+from rpiomega_lab import household, ingress, state
 from rpiomega_lab.cloud import apis
 from tests.lab import browser
 
 IMAGES = Path(__file__).resolve().parents[1] / "docs" / "images"
-WIDTH = 1100  # pixels
+PHONE = (360, 740)  # pixels
 COLOUR_SCHEMES = {"dark": 0, "light": 1}  # Blink's PreferredColorScheme
 TERMINAL = "140x32"  # `status` needs this width with backups
 COMMANDS = ("rpiomega deploy", "rpiomega ps", "rpiomega status")
@@ -33,15 +33,14 @@ touch succeeded
 """
 
 
-def screenshot_dashboard(folder, environment):
-    """Write dashboard-light.png and dashboard-dark.png."""
+def screenshot_dashboard(lab, folder, environment):
+    """Write dashboard-light.png and dashboard-dark.png: https://CLUSTER.local on a phone."""
     page = folder / "dashboard.html"
-    subprocess.run(["rpiomega", "dashboard", "--export", page], env=environment, check=True)
-    height = browser.measure(page, folder, WIDTH)["height"]
+    password = subprocess.check_output(["rpiomega", "dashboard", "--password"], env=environment, text=True).strip()
+    page.write_text(ingress.dashboard(lab, password))
     for name, scheme in COLOUR_SCHEMES.items():
-        options = [f"--window-size={WIDTH},{height}", "--force-device-scale-factor=1.5", "--hide-scrollbars"]
-        options += [f"--blink-settings=preferredColorScheme={scheme}", f"--screenshot={IMAGES}/dashboard-{name}.png"]
-        browser.load(page.as_uri(), folder, *options)
+        options = ["--force-device-scale-factor=2", f"--blink-settings=preferredColorScheme={scheme}"]
+        browser.screenshot(page, folder, IMAGES / f"dashboard-{name}.png", *PHONE, *options)
 
 
 def record_terminal(lab, environment):
@@ -67,7 +66,7 @@ def main():
     environment = os.environ | apis.environment(lab) | {"RPIOMEGA_SITE": str(lab.site_file), "TERM": "xterm-256color"}
     IMAGES.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as folder:
-        screenshot_dashboard(Path(folder), environment)
+        screenshot_dashboard(lab, Path(folder), environment)
         record_terminal(lab, environment)
 
 

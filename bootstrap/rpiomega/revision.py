@@ -49,10 +49,12 @@ def refuse_downgrade(version: str) -> None:
 def files(root: Path) -> Iterator[tuple[str, bytes]]:
     """Yield (path in the source tree, content) for the files of a formula that is not a checkout."""
     for name in formula_tree.PATHS:
-        top = Path(rpiomega.__file__) if name == formula_tree.VERSION_FILE else root / name
+        top = Path(rpiomega.__file__).parent if name == formula_tree.PACKAGE else root / name
         if top.is_file():
             yield name, top.read_bytes()
-        for folder, _, names in os.walk(top):
+        for folder, folders, names in os.walk(top):
+            # An installed package contains the other paths, and the manual.
+            folders[:] = [each for each in folders if Path(folder, each) not in (paths.FORMULA, paths.DOCS)]
             if os.path.basename(folder) != "__pycache__":
                 for path in (Path(folder, file) for file in names if not file.startswith(".")):
-                    yield path.relative_to(root).as_posix(), path.read_bytes()
+                    yield f"{name}/{path.relative_to(top).as_posix()}", path.read_bytes()

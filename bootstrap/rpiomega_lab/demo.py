@@ -65,6 +65,7 @@ def print_app_urls(lab: Lab) -> None:
     click.echo()
     if lab.ingress:
         click.echo(f"With mDNS, and {os.path.relpath(lab.ca_file)} trusted: https://{household.HOST_NAME}")
+        click.echo(f"  and https://{lab.name}.local, with the password from `rpiomega dashboard --password`")
     else:
         click.echo(f"This lab has no ingress: {ingress.NO_TRAEFIK}.")
     click.echo(f"Open the household app: {household.check(lab)}")

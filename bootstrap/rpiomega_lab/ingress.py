@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import http.client
 import os
 import shutil
@@ -72,6 +73,13 @@ def get(address: str, name: str, ca_file: Path, path: str = "/", timeout: float 
     return request(address, name, ca_file, "GET", path, timeout=timeout)
 
 
+def dashboard(lab: Lab, password: str) -> str:
+    """Return the page at https://CLUSTER.local. Raise LabError."""
+    login = {"Authorization": f"Basic {base64.b64encode(f':{password}'.encode()).decode()}"}
+    name = f"{lab.name}.local"
+    return request(lab.address(HOST), name, lab.ca_file, "GET", "/", None, login, lab.timeout(90)).decode()
+
+
 def request(
     address: str,
     name: str,
@@ -81,11 +89,12 @@ def request(
     content: str | None = None,
     headers: dict[str, str] | None = None,
     timeout: float = 10,
+    statuses: tuple[int, ...] = (http.client.OK, http.client.CREATED),
 ) -> bytes:
     """Return the body of https://NAME/PATH from the server at `address`, whose certificate must be of that CA.
 
     :param timeout: seconds for each step of the request
-    :raises LabError: if the request fails, or its status is not 200 or 201
+    :raises LabError: if the request fails, or its status is not one of `statuses`
     """
     context = ssl.create_default_context(cafile=ca_file)
     connection = http.client.HTTPConnection(name)
@@ -99,6 +108,6 @@ def request(
         raise LabError(f"https://{name}{path}: {error}") from None
     finally:
         connection.close()
-    if response.status not in (http.client.OK, http.client.CREATED):
+    if response.status not in statuses:
         raise LabError(f"https://{name}{path}: status {response.status}")
     return body

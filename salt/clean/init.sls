@@ -5,7 +5,9 @@ include:
   - swarm.clean
   - replication.clean
   - apps.clean
+  - dashboard.clean
   - names.clean
+  - names.resolver_clean
   - keepalived.clean
   - ingress.clean
   - acme.clean

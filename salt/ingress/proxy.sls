@@ -1,6 +1,7 @@
 {#- What Traefik mounts on this node: read-only access to the Docker API, and the directory of its file provider. -#}
-{% from 'rpiomega/map.jinja' import omega with context %}
+{% from 'rpiomega/map.jinja' import omega, node with context %}
 {% set ingress = omega.ingress %}
+{% set domains = ['local'] + [ingress.domain] | select | list %}
 
 include:
   - docker
@@ -15,7 +16,9 @@ ingress.directories:
     - makedirs: True
 
 {#- Traefik retries only requests that it has not sent, such as those to a task whose node has lost power. The header
-    tells an app's own 404 from that of a missing route. An app that speaks only HTTPS has a self-signed certificate. #}
+    tells an app's own 404 from that of a missing route. An app that speaks only HTTPS has a self-signed certificate.
+    salt/dashboard serves the page of an app that is down, and salt/names routes the names of apps without a task to the
+    service without servers, for which Traefik answers 503. #}
 ingress.middlewares:
   file.serialize:
     - name: {{ ingress.dynamic_dir }}/middlewares.yml
@@ -28,6 +31,29 @@ ingress.middlewares:
             rpiomega-routed:
               headers:
                 customResponseHeaders: {X-Rpiomega-Routed: "1"}
+            rpiomega-gateway-error:
+              errors:
+                status: ['502', '504']
+                statusRewrites: {'502-504': 503}
+                service: rpiomega-dashboard@file
+                query: /unavailable
+            rpiomega-unavailable:
+              errors: {status: ['503'], service: rpiomega-dashboard@file, query: /unavailable}
+          routers:
+            rpiomega-ping:
+              rule: Path(`/ping`) && HostRegexp(`^[0-9.]+$`)
+              entryPoints: [web]
+              priority: 1000003
+              service: ping@internal
+            rpiomega-dashboard:
+              rule: Host(`{{ omega.cluster }}.{{ domains | join('`) || Host(`' ~ omega.cluster ~ '.') }}`)
+              service: rpiomega-dashboard
+          services:
+            rpiomega-dashboard:
+              loadBalancer:
+                servers: [url: 'http://{{ node.address }}:{{ omega.dashboard.port }}']
+            rpiomega-nobody:
+              loadBalancer: {passHostHeader: true}
           serversTransports:
             rpiomega-self-signed: {insecureSkipVerify: true}
     - require:

@@ -51,3 +51,14 @@ def measure(file, home, width):
     frame.write_text(FRAME.format(url=file.as_uri(), width=width))
     dom = load(frame.as_uri(), home, "--allow-file-access-from-files", "--hide-scrollbars")
     return json.loads(html.unescape(re.search("<title>(.*)</title>", dom)[1]))
+
+
+def screenshot(file, home, path, width=360, height=0, *options):
+    """Write a picture of an HTML file at a width in pixels, by default in its full height; return its `measure`."""
+    layout = measure(file, home, width)
+    size, frame = (width, height or layout["height"]), home / "frame.html"
+    frame.write_text(FRAME.format(url=file.as_uri(), width=width).replace('height="100"', f'height="{size[1]}"'))
+    load(
+        frame.as_uri(), home, "--window-size={},{}".format(*size), "--hide-scrollbars", f"--screenshot={path}", *options
+    )
+    return layout

@@ -1,6 +1,7 @@
 """`rpiomega dashboard`: the page's content, its sources and its server. tests/lab has the tests with a browser."""
 
 import dataclasses
+import json
 import re
 import socket
 import threading
@@ -13,17 +14,20 @@ import yaml
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.core import local_api, schema
+from omega.core import events, local_api, schema
+from omega.core.app_version import folder_of
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, NodeError
-from rpiomega.health.dashboard import gauges, page, server
+from rpiomega.health.dashboard import apps, facts, gauges, page, server, timeline, workstation
+from rpiomega.health.finding import grouped
 from rpiomega.health.status.evaluate import evaluate
 from rpiomega.node import usage
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.steps.alerts import MonitoringHealth, ReadMonitoringHealth
+from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
-from rpiomega.node.steps.history import History, ReadHistory
+from rpiomega.node.steps.history import History, PastAlert, ReadHistory
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 
@@ -39,33 +43,111 @@ def test_the_page_has_every_node_and_the_findings_of_status(down):
     snapshot = data.snapshot(down)
     shown, findings = sections(snapshot), evaluate(snapshot.cluster)
     assert bool(shown["findings"]) == bool(findings) == bool(down)
-    for finding in findings:
-        assert f"{finding.node}: {finding.message} {finding.hint}" in shown["findings"]
+    assert [finding.message for finding in findings if finding.message not in shown["findings"]] == []
     assert [name for name in data.ROLES if name not in shown["nodes"]] == []
-    assert page.summarize(snapshot.cluster, findings).severity == ("error" if down else "ok")
+    assert page.summarize(snapshot.cluster, findings, []).severity == ("error" if down else "ok")
+
+
+@pytest.mark.parametrize("down", [["pi-2"], ["pi-1"], ["pi-4"], ["pi-2", "pi-4"]])
+def test_each_dead_board_is_one_row_with_its_consequences(down):
+    findings = evaluate(data.snapshot(down).cluster)
+    assert [finding.node for finding, _ in grouped(findings)] == down and len(findings) > len(down)
+
+
+def test_a_finding_that_nodes_share_is_one_row_with_one_command():
+    cluster = data.snapshot().cluster
+    for backup in cluster.backups.values():
+        del backup.state["proven"]
+    ((finding, _),) = grouped(evaluate(cluster))
+    assert finding.hint.split()[-4:] == finding.node.split(", ") == list(data.ROLES)
 
 
 def test_the_summary_tells_the_quorum_margins_apart():
     clusters = [data.snapshot(down).cluster for down in ([], ["pi-4"], ["pi-2"], ["pi-1", "pi-2"])]
-    healthy, no_worker, no_margin, no_quorum = (page.summarize(cluster, []).margin for cluster in clusters)
+    healthy, no_worker, no_margin, no_quorum = (page.summarize(cluster, [], []).margin for cluster in clusters)
     assert healthy == no_worker and len({healthy, no_margin, no_quorum}) == 3
 
 
-def test_a_service_is_on_the_nodes_of_its_tasks_or_else_of_its_data():
-    columns = page.service_columns(data.snapshot(["pi-2", "pi-4"]).cluster)
-    assert {node: [(card.name, card.severity) for card in cards] for node, cards in columns.items()} == {
-        "pi-1": [("shop_web", "warning")],
-        "pi-2": [("shop_db", "error")],
-        "pi-3": [("shop_worker", "ok")],
-        "pi-4": [],
-        "": [("dns", "error")],
+def tiles(snapshot):
+    return {tile.name: tile for tile in apps.tiles(snapshot.cluster)}
+
+
+def test_apps_come_first_with_their_links_and_facts_and_without_our_own_services():
+    reported = data.facts()
+    reported["pi-2"]["apps"]["notes"]["is_outdated"] = True
+    snapshot = data.snapshot(reported=reported)
+    html, found = page.render(snapshot, live=False), tiles(snapshot)
+    assert list(data.sections(html))[:3] == ["summary", "apps", "findings"] and "traefik" not in html
+    assert {name: tile.addresses for name, tile in found.items()} == {
+        "dns": ["192.168.1.13:53/udp"],
+        "notes": ["https://notes.local"],
+        "shop": ["https://shop.local"],
     }
+    assert list(found["notes"].details.values()) == ["pi-2", "notes 3.1", "3 d ago", "42.0 MB", "0 min ago"]
+    assert 'href="https://notes.local"' in html and "rpiomega update notes" in data.tiles(html)["notes"]
 
 
-def test_a_service_shows_its_url_or_its_port():
-    html = page.render(data.snapshot(), live=False)
-    assert 'href="https://shop.local"' in html
-    assert "192.168.1.13:53/udp" in data.sections(html)["services"]
+def test_a_backup_counts_only_for_the_data_that_it_contains():
+    snapshot = data.snapshot()
+    snapshot.cluster.backups["pi-2"].state["last"] = {"groups": [{"name": "a", "volumes": [folder_of("notes")]}]}
+    for node in ("pi-1", "pi-3"):
+        snapshot.cluster.backups[node].state["last"] = {"groups": [{"name": "system"}]}
+    assert ["ago" in tiles(snapshot)[name].details["Backup"] for name in ("notes", "shop")] == [True, False]
+
+
+def test_the_tiles_follow_a_dead_board_and_outlast_the_quorum():
+    states = {name: tile.state for name, tile in tiles(data.snapshot(["pi-2"])).items()}
+    assert states == {"dns": "Running", "notes": "Down", "shop": "Down"}
+    assert [tile.state for tile in tiles(data.snapshot(["pi-1", "pi-3"])).values()] == ["Running"]
+
+
+@pytest.mark.parametrize(
+    ("app", "state"),
+    [
+        ({}, "Not answering"),
+        ({"is_busy": True}, "Busy"),
+        ({"services": {"web": {"state": "stopped"}}}, "Stopped"),
+        ({"services": {"web": {"state": "starting"}}}, "Starting"),
+    ],
+)
+def test_an_app_whose_url_fails_is_down_unless_its_node_explains_that(app, state):
+    reported = data.facts()
+    reported["pi-3"]["deployed"]["notes"]["silent"] = "https://notes.local: status 503"
+    reported["pi-2"]["apps"]["notes"] |= app
+    snapshot = data.snapshot(reported=reported)
+    errors = [finding.node for finding in evaluate(snapshot.cluster) if finding.severity == "error"]
+    assert (tiles(snapshot)["notes"].state, errors) == (state, [] if app else ["pi-2"])
+
+
+def test_the_events_of_a_night_are_in_order_and_each_is_listed_once():
+    reported = data.facts()
+    reported["pi-2"]["usage"]["uptime"] = 3000
+    reported["pi-2"]["log"] = [{"time": data.NOW - ago, "text": events.BOOTED} for ago in (3500, 3001)]
+    reported["pi-3"]["log"] = [{"time": data.NOW - 3400, "text": "notes failed over"}]
+    alert = PastAlert("NodeDown", data.NOW - 3300, 300, {"node": "pi-2"})
+    snapshot = dataclasses.replace(data.snapshot(reported=reported), history=History(alerts=[alert]))
+    found = [(data.NOW - entry.event.time, entry.nodes) for entry in timeline.entries(snapshot)]
+    night = [(3000, ["pi-2"]), (3300, ["pi-2"]), (3400, ["pi-3"]), (3500, ["pi-2"])]
+    assert found[:6] == [(0, list(data.ROLES)), *night, (data.DAY, list(data.ROLES))]
+
+
+def test_a_nodes_record_survives_a_torn_line_and_stays_small(tmp_path, monkeypatch):
+    monkeypatch.setattr(events, "PATH", str(tmp_path / "events"))
+    (tmp_path / "events").write_text('{"time": 1, "te')
+    events.record("first")
+    assert [event.text for event in events.read(events.PATH)] == ["first"]
+    for number in range(5 * events.KEPT):
+        events.record(str(number))
+    assert events.read(events.PATH)[-1].text == str(number) and len(events.read(events.PATH)) == events.KEPT
+    assert len((tmp_path / "events").read_text().splitlines()) <= 2 * events.KEPT + 1
+
+
+def test_a_column_without_a_value_is_left_out_and_a_plot_has_a_scale():
+    reported = data.facts()
+    for node in reported.values():
+        node["usage"]["celsius"] = None
+    shown = sections(data.snapshot(reported=reported))["nodes"]
+    assert "Temperature" not in shown and "100 % 0 24 h ago now" in shown
 
 
 def test_a_missing_sensor_is_not_shown_as_zero():
@@ -81,7 +163,8 @@ def test_a_board_reports_only_what_it_can_measure(tmp_path):
         usage.TEMPERATURE: "48312\n",
         "/proc/loadavg": "0.52 0.40 0.31 1/213 4711\n",
         "/proc/meminfo": "MemTotal:        1000 kB\nMemFree:  10 kB\nMemAvailable:     250 kB\n",
-        "/proc/uptime": "350.50 1200.00\n",
+        "/proc/uptime": "352.50 1200.00\n",
+        "/proc/1/stat": "1 (systemd) S" + " 0" * 18 + " 200 0",
     }
     for path, text in files.items():
         (tmp_path / path[1:]).parent.mkdir(parents=True, exist_ok=True)
@@ -108,7 +191,7 @@ def test_text_from_nodes_is_escaped_and_the_masters_site_file_is_not_shown():
     snapshot = dataclasses.replace(data.snapshot(reported=reported), history_error=NodeError(attack))
     html = page.render(snapshot, live=True).encode().decode()
     assert [text for text in ("<img", "\u202e", "hunter2") if text in html] == []
-    assert all("<img src=x" in data.sections(html)[name] for name in ("findings", "nodes", "services"))
+    assert all("<img src=x" in data.sections(html)[name] for name in ("findings", "nodes", "apps"))
 
 
 def test_a_plot_has_a_gap_where_a_node_was_off():
@@ -130,7 +213,9 @@ def test_absurd_numbers_from_a_node_do_not_break_the_page():
 def test_the_history_covers_what_prometheus_has_recorded(monkeypatch, recorded, points, seconds):
     def prometheus(_address, _method, path, _timeout):
         query = dict(parse_qsl(urlsplit(path).query))
-        if "time" in query:
+        if "ALERTS" in query["query"]:
+            result = []
+        elif "time" in query:
             result = [{"value": [0, str(int(query["time"]) - recorded)]}]
         else:
             start, end, step = (int(query[key]) for key in ("start", "end", "step"))
@@ -191,14 +276,14 @@ def test_without_history_only_the_plots_are_missing(nodes, site_file, more):
     nodes.answers[ReadHistory] = NodeError("connection refused")
     html = export(site_file(**more))
     shown = data.sections(html)
-    assert PLOT not in html and "48 °C" in shown["nodes"] and "shop_db" in shown["services"]
+    assert PLOT not in html and "48 °C" in shown["nodes"] and "shop" in shown["apps"]
     assert ("connection refused" in shown["nodes"]) == bool(more)
 
 
 def test_a_prometheus_that_does_not_respond_is_an_error_of_the_step(monkeypatch):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        monkeypatch.setattr("rpiomega.node.steps.history.PROMETHEUS", f"http://127.0.0.1:{closed.getsockname()[1]}")
+        monkeypatch.setattr("omega.core.prometheus.ADDRESS", f"http://127.0.0.1:{closed.getsockname()[1]}")
         with pytest.raises(StepError):
             gauges.READ_HISTORY.result()
 
@@ -208,11 +293,11 @@ def test_requests_share_a_recent_page_and_a_later_one_reads_the_site_file_again(
 ):
     with Session(site_file(), log_dir=tmp_path) as session:
         monkeypatch.setattr(server, "MAX_AGE", 3600)
-        client = server.create_app(server.LivePage(session)).test_client()
+        client = server.create_app(server.LivePage(lambda: workstation.take_again(session))).test_client()
         assert client.get("/").text == client.get("/").text and len(nodes.sent) == len(data.ROLES)
 
         monkeypatch.setattr(server, "MAX_AGE", 0)
-        client = server.create_app(server.LivePage(session)).test_client()
+        client = server.create_app(server.LivePage(lambda: workstation.take_again(session))).test_client()
         assert client.get("/").status_code == 200
         site_file(misspelled=1)
         response = client.get("/")
@@ -247,3 +332,75 @@ def test_the_server_listens_only_on_its_loopback_address_and_reports_a_port_in_u
     with pytest.raises(BadInput) as error:
         server.start(app, urlsplit(url).port)
     assert "--port" in error.value.hint
+
+
+def test_the_households_page_needs_the_password_once():
+    def client(password):
+        return server.create_app(lambda: "the page", ["home.local"], password).test_client()
+
+    home, phone = {"base_url": "https://home.local"}, client("secret")
+    refused = [phone.get(**home), phone.get(**home, auth=("", "")), phone.post(**home, data={"password": "säcret"})]
+    assert [(response.status_code, "the page" in response.text) for response in refused] == [(401, False)] * 3
+    assert phone.get(**home, auth=("anyone", "secret")).text == "the page"
+    cookie = phone.post(**home, data={"password": "secret"}).headers["Set-Cookie"]
+    assert phone.get(**home).text == "the page" and "secret" not in cookie
+    later = client("changed")
+    later.set_cookie(server.COOKIE, phone.get_cookie(server.COOKIE, "home.local").value, domain="home.local")
+    assert later.get(**home).status_code == 401
+    notice = phone.get("/unavailable", base_url="https://shop.local").text
+    assert "shop.local" in notice and 'http-equiv="refresh"' in notice and "the page" not in notice
+
+
+@pytest.fixture
+def household(tmp_path, monkeypatch):
+    """`household(answers)` returns the snapshot of a manager whose nodes send these bytes; the others are off."""
+    site = data.site()
+    entries = [{**node.model_dump(), "is_remote": False} for node in site.nodes.values()]
+    settings = site.model_dump(include={"cluster", "backup", "formula", "ingress", "swarm"})
+    (tmp_path / "site.json").write_text(
+        json.dumps(settings | {"entries": entries, "monitoring_node": "", "monitoring_deputy": ""})
+    )
+
+    def take(answers):
+        def connect(address, _timeout):
+            (name,) = [name for name in data.ROLES if data.ADDRESSES[name] == address[0]]
+            if name not in answers:
+                raise TimeoutError
+            ours, theirs = socket.socketpair()
+            with theirs:
+                theirs.sendall(answers[name])
+            return ours
+
+        monkeypatch.setattr(socket, "create_connection", connect)
+        snapshot = facts.take(facts.read_site(tmp_path / "site.json"))
+        snapshot.cluster.now = data.NOW
+        return snapshot
+
+    return take
+
+
+def answers(down=()):
+    backup = {ReadBackupState.step_name: {"result": dataclasses.asdict(data.backup())}}
+    return {
+        name: json.dumps({ReadClusterStatus.step_name: {"result": entry}, **backup}).encode()
+        for name, entry in data.facts(down).items()
+    }
+
+
+@pytest.mark.parametrize("down", [[], ["pi-1"], ["pi-2"], ["pi-1", "pi-3"]])
+def test_a_manager_shows_what_the_workstation_shows(household, down):
+    there, here = household(answers(down)), data.snapshot(down, monitoring=False)
+    assert {**sections(there), "findings": ""} == {**sections(here), "findings": ""}
+    found, expected = ([(item.node, item.check, item.cause) for item in evaluate(s.cluster)] for s in (there, here))
+    assert found == expected
+
+
+@pytest.mark.parametrize("answer", [b"", b"[]", b"[" * 50000, b'{"cluster_status": {"result": {"blank": 1}}}', b"\xff"])
+def test_an_invalid_answer_is_a_finding_about_its_node(household, answer):
+    snapshot = household(answers() | {"pi-4": answer})
+    assert snapshot.cluster.unreachable["pi-4"].kind == "invalid_answer" and "notes" in sections(snapshot)["apps"]
+
+
+def test_a_nodes_answer_lacks_the_masters_site_file(monkeypatch):
+    monkeypatch.setattr(ReadClusterStatus, "result", lambda _: ClusterStatus(site="password: hunter2"))
+    assert "hunter2" not in json.dumps(facts.answer(data.site(backup={}), "pi-1"))

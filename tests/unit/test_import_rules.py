@@ -20,6 +20,7 @@ RAW_SHELL = {
     "actions/services.py",
     "commands/services.py",
     # They read secrets, which must not become the result of a job.
+    "actions/dashboard_password.py",
     "actions/deploy/records.py",
     "backup/archive/live.py",
     "backup/kit.py",

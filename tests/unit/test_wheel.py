@@ -59,7 +59,7 @@ def test_the_wheel_has_one_package_with_all_its_files_the_formula_and_the_manual
     (wheel,) = (rpiomega.parents[2] / "wheels").iterdir()
     packed = {name for name in zipfile.ZipFile(wheel).namelist() if ".dist-info/" not in name}
     package = [path for path in (ROOT / "bootstrap/rpiomega").rglob("*") if path.is_file() and path.suffix != ".pyc"]
-    formula = {name for name, _ in revision.files(ROOT)} - {formula_tree.VERSION_FILE}
+    formula = {name for name, _ in revision.files(ROOT) if not name.startswith(formula_tree.PACKAGE)}
     assert packed == {
         *(str(path.relative_to(ROOT / "bootstrap")) for path in package),
         *(f"rpiomega/formula/{name}" for name in formula),

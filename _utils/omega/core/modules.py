@@ -28,6 +28,15 @@ log = logging.getLogger(__name__)
 SUFFIXES = (".py", ".pyx", ".so", ".zip")
 ARCHIVE = "rpiomega-modules-{}.zip"  # with the digest; salt/rpiomega/modules.sls requests this name
 MAIN = "__main__.py"
+PROGRAMS = "rpiomega-programs-{}.zip"  # likewise, salt/dashboard/init.sls
+# {directory in the formula: the files of that Python path that the dashboard needs on a node}
+PROGRAM_FILES = {
+    "_utils": ("omega/*.py", "omega/core/*.py"),
+    "bootstrap": (
+        *(f"rpiomega/{folder}*.py" for folder in ("", "remote/", "node/**/", "health/", "health/[ds]*/")),
+        "rpiomega/health/dashboard/templates/*",
+    ),
+}
 
 
 def served(roots: list[str], archives: str = "") -> str:
@@ -45,9 +54,26 @@ def served(roots: list[str], archives: str = "") -> str:
     digest = _digest(contents)
     if archives:
         try:
-            _pack(contents, pathlib.Path(archives, ARCHIVE.format(digest)))
+            _pack({MAIN: pathlib.Path(__file__).read_bytes(), **contents}, archives, ARCHIVE, digest)
         except OSError as error:
             log.warning("Minions will fetch the modules one by one: cannot write to %s: %s", archives, error)
+    return digest
+
+
+def programs(formula: str, archives: str) -> str:
+    """Create the archive of PROGRAM_FILES in the directory `archives`; return its digest, or "" if that fails."""
+    roots = {pathlib.Path(formula, folder): patterns for folder, patterns in PROGRAM_FILES.items()}
+    try:
+        contents = {
+            str(path.relative_to(root)): path.read_bytes()
+            for root, patterns in roots.items()
+            for pattern in patterns
+            for path in root.glob(pattern)
+        }
+        _pack(contents, archives, PROGRAMS, digest := _digest(contents))
+    except OSError as error:
+        log.warning("Cannot pack the dashboard in %s: %s", archives, error)
+        return ""
     return digest
 
 
@@ -106,14 +132,13 @@ def _source_of(path: pathlib.Path) -> pathlib.Path:
     return path.parent.parent / f"{path.name.partition('.')[0]}.py"
 
 
-def _pack(contents: dict[str, bytes], path: pathlib.Path) -> None:
+def _pack(contents: dict[str, bytes], folder: str, template: str, digest: str) -> None:
     """Create the archive unless it exists, and remove older ones. Several workers of the master may do so at once."""
-    if path.exists():
+    if (path := pathlib.Path(folder, template.format(digest))).exists():
         return
     path.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.NamedTemporaryFile(dir=path.parent) as file:
         with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
-            archive.writestr(MAIN, pathlib.Path(__file__).read_bytes())
             for name, content in contents.items():
                 archive.writestr(name, content)
         file.flush()
@@ -121,7 +146,7 @@ def _pack(contents: dict[str, bytes], path: pathlib.Path) -> None:
         # A link never replaces the archive of another worker, which a minion may be downloading.
         with contextlib.suppress(FileExistsError):
             os.link(file.name, path)
-    for other in path.parent.glob(ARCHIVE.format("*")):
+    for other in path.parent.glob(template.format("*")):
         if other != path:
             other.unlink(missing_ok=True)
 

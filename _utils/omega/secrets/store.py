@@ -132,8 +132,8 @@ class Store:
             return path.read_bytes().decode()
 
     def local_ca_for(self, site: dict[str, Any], name: str) -> dict[str, str] | None:
-        """Return ``{root, cert, key}`` of `pki.new_local_ca`; None unless node ``name`` runs the ingress."""
-        if not (site.get("ingress") or {}).get("address") or "manager" not in site_nodes.roles(site, name):
+        """Return ``{root, cert, key}`` of `pki.new_local_ca`; only ``root`` for a worker, None without an ingress."""
+        if not (site.get("ingress") or {}).get("address"):
             return None
         paths = {part: self.root / layout.LOCAL_CA / f"{part}.pem" for part in ("root", "cert", "key")}
         with self.locked():
@@ -141,7 +141,15 @@ class Store:
                 core_files.remove_tree(str(self.root / layout.LOCAL_CA))  # an interruption must not leave a mix
                 for path, content in zip(paths.values(), pki.new_local_ca(site.get("cluster", "omega"))):
                     _write(path, content)
-            return {part: path.read_text() for part, path in paths.items()}
+            parts = paths if "manager" in site_nodes.roles(site, name) else ["root"]
+            return {part: paths[part].read_text() for part in parts}
+
+    def dashboard_for(self, site: dict[str, Any], name: str) -> str | None:
+        """Return the password of the cluster's page; None unless node ``name`` runs the ingress."""
+        if not (site.get("ingress") or {}).get("address") or "manager" not in site_nodes.roles(site, name):
+            return None
+        with self.locked():
+            return self._read_or_create(layout.DASHBOARD_PASSWORD, _password).decode()
 
     def delete_local_ca(self) -> None:
         """Delete the CA for .local names, so that a new CA is generated."""
@@ -236,7 +244,7 @@ class Store:
 
     def alert_secrets(self, site: dict[str, Any]) -> dict[str, str]:
         """
-        Return the secrets of the alert receivers, which only the monitoring node gets.
+        Return the secrets of the alert receivers, which only the monitoring node and its deputy get.
 
         :return: the result of `omega.secrets.alerts.read`; ``{"problem": ...}`` if a file is missing or invalid, so
             that only the state `alerts` fails
@@ -304,6 +312,12 @@ def _docker_login(registry: str, user: str, password: str) -> dict[str, Any]:
 def _gossip_key() -> bytes:
     # 32 bytes select AES-256 (developer.hashicorp.com/consul/docs/secure/encryption/gossip).
     return base64.b64encode(os.urandom(32))
+
+
+def _password() -> bytes:
+    """Return 80 random bits that are easy to type on a phone."""
+    letters = base64.b32encode(os.urandom(10)).lower()
+    return b"-".join(letters[start : start + 4] for start in range(0, len(letters), 4)) + b"\n"
 
 
 def _uuid() -> bytes:

@@ -43,3 +43,4 @@ def ca(session: Session, out: Path) -> None:
     out.write_bytes(certificate)
     session.say(f"Wrote {out}", f"SHA-256 fingerprint: {fingerprint}", "")
     session.say(*INSTRUCTIONS.format(file=shlex.quote(str(out))).splitlines())
+    session.say("", f"Then open https://{session.site.cluster}.local to see your apps.")

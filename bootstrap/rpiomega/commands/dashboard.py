@@ -8,8 +8,9 @@ from pathlib import Path
 
 import click
 
+from rpiomega.actions import dashboard_password
 from rpiomega.commands import options
-from rpiomega.health.dashboard import page, snapshot
+from rpiomega.health.dashboard import page, workstation
 from rpiomega.remote.session import Session
 
 
@@ -19,22 +20,26 @@ from rpiomega.remote.session import Session
 @click.option(
     "--export", type=click.Path(path_type=Path, dir_okay=False), help="Write one self-contained HTML file, and exit."
 )
+@click.option("--password", is_flag=True, help="Print the password of https://CLUSTER.local, and exit.")
 @options.connection(wait=5)
 @options.pass_session
-def dashboard(session: Session, port: int, no_open: bool, export: Path | None) -> None:
+def dashboard(session: Session, port: int, no_open: bool, export: Path | None, password: bool) -> None:
     """Show the cluster in a browser.
 
-    Serves a read-only page on 127.0.0.1 until Ctrl-C. The page has the findings of `rpiomega status`, and plots if the
-    site file has the section `monitoring`. It reaches the nodes only through SSH, and works while some are offline.
+    Serves a read-only page on 127.0.0.1 until Ctrl-C: the apps, the findings of `rpiomega status`, events, nodes and
+    backups. It reaches the nodes only through SSH. With an ingress, the same page is always at https://CLUSTER.local.
     """
+    if password:
+        session.say(dashboard_password.read(session))
+        return
     if export:
-        export.write_text(page.render(snapshot.take(session), live=False), encoding="utf-8")
+        export.write_text(page.render(workstation.take(session), live=False), encoding="utf-8")
         session.say(f"wrote {export}")
         return
     from rpiomega.health.dashboard import server  # an export does not need Flask
 
     cluster = session.site.cluster
-    url = server.start(server.create_app(server.LivePage(session)), port)
+    url = server.start(server.create_app(server.LivePage(lambda: workstation.take_again(session))), port)
     session.say(f"The dashboard of {cluster} is at {url} (Ctrl-C stops it)")
     try:
         if not no_open:

@@ -12,9 +12,10 @@ from omega.core.schema import Matches
 from rpiomega.node.board import Board
 
 BARE = "/srv/rpiomega/formula.git"
-VERSION_FILE = "bootstrap/rpiomega/__init__.py"
+PACKAGE = "bootstrap/rpiomega"  # the master sends parts of it to the nodes: see omega.core.modules.programs
+VERSION_FILE = f"{PACKAGE}/__init__.py"
 # What the master needs of the source tree. setup.py puts the same into the wheel.
-PATHS = ("salt", "_modules", "_states", "_pillar", "_utils", "pillar/top.sls", VERSION_FILE)
+PATHS = ("salt", "_modules", "_states", "_pillar", "_utils", "pillar/top.sls", PACKAGE)
 VERSION = r"[\w.+!-]{0,64}"
 Version = Annotated[str, Matches(VERSION)]
 

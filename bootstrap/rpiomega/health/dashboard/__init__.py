@@ -1,1 +1,1 @@
-"""`rpiomega dashboard`: the cluster view and findings of `status`, with history from Prometheus, as a web page."""
+"""The cluster view and findings of `status` as a web page: for `rpiomega dashboard`, and at https://CLUSTER.local."""

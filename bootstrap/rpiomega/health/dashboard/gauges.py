@@ -5,15 +5,11 @@ from __future__ import annotations
 import itertools
 from dataclasses import dataclass
 
-import pygal
-
 from rpiomega.health.doctor.power import THROTTLE_CELSIUS
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.history import ReadHistory
 from rpiomega.remote.report import size
 
-PLOT_WIDTH, PLOT_HEIGHT = 208, 40  # the style sheet scales the plots
-VIEW_BOX = "4 -2 200 42"  # without the 2 % that pygal leaves free on each side, and with room for a line at the top
 HIGH = 0.9  # of a gauge's scale: from here on it is highlighted
 
 
@@ -59,12 +55,16 @@ class Gauge:
 
 @dataclass(frozen=True)
 class Plot:
-    """The SVG path data of a time series, with one line and one area for each stretch without a gap."""
+    """The SVG path data of a time series in a square of 100, whose upper edge is the value `top`.
+
+    There is one line and one area for each stretch without a gap.
+    """
 
     lines: list[str]
     areas: list[str]
     minimum: float
     maximum: float
+    top: float
 
 
 def current(facts: ClusterStatus) -> dict[str, Gauge]:
@@ -86,35 +86,15 @@ def _percent_used(free: int | None, total: int | None) -> Gauge:
 
 
 def plot(values: list[float | None], limit: float) -> Plot | None:
-    """Return the plot of a series of `History`, from 0 to `limit` or its maximum; None if it has no values.
-
-    Only pygal's paths are used. Its complete SVG has a script and a style sheet with fixed colours, which suit neither
-    the page's Content-Security-Policy nor its two themes.
-    """
+    """Return the plot of a series of `History`, from 0 to `limit` or its maximum; None if it has no values."""
     values = values[-READ_HISTORY.points :]
     known = [value for value in values if value is not None]
     if len(known) < 2:
         return None
-    chart = pygal.XY(
-        width=PLOT_WIDTH,
-        height=PLOT_HEIGHT,
-        xrange=(0, len(values) - 1),
-        range=(0, max(limit, *known)),
-        margin=0,
-        spacing=0,
-        show_dots=False,
-        show_legend=False,
-        show_x_labels=False,
-        show_y_labels=False,
-        css=(),
-        js=(),
-    )
+    plot = Plot([], [], min(known), max(known), max(limit, *known))
     for is_gap, stretch in itertools.groupby(enumerate(values), key=lambda point: point[1] is None):
         if not is_gap:
-            points = list(stretch)
-            chart.add("line", points)
-            chart.add("area", points, fill=True)
-    paths = [(path.get("d"), "nofill" in path.get("class")) for path in chart.render_tree().iter("path")]
-    lines = [data for data, is_line in paths if is_line]
-    areas = [data for data, is_line in paths if not is_line]
-    return Plot(lines, areas, min(known), max(known))
+            points = [(100 * x / (len(values) - 1), 100 - 100 * (y or 0) / plot.top) for x, y in stretch]
+            plot.lines.append("M" + " ".join(f"{x:.1f},{y:.1f}" for x, y in points))
+            plot.areas.append(f"{plot.lines[-1]} V100 H{points[0][0]:.1f} Z")
+    return plot

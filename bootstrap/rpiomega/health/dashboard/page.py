@@ -12,19 +12,18 @@ from importlib import resources
 import jinja2
 from markupsafe import Markup
 
-from rpiomega.health.dashboard import gauges
+from rpiomega.health.dashboard import apps, gauges, timeline
 from rpiomega.health.dashboard.snapshot import Snapshot
-from rpiomega.health.finding import Finding
-from rpiomega.health.status import render as status
+from rpiomega.health.finding import Finding, grouped
+from rpiomega.health.status import cells
 from rpiomega.health.status.evaluate import evaluate
 from rpiomega.health.status.view import ClusterView
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.services import Service
 from rpiomega.remote import report
 
 BACKUP_DAYS = 30
-REFRESH_INTERVAL = 15  # seconds
+REFRESH_INTERVAL, RELOAD_INTERVAL = 15, 10  # seconds: of the dashboard, and of the page of an unavailable app
 
 
 def _asset(name: str) -> Markup:
@@ -38,7 +37,7 @@ def _csp_hash(text: str) -> str:
 STYLE, SCRIPT = _asset("page.css"), _asset("refresh.js")
 CONTENT_SECURITY_POLICY = (
     f"default-src 'none'; style-src {_csp_hash(STYLE)}; script-src {_csp_hash(SCRIPT)}; connect-src 'self'; "
-    "img-src data:; base-uri 'none'; form-action 'none'"
+    "img-src data:; base-uri 'none'; form-action 'self'"
 )
 
 
@@ -56,6 +55,8 @@ _TEMPLATES = jinja2.Environment(
     lstrip_blocks=True,
 )
 _TEMPLATES.filters.update(age=report.age, local=report.local)
+_TEMPLATES.filters["clock"] = lambda seconds, pattern: time.strftime(pattern, time.localtime(seconds))
+_TEMPLATES.globals.update(style=STYLE, policy=CONTENT_SECURITY_POLICY)
 
 
 @dataclass(frozen=True)
@@ -65,16 +66,6 @@ class Summary:
     severity: str
     state: str
     margin: str
-
-
-@dataclass(frozen=True)
-class ServiceCard:
-    """A service in the column of a node. `severity`: ``ok``, ``warning``, ``error``, or ``off`` if none should run."""
-
-    name: str
-    service: Service
-    running: int
-    severity: str
 
 
 @dataclass(frozen=True)
@@ -110,43 +101,51 @@ def render(snapshot: Snapshot, live: bool) -> str:
     :param live: include the script that refreshes the page from its server
     """
     cluster = snapshot.cluster
-    findings = evaluate(cluster)
+    findings, tiles = evaluate(cluster), apps.tiles(cluster)
+    nodes = [_node_row(snapshot, name) for name in cluster.site.all_nodes]
+    measured = {name for node in nodes for name, gauge in node.current.items() if gauge.value is not None}
     backed_up = cluster.site.backed_up if cluster.site.backup.bucket else []
     return _TEMPLATES.get_template("page.html").render(
-        style=STYLE,
         script=SCRIPT if live else "",
-        policy=CONTENT_SECURITY_POLICY,
         refresh_interval=REFRESH_INTERVAL,
-        time=time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(cluster.now)),
         snapshot=snapshot,
         cluster=cluster,
-        summary=summarize(cluster, findings),
-        findings=findings,
-        metrics=gauges.METRICS,
-        view_box=gauges.VIEW_BOX,
-        nodes={name: _node_row(snapshot, name) for name in cluster.site.all_nodes},
-        complete_services=sum(row["running"] >= row["desired"] for row in status.service_rows(cluster)),
-        columns=service_columns(cluster),
+        summary=summarize(cluster, findings, tiles),
+        tiles=tiles,
+        findings=grouped(findings),
+        events=timeline.entries(snapshot),
+        event_days=timeline.DAYS,
+        metrics={name: metric for name, metric in gauges.METRICS.items() if name in measured},
+        nodes=nodes,
         backup_days=BACKUP_DAYS,
         backups={
-            name: (backup_days(cluster.backups.get(name), cluster.now), *status.backup_cells(cluster.backups.get(name)))
+            name: (backup_days(cluster.backups.get(name), cluster.now), *cells.backup_cells(cluster.backups.get(name)))
             for name in backed_up
         },
     )
 
 
-def summarize(cluster: ClusterView, findings: list[Finding]) -> Summary:
+def notice(kind: str, host: str, **values: object) -> str:
+    """Return a small page in place of `host`. `kind`: ``login`` with `failed`, or ``unavailable`` with `dashboard`."""
+    return _TEMPLATES.get_template(f"{kind}.html").render(host=host, reload_interval=RELOAD_INTERVAL, **values)
+
+
+def summarize(cluster: ClusterView, findings: list[Finding], tiles: list[apps.Tile]) -> Summary:
     """Return the state of the cluster in one sentence, and its failure tolerance in another."""
     if not cluster.facts and not cluster.busy:
         return Summary("error", "No node is reachable.", "")
-    errors = [finding for finding in findings if finding.severity == "error"]
-    warnings = [finding for finding in findings if finding.severity == "warning"]
-    outages = []
-    for check, noun, state in (("unreachable", "node", "unreachable"), ("service", "service", "down")):
-        if number := sum(finding.check == check for finding in errors):
-            outages.append(f"{report.count(number, noun)} {state}")
-    if errors:
-        return Summary("error", f"{', '.join(outages) or report.count(len(errors), 'error')}.", _margin(cluster))
+    causes = [finding for finding, _ in grouped(findings)]
+    errors = [finding for finding in causes if finding.severity == "error"]
+    warnings = [finding for finding in causes if finding.severity == "warning"]
+    offline = [finding.node for finding in findings if finding.check == "unreachable"]
+    down = [tile.name for tile in tiles if tile.severity == "error"]
+    outages = [
+        f"{names[0]} is {state}" if len(names) == 1 else f"{report.count(len(names), noun)} are {state}"
+        for names, noun, state in ((offline, "node", "offline"), (down, "app", "down"))
+        if names
+    ]
+    if errors or outages:
+        return Summary("error", f"{', and '.join(outages) or report.count(len(errors), 'error')}.", _margin(cluster))
     if warnings:
         return Summary("warning", f"Running, with {report.count(len(warnings), 'warning')}.", _margin(cluster))
     return Summary("ok", "All well.", _margin(cluster))
@@ -161,9 +160,9 @@ def _margin(cluster: ClusterView) -> str:
     if all(quorum.total == 1 for quorum in quorums):
         return "The cluster depends on its only manager."
     tolerance = min(quorum.failure_tolerance for quorum in quorums)
-    if tolerance > 1:
-        return f"{tolerance} more managers may fail."
-    return "One more manager may fail." if tolerance else "No further manager may fail."
+    if not tolerance:
+        return f"Does not survive the loss of {'another' if cluster.offline_manager else 'a'} manager."
+    return f"Survives the loss of {'one node' if tolerance == 1 else f'{tolerance} nodes'}."
 
 
 def _node_row(snapshot: Snapshot, name: str) -> NodeRow:
@@ -175,37 +174,21 @@ def _node_row(snapshot: Snapshot, name: str) -> NodeRow:
     if name in cluster.maintenance:
         severity, state = "off", "in maintenance"
     elif name in cluster.unreachable:
-        severity, state = "error", "busy" if name in cluster.busy else "unreachable"
+        severity, state = "error", "busy" if name in cluster.busy else "offline"
     else:
         in_service = facts.swarm.state == "active" or not cluster.site.swarm.enabled
-        severity, state = "ok" if in_service else "warning", status.swarm_cell(cluster, name)
+        severity, state = "ok" if in_service else "warning", cells.swarm_cell(cluster, name)
     current = gauges.current(facts)
     plots = {
         metric: gauges.plot(snapshot.history.series.get(metric, {}).get(name, []), gauge.limit)
         for metric, gauge in current.items()
     }
-    return NodeRow(name, severity, state, address, facts.usage.uptime, current, plots)
-
-
-def service_columns(cluster: ClusterView) -> dict[str, list[ServiceCard]]:
-    """Return the services of each node. A service without a task is on the node with its data, or else under ""."""
-    columns: dict[str, list[ServiceCard]] = {name: [] for name in cluster.site.nodes}
-    for name, service in sorted(cluster.services.items()):
-        running = cluster.running_tasks(service)
-        if running > 0:
-            severity = "ok" if running >= service.desired and not service.crash_looping else "warning"
-        elif service.desired:
-            severity = "error"
-        else:
-            severity = "off"
-        holders = [node for node in cluster.swarm_nodes if node.data.keys() & service.pins]
-        for node in {node.name for node in cluster.nodes_of(service) or holders} or {""}:
-            columns.setdefault(node, []).append(ServiceCard(name, service, running, severity))
-    return columns
+    is_known = name in cluster.facts or any(plots.values())
+    return NodeRow(name, severity, state, address, facts.usage.uptime, current if is_known else {}, plots)
 
 
 def backup_days(backup: BackupState | None, now: float) -> list[BackupDay]:
-    """Return the last BACKUP_DAYS days in the workstation's time zone, the oldest first; [] if the state is unknown.
+    """Return the last BACKUP_DAYS days in local time, the oldest first; [] if the state is unknown.
 
     A day with a successful backup is ``ok``, even if another run of that day failed.
     """

@@ -1,24 +1,26 @@
-"""Serves the page on the workstation's loopback interface, with Flask and Waitress."""
+"""Serves the page with Flask and Waitress: on the workstation's loopback interface, or behind Traefik."""
 
 from __future__ import annotations
 
+import hmac
 import logging
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import flask
 import waitress.server
+from werkzeug.wrappers import Response
 
 from omega.core.errors import Failure
 from rpiomega.errors import BadInput, Stopped
-from rpiomega.health.dashboard import page, snapshot
-from rpiomega.remote.session import Session
-from rpiomega.site import instances, load
+from rpiomega.health.dashboard import page
+from rpiomega.health.dashboard.snapshot import Snapshot
 
 ADDRESS = "127.0.0.1"
 MAX_AGE = 5.0  # seconds for which a page is served again, so that many tabs do not multiply the load on the nodes
+COOKIE, COOKIE_LIFETIME = "__Host-rpiomega", 365 * 86400
 HEADERS = {
     # frame-ancestors is valid only in a header, not in the page's own copy of the policy.
     "Content-Security-Policy": f"{page.CONTENT_SECURITY_POLICY}; frame-ancestors 'none'",
@@ -29,37 +31,63 @@ HEADERS = {
 
 
 class LivePage:
-    """Returns the current page when called. The nodes are queried only on request, by one thread at a time."""
+    """Returns the current page when called. A snapshot is taken only on request, by one thread at a time."""
 
-    def __init__(self, session: Session):
-        self._session = session
+    def __init__(self, take: Callable[[], Snapshot]):
+        self._take = take
         self._lock = threading.Lock()
         self._html, self._expires = "", 0.0
 
     def __call__(self) -> str:
-        """Return the HTML. Raise SiteError if the site file has become invalid."""
+        """Return the HTML."""
         with self._lock:
             if time.monotonic() >= self._expires:
-                self._session.site = instances.located(load(self._session.site_file))  # it may have been edited
-                self._html = page.render(snapshot.take(self._session), live=True)
+                self._html = page.render(self._take(), live=True)
                 self._expires = time.monotonic() + MAX_AGE
             return self._html
 
 
-def create_app(current_page: Callable[[], str]) -> flask.Flask:
-    """Return the WSGI application, whose only route is ``GET /``. A Failure of `current_page` becomes status 503."""
-    app = flask.Flask(__name__, static_folder=None)
-    # Against DNS rebinding: a web site whose name resolves to the loopback address must not read the page.
-    app.config["TRUSTED_HOSTS"] = [ADDRESS, "localhost"]
+def create_app(
+    current_page: Callable[[], str], hosts: Collection[str] = (ADDRESS, "localhost"), password: str = ""
+) -> flask.Flask:
+    """Return the WSGI application. A Failure of `current_page` becomes status 503.
 
-    @app.get("/")
-    def index() -> flask.Response:
+    :param hosts: the names that get the page. Against DNS rebinding: no web site may point its own name here
+    :param password: if set, the page needs it: once in a form, or by HTTP's basic authentication
+    """
+    app = flask.Flask(__name__, static_folder=None)
+    token = hmac.new(password.encode(), b"session", "sha256").hexdigest()  # a new password ends all sessions
+
+    def is_password(text: str | None) -> bool:
+        return hmac.compare_digest((text or "").strip().encode(), password.encode())
+
+    def is_admitted() -> bool:
+        cookie, basic = flask.request.cookies.get(COOKIE, ""), flask.request.authorization
+        return hmac.compare_digest(cookie.encode(), token.encode()) or is_password(basic.password if basic else "")
+
+    @app.route("/", methods=["GET", "POST"] if password else ["GET"])
+    def index() -> Response:
+        request, host = flask.request, flask.request.host.partition(":")[0].lower()
+        if host not in hosts:
+            flask.abort(400)
+        if request.method == "POST" and is_password(request.form.get("password")):
+            response = flask.redirect("/", 303)
+            response.set_cookie(COOKIE, token, COOKIE_LIFETIME, secure=True, httponly=True, samesite="Lax")
+            return response
+        if password and not is_admitted():
+            return Response(page.notice("login", host, failed=request.method == "POST"), 401, mimetype="text/html")
         try:
             return flask.Response(current_page())
         except Failure as error:
             return flask.Response(error.message, 503, mimetype="text/plain")
         except Stopped:
             return flask.Response("rpiomega dashboard has stopped", 503, mimetype="text/plain")
+
+    @app.get("/unavailable")
+    def unavailable() -> Response:
+        """Traefik requests this in place of an app's error, with the app's host name, and sets the status itself."""
+        html = page.notice("unavailable", flask.request.host, dashboard=next(iter(hosts)))
+        return flask.Response(html, headers={"Retry-After": str(page.RELOAD_INTERVAL)})
 
     @app.after_request
     def add_headers(response: flask.Response) -> flask.Response:
@@ -70,7 +98,7 @@ def create_app(current_page: Callable[[], str]) -> flask.Flask:
 
 
 def start(app: flask.Flask, port: int) -> str:
-    """Serve an application in the background until the program exits; return its URL.
+    """Call `serve` for a port of the loopback interface; return the URL.
 
     :param port: 0 for any free port
     :raises BadInput: the port is not available
@@ -79,7 +107,12 @@ def start(app: flask.Flask, port: int) -> str:
         listener = socket.create_server((ADDRESS, port))
     except OSError as error:
         raise BadInput(f"cannot listen on port {port}: {error.strerror}", "choose another with --port") from None
-    logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # requests are expected to wait for each other
-    server = waitress.server.create_server(app, sockets=[listener])
-    threading.Thread(target=server.run, daemon=True).start()
+    serve(app, listener)
     return f"http://{ADDRESS}:{listener.getsockname()[1]}/"
+
+
+def serve(app: flask.Flask, listener: socket.socket) -> None:
+    """Serve an application in the background until the program exits."""
+    logging.getLogger("waitress.queue").setLevel(logging.ERROR)  # requests are expected to wait for each other
+    server = waitress.server.create_server(app, sockets=[listener], threads=8, max_request_body_size=4096)
+    threading.Thread(target=server.run, daemon=True).start()

@@ -3,6 +3,9 @@
 
 const INTERVAL = document.body.dataset.refreshInterval * 1000;
 const MAX_AGE = 4 * INTERVAL;
+const NO_RESPONSE = location.protocol === "https:"
+  ? "The cluster does not respond."
+  : "The server does not respond: run rpiomega dashboard again.";
 const banner = document.getElementById("stale");
 let updatedAt = Date.now();
 let error = "";
@@ -12,6 +15,7 @@ function showStaleness() {
   const stale = Boolean(error) || Date.now() - updatedAt > MAX_AGE;
   const since = new Date(updatedAt).toLocaleString();
   banner.textContent = stale ? `Not updated since ${since}. ${error || "Waiting for the nodes."}` : "";
+  document.getElementById("age").textContent = `, ${Math.round((Date.now() - updatedAt) / 1000)} s ago`;
   document.body.classList.toggle("stale", stale);
   document.title = (stale ? "Out of date · " : `${document.querySelector("h1 strong").textContent} · `)
     + document.body.dataset.cluster;
@@ -22,6 +26,7 @@ function update(html) {
   const page = new DOMParser().parseFromString(html, "text/html");
   for (const section of document.querySelectorAll("[data-refresh]")) {
     const current = page.getElementById(section.id);
+    if (section.querySelector("details[open]")) current.querySelector("details")?.setAttribute("open", "");
     if (!section.isEqualNode(current)) section.replaceWith(current);
   }
 }
@@ -32,18 +37,21 @@ async function refresh() {
   pending = true;
   try {
     const response = await fetch("/");
+    if (response.status === 401) location.reload();  // the password has changed
     const text = await response.text();
     if (response.ok) {
       update(text);
       updatedAt = Date.now();
     }
-    error = response.ok ? "" : text;
+    const isMessage = response.headers.get("Content-Type")?.startsWith("text/plain");
+    error = response.ok ? "" : isMessage ? text : NO_RESPONSE;
   } catch {
-    error = "The server does not respond: run rpiomega dashboard again.";
+    error = NO_RESPONSE;
   }
   pending = false;
   showStaleness();
 }
 
 setInterval(refresh, INTERVAL);
+setInterval(showStaleness, 1000);
 document.addEventListener("visibilitychange", refresh);

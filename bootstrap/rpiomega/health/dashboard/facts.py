@@ -1,0 +1,129 @@
+"""How the cluster's page gets the facts of the nodes, without SSH, Salt or a quorum. salt/dashboard has the units.
+
+For each connection of a manager, systemd runs this module on the node as root. It reads nothing from the connection,
+runs the steps of `rpiomega status`, and writes their results as JSON. They contain no secret.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import socket
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, cast
+
+from omega.core import schema
+from omega.core.errors import Failure
+from rpiomega.errors import NodeError, Refused
+from rpiomega.health.dashboard.gauges import READ_HISTORY
+from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.status import query
+from rpiomega.node.board import Board
+from rpiomega.node.step import Step
+from rpiomega.node.steps.cluster import ReadClusterStatus
+from rpiomega.node.steps.history import History, ReadHistory
+from rpiomega.roles import Roles
+
+if TYPE_CHECKING:
+    from rpiomega.site import Site
+
+SETTINGS = "/etc/rpiomega/dashboard.json"
+PORT = 5494  # dashboard.facts_port in salt/rpiomega/defaults.yaml
+CONNECT_TIMEOUT, TIMEOUT = 3.0, 60.0  # seconds; after the leader's death, a manager answers when there is a new one
+MAX_BYTES = 2 << 20
+
+
+class _PillarSite(SimpleNamespace, Roles):
+    """The part of a `Site` that the evaluation and the page read."""
+
+
+def read_site(path: str = SETTINGS) -> Site:
+    """Return the site, as far as Salt has written it to a file."""
+    with open(path, encoding="utf-8") as file:
+        site = _PillarSite(**vars(json.load(file, object_hook=lambda values: SimpleNamespace(**values))))
+    entries: dict[str, Any] = {node.name: node for node in site.entries}
+    vars(site).update(all_nodes=entries, nodes={name: node for name, node in entries.items() if node.address})
+    return cast("Site", site)
+
+
+def take(site: Site) -> Snapshot:
+    """Query all nodes at once."""
+    with ThreadPoolExecutor(len(site.nodes)) as pool:
+        answers = {name: pool.submit(_ask, site, name) for name in site.nodes}
+    errors = {name: error for name, answer in answers.items() if isinstance(error := answer.exception(), NodeError)}
+    results = {name: answer.result() for name, answer in answers.items() if name not in errors}
+    history = results.get(site.monitoring_node, {}).get(ReadHistory) or errors.get(site.monitoring_node) or History()
+    cluster = query.compose(site, results, errors)
+    return Snapshot(cluster, history) if isinstance(history, History) else Snapshot(cluster, history_error=history)
+
+
+def answer(site: Site, name: str) -> dict[str, dict[str, Any]]:
+    """Run this node's steps; return step name -> ``{"result": ...}`` or ``{"error": [message, hint]}``."""
+
+    def run(step: Step[Any]) -> dict[str, Any]:
+        try:
+            result = dataclasses.asdict(step.on(Board()).result())
+        except Failure as error:
+            return {"error": [error.message, error.hint]}
+        return {"result": {key: value for key, value in result.items() if key != "site"}}  # the master's site file
+
+    steps = _steps(site, name)
+    with ThreadPoolExecutor(len(steps)) as pool:
+        return dict(zip([step.step_name for step in steps], pool.map(run, steps)))
+
+
+def _steps(site: Site, name: str) -> list[Step[Any]]:
+    return [*query.steps(site, name), *[READ_HISTORY] * (name == site.monitoring_node)]
+
+
+def _ask(site: Site, name: str) -> query.Results:
+    """Return the validated results of a node. Its history may be a NodeError; any other error is raised."""
+    data, results = _receive(name, site.nodes[name].address), query.Results()
+    try:
+        outcomes = schema.decode(dict[str, dict[str, Any]], json.loads(data), "answer")
+        for step in _steps(site, name):
+            outcome = outcomes[step.step_name]
+            if "result" in outcome:
+                results[type(step)] = schema.decode(step.result_type(), outcome["result"], step.step_name)
+                continue
+            results[type(step)] = error = NodeError(*schema.decode(list[str], outcome["error"], "error")[:2])
+            if step is not READ_HISTORY:
+                raise error
+    except (ValueError, KeyError, TypeError, RecursionError) as problem:
+        cause = f"the node sent an invalid answer: {problem!r:.200}"
+        raise Refused("invalid_answer", cause, f"rpiomega apply, then rpiomega status {name}") from None
+    query.refuse_busy(name, results[ReadClusterStatus])
+    return results
+
+
+def _receive(name: str, address: str) -> bytes:
+    try:
+        connection = socket.create_connection((address, PORT), CONNECT_TIMEOUT)
+    except ConnectionRefusedError:
+        hint = f"if it is not starting: rpiomega apply {name}"
+        raise Refused("refused", f"{address} is up, but does not report its state", hint) from None
+    except OSError:
+        raise Refused("unreachable", f"no answer from {address}", "check its power and its cable") from None
+    data, deadline = b"", time.monotonic() + TIMEOUT
+    with connection:
+        try:
+            while len(data) <= MAX_BYTES:
+                connection.settimeout(max(deadline - time.monotonic(), 0.001))
+                if not (chunk := connection.recv(1 << 16)):
+                    break
+                data += chunk
+        except OSError:
+            hint = f"rpiomega doctor {name}"
+            raise Refused("busy", f"the node is up, but has not answered in {TIMEOUT:.0f} s", hint) from None
+    return data
+
+
+if __name__ == "__main__":
+    _site = read_site()
+    # The firewall has the same rule, but may be switched off. systemd.socket(5) sets the variable.
+    if os.environ["REMOTE_ADDR"] in [node.address for node in _site.managers]:
+        json.dump(answer(_site, sys.argv[1]), sys.stdout)

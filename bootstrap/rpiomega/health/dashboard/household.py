@@ -1,0 +1,35 @@
+"""Serves https://CLUSTER.local and the page of an unavailable app, on each manager, behind Traefik.
+
+systemd starts this module for the first connection, as a user without privileges, and it exits when nobody looks.
+Usage: household.py PASSWORD_FILE
+"""
+
+from __future__ import annotations
+
+import socket
+import sys
+import time
+from pathlib import Path
+
+from rpiomega.health.dashboard import facts, server
+
+IDLE_TIME = 600.0  # seconds
+LISTEN_FD = 3  # sd_listen_fds(3)
+
+
+def main(password: str) -> None:
+    """Serve requests until there has been none for IDLE_TIME."""
+    site, requested = facts.read_site(), [time.monotonic()]
+    hosts = [f"{site.cluster}.{domain}" for domain in ("local", site.ingress.domain) if domain]
+    is_public = site.ingress.dashboard == "public"
+    if not (password or is_public):
+        sys.exit("the password is empty: write one to the master's /etc/rpiomega/secrets/dashboard.password, and apply")
+    app = server.create_app(server.LivePage(lambda: facts.take(site)), hosts, "" if is_public else password)
+    app.teardown_request(lambda _: requested.__setitem__(0, time.monotonic()))
+    server.serve(app, socket.socket(fileno=LISTEN_FD))
+    while (remaining := requested[0] + IDLE_TIME - time.monotonic()) > 0:
+        time.sleep(remaining)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]).read_text(encoding="utf-8").strip())

@@ -1,0 +1,58 @@
+"""The events of the page: what happened on the nodes in the last days."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from omega.core.events import BOOTED, Event
+from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.node.steps.history import ALERT_DAYS, PastAlert
+from rpiomega.remote import report
+
+DAYS, MAX_ENTRIES = ALERT_DAYS, 60
+SAME_EVENT = 120  # seconds: a boot is both in a node's record and in its uptime
+SAME_OCCASION = 3600  # seconds within which the same event of several nodes is one entry
+
+
+@dataclass(frozen=True)
+class Entry:
+    """An event, and the nodes that had it."""
+
+    event: Event
+    nodes: list[str]
+
+
+def entries(snapshot: Snapshot) -> list[Entry]:
+    """Return the entries of the last DAYS days, the newest first."""
+    now, result = snapshot.cluster.now, list[Entry]()
+    recent = [item for item in _events(snapshot) if -SAME_OCCASION < now - item[1].time < DAYS * 86400]
+    for node, event in sorted(recent, key=lambda item: -item[1].time):
+        same = next((entry for entry in reversed(result) if entry.event.text == event.text), None)
+        distance = same.event.time - event.time if same else SAME_OCCASION
+        if same and node not in same.nodes and distance < SAME_OCCASION:
+            same.nodes.append(node)
+        elif len(result) < MAX_ENTRIES and not (event.text == BOOTED and distance < SAME_EVENT):
+            result.append(Entry(event, [node]))
+    return result
+
+
+def _events(snapshot: Snapshot) -> Iterator[tuple[str, Event]]:
+    cluster = snapshot.cluster
+    for node, facts in cluster.facts.items():
+        yield from ((node, event) for event in facts.log)
+        if facts.usage.uptime is not None:
+            yield node, Event(cluster.now - facts.usage.uptime, BOOTED)
+    for node, backup in cluster.backups.items():
+        for run in backup.state.get("history") or []:
+            yield node, Event(run["ended"], "Backed up") if run["ok"] else Event(run["ended"], "Backup failed", "error")
+        if proven := backup.state.get("proven"):
+            yield node, Event(proven, "Restore drill passed")
+    for alert in snapshot.history.alerts:
+        yield alert.labels.get("node", ""), _alert(alert)
+
+
+def _alert(alert: PastAlert) -> Event:
+    subject = f" of {alert.labels['service']}" if "service" in alert.labels else ""
+    severity = "error" if alert.labels.get("severity") == "critical" else "warning"
+    return Event(alert.since, f"Alert {alert.name}{subject}, for {report.short_age(alert.seconds)}", severity)

@@ -1,0 +1,36 @@
+"""Gathers a snapshot over SSH, for `rpiomega dashboard`."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+from rpiomega.errors import NodeError
+from rpiomega.health.dashboard.gauges import READ_HISTORY
+from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.status.gather import gather
+from rpiomega.node.steps.history import History
+from rpiomega.remote.session import Session
+from rpiomega.site import instances, load
+
+
+def take(session: Session) -> Snapshot:
+    """Query all nodes, and meanwhile Prometheus in one more SSH job. Raise Stopped if interrupted."""
+    monitoring_node = session.site.monitoring_node
+    _ = session.pool  # created on first use, which must not happen in two threads at once
+    with ThreadPoolExecutor(1) as background:
+        history = background.submit(_read_history, session, monitoring_node)
+        cluster = gather(session, show_progress=False)
+        try:
+            return Snapshot(cluster, history.result())
+        except NodeError as error:
+            return Snapshot(cluster, history_error=error)
+
+
+def take_again(session: Session) -> Snapshot:
+    """Return `take` for the site file as it is now. Raise SiteError if it has become invalid."""
+    session.site = instances.located(load(session.site_file))
+    return take(session)
+
+
+def _read_history(session: Session, node: str) -> History:
+    return session.node(node).step(READ_HISTORY, dry_run=True) if node else History()
