@@ -1,4 +1,5 @@
-{#- The alert rules and Alertmanager, on the monitoring node; see docs/how-to/monitoring.md. -#}
+{#- The alert rules and Alertmanager, on the monitoring node; on its deputy only Alertmanager, for
+    salt/monitoring/files/watchdog.py. See docs/how-to/monitoring.md. -#}
 {% from 'rpiomega/map.jinja' import omega, packages with context %}
 {% import 'monitoring/package.jinja' as package with context %}
 {% set monitoring = omega.monitoring %}
@@ -6,7 +7,7 @@
 {#- The secrets come from the ext_pillar. A run without them (salt-ssh) leaves the alerts unchanged. #}
 {% set secrets = pillar.get('rpiomega_secrets', {}).get('alerts') %}
 
-{% if monitoring.node != grains['id'] or not has_receiver %}
+{% if grains['id'] not in (monitoring.node, monitoring.deputy) or not has_receiver %}
 {% if salt['file.directory_exists'](omega.alerts.config_dir) %}
 include:
   - alerts.clean
@@ -23,7 +24,9 @@ alerts.secrets:
 {% endfor %}
 include:
   - packages.dpkg
+  {%- if monitoring.node == grains['id'] %}
   - monitoring.prometheus
+  {%- endif %}
 
 {#- The templates read the secrets from the pillar, so they never appear in the rendered SLS. #}
 alerts.config:
@@ -70,6 +73,7 @@ alerts.alertmanager.ready:
     - onchanges:
       - service: alerts.alertmanager
 
+{% if monitoring.node == grains['id'] %}
 alerts.rules:
   file.managed:
     - name: {{ monitoring.rules_dir }}/rpiomega.yml
@@ -82,4 +86,5 @@ alerts.rules:
       - file: monitoring.prometheus.directories
     - watch_in:
       - service: monitoring.prometheus
+{% endif %}
 {% endif %}

@@ -12,8 +12,11 @@ include:
 
 monitoring.collector.program:
   file.managed:
-    - name: {{ monitoring.collector_dir }}/collector.py
-    - source: salt://monitoring/files/collector.py
+    - names:
+      {%- for module in ['collector.py', 'watchdog.py'] %}
+      - {{ monitoring.collector_dir }}/{{ module }}:
+        - source: salt://monitoring/files/{{ module }}
+      {%- endfor %}
     - makedirs: True
     - dir_mode: '0755'
     - mode: '0644'
@@ -25,6 +28,18 @@ monitoring.collector.settings:
     - dataset:
         output: {{ monitoring.text_dir }}/rpiomega.prom
         manager: {{ 'manager' in roles }}
+        node: {{ grains['id'] | json }}
+        ingress: {{ omega.ingress.address | json }}
+        {%- if monitoring.node == grains['id'] %}
+        history: {{ monitoring.storage }}
+        {%- elif monitoring.deputy == grains['id'] %}
+        deputy:
+          cluster: {{ omega.cluster | json }}
+          node: {{ monitoring.node | json }}
+          address: {{ omega.nodes[monitoring.node].address }}
+          port: {{ monitoring.deputy_port }}
+          alertmanager: http://{{ monitoring.alertmanager }}
+        {%- endif %}
         consul_config: {{ omega.consul.config_dir }}/consul.json
         backup_max_age: {{ omega.backup.max_age * 3600 if has_backups else 0 }}
         drill_max_age: {{ drill_days * 86400 if has_backups else 0 }}

@@ -30,18 +30,34 @@ monitoring.prometheus.config:
 
 {{ package.installed('monitoring.prometheus.package', 'prometheus', packages) }}
 
+monitoring.prometheus.rsync:
+  pkg.installed:
+    - name: rsync
+    - install_recommends: False
+    - cache_valid_time: 900
+
 monitoring.prometheus.units:
   file.managed:
     - names:
-      {%- for unit in ['prometheus.service', 'prometheus-api.socket', 'prometheus-api.service'] %}
-      - /etc/systemd/system/rpiomega-{{ unit }}:
-        - source: salt://monitoring/files/{{ unit }}
+      {%- for unit in ['.service', '-api.socket', '-api.service', '-save.service', '-save.timer'] %}
+      - /etc/systemd/system/rpiomega-prometheus{{ unit }}:
+        - source: salt://monitoring/files/prometheus{{ unit }}
       {%- endfor %}
     - template: jinja
-    - context: {{ {'monitoring': monitoring} | json }}
+    - context:
+        monitoring: {{ monitoring | json }}
+        addresses: {{ dict(targets.manager, **targets.worker) | json }}
+        {#- Writes only the blocks that have changed. #}
+        save: >-
+          /usr/bin/rsync --archive --inplace --no-whole-file --delete-after
+          /run/rpiomega-prometheus-wal/ {{ monitoring.storage }}/wal/
     - mode: '0644'
+    - require:
+      - pkg: monitoring.prometheus.rsync
   cmd.run:
-    - name: systemctl daemon-reload && systemctl try-restart rpiomega-prometheus
+    - name: |
+        systemctl daemon-reload && systemctl stop rpiomega-prometheus-api.service &&
+        systemctl try-restart rpiomega-prometheus rpiomega-prometheus-api.socket
     - onchanges:
       - file: monitoring.prometheus.units
 

@@ -17,6 +17,8 @@ monitoring.prometheus_clean.files:
     - names:
       - /etc/systemd/system/rpiomega-prometheus-api.socket
       - /etc/systemd/system/rpiomega-prometheus-api.service
+      - /etc/systemd/system/rpiomega-prometheus-save.service
+      - /etc/systemd/system/rpiomega-prometheus-save.timer
       - /etc/systemd/system/rpiomega-prometheus.service
       - {{ omega.monitoring.config_dir }}/prometheus.yml
     - require:

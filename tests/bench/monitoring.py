@@ -27,9 +27,22 @@ WINDOW = 120  # seconds in which writes are counted: four scrapes of each node
 SETTLE = 15  # seconds until a restarted health unit has reported twice
 DAY = 86400
 NODES = 5
-# The samples of the write-ahead log are written three more times, compressed: as chunks, and in blocks of 2 and 6
-# hours.
-REWRITES = 3
+SAVE_INTERVAL = 900
+# The samples of the write-ahead log are written four times: in its copy, as chunks, and in blocks of 2 and 6 hours.
+REWRITES = 4
+PROMETHEUS, HISTORY = "rpiomega-prometheus", "/var/lib/rpiomega/prometheus"
+DROP_IN = f"/run/systemd/system/{PROMETHEUS}.service.d"
+ADD_CARD = f"""set -e; systemctl stop {PROMETHEUS}; truncate -s 1G /srv/card
+mkfs.ext4 -q -E lazy_itable_init=0,lazy_journal_init=0 /srv/card; mount -o loop,noatime /srv/card {HISTORY}
+systemctl start {PROMETHEUS}"""
+WITHOUT_MEMORY = f"""set -e; systemctl stop {PROMETHEUS}; mkdir -p {DROP_IN}
+printf '[Service]\\nBindPaths=\\nExecStopPost=\\n' > {DROP_IN}/bench.conf
+systemctl daemon-reload; systemctl start {PROMETHEUS}"""
+REMOVE_CARD = f"""systemctl stop {PROMETHEUS}; umount -l {HISTORY}; rm -rf /srv/card {DROP_IN}
+systemctl daemon-reload; systemctl start {PROMETHEUS}"""
+# Prints the sectors that the device has written (the kernel's Documentation/block/stat.rst), and the size of the log.
+COUNTERS = f"""sync -f {HISTORY} && awk '{{print $7}}' /sys/dev/block/$(mountpoint -d {HISTORY})/stat &&
+du -sb /proc/$(systemctl show -P MainPID {PROMETHEUS})/root{HISTORY}/wal | cut -f1"""
 COLLECTOR = "/usr/local/lib/rpiomega/metrics"
 HEALTH = "rpiomega-consul-health"
 SERVERS = {"Prometheus": "rpiomega-prometheus", "Alertmanager": "rpiomega-alertmanager"}
@@ -46,11 +59,10 @@ def monitoring(meter: Meter, section: Section) -> None:
         browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         section.record("page", meter.measure(lambda: browser.open(url).read(), RUNS, pause=server.MAX_AGE))
 
-    with section.attempt("writes"):
-        before, started = _written(meter, monitor), time.monotonic()
-        time.sleep(WINDOW)
-        written = _written(meter, monitor) - before
-        section.data["written"] = round(written / (time.monotonic() - started) * DAY * NODES / meter.lab.nodes / 1e6, 1)
+    with section.attempt("writes"), _history_on_a_card(meter, monitor):
+        section.data["written"] = _daily_writes(meter, monitor, f"systemctl start {PROMETHEUS}-save")
+        meter.on(monitor, WITHOUT_MEMORY)
+        section.data["written_directly"] = _daily_writes(meter, monitor, "true")
 
     with section.attempt("memory"):
         with_collector = _memory(meter, other, HEALTH)
@@ -87,12 +99,30 @@ def _switch_on(meter: Meter) -> str:
     return monitor
 
 
-def _written(meter: Meter, node: str) -> int:
-    """Return the bytes that SERVERS have written in whole pages (proc_pid_io(5)), and will write again as blocks."""
-    pids = meter.on(node, f"systemctl show --property MainPID --value {' '.join(SERVERS.values())}").split()
-    counters = meter.on(node, "cat " + " ".join(f"/proc/{pid}/io" for pid in pids if pid != "0"))
-    log_size = int(meter.on(node, "du --summarize --bytes /var/lib/rpiomega/prometheus/wal").split()[0])
-    return sum(map(int, re.findall(r"^write_bytes: (\d+)", counters, re.MULTILINE))) + REWRITES * log_size
+@contextlib.contextmanager
+def _history_on_a_card(meter: Meter, node: str) -> Iterator[None]:
+    """Give Prometheus an ext4 file system of its own, whose device also counts the writes of the journal."""
+    meter.on(node, ADD_CARD)
+    try:
+        yield
+    finally:
+        meter.on(node, REMOVE_CARD)
+
+
+def _daily_writes(meter: Meter, node: str, save: str) -> float:
+    """Return the MB that the card receives in a day from NODES nodes. `save` runs every SAVE_INTERVAL seconds."""
+
+    def counters(before: str = "true") -> list[int]:
+        return list(map(int, meter.on(node, f"{before} && {COUNTERS}").split()))
+
+    time.sleep(SETTLE + 30)  # until each node was scraped
+    sectors, log_size = counters(save)
+    started = time.monotonic()
+    time.sleep(WINDOW)
+    later_sectors, later_size = counters()
+    per_second = (512 * (later_sectors - sectors) + REWRITES * (later_size - log_size)) / (time.monotonic() - started)
+    per_save = 512 * (counters(save)[0] - later_sectors)
+    return round((per_second * NODES / meter.lab.nodes + per_save / SAVE_INTERVAL) * DAY / 1e6, 1)
 
 
 def _memory(meter: Meter, node: str, unit: str) -> float:

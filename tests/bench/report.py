@@ -171,10 +171,12 @@ def _monitoring_goals(results: dict) -> list[tuple[str, float, str, str, float]]
     data = results.get("monitoring", {})
     memory = {node: sum(sizes.values()) for node, sizes in data.get("memory", {}).items()}
     status, dashboard, page = (value(results, "monitoring", name) for name in DASHBOARD.values())
+    written, directly = (data.get(key, MISSING) for key in ("written", "written_directly"))
     return [
         ("Memory of monitoring on a node", memory.get("Other node", MISSING), "MB", "at most", 25),
         ("Memory of monitoring on the monitoring node", memory.get("Monitoring node", MISSING), "MB", "at most", 120),
-        ("Daily writes for five nodes, without ext4's journal", data.get("written", MISSING), "MB", "at most", 100),
+        ("Daily writes of monitoring for five nodes", written, "MB", "at most", 100),
+        ("The same, against a write-ahead log on the card", written / directly, "times", "at most", 0.5),
         ("Loading the dashboard, against `rpiomega status`", page / status, "times as long", "at most", 1.2),
         (
             "`rpiomega dashboard --export`, against `rpiomega status`",

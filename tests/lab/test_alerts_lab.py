@@ -127,15 +127,16 @@ def test_a_maintenance_sends_nothing_but_a_stopped_service_a_failing_app_a_full_
     cluster.wait_healthy()
 
 
-def test_the_heartbeat_stops_with_the_monitoring_node_and_its_return_sends_nothing(cluster):
+def test_the_heartbeat_stops_with_the_monitoring_node_and_its_deputy_sends_one_alert(cluster):
     def silent_for():
         return time.time() - cluster.ntfy.messages("heartbeat")[-1]["time"]
 
     assert silent_for() < 2 * HEARTBEAT_INTERVAL
     with cluster.powered_off(cluster.monitor):
         polling.until(lambda: silent_for() > 2 * HEARTBEAT_INTERVAL, DEADLINE, "the heartbeat to stop", pause=3)
+        (alert,) = cluster.ntfy.take_messages(1, DEADLINE)
     cluster.wait("the heartbeat to resume", lambda: silent_for() < HEARTBEAT_INTERVAL, DEADLINE)
     cluster.wait_healthy()
     household.check(cluster.lab)
     assert cluster.query("ALERTS{alertname!='Heartbeat'}") == []
-    assert cluster.ntfy.take_messages() == []
+    assert [message["title"] for message in cluster.ntfy.take_messages(1)] == [f"Resolved: {alert['title']}"]

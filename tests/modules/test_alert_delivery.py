@@ -2,17 +2,22 @@
 
 import contextlib
 import http.server
+import itertools
 import json
 import os
+import runpy
 import socket
 import subprocess
 import threading
+import types
 
+import formula_minion
 import pytest
-from alerts_minion import Minion, alertmanager_command
+from alerts_minion import NODES, Minion, alertmanager_command
 
 from omega.core import local_api
 from omega.core.polling import until
+from omega.site import nodes as site_nodes
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.shell import Result
@@ -93,6 +98,56 @@ def test_alertmanager_accepts_the_settings_of_email_and_telegram(alertmanager):
     step = alertmanager({"alerts": alerts}, {"email": f'{SECRET}: "#', "telegram": f"1:{SECRET}"})
     receivers = local_api.request(step.address, "GET", "/api/v2/receivers", 5).data
     assert {"email", "telegram"} < {each["name"] for each in receivers}
+
+
+@pytest.fixture
+def deputy(alertmanager, receiver, tmp_path):
+    """`deputy(state, seconds)` lets the deputy watch pi1 while that is "ok", "broken" or "off"; returns its alerts."""
+    address = alertmanager({"alerts": {"webhook": "url"}}, {"webhook": f"{receiver.url}/ok/webhook"}).address
+    watchdog = runpy.run_path(str(formula_minion.ROOT / "salt/monitoring/files/watchdog.py"))["run"].__globals__
+    watchdog["events"] = types.SimpleNamespace(uptime=lambda: 60, record=lambda *_: None)
+    settings = {"cluster": "omega", "node": "pi1", "address": "pi1", "port": 1, "alertmanager": address}
+    watcher, clock = watchdog["Deputy"](settings, tmp_path / "rpiomega.prom"), itertools.count(step=15)
+
+    def watch(state, seconds):
+        watchdog.update(has_fresh_samples=lambda _: state == "ok", is_up=lambda *_: state != "off")
+        for _ in range(seconds // 15):
+            watcher.step(next(clock))
+        return [alert["labels"]["alertname"] for alert in watcher.request()]
+
+    return watch
+
+
+def test_the_deputy_sends_one_alert_for_a_dead_monitoring_node_and_none_for_a_reboot(deputy, receiver):
+    assert deputy("off", 300) == [], "both have just been switched on"
+    assert deputy("ok", 15) == deputy("off", 105) == deputy("broken", 300) == deputy("ok", 15) == []
+    assert deputy("off", 150) == deputy("off", 900) == deputy("broken", 900) == ["NodeDown"]
+    assert until(lambda: receiver.requests, 30) == [("webhook", "NodeDown")]
+    assert deputy("ok", 15) == [] and deputy("broken", 630) == ["MonitoringDown"]
+
+
+def test_the_deputy_respects_a_silence_and_a_maintenance(deputy, tmp_path):
+    (tmp_path / "silence-pi1.prom").touch()
+    assert deputy("ok", 15) == deputy("off", 300) == []
+    os.utime(tmp_path / "silence-pi1.prom", (0, 0))
+    assert deputy("off", 300) == deputy("ok", 15) == []
+    with_leader, maintenance = (
+        'rpiomega_quorum_voters{raft="swarm"} 3',
+        'rpiomega_maintenance{maintenance_node="pi1"} 1',
+    )
+    for metrics, alerts in ((f"{with_leader}\n{maintenance}", []), ("", []), (with_leader, ["NodeDown"])):
+        (tmp_path / "rpiomega.prom").write_text(metrics)
+        assert deputy("off", 300) == alerts
+
+
+def test_only_the_first_other_manager_is_the_deputy(tmp_path, machine_grains):
+    monitoring = {"alerts": {"ntfy": "url"}}
+    states = {
+        name: {chunk["__id__"] for chunk in Minion(tmp_path / name, machine_grains, monitoring, {}, name).chunks}
+        for name in ("pi2", "pi3")
+    }
+    assert "alerts.alertmanager" in states["pi2"] - states["pi3"] and "alerts.rules" not in states["pi2"]
+    assert site_nodes.monitoring_deputy({"nodes": NODES, "monitoring": monitoring}) == "pi2"
 
 
 def test_an_unusable_secret_fails_the_state_and_changes_nothing(tmp_path, machine_grains):

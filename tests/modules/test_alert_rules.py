@@ -139,8 +139,8 @@ def test_a_crash_loop_is_one_alert(history):
     history.expect(17, ["ServiceDown service=web"], {17: []})
 
 
-def test_a_reboot_a_new_service_a_stopped_service_and_an_ended_instance_are_no_alerts(history):
-    history.outages += [("pi4", 4, 5.5), ("cloud", 4, 30)]
+def test_a_reboot_a_new_service_and_a_stopped_service_are_no_alerts(history):
+    history.outages.append(("pi4", 4, 5.5))
     history.service("new", 0, (6, 16))
     history.service("new", 1, (16, 30))
     history.service("db", 0, (5, 30), desired=0, pinned_node="pi2")
@@ -239,3 +239,31 @@ def test_a_full_pool_on_the_standby_alerts_and_then_the_old_copy(history):
     history.set("pi2", "rpiomega_replication_copy_age_seconds", 400, (10, 40), service="shop")
     full, behind = "PoolFull node=pi3", "CopyBehind service=shop"
     history.expect(26, [full, behind, "NoStandby service=shop"], {8: [full], 13: [full, behind]})
+
+
+def test_a_slow_first_deployment_is_no_alert_although_one_manager_reports_its_end_later(history):
+    for node, ready in (("pi1", 9), ("pi2", 9.5)):
+        history.set(node, "rpiomega_service_desired_tasks", 1, (6, 30), service="new")
+        history.set(node, "rpiomega_service_running_tasks", 0, (6, ready), service="new")
+        history.set(node, "rpiomega_service_running_tasks", 1, (ready, 30), service="new")
+    history.expect(11, [])
+
+
+def test_an_app_that_does_not_answer_alerts_unless_its_own_node_excuses_it(history):
+    for app in ("hung", "stopped"):
+        history.service(app, 1, pinned_node="pi2")
+        history.set("pi3", "rpiomega_service_answers", 0, (4, 9), service=app, pinned_node="pi2")
+        history.set("pi2", "rpiomega_app_should_answer", int(app == "hung"), app=app)
+    history.set("pi4", "rpiomega_app_should_answer", 0, app="hung")
+    history.expect(12, ["NotAnswering service=hung"], {12: []})
+
+
+def test_a_cloud_node_alerts_when_it_dies_but_not_while_it_is_set_up(history):
+    history.outages += [("cloud", 0, 8), ("cloud", 10, 30)]
+    history.expect(13, ["NodeDown node=cloud"], {7: []})
+
+
+def test_the_heartbeat_needs_fresh_samples(tmp_path, machine_grains):
+    history = History(Minion(tmp_path, machine_grains, {"heartbeat": "url"}, {}).write("rpiomega.yml"))
+    history.gap = (4, 30)
+    history.expect(7, ["Heartbeat"], {3: ["Heartbeat"], 6: []})

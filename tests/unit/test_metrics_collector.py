@@ -14,7 +14,7 @@ from omega.backup import state as backup_state
 
 ROOT = Path(__file__).resolve().parents[2]
 PINNED = "node.labels.rpiomega.volume.db==here"
-WORKER = {"manager": False, "backup_max_age": 0, "drill_max_age": 0, "certificates": {}}
+WORKER = {"manager": False, "ingress": "", "backup_max_age": 0, "drill_max_age": 0, "certificates": {}}
 
 
 @pytest.fixture
@@ -138,7 +138,7 @@ def manager(collector, tmp_path):
         "/tasks": [task("db", "c"), task("web", "a")],
     }
 
-    def manager(responses):
+    def manager(responses, **settings):
         def get(address, path, token=""):
             response = (defaults | responses)[path.partition("?")[0]]
             if isinstance(response, OSError):
@@ -146,7 +146,7 @@ def manager(collector, tmp_path):
             return response
 
         collector.get = get
-        return metrics(collector, manager=True, consul_config=tmp_path / "consul.json")
+        return metrics(collector, manager=True, consul_config=tmp_path / "consul.json", **settings)
 
     return manager
 
@@ -179,3 +179,14 @@ def test_a_hostname_cannot_forge_or_break_a_managers_metrics(manager):
     found = manager({"/nodes": [node(name, **{"rpiomega.maintenance": name})]})
     (series,) = (series for series in found if series.startswith("maintenance"))
     assert re.fullmatch(r'maintenance\{maintenance_node="\w{1,200}"\}', series)
+
+
+@pytest.mark.parametrize(("leader", "expected"), [("a", {'service_answers{service="shop"}': 0}), ("b", {})])
+def test_only_the_leader_requests_the_urls_and_an_app_has_its_own_name(manager, monkeypatch, leader, expected):
+    nodes, app = [node("a"), node("b")], service("shop_supervisor")
+    nodes["ab".index(leader)]["ManagerStatus"]["Leader"] = True
+    app["Spec"]["Labels"] = {"rpiomega.supervisor": "shop", "traefik.http.routers.shop.rule": "Host(`shop.local`)"}
+    monkeypatch.setattr("omega.core.urls.request", lambda *_: (False, "status 503"))
+    responses = {"/nodes": nodes, "/services": [app], "/tasks": [task("shop_supervisor", "b")]}
+    found = manager(responses, node="a", ingress="10.0.0.20")
+    assert {series: value for series, value in found.items() if "answers" in series} == expected

@@ -8,9 +8,15 @@ from collections.abc import Iterable
 TEXT_DIR = "/run/rpiomega-metrics"  # monitoring.text_dir in salt/rpiomega/defaults.yaml
 
 
+def deputy(monitor: str, managers: Iterable[str]) -> str:
+    """Return the manager that sends an alert when the monitoring node fails, or "". merge.jinja has the same rule."""
+    return min((name for name in managers if name != monitor), default="") if monitor else ""
+
+
 def command(names: Iterable[str]) -> str:
     """
-    Return the shell command that silences nodes and their services. Run it as root on the monitoring node.
+    Return the shell command that silences nodes and their services. Run it as root on the monitoring node;
+    for that node itself, on its `deputy`.
 
     It creates an empty file for each node, whose modification time node_exporter reports. The rules in salt/alerts
     keep the silence for 10 minutes, and after that for as long as the node is down. An Alertmanager silence would need

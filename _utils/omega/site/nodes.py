@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.core import quorum, wireguard
+from omega.core import quorum, silence, wireguard
 
 # Minions do not get the schema, because Salt syncs only Python files. A test compares these two values with it.
 DEFAULT_ROLES = ["worker"]
@@ -62,6 +62,12 @@ def monitoring_node(site: dict[str, Any]) -> str:
     if "monitoring" not in site:
         return ""
     return site["monitoring"].get("node") or master(site) or ""
+
+
+def monitoring_deputy(site: dict[str, Any]) -> str:
+    """Return the name of the manager that sends an alert when the monitoring node fails, or ""."""
+    has_receiver = any(((site.get("monitoring") or {}).get("alerts") or {}).values())
+    return silence.deputy(monitoring_node(site), with_role(site, "manager")) if has_receiver else ""
 
 
 def consul_servers(site: dict[str, Any]) -> list[str]:

@@ -275,7 +275,7 @@ class RollingUpgrade:
     def _silence_alerts(self, name: str) -> None:
         """Try to silence the alerts about a node. A drained node is silenced by its maintenance."""
         monitor = site_nodes.monitoring_node(self.site)
-        if monitor:
+        if monitor := site_nodes.monitoring_deputy(self.site) if monitor == name else monitor:
             with contextlib.suppress(UpgradeError):
                 self.minions.gather([monitor], "cmd.retcode", silence.command([name]), timeout=POLL_TIMEOUT)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rpiomega.actions import states
 from rpiomega.errors import BadInput, Refused, about_node
-from rpiomega.node.steps.alerts import SendTestAlert
+from rpiomega.node.steps.alerts import AwaitSamples, SendTestAlert
 from rpiomega.remote.session import Session
 
 
@@ -16,7 +16,7 @@ def send_test_alert(session: Session) -> list[str]:
 
     :raises BadInput: the site file has no receiver
     :raises Refused: ``not_applied``: the master's site file lacks a receiver
-    :raises NodeError: the state or a receiver has failed
+    :raises NodeError: the state or a receiver has failed, or Prometheus records no samples
     """
     site = session.site
     configured = site.monitoring.receivers
@@ -25,7 +25,11 @@ def send_test_alert(session: Session) -> list[str]:
     with about_node(site.monitoring_node):
         node = session.node(site.monitoring_node)
         states.apply_states(node, ["alerts"])
+        node.step(AwaitSamples())
         receivers = node.step(SendTestAlert(site.cluster))
+    if deputy := site.monitoring_deputy:  # it has its own copy of the secrets
+        with about_node(deputy):
+            states.apply_states(session.node(deputy), ["alerts"])
     if untested := ", ".join(sorted(configured.difference(receivers))):
         raise Refused("not_applied", f"the cluster does not have the receiver {untested} yet", "rpiomega apply")
     return receivers

@@ -80,10 +80,11 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
 def _silence_alerts(session: Session, remotes: dict[str, Remote], names: list[str]) -> None:
     """Silence the alerts about nodes until they are back, or warn.
 
-    A monitoring node that is powered off too needs no silence: it starts no alerts for some minutes after its boot.
+    The monitoring node starts no alerts for some minutes after its boot, so only its deputy needs a silence then.
     """
-    monitor = session.site.monitoring_node
-    if not monitor or monitor in names:
+    site = session.site
+    monitor = site.monitoring_deputy if site.monitoring_node in names else site.monitoring_node
+    if not monitor:
         return
     with contextlib.suppress(SshError):
         if monitor in remotes and remotes[monitor].run(Remote.as_root(silence.command(names))).returncode == 0:

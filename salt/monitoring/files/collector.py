@@ -7,18 +7,21 @@ yields samples as (name, labels, value). A source that fails yields nothing more
 
 import functools
 import glob
+import importlib
 import json
 import os
 import re
 import shutil
 import subprocess
+import threading
 import time
 from datetime import datetime, timezone
 from pathlib import Path
 
-from omega.core import app_runtime, app_version, constraints, dockerd, local_api, quorum, replicas
+from omega.core import app_runtime, app_version, constraints, dockerd, local_api, quorum, replicas, urls
 
 INTERVAL = 15.0  # seconds
+PROBE_INTERVAL = 60.0  # each request may add a line to the log of its app
 TIMEOUT = 10.0
 # Prometheus rejects a scrape with a longer label value, and a worker chooses its own hostname.
 MAX_LABEL_LENGTH = 100
@@ -34,6 +37,7 @@ MAINTENANCE_LABEL = "rpiomega.maintenance"  # omega.swarm.nodes.labels.MAINTENAN
 CONDITIONS = ("under_voltage", "frequency_capped", "throttled", "soft_temperature_limit")
 SINCE_BOOT_SHIFT = 16
 SECTOR_BYTES = 512
+probes = {"at": -PROBE_INTERVAL, "problems": {}}  # the last result of `urls.probe`
 
 
 def output_of(*command, stdin=""):
@@ -143,7 +147,7 @@ def pinned_node(spec, nodes):
 
 
 def swarm(settings):
-    """Yield the swarm's quorum, its nodes in maintenance, and the tasks of each service."""
+    """Yield the swarm's quorum, its nodes in maintenance, and the tasks of each service; the leader also its URLs."""
     # A connection to the socket would start a stopped dockerd.
     if not DOCKER_PID_FILE.exists():
         return
@@ -161,16 +165,25 @@ def swarm(settings):
         if (node["Spec"].get("Labels") or {}).get(MAINTENANCE_LABEL) == node["ID"]:
             yield "maintenance", {"maintenance_node": hostname(node)}, 1
     services, all_tasks = get(dockerd.SOCKET, "/services?status=true"), get(dockerd.SOCKET, "/tasks")
+    running, labels_of = {}, {}
     for service in services:
-        tasks = dockerd.tasks_of(service, all_tasks)
-        labels = {"service": service["Spec"]["Name"], "pinned_node": pinned_node(service["Spec"], nodes)}
-        yield "service_running_tasks", labels, len(dockerd.running_tasks(tasks, nodes))
-        yield "service_desired_tasks", labels, dockerd.desired_tasks(service, tasks)
+        name, tasks = app_version.name_of(service), dockerd.tasks_of(service, all_tasks)
+        labels_of[name] = {"service": name, "pinned_node": pinned_node(service["Spec"], nodes)}
+        yield "service_running_tasks", labels_of[name], (number := len(dockerd.running_tasks(tasks, nodes)))
+        yield "service_desired_tasks", labels_of[name], dockerd.desired_tasks(service, tasks)
+        running |= {name: service["Spec"]} if number else {}
+    leaders = [hostname(node) for node in managers if node["ManagerStatus"].get("Leader")]
+    if settings["ingress"] and leaders == [settings["node"]]:
+        if time.monotonic() - probes["at"] >= PROBE_INTERVAL:
+            probes.update(at=time.monotonic(), problems=urls.probe(running, settings["ingress"]))
+        for name in probes["problems"].keys() & running.keys():
+            yield "service_answers", labels_of[name], not probes["problems"][name]
 
 
 def apps(settings):
-    """Yield the number of failing services of each app that its supervisor has started on this node."""
+    """Yield whether each app of this node runs undisturbed; once its supervisor has started it, its failures."""
     for name, app in (app_runtime.states() if DOCKER_PID_FILE.exists() else {}).items():
+        yield "app_should_answer", {"app": name}, app.should_answer
         if os.path.isdir(app_version.gate_of(name)):
             failing = [service for service in app.services.values() if service.state in app_runtime.FAILING]
             yield "app_failing_services", {"app": name}, len(failing)
@@ -215,6 +228,7 @@ def run():
     """Rewrite the text file forever, with the settings beside this module. Log only changes."""
     settings = json.loads(Path(__file__).with_name("settings.json").read_text())
     output, last_errors = Path(settings["output"]), {}
+    threading.Thread(target=importlib.import_module("watchdog").run, args=(settings,), daemon=True).start()
     while True:
         text, errors = collect(settings)
         try:

@@ -9,7 +9,7 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import local_api
+from omega.core import local_api, prometheus
 from omega.core.schema import Name
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
@@ -20,6 +20,9 @@ LOG_HINT = f"on the monitoring node: sudo journalctl -u {UNIT}"
 REQUEST_TIMEOUT = 10.0  # seconds
 DELIVERY_TIMEOUT = 60.0  # seconds; Alertmanager abandons a notification after its group_interval, 30 s
 ERROR_WINDOW = 75.0  # seconds; Alertmanager logs an undelivered notification again in each group_interval
+# Seconds after its start until Prometheus has scraped a node, and until it has loaded its history on a slow board.
+FIRST_SCRAPE, START_TIME = 75.0, 300.0
+NO_SAMPLES_HINT = "wait 10 minutes for an automatic repair; see `rpiomega help monitoring troubleshooting`"
 MAX_ERROR = 500  # characters
 LIFETIME = datetime.timedelta(minutes=5)
 COUNTER = re.compile(r"^alertmanager_(notification\w*)_total\{.*\} (\S+)$", re.MULTILINE)
@@ -29,27 +32,66 @@ LOGGED_ERROR = re.compile(r'(?:receiver=(\w+) .*err="|err="(\w+)/\w+\[\d+\]: (?:
 
 @dataclass(frozen=True)
 class MonitoringHealth:
-    """`stopped`: the units that should run, but do not; `errors`: receiver -> why it is not accepting an alert."""
+    """The problems of the monitoring itself.
+
+    :param stopped: the units that should run, but do not
+    :param errors: receiver -> why it is not accepting an alert
+    :param stale: why a running Prometheus has no fresh samples, or ""
+    """
 
     stopped: list[Name] = field(default_factory=list)
     errors: dict[Name, str] = field(default_factory=dict)
+    stale: str = ""
 
 
 @dataclass
 class ReadMonitoringHealth(Step[MonitoringHealth]):
-    """Returns the problems that no alert can report. `has_receivers`: whether Alertmanager should run."""
+    """Returns the problems that no alert can report. The fields say which of the two programs should run."""
 
     step_name = "monitoring_health"
 
-    has_receivers: bool
+    has_prometheus: bool
+    has_alertmanager: bool
 
     def result(self) -> MonitoringHealth:
-        units = [PROMETHEUS_UNIT, UNIT] if self.has_receivers else [PROMETHEUS_UNIT]
+        units = [PROMETHEUS_UNIT] * self.has_prometheus + [UNIT] * self.has_alertmanager
         states = self.board.shell.run(["systemctl", "is-active", *units]).output.split()
+        stopped = [unit for unit, state in zip(units, states) if state not in ("active", "reloading")]
         return MonitoringHealth(
-            stopped=[unit for unit, state in zip(units, states) if state not in ("active", "reloading")],
-            errors=_logged_errors(self.board, time.time() - ERROR_WINDOW) if self.has_receivers else {},
+            stopped=stopped,
+            errors=_logged_errors(self.board, time.time() - ERROR_WINDOW) if self.has_alertmanager else {},
+            stale=self._stale() if self.has_prometheus and PROMETHEUS_UNIT not in stopped else "",
         )
+
+    def _stale(self) -> str:
+        problem, grace = _sample_problem()
+        if not problem:
+            return ""
+        started = self.board.shell.run(["systemctl", "show", "-P", "ActiveEnterTimestampMonotonic", PROMETHEUS_UNIT])
+        return problem if time.monotonic() - int(started.output) / 1e6 > grace else ""
+
+
+@dataclass
+class AwaitSamples(Step[None]):
+    """Fails unless Prometheus records samples, without which no rule can start an alert."""
+
+    step_name = "await_samples"
+    locks = False
+    wait_timeout = FIRST_SCRAPE
+
+    def result(self) -> None:
+        def probe() -> tuple[bool, str]:
+            return not (problem := _sample_problem()[0]), problem
+
+        self.board.wait("Prometheus to record samples", probe, FIRST_SCRAPE, NO_SAMPLES_HINT)
+
+
+def _sample_problem() -> tuple[str, float]:
+    """Return why Prometheus has no fresh samples or "", and for how many seconds after its start that is normal."""
+    try:
+        return "" if prometheus.query(prometheus.FRESH_SAMPLES) else "Prometheus stores no samples", FIRST_SCRAPE
+    except ConnectionError as error:
+        return f"Prometheus does not answer ({error})", START_TIME
 
 
 @dataclass

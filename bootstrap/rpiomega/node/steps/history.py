@@ -1,7 +1,4 @@
-"""Reads time series from Prometheus on the monitoring node.
-
-API: https://prometheus.io/docs/prometheus/latest/querying/api/
-"""
+"""Reads time series and past alerts from Prometheus on the monitoring node."""
 
 from __future__ import annotations
 
@@ -9,16 +6,26 @@ import math
 import time
 from dataclasses import dataclass, field
 from typing import Any, Optional
-from urllib.parse import urlencode
 
-from omega.core import local_api
+from omega.core import prometheus
+from omega.core.schema import Name, Timestamp
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Step
 
-PROMETHEUS = "http://127.0.0.1:9090"
-TIMEOUT = 10.0  # seconds for each query; extended while the node is busy
 RESOLUTION = 30  # seconds: the scrape interval
+RULE_INTERVAL = 15  # seconds; salt/alerts/files/macros.jinja
+ALERT_DAYS = 7
 HINT = "on the monitoring node: sudo journalctl -u rpiomega-prometheus"
+
+
+@dataclass(frozen=True)
+class PastAlert:
+    """An alert that started at the Unix time `since`, and has fired for `seconds`. `labels`: those of the rule."""
+
+    name: Name
+    since: Timestamp
+    seconds: float
+    labels: dict[str, str]
 
 
 @dataclass(frozen=True)
@@ -27,10 +34,12 @@ class History:
 
     :param series: query name -> node -> the maximum in each of several equal intervals, the oldest first; None for an
         interval without a sample
+    :param alerts: those of the last ALERT_DAYS days
     """
 
     seconds: int = 0
     series: dict[str, dict[str, list[Optional[float]]]] = field(default_factory=dict)
+    alerts: list[PastAlert] = field(default_factory=list)
 
 
 @dataclass
@@ -49,7 +58,7 @@ class ReadHistory(Step[History]):
 
     def result(self) -> History:
         now = int(time.time())
-        oldest = _get("query", query=f"min(min_over_time(timestamp(up)[{self.seconds}s:1m]))", time=now)
+        oldest = _get(f"min(min_over_time(timestamp(up)[{self.seconds}s:1m]))", time=now)
         recorded = now - float(oldest[0]["value"][1]) if oldest else 0
         step = max(math.ceil(recorded / self.points / RESOLUTION), 1) * RESOLUTION
         step = min(step, self.seconds // self.points)
@@ -60,19 +69,21 @@ class ReadHistory(Step[History]):
         series = {}
         for name, expression in self.queries.items():
             query = f"max by (node) (max_over_time(({expression})[{step}s:{RESOLUTION}s]))"
-            matrix = _get("query_range", query=query, start=times[0], end=now, step=step)
+            matrix = _get(query, endpoint="query_range", start=times[0], end=now, step=step)
             series[name] = {entry["metric"].get("node", ""): _values(entry["values"], times) for entry in matrix}
-        return History(count * step, series)
+        fired = _get(f'count_over_time(ALERTS{{alertstate="firing", since=~"[0-9]+"}}[{ALERT_DAYS}d])', time=now)
+        alerts = [
+            PastAlert(labels["alertname"], float(labels["since"]), RULE_INTERVAL * float(count), labels)
+            for labels, (_, count) in ((entry["metric"], entry["value"]) for entry in fired)
+        ]
+        return History(len(times) * step, series, alerts)
 
 
-def _get(endpoint: str, **parameters: object) -> list[dict[str, Any]]:
+def _get(expression: str, **parameters: Any) -> list[dict[str, Any]]:
     try:
-        response = local_api.request(PROMETHEUS, "GET", f"/api/v1/{endpoint}?{urlencode(parameters)}", TIMEOUT)
+        return prometheus.query(expression, **parameters)
     except ConnectionError as error:
-        raise StepError(f"Prometheus does not respond: {error}", HINT) from None
-    if response.status != 200:
-        raise StepError(f"Prometheus has refused a query: {response.message}", HINT)
-    return response.data["data"]["result"]
+        raise StepError(f"Prometheus does not answer: {error}", HINT) from None
 
 
 def _values(samples: list[tuple[float, str]], times: range) -> list[float | None]:
