@@ -25,6 +25,10 @@
 {% for name in grains.get('ip4_interfaces', {}) | sort if name | regex_match('(br-(?![0-9a-f]{12}$))') %}
 {% do other_bridges.append(name) %}
 {% endfor %}
+{% set managers = [] %}
+{% for entry in omega.get('nodes', {}).values() if 'manager' in entry.get('roles', []) %}
+{% do managers.append(entry.address) %}
+{% endfor %}
 
 {% if omega.firewall.enabled %}
 {% if not salt['file.file_exists']('/usr/sbin/nft') %}
@@ -59,6 +63,11 @@ firewall.ruleset:
         ingress_address: {{ omega.ingress.address | json }}
         exporter_port: {{ omega.monitoring.exporter_port }}
         scraper: {{ (omega.nodes[omega.monitoring.node].address if omega.monitoring.node else '') | json }}
+        deputy: {{ (omega.nodes[omega.monitoring.deputy].address if omega.monitoring.deputy else '') | json }}
+        deputy_port: {{ omega.monitoring.deputy_port }}
+        managers: {{ managers | json }}
+        resolver_port: {{ omega.names.resolver_port }}
+        dashboard: {{ omega.dashboard | json }}
         other_bridges: {{ other_bridges | json }}
     - makedirs: True
 

@@ -9,7 +9,7 @@ names.clean.service:
 
 names.clean.certificates:
   cmd.run:
-    - name: rm {{ omega.ingress.dynamic_dir }}/*.local.yml
+    - name: rm -f {{ omega.ingress.dynamic_dir }}/*.local.yml {{ omega.ingress.dynamic_dir }}/unavailable.yml
     - onlyif: ls {{ omega.ingress.dynamic_dir }}/*.local.yml
     - require:
       - service: names.clean.service

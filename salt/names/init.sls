@@ -1,5 +1,5 @@
 {#- Publishes each routed NAME.local by mDNS, and issues its certificate. See files/names.py. -#}
-{% from 'rpiomega/map.jinja' import omega, roles with context %}
+{% from 'rpiomega/map.jinja' import omega, node, roles with context %}
 {% set program = '/usr/local/lib/rpiomega/names' %}
 {% set authority = '/etc/rpiomega/local-ca' %}
 {% set unit = '/etc/systemd/system/rpiomega-names.service' %}
@@ -54,6 +54,8 @@ names.unit:
     - context:
         program: {{ program }}/names
         address: {{ omega.ingress.address }}
+        own_address: {{ node.address }}
+        cluster: {{ omega.cluster | json }}
         authority: {{ authority }}
         dynamic_dir: {{ omega.ingress.dynamic_dir }}
     - mode: '0644'

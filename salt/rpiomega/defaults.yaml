@@ -85,7 +85,22 @@ ingress:
   acme_script: /usr/local/lib/rpiomega/acme.sh
   secrets: /etc/rpiomega/secrets
 
+# The resolver of the apps on each node at home. omega.core.local_names has the same address and path.
+names:
+  resolver: 169.254.53.53
+  resolver_port: 5493
+  ca: /etc/rpiomega/resolver/ca.pem
+
+# rpiomega.health.dashboard.facts has the same values.
+dashboard:
+  facts_port: 5494
+  port: 5495
+  settings: /etc/rpiomega/dashboard.json
+  programs: /usr/local/lib/rpiomega/dashboard
+
 monitoring:
+  deputy: ''                                        # see merge.jinja
+  deputy_port: 19090                                # Prometheus's API, for the deputy
   # Not node_exporter's usual 9100, which the owner's own exporter may use.
   exporter_port: 19100
   prometheus: 127.0.0.1:9090

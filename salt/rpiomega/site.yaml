@@ -108,6 +108,8 @@ site:
       server: https://acme-v02.api.letsencrypt.org/directory
       provider: ''
       credentials: ''
+      resolvers: []
+    dashboard: private
     image: traefik:v3.7.1
   replication:
     size: ''

@@ -58,15 +58,15 @@ echo '{"pebble": {"listenAddress": "127.0.0.1:14000", "managementListenAddress":
     "certificate": "/srv/pebble/cert.pem", "privateKey": "/srv/pebble/key.pem",
     "certificateValidityPeriod": 1728000}}' > config.json
 systemd-run --collect --unit test-pebble -E PEBBLE_VA_NOSLEEP=1 -E PEBBLE_WFE_NONCEREJECT=0 \
-    pebble -config /srv/pebble/config.json -dnsserver 127.0.0.1:8053
-systemd-run --collect --unit test-dns pebble-challtestsrv -http01 '' -https01 '' -tlsalpn01 ''
+    pebble -config /srv/pebble/config.json -dnsserver 127.0.0.2:53
+systemd-run --collect --unit test-dns pebble-challtestsrv -dns01 127.0.0.2:53 -http01 '' -https01 '' -tlsalpn01 ''
 cat > set-txt <<'END'
 #!/bin/sh
 [ $1 != present ] || curl -sd '{"host": "'$2'", "value": "'$3'"}' http://127.0.0.1:8055/set-txt
 END
 cat > /usr/local/bin/lego <<'END'
 #!/bin/sh
-exec /usr/bin/lego --dns.disable-cp --dns.resolvers 127.0.0.1:8053 "$@"
+exec /usr/bin/lego --dns.disable-cp "$@"
 END
 chmod +x set-txt /usr/local/bin/lego
 """
@@ -200,7 +200,7 @@ def request_certificate(cluster, program):
     variables = f"EXEC_PATH={program}\nLEGO_CA_CERTIFICATES=/srv/pebble/cert.pem"
     cluster.on(cluster.master, f"echo '{variables}' | install -D -m 600 /dev/stdin /etc/rpiomega/secrets/acme/test")
     acme = {"email": f"me@{DOMAIN}", "server": "https://localhost:14000/dir", "provider": "exec", "credentials": "test"}
-    return cluster.set_ingress(address=cluster.address, domain=DOMAIN, acme=acme)
+    return cluster.set_ingress(address=cluster.address, domain=DOMAIN, acme=acme | {"resolvers": ["127.0.0.2"]})
 
 
 def certificates(cluster):

@@ -194,6 +194,8 @@ BREAKS = {
             "the_ingress_address_responds",
             "each_local_name_resolves_to_the_ingress_address",
             "each_local_name_has_a_valid_certificate",
+            "the_resolver_of_the_apps_knows_the_local_names",
+            "the_dashboard_answers_and_is_private_unless_configured_otherwise",
         ],
         "docker service create --detach --no-resolve-image --name red --replicas 0"
         " --label 'traefik.http.routers.red.rule=Host(`red.local`)' red",

@@ -11,6 +11,8 @@ import formula_minion
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
+from hypothesis import given
+from hypothesis import strategies as st
 
 from omega.core import arp, pki
 from omega.secrets.store import Store
@@ -54,9 +56,10 @@ def certificate_in(path):
     return json.loads(path.read_text())["tls"]["certificates"][0]["certFile"]
 
 
-def test_only_managers_of_a_site_with_ingress_get_the_ca(store):
+def test_only_managers_of_a_site_with_ingress_get_the_cas_key_and_the_dashboards_password(store):
     assert store.local_ca_for({**SITE, "ingress": {}}, "manager") is None
-    assert store.local_ca_for(SITE, "worker") is None
+    assert store.local_ca_for(SITE, "worker") == {"root": store.local_ca_for(SITE, "manager")["root"]}
+    assert [bool(store.dashboard_for(SITE, name)) for name in ("manager", "worker")] == [True, False]
     assert store.local_ca_for(SITE, "manager") == store.local_ca_for(SITE, "manager")
     assert not pki.same_authority(store.local_ca_for(SITE, "manager")["cert"], store.consul_for(SITE, "manager")["ca"])
 
@@ -125,6 +128,26 @@ def test_a_new_ca_replaces_the_certificates(store, authority, tmp_path):
 def test_only_local_names_are_published():
     labels = {"traefik.http.routers.shop.rule": "Host(`shop.local`) || Host(`shop.example.org`)"}
     assert names.local_names([{"Spec": {"Labels": labels}}, {"Spec": {}}]) == {"shop.local"}
+
+
+HEADER, SHOP = bytes.fromhex("1234 0000 0002 0000 0000 0000"), b"\x04SHOP\x05local\0"
+A_AND_AAAA = HEADER + SHOP + bytes.fromhex("0001 8001  c00c 001c 8001")  # the second name is a pointer to the first
+
+
+def test_a_query_for_aaaa_gets_an_nsec_record_with_only_the_type_a():
+    """RFC 6762, 6.1; 6.7 for a client that does not use port 5353."""
+    name = SHOP.lower()
+    data = bytes.fromhex("000f") + name + bytes.fromhex("00 01 40")
+    multicast = bytes.fromhex("0000 8400 0000 0001 0000 0000") + name + bytes.fromhex("002f 8001 00000078") + data
+    question = bytes.fromhex("1234 8400 0001 0001 0000 0000") + name + bytes.fromhex("001c 0001")
+    legacy = question + name + bytes.fromhex("002f 0001 0000000a") + data
+    assert [names.denial(A_AND_AAAA, {"shop.local"}, is_legacy) for is_legacy in (False, True)] == [multicast, legacy]
+    assert names.denial(A_AND_AAAA, {"blog.local"}, False) == names.denial(multicast, {"shop.local"}, False) == b""
+
+
+@given(st.binary(max_size=40) | st.just(b"\xc0\x0c"), st.integers(0, len(A_AND_AAAA)))
+def test_no_packet_ends_the_denials(noise, position):
+    assert isinstance(names.denial(A_AND_AAAA[:position] + noise, {"shop.local"}, False), bytes)
 
 
 def session_with(answer):

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.core import app_runtime, layout, mounts
+from omega.core import app_runtime, app_updates, layout, local_names, mounts
 from omega.core.app_version import DEFINITION_LABEL, SERVICE_LABEL, AppVersion
 from rpiomega.actions.deploy.app import best_node
 from rpiomega.errors import Refused
@@ -54,9 +54,8 @@ def app(tmp_path, monkeypatch):
 
 
 def version(definition="1", **service):
-    return AppVersion(
-        {"name": "shop", "services": {"a": {"labels": {DEFINITION_LABEL: definition}, "volumes": [], **service}}}
-    )
+    service = {"image": "shop", "labels": {DEFINITION_LABEL: definition}, "volumes": [], **service}
+    return AppVersion({"name": "shop", "services": {"a": service}})
 
 
 @pytest.mark.parametrize(
@@ -115,3 +114,39 @@ def test_a_container_that_restarts_between_two_requests_has_not_ended(app, monke
     monkeypatch.setattr(app, "containers", lambda: [listed])
     monkeypatch.setattr(app_runtime, "engine", lambda *_: {"State": {**state, "FinishedAt": "2026-01-01T00:00:00Z"}})
     assert app.state(version()).services["a"].state == app_runtime.RESTARTING
+
+
+@pytest.mark.parametrize(
+    ("service", "dns"),
+    [
+        ({"networks": {"default": None}}, [local_names.RESOLVER]),
+        ({"network_mode": "host"}, [local_names.RESOLVER]),
+        ({"networks": {"default": None}, "dns": ["9.9.9.9"]}, ["9.9.9.9"]),
+        ({"networks": {"default": None}, "cap_add": ["NET_ADMIN"]}, None),
+        ({"networks": {"lan": None}}, None),
+        ({"network_mode": "service:vpn"}, None),
+    ],
+)
+def test_a_service_gets_the_resolver_if_it_can_reach_it_and_keeps_its_own_settings(tmp_path, monkeypatch, service, dns):
+    plain = version(environment={"SSL_CERT_FILE": "/own.pem"}, **service)
+    plain.compose["networks"] = {"default": {"name": "shop_default"}, "lan": {"name": "lan", "external": True}}
+    monkeypatch.setattr(local_names, "CA", str(tmp_path / "ca.pem"))
+    assert local_names.added_to(plain, lambda _: "macvlan") == plain
+    (tmp_path / "ca.pem").touch()
+    added = local_names.added_to(plain, lambda _: "macvlan").services["a"]
+    assert (added.get("dns"), added["environment"]["SSL_CERT_FILE"]) == (dns, "/own.pem")
+    assert added["environment"].keys() == local_names.VARIABLES.keys()
+
+
+def test_an_update_stays_known_while_its_registry_is_down_and_a_fixed_image_has_none(tmp_path, monkeypatch):
+    def unreachable(*_):
+        raise app_runtime.AppError("engine", "no route to host")
+
+    fixed = dataclasses.replace(version(image="db@sha256:1"), fixed_images=["db@sha256:1"])
+    apps = [version(image="old@sha256:1"), version(image="new@sha256:2"), version(image="local"), fixed]
+    monkeypatch.setattr(app_runtime, "versions", lambda: apps)
+    monkeypatch.setattr(app_runtime, "OUTDATED", str(tmp_path / "outdated"))
+    for registry in (lambda *_: "sha256:2", unreachable):
+        monkeypatch.setattr(app_runtime, "registry_digest", registry)
+        app_updates.check()
+        assert app_runtime.outdated_images() == ["old@sha256:1"]

@@ -29,7 +29,7 @@ PORT = {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode
 DEPLOYED = {
     "changes": {"service shop_web": {"old": None, "new": "nginx"}},
     "warnings": [],
-    "services": {"shop_web": {"nodes": ["m"], "routes": {"shop.local": ""}, "ports": [PORT]}},
+    "services": {"shop_web": {"nodes": ["m"], "routes": ["https://shop.local"], "ports": [PORT]}},
 }
 DIGEST = "sha256:" + "1" * 64
 FAILED = {"error": "tasks keep failing", "logs": {"shop_web": ["no such table"]}, "outcome": "rolled back"}

@@ -5,7 +5,7 @@ import yaml
 from site_problems import kinds, on_master, on_workstation
 
 from omega.secrets.store import Store
-from rpiomega.site import load
+from rpiomega.site import checks, load
 
 SITE = {
     "cluster": "omega",
@@ -49,3 +49,14 @@ def test_only_managers_get_the_certificate(tmp_path):
     (tmp_path / "certificates").mkdir()
     (tmp_path / "certificates/home.example.org.pem").write_text("PEM")
     assert [store.acme_for(site, name) for name in ("pi1", "pi2")] == ["PEM", None]
+
+
+def test_a_node_cannot_have_the_name_of_the_dashboard(tmp_path):
+    text = text_of(INGRESS).replace("cluster: omega", "cluster: pi2")
+    assert kinds(on_workstation(tmp_path, text)) == [("nodes.pi2", "duplicate")]
+
+
+@pytest.mark.parametrize(("servers", "warned"), [(["192.168.1.11"], True), (["192.168.1.11", "9.9.9.9"], False)])
+def test_name_servers_that_all_run_on_the_cluster_are_a_warning(tmp_path, servers, warned):
+    (tmp_path / "site.sls").write_text(yaml.safe_dump({"rpiomega": {**SITE, "network": {"dns": servers}}}))
+    assert any(line.startswith("network.dns") for line in checks.warnings(load(tmp_path / "site.sls"))) == warned

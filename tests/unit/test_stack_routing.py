@@ -51,6 +51,18 @@ def test_the_extension_gives_a_service_its_names_its_port_and_the_network(routin
     assert networks(routed) == ["shop_default", OWN_NETWORK]
 
 
+def test_only_a_route_without_tls_is_also_on_port_80(routing):
+    routed = routing(web=[SHOP, {"name": "sensor", "port": 80, "tls": False}]).routed(spec())
+    assert routes.urls(routed) == ["http://sensor.local", "https://shop.local"]
+    assert [value for key, value in routed["Labels"].items() if key.endswith("entrypoints")] == [routes.HTTP]
+    assert routes.problem({**SHOP, "tls": "no"})
+
+
+def test_the_name_of_the_dashboard_is_refused(routing):
+    with pytest.raises(SwarmError):
+        routing({**SITE, "cluster": "shop"}, web=SHOP)
+
+
 def test_a_service_without_a_route_is_unchanged(routing):
     for unrouted in (spec(name="shop_db"), spec({"traefik.enable": "false"})):
         assert routing(web=SHOP).routed(unrouted) == unrouted

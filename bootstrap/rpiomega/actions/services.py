@@ -13,6 +13,7 @@ from typing import Any
 
 from omega.core import app_version
 from omega.core.app_runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, App, AppState, ServiceState
+from omega.core.app_version import running_file_of
 from omega.core.replicas import PoolState
 from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.managers import connect, query_manager
@@ -181,7 +182,7 @@ def _row(swarm: Swarm, name: str) -> dict[str, Any]:
         "running": state.running,
         "desired": state.desired,
         "nodes": swarm.node_names(state.nodes),
-        "urls": [f"https://{host}" for host in state.hosts],
+        "urls": state.urls,
         "ports": list(_published_ports(swarm, service)),
         "data": [_data_location(swarm, state, data) for data in state.data],
         "status": status,
@@ -292,9 +293,9 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
         raise Refused("incomplete_logs", f"the logs of {name} are incomplete: {cause}", "see the last line of output")
 
 
-def _compose(app: str) -> list[str]:
+def _compose(app: str, file: str = "") -> list[str]:
     """Return the command of Compose for an app, on its node."""
-    return ["docker", "compose", "--ansi=never", "--file", App(app).version_file]
+    return ["docker", "compose", "--ansi=never", "--file", file or App(app).version_file]
 
 
 def log_text(line: bytes, colours: bool) -> str:
@@ -355,7 +356,8 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
     """Run a command in a new container of an app's service, like `execute`. It starts no other service."""
     swarm, options = read_swarm(session), [*["-T"] * (not terminal), *([f"--user={user}"] if user else [])]
     remote = session.node(swarm.app_node(app)).remote
-    docker = [*_compose(app), "run", "--rm", "--no-deps", *options, _app_service(swarm, app, service)]
+    compose = _compose(app, running_file_of(app))
+    docker = [*compose, "run", "--rm", "--no-deps", *options, _app_service(swarm, app, service)]
     return _attach(remote, [*docker, *command], terminal)
 
 

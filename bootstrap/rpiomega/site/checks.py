@@ -59,6 +59,7 @@ def warnings(site: Site) -> list[str]:
         *_time_zone(site),
         *pool_warnings(site),
         *_bridge(site),
+        *_name_servers(site),
         *site.firewall.warnings(),
     ]
 
@@ -138,6 +139,15 @@ def _loopback(site: Site) -> Iterator[str]:
     for name, node in site.nodes.items():
         if ipaddress.ip_address(node.address).is_loopback:
             yield f"nodes.{name}.address: {node.address} is a loopback address; use an address in your network"
+
+
+def _name_servers(site: Site) -> Iterator[str]:
+    own = {site.ingress.address, *(node.address for node in site.nodes.values())}
+    if site.network.dns and own.issuperset(site.network.dns):
+        yield (
+            "network.dns: all name servers run on the cluster, which could then not pull an image to repair them; "
+            "use your router or a public server (`rpiomega help dns-dhcp`)"
+        )
 
 
 def _normalize_host(host: str) -> str:

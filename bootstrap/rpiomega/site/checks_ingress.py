@@ -23,6 +23,9 @@ def problems(site: Site, lan: ipaddress.IPv4Network | None) -> Iterator[Problem]
                 yield Problem(("ingress", *key), "missing", "missing", "a certificate for your domain needs this key")
     if ingress.address and not site.swarm.enabled:
         yield Problem(("swarm", "enabled"), "conflict", "the ingress needs the swarm", "remove this key, or `ingress`")
+    if ingress.address and site.cluster in site.nodes:
+        cause = f"{site.cluster}.local would be both this node and the cluster's dashboard"
+        yield Problem(("nodes", site.cluster), "duplicate", cause, "give the node and the cluster different names")
     if ingress.address and lan:
         yield from _address(site, lan)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from pydantic import Field
 
 from rpiomega.site.values import AcmeFile, AcmeServer, Address, DnsProvider, Domain, Email, Image, Section
@@ -20,6 +22,9 @@ class Acme(Section):
         description="File in the master's /etc/rpiomega/secrets/acme: mode 0600, with the provider's variables as "
         "lines `NAME=VALUE`.",
     )
+    resolvers: list[Address] = Field(
+        [], description="Name servers that check the challenge; set them if your own DNS overrides the domain."
+    )
 
 
 class Ingress(Section):
@@ -28,4 +33,7 @@ class Ingress(Section):
     address: Address = Field("", description="Unused address in the nodes' network for the apps; unset: no ingress.")
     domain: Domain = Field("", description="Your own domain: services are also NAME.DOMAIN. Requires `acme`.")
     acme: Acme = Acme()
+    dashboard: Literal["private", "public"] = Field(
+        "private", description="Whether the page at https://CLUSTER.local asks for a password."
+    )
     image: Image = Field("traefik:v3.7.1", description="Traefik's image; Docker 29 requires 3.6.1 or newer.")

@@ -14,7 +14,8 @@ else
     set -- run
 fi
 lego --accept-tos --path "$state" --server '{{ ingress.acme.server }}' --email '{{ ingress.acme.email }}' \
-    --dns '{{ ingress.acme.provider }}' --domains '*.{{ ingress.domain }}' "$@"
+    --dns '{{ ingress.acme.provider }}' --domains '*.{{ ingress.domain }}' \
+    {% for address in ingress.acme.resolvers %}--dns.resolvers {{ address }}:53 {% endfor %}"$@"
 
 # The Salt master, which may not run as root, reads this file for the managers' pillars.
 mkdir -p "$(dirname "$certificate")"

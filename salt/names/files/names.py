@@ -1,25 +1,34 @@
 """
 Publish the .local names of the swarm's services by mDNS, and keep a certificate for each name in Traefik's directory.
+Also tell the resolver of the apps these names, and Traefik what to answer while a service has no task.
 
 Every manager runs this program, without coordination: identical records of several hosts are no conflict (RFC 6762,
 section 9), and each manager has its own keys. Avahi and OpenSSL do the work. Standard library only.
 
-Usage: names.py ADDRESS CA_DIRECTORY TRAEFIK_DIRECTORY
+Usage: names.py ADDRESS CA_DIRECTORY TRAEFIK_DIRECTORY NODE_ADDRESS DASHBOARD_NAME
 """
 
+import contextlib
 import json
 import os
 import pathlib
 import select
+import socket
+import struct
 import subprocess
 import sys
 import tempfile
+import threading
 import time
+from urllib.parse import urlsplit
 
 from omega.core import local_api, routes
 
 DOCKER_SOCKET = "/var/run/docker.sock"
 DOCKER_PID_FILE = "/var/run/docker.pid"
+RESOLVER_DIRECTORY = pathlib.Path("/run/rpiomega-names")  # salt/names/resolver.sls
+MDNS = ("224.0.0.251", 5353)
+A, NSEC, ANY, INTERNET, CACHE_FLUSH, AUTHORITATIVE_RESPONSE = 1, 47, 255, 1, 0x8000, 0x8400
 # In seconds.
 POLL_INTERVAL = 3
 CHECK_INTERVAL = 3600
@@ -121,13 +130,94 @@ def update_certificates(names, authority, directory, now):
             continue
         # Traefik accepts PEM in place of a path, so one rename replaces certificate and key, and triggers the reload.
         certificate, key = issue(name, authority, now)
-        temporary = directory / ".names.tmp"
-        with open(temporary, "w", opener=lambda file, flags: os.open(file, flags, 0o600)) as file:
-            json.dump({"tls": {"certificates": [{"certFile": certificate, "keyFile": key}]}}, file)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
+        write(path, json.dumps({"tls": {"certificates": [{"certFile": certificate, "keyFile": key}]}}), 0o600)
         print(f"{name}: issued a certificate", flush=True)
+
+
+def write(path, text, mode):
+    """Replace a file atomically, unless it has this text."""
+    if path.exists() and path.read_text() == text:
+        return
+    temporary = path.with_name(".names.tmp")
+    with open(temporary, "w", opener=lambda file, flags: os.open(file, flags, mode)) as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.replace(path)
+
+
+def fallback_routers(urls):
+    """Return Traefik's configuration for the time in which a URL has no router, because its service has no task."""
+    routers = {}
+    for number, url in enumerate(map(urlsplit, sorted(urls))):
+        rule = f"Host(`{url.hostname}`) && PathPrefix(`{url.path or '/'}`)"
+        router = {"rule": rule, "service": "rpiomega-nobody", "middlewares": ["rpiomega-unavailable"]}
+        routers[f"rpiomega-unavailable-{number}"] = {**router, "priority": 1}
+        if url.scheme == "http":
+            plain = {"priority": routes.PLAIN_PRIORITY - 1, "entryPoints": [routes.HTTP]}
+            routers[f"rpiomega-unavailable-{number}-plain"] = router | plain
+    return {"http": {"routers": routers}} if routers else {}
+
+
+def update_resolver(names, address):
+    """Make dnsmasq answer for these names, and keep their other record types from the upstream servers."""
+    write(RESOLVER_DIRECTORY / "hosts", "".join(f"{address} {name}\n" for name in sorted(names)), 0o644)
+    write(RESOLVER_DIRECTORY / "servers", "".join(f"server=/{name}/\n" for name in sorted(names)), 0o644)
+    subprocess.run(["systemctl", "--no-block", "--quiet", "reload", "rpiomega-resolver"], check=False)
+
+
+def questions(query):
+    """Yield (name, type) for the questions of a DNS query. Raise IndexError, ValueError or struct.error."""
+    offset, (flags, count) = 12, struct.unpack_from("!HH", query, 2)
+    for _ in range(0 if flags & 0x8000 else count):  # a response has no questions for us
+        labels, position, end = [], offset, 0
+        for _ in range(128):  # RFC 1035, 4.1.4: the pointers of a hostile packet may form a loop
+            if not (length := query[position]):
+                break
+            if length >= 0xC0:
+                end, position = end or position + 2, (length & 0x3F) << 8 | query[position + 1]
+            else:
+                labels.append(query[position + 1 : position + 1 + length].decode().lower())
+                position += 1 + length
+        offset = (end or position + 1) + 4
+        yield ".".join(labels), struct.unpack_from("!H", query, offset - 4)[0]
+
+
+def denial(query, names, is_legacy):
+    """Return the response to an mDNS query for a type other than A of one of `names`; b"" for any other packet.
+
+    Avahi stays silent, and a client that also asks for AAAA then waits for its timeout. An NSEC record says that the
+    name has only the type A (RFC 6762, 6.1). `is_legacy`: the query needs a conventional DNS response (6.7).
+    """
+    try:
+        asked = {name: kind for name, kind in questions(query) if name in names and kind not in (A, ANY)}
+    except (IndexError, ValueError, struct.error):
+        return b""
+    echoed = records = b""
+    for name, kind in asked.items():
+        encoded = b"".join(bytes([len(label)]) + label for label in name.encode().split(b".")) + b"\0"
+        data = encoded + bytes([0, 1, 0x80 >> A])
+        dns_class, lifetime = (INTERNET, 10) if is_legacy else (INTERNET | CACHE_FLUSH, 120)
+        echoed += (encoded + struct.pack("!HH", kind, INTERNET)) * is_legacy
+        records += encoded + struct.pack("!HHIH", NSEC, dns_class, lifetime, len(data)) + data
+    counts = struct.pack("!5H", AUTHORITATIVE_RESPONSE, len(asked) * is_legacy, len(asked), 0, 0)
+    return (query[:2] if is_legacy else b"\0\0") + counts + echoed + records if asked else b""
+
+
+def deny_other_types(names, own_address):
+    """Send each `denial` for the current content of the set `names`, forever."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as channel:
+        channel.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        for option in (socket.IP_TTL, socket.IP_MULTICAST_TTL):
+            channel.setsockopt(socket.IPPROTO_IP, option, 255)
+        # Bound to the group, it takes no unicast packet from Avahi. It receives because Avahi has joined the group.
+        channel.bind(MDNS)
+        while True:
+            query, sender = channel.recvfrom(9000)
+            if response := denial(query, names, is_legacy := sender[1] != MDNS[1]):
+                with contextlib.suppress(OSError):  # the link is down
+                    channel.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(own_address))
+                    channel.sendto(response, sender if is_legacy else MDNS)
 
 
 def update_publishers(names, address, publishers):
@@ -161,20 +251,29 @@ def stop(process):
     process.communicate()
 
 
-def main(address, authority, directory):
+def main(address, authority, directory, own_address, dashboard):
     """Follow the services forever. While Docker or the swarm's quorum is down, the last names stay published."""
-    publishers, checked_names, checked_at, last_problem = {}, None, 0.0, ""
+    publishers, names, checked_urls, checked_at, last_problem = {}, set(), None, 0.0, ""
+    threading.Thread(target=deny_other_types, args=(names, own_address), daemon=True).start()
+    # Without a quorum after a boot, the dashboard is needed most.
+    with contextlib.suppress(OSError):
+        update_publishers({dashboard}, address, publishers)
     while True:
         try:
-            names, now = local_names(list_services()), time.time()
+            services, now = list_services(), time.time()
+            urls = {url for service in services for url in routes.urls(service["Spec"])}
             # Wall time, so that a correction of the clock also triggers the check.
             due = abs(now - checked_at) > CHECK_INTERVAL
-            if due or names != checked_names:
+            if due or urls != checked_urls:
+                names |= (current := {dashboard, *local_names(services)})
+                names &= current
+                update_resolver(names, address)
+                update_certificates(names, authority, directory, now)
+                write(directory / "unavailable.yml", json.dumps(fallback_routers(urls)), 0o600)
                 # avahi-publish exits if another device has the name. Retrying on every poll would flood the journal.
                 publishers = {name: process for name, process in publishers.items() if process.poll() is None}
                 update_publishers(names, address, publishers)
-                update_certificates(names, authority, directory, now)
-                checked_names, checked_at = names, now
+                checked_urls, checked_at = urls, now
             last_problem = ""
         except OSError as error:
             if str(error) != last_problem:
@@ -184,4 +283,4 @@ def main(address, authority, directory):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], pathlib.Path(sys.argv[2]), pathlib.Path(sys.argv[3]))
+    main(sys.argv[1], pathlib.Path(sys.argv[2]), pathlib.Path(sys.argv[3]), *sys.argv[4:])

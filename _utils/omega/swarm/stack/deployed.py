@@ -280,7 +280,7 @@ class Transaction(StackOperation):
             ports = (service.get("Endpoint") or {}).get("Ports") or []
             endpoints[service["Spec"]["Name"]] = {
                 "nodes": sorted(name for node_id, name in hostnames.items() if node_id in node_ids),
-                "routes": routes.paths(service["Spec"]),
+                "routes": routes.urls(service["Spec"]),
                 "ports": [port for port in ports if port.get("PublishedPort")],
             }
         return endpoints

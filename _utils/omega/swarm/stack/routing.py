@@ -53,6 +53,7 @@ class Routing:
         self._domains = ["local", settings["domain"]] if settings.get("domain") else ["local"]
         self._extensions = {f"{stack}_{name}": routes.entries(value) for name, value in self._read(paths).items()}
         owners = {name: f"node {name}" for name in site.get("nodes") or {}}
+        owners[site.get("cluster", "")] = "the cluster's dashboard"
         for service, extension in [(name, entry) for name, entries in self._extensions.items() for entry in entries]:
             if problem := routes.problem(extension):
                 raise self._refused(f"service {service}: {EXTENSION} {problem}", routes.HINT)
@@ -135,6 +136,9 @@ class Routing:
             server = f"traefik.http.services.{router}.loadbalancer.server"
             labels[f"traefik.http.routers.{router}.rule"] = rule
             labels[f"traefik.http.routers.{router}.service"] = router
+            if not extension.get("tls", True):
+                plain = {"rule": rule, "service": router, "entrypoints": HTTP, "priority": str(routes.PLAIN_PRIORITY)}
+                labels.update({f"traefik.http.routers.{router}-plain.{key}": value for key, value in plain.items()})
             labels.update({f"{server}.{key}": str(extension[key]) for key in ("port", "scheme") if key in extension})
         return labels
 
@@ -181,8 +185,9 @@ def _adapted(labels: dict[str, str]) -> dict[str, str]:
     for scheme in filter(None, (_SCHEME_LABEL.fullmatch(key) for key, value in labels.items() if value == "https")):
         if f"{scheme[1]}.serverstransport".lower() not in map(str.lower, labels):
             result[f"{scheme[1]}.serverstransport"] = routes.SELF_SIGNED
-    # Port 80 only redirects, so a service that has no other entry point moves to HTTPS.
-    entry_points = [key for key in result if _ENTRY_POINT_LABEL.fullmatch(key)]
+    # Without `tls: false` port 80 only redirects, so a service that has no other entry point moves to HTTPS.
+    plain = [key.replace(".priority", ".entrypoints") for key in result if result[key] == str(routes.PLAIN_PRIORITY)]
+    entry_points = [key for key in result if _ENTRY_POINT_LABEL.fullmatch(key) and key not in plain]
     if all(result[key] == HTTP for key in entry_points):
         result.update(dict.fromkeys(entry_points, HTTPS))
     return result

@@ -324,10 +324,11 @@ def request_urls(session: Session, swarm: Swarm, record: StackRecord) -> tuple[d
     domains = ["local", *filter(None, [session.site.ingress.domain])]
     for entry in supervisor.get(routes.EXTENSION, []):
         service = version.forwards[entry["port"] - app_version.FIRST_FORWARD_PORT].service
-        urls.routes |= {f"https://{entry['name']}.{domain}": service for domain in domains}
+        scheme = "https" if entry.get("tls", True) else "http"
+        urls.routes |= {f"{scheme}://{entry['name']}.{domain}": service for domain in domains}
     for name, service in version.services.items():
         labels = {key: value for key, value in service["labels"].items() if key in supervisor["deploy"]["labels"]}
-        urls.routes |= {f"https://{host}{path}": name for host, path in routes.paths({"Labels": labels}).items()}
+        urls.routes |= dict.fromkeys(routes.urls({"Labels": labels}), name)
         for port in [port for port in service.get("ports", []) if str(port.get("published")).isdigit()]:
             address = port.get("host_ip", "::")
             address = session.site.nodes[record.node].address if address in ("0.0.0.0", "::") else address

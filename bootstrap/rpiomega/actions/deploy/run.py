@@ -51,9 +51,12 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
         host: key for key, other in swarm.services.items() if other.state.stack != name for host in other.state.hosts
     }
     taken = {host.removesuffix(".local"): owner for host, owner in owners.items()}
+    cluster, domain = session.site.cluster, session.site.ingress.domain
+    taken |= dict.fromkeys(session.site.nodes, "a node")
+    taken |= dict.fromkeys([cluster, f"{cluster}.{domain}"], "the cluster's dashboard")
     compose.refuse(project, permissions.problems(project))  # before anything reads the files
     builds = Builds(session, project, request.pull)
-    problems = [*ingress.problems(project, taken | dict.fromkeys(session.site.nodes, "a node")), *builds.problems]
+    problems = [*ingress.problems(project, taken), *builds.problems]
     if not ingress_name and _needs_name(session, project, request.node or (previous.node if previous else "")):
         problems.append(
             f"ports 80 and 443 belong to the ingress; add `--ingress {ingress.host_name(name)}` to get a name instead"
@@ -197,7 +200,7 @@ def release_stack(session: Session, swarm: Swarm, name: str, record: StackRecord
     site, manager, urls, states = session.site, Node(swarm.manager), checks.Urls(), {}
     for key, service in result["services"].items():
         states[key] = f"on {', '.join(service['nodes'])}" if service["nodes"] else "no running task"
-        urls.routes |= {f"https://{host}{path}": key for host, path in service["routes"].items() if service["nodes"]}
+        urls.routes |= {url: key for url in service["routes"] if service["nodes"]}
         for port in service["ports"] if service["nodes"] else ():
             # The routing mesh answers on every node; a port in host mode only where a task runs.
             nodes = service["nodes"] if port.get("PublishMode") == "host" else [swarm.manager.name]

@@ -5,8 +5,19 @@ import json
 import pytest
 
 from omega.core import routes
+from rpiomega.health.verify.suite.desired import is_remote
 
 pytestmark = pytest.mark.hint("on {node}: sudo journalctl -u rpiomega-names")
+# Prints the address of NAME.local, which is at the end of the response (RFC 1035, 4.1).
+QUERY = r"""
+import socket, sys
+channel, name = socket.socket(type=socket.SOCK_DGRAM), sys.argv[2].encode()
+channel.settimeout(20)
+question = bytes([len(name)]) + name + b"\5local\0\0\1\0\1"
+channel.sendto(bytes.fromhex("0001 0100 0001 0000 0000 0000") + question, (sys.argv[1], 53))
+response = channel.recv(512)
+print(socket.inet_ntoa(response[-4:]) if response[7] else "")
+"""
 
 
 @pytest.fixture(scope="module")
@@ -33,3 +44,11 @@ def test_each_local_name_has_a_valid_certificate(host, node, local_names):
     for name in local_names:
         result = host.run(command, f"{name}:443:{node['address']}", f"https://{name}/")
         assert result.rc == 0, f"{name}: {result.stderr.strip()}"
+
+
+@pytest.mark.hint("rpiomega apply; then on {node}: sudo journalctl -u rpiomega-resolver")
+def test_the_resolver_of_the_apps_knows_the_local_names(host, site, node):
+    if not (site["ingress"]["address"] and site["firewall"]["enabled"]) or is_remote(node):
+        pytest.skip("only nodes at home with the firewall and an ingress have a resolver")
+    answer = host.run("python3 -c %s %s %s", QUERY, site["names"]["resolver"], site["cluster"]).stdout.strip()
+    assert answer == site["ingress"]["address"], f"{site['cluster']}.local resolves to {answer or 'nothing'}"

@@ -1,0 +1,51 @@
+"""
+Lets the containers of an app call https://NAME.local: gives them the node's resolver, and the cluster's CA.
+
+Both are added on the node, so a version is the same on all nodes. salt/names/resolver.sls installs them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from collections.abc import Callable
+from typing import Any
+
+from omega.core import app_version, files
+from omega.core.app_version import AppVersion
+
+CA = "/etc/rpiomega/resolver/ca.pem"  # exists if the site has an ingress, and this node a resolver
+RESOLVER = "169.254.53.53"  # names.resolver in salt/rpiomega/defaults.yaml
+PUBLIC_CAS = "/etc/ssl/certs/ca-certificates.crt"
+OWN, BUNDLE = "ca.crt", "ca-bundle.crt"  # in the app's gate
+# SSL_CERT_FILE is for OpenSSL, curl and Go. It replaces the image's public CAs, as REQUESTS_CA_BUNDLE does for Python.
+VARIABLES = {"SSL_CERT_FILE": BUNDLE, "REQUESTS_CA_BUNDLE": BUNDLE, "NODE_EXTRA_CA_CERTS": OWN}
+
+
+def write_certificates(app: str) -> None:
+    """Write the CA, alone and with the public CAs, to the open gate of an app."""
+    if own := files.read(CA):
+        files.write(f"{app_version.gate_of(app)}/{OWN}", own)
+        files.write(f"{app_version.gate_of(app)}/{BUNDLE}", (files.read(PUBLIC_CAS) or "") + own)
+
+
+def added_to(version: AppVersion, driver_of: Callable[[str], str]) -> AppVersion:
+    """
+    Return a version whose services use the resolver and the CA, unless they have such settings of their own.
+
+    :param driver_of: returns the driver of an external network
+    """
+    if not os.path.exists(CA):
+        return version
+
+    def is_bridge(network: dict[str, Any]) -> bool:
+        return (driver_of(network["name"]) if network.get("external") else network.get("driver", "bridge")) == "bridge"
+
+    environment, services = {name: f"{app_version.GATE}/{file}" for name, file in VARIABLES.items()}, {}
+    for name, service in version.services.items():
+        # A VPN client and a container on a macvlan do not send their queries through the node.
+        uses_node = "NET_ADMIN" not in {capability.removeprefix("CAP_") for capability in service.get("cap_add", [])}
+        uses_node &= all(is_bridge(version.compose["networks"][key]) for key in service.get("networks", {}))
+        dns = {"dns": [RESOLVER]} if uses_node and service.get("network_mode", "host") == "host" else {}
+        services[name] = {**dns, **service, "environment": environment | service.get("environment", {})}
+    return dataclasses.replace(version, compose={**version.compose, "services": services})
