@@ -255,6 +255,8 @@ def test_build_and_rollback(cluster):
     assert cluster.on(MASTER, record) == before
     assert deploy_shop(cluster, SHOP_PROGRAM.format(2)).returncode == 0
     wait_for_shop(cluster, 2)
+    fetch = "import urllib.request; print(urllib.request.urlopen('https://shop.local').read())"
+    assert "version 2" in cluster.must("exec", "notes", "--", "python", "-c", fetch), "an older app knows the name"
 
 
 def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
@@ -350,17 +352,21 @@ def test_verify_doctor_and_status_find_nothing(cluster):
     assert (status["swarm"]["voters"], status["swarm"]["up"], status["swarm"]["quorum"]) == (3, 3, True)
 
 
-def dashboard(cluster, folder):
-    """Return the text of each section of the exported dashboard."""
-    cluster.must("dashboard", "--export", str(folder / "dashboard.html"))
-    return dashboard_data.sections((folder / "dashboard.html").read_text())
-
-
 def test_dashboard(cluster, tmp_path):
-    sections = dashboard(cluster, tmp_path)
-    assert [name for name in cluster.names if name not in sections["nodes"]] == []
-    for text in ("household", "front_web", f"https://{household.HOST_NAME}"):
-        assert text in sections["services"]
+    cluster.must("dashboard", "--export", str(tmp_path / "dashboard.html"))
+    for page in ((tmp_path / "dashboard.html").read_text(), ingress.dashboard(cluster.lab, password(cluster))):
+        tiles, sections = dashboard_data.tiles(page), dashboard_data.sections(page)
+        assert [name for name in cluster.names if name not in sections["nodes"]] == []
+        assert {name: tile.split()[0] for name, tile in tiles.items()} == dict.fromkeys(
+            ["front", "household", "miniflux", "mosquitto", "pinned", "shop"], "Running"
+        )
+        assert household.HOST_NAME in tiles["front"] and "mosquitto was deployed" in sections["events"]
+    with pytest.raises(engine.LabError, match="401"):
+        ingress.dashboard(cluster.lab, "wrong")
+
+
+def password(cluster):
+    return cluster.must("dashboard", "--password").strip()
 
 
 def test_ps_logs_exec_and_ssh(cluster):
@@ -421,7 +427,7 @@ def node_of_app(cluster, app):
     return node
 
 
-def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster, tmp_path):
+def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     """tests/faults/test_replication.py counts the lost writes, and `make bench` the seconds."""
     phone, others = Ntfy(cluster.lab), cluster.others(VICTIM)
     with cluster.powered_off(VICTIM):
@@ -430,7 +436,9 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster, tmp
             lambda: any(row.startswith(f"{VICTIM} Down") for row in cluster.swarm_nodes()),
         )
         status = cluster.rpiomega("status", "--json")
-        sections = dashboard(cluster, tmp_path)
+        sections = dashboard_data.sections(ingress.dashboard(cluster.lab, password(cluster)))
+        request = cluster.lab.address(ingress.HOST), "household-api.local", cluster.lab.ca_file, "GET", "/"
+        assert b'http-equiv="refresh"' in ingress.request(*request, timeout=60, statuses=(503,))
         assert {"Boards", "Moved"} <= categories(cluster, timeout=180)
         failover, alert = sorted(phone.take_messages(2), key=lambda message: "miniflux" not in message["title"])
         assert cluster.running("db", others) == [], "the database runs on a node that does not have its data"
