@@ -24,12 +24,14 @@ nav:
       - how-to/boards.md
       - how-to/network.md
       - how-to/firewall.md
+      - how-to/dns-dhcp.md
       - how-to/apps.md
       - how-to/stacks.md
       - how-to/build.md
       - how-to/ci.md
       - how-to/ingress.md
       - how-to/names.md
+      - how-to/dashboard.md
       - how-to/monitoring.md
       - how-to/replication.md
       - how-to/backup.md
