@@ -125,7 +125,7 @@ def _backup(cluster: ClusterView, nodes: list[str], data: list[str]) -> str:
         return "not set up"
     ages: dict[str, float] = {}
     for node, backup in cluster.backups.items():  # after a move, the previous node has the last backup
-        last, success = backup.state.get("last") or {}, backup.state.get("success")
+        last, success = backup.state.get("last") or {}, backup.state.get("success") or 0
         # A run that failed before it had a plan does not say what the earlier ones have saved.
         saved = services.covered_by(last, "groups") if last.get("groups") else {*data} if node in nodes else set()
         for source in saved & {*data} if success else ():
