@@ -28,10 +28,12 @@ dashboard.archive:
     - mode: '0644'
 
 {#- The page's user cannot write bytecode, and a board needs seconds to compile. The last file marks a complete copy. #}
+{% set is_complete = 'test -e ' ~ dashboard.programs ~ '/' ~ digest %}
 dashboard.programs:
   cmd.run:
     - name: |
         set -e
+        if {{ is_complete }}; then exit; fi
         rm -rf {{ dashboard.programs }}
         python3 -I -m zipfile --extract {{ dashboard.programs }}.zip {{ dashboard.programs }}
         {%- if is_manager %}
@@ -39,9 +41,11 @@ dashboard.programs:
         {%- endif %}
         sync --file-system {{ dashboard.programs }}
         touch {{ dashboard.programs }}/{{ digest }}
+        echo "changed=yes comment='Installed {{ dashboard.programs }}'"
     - shell: /bin/sh
     - umask: '022'
-    - creates: {{ dashboard.programs }}/{{ digest }}
+    - stateful:
+      - test_name: {{ is_complete }} || echo "changed=yes comment='Would install {{ dashboard.programs }}'"
     - require:
       - file: dashboard.archive
 

@@ -57,7 +57,7 @@ def test_a_site_that_never_had_monitoring_has_no_states(compile_sls):
 
 
 def test_prometheus_runs_on_the_master_unless_the_site_names_a_node(compile_sls):
-    assert names(compile_sls("monitoring", "pi1", monitoring={})[0], "pkg.installed") == PACKAGES
+    assert names(compile_sls("monitoring", "pi1", monitoring={})[0], "pkg.installed") == [*PACKAGES, "rsync"]
     chunks, _ = compile_sls("monitoring", "pi1", INSTALLED + DROP_INS + PROGRAMS, monitoring={"node": "pi2"})
     assert names(chunks, "pkg.installed") == ["prometheus-node-exporter"]
     assert names(chunks, "pkg.purged") == ["prometheus"]

@@ -106,20 +106,23 @@ def test_a_remote_node_gets_an_address_and_secrets_only_while_it_is_in_the_tunne
         assert pillar == {}
 
 
-def alert_secrets(load, tmp_path, node, content="https://ntfy.example/s3cret\n", mode=0o600):
+def alert_secrets(load, tmp_path, node, content="https://ntfy.example/s3cret\n", mode=0o600, role="manager"):
     """Return pi2's secrets of the receivers, if `node` is the monitoring node."""
     if content is not None:
         path = tmp_path / "secrets/monitoring/url"
         path.parent.mkdir(parents=True)
         path.write_text(content)
         path.chmod(mode)
-    site = f"{GOOD}  monitoring: {{node: {node}, alerts: {{ntfy: url}}}}\n"
+    site = f"{GOOD.replace('[manager]', f'[{role}]')}  monitoring: {{node: {node}, alerts: {{ntfy: url}}}}\n"
     return load(site.encode())["rpiomega_secrets"].get("alerts")
 
 
-@pytest.mark.parametrize(("node", "expected"), [("pi2", {"ntfy": "https://ntfy.example/s3cret"}), ("pi1", None)])
-def test_only_the_monitoring_node_gets_the_secrets_of_the_receivers(load, tmp_path, node, expected):
-    assert alert_secrets(load, tmp_path, node) == expected
+@pytest.mark.parametrize(
+    ("node", "role", "has_them"), [("pi2", "worker", True), ("pi1", "manager", True), ("pi1", "worker", False)]
+)
+def test_only_the_monitoring_node_and_its_deputy_get_the_secrets_of_the_receivers(load, tmp_path, node, role, has_them):
+    expected = {"ntfy": "https://ntfy.example/s3cret"} if has_them else None
+    assert alert_secrets(load, tmp_path, node, role=role) == expected
 
 
 @pytest.mark.parametrize("fault", [{"content": None}, {"content": "ntfy.example/s3cret"}, {"mode": 0o644}])
