@@ -14,7 +14,7 @@ include:
 
 names.resolver.package:
   pkg.installed:
-    - name: dnsmasq-base
+    - pkgs: [ca-certificates, dnsmasq-base]
     - install_recommends: False
     - cache_valid_time: 900
 

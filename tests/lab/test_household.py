@@ -24,7 +24,7 @@ from ntfy import TOPIC, Ntfy
 from rpiomega_lab import diary, engine, household, ingress, registry, state
 
 pytestmark = pytest.mark.long
-MASTER, SECOND, THIRD = "rpiomega-master", "rpiomega-2", "rpiomega-3"
+MASTER, SECOND, THIRD, WORKER = "rpiomega-master", "rpiomega-2", "rpiomega-3", "rpiomega-4"
 GUIDES = household.EXAMPLE.parents[1] / "docs/how-to"
 # Serves until the file /tmp/hang exists; the container then keeps running, with its port closed.
 WEB = "python -m http.server 8000 -d /etc & until [ -e /tmp/hang ]; do sleep 1; done; kill $$!; sleep infinity"
@@ -41,7 +41,7 @@ systemctl start rpiomega-prometheus
 
 
 class Home(Cluster):
-    """Three managers with the household. The master has the monitoring, and a replicated app."""
+    """Three managers and a worker, with the household. The master has the monitoring, and a replicated app."""
 
     @property
     def address(self):
@@ -93,7 +93,7 @@ def cluster(make_lab):
     if name := os.environ.get("RPIOMEGA_LAB"):
         cluster = Home(state.existing(name))
     else:
-        cluster = Home(make_lab("home", 3, b2=True, ingress=True, release="trixie"))
+        cluster = Home(make_lab("home", 4, b2=True, ingress=True, release="trixie"))
         cluster.edit_site(monitoring={}, replication={"size": "1G"})
         cluster.set_up().deploy(THIRD)
     cluster.phone = Ntfy(cluster.lab)
@@ -153,7 +153,7 @@ def test_a_query_for_aaaa_is_denied(cluster):
 
 def test_an_app_calls_one_that_is_deployed_later_and_a_sensor_needs_no_tls(cluster):
     assert cluster.deploy_web("login", "--node", SECOND).returncode == 0
-    output = cluster.deploy_web("sensor", "--node", THIRD, tls=False).stdout
+    output = cluster.deploy_web("sensor", "--node", WORKER, tls=False).stdout
     assert "http://sensor.local" in output and "http://sensor.local" in cluster.must("ps", "sensor")
     statuses = [cluster.plain(*url) for url in (["sensor.local"], ["sensor.local", "/ping"], ["login.local"])]
     assert statuses == [200, 404, 301]
@@ -166,7 +166,6 @@ def test_an_app_calls_one_that_is_deployed_later_and_a_sensor_needs_no_tls(clust
 
 
 def test_an_app_that_runs_but_does_not_answer_is_down_and_a_stopped_one_is_not(cluster):
-    cluster.phone.take_messages()
     cluster.must("exec", "login_web", "--", "touch", "/tmp/hang")
     cluster.must("stop", "sensor")
     for method in ("GET", "PUT"):
@@ -213,7 +212,7 @@ def test_an_update_is_shown_until_it_is_installed(cluster):
 
 
 def test_the_page_and_one_alert_outlast_the_monitoring_node(cluster, tmp_path):
-    cluster.wait_healthy()
+    cluster.wait("no errors", lambda: not cluster.errors())
     cluster.phone.take_messages()
     obstacle = "grep -c 'has restarted' /run/rpiomega/replication.json || true"
     cluster.wait("a copy since the standby's reboot", lambda: cluster.on(SECOND, obstacle) == "0")

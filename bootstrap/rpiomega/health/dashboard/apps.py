@@ -92,15 +92,15 @@ def _state(cluster: ClusterView, name: str, service: Service, app: AppState) -> 
         return "Starting" if app.version and not (app.problem or service.error) else "Down"
     if services.is_silent(cluster, name, service):
         return "Not answering"
+    if service.silent and app.is_busy:
+        return "Busy"
     return "Degraded" if running < service.desired or service.crash_looping else _app_state(app)
 
 
 def _app_state(app: AppState) -> str:
     states = {service.state for service in app.services.values()}
-    if app.is_busy:
-        return "Busy"
     if states & {*FAILING}:
-        return "Failing"
+        return "Busy" if app.is_busy else "Failing"
     return "Starting" if STARTING in states else "Stopped" if app.is_stopped else "Running"
 
 
