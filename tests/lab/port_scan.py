@@ -107,7 +107,8 @@ def _candidates(cluster, node):
     sockets = [line.split() for line in cluster.on(node, "ss -Hltunp").splitlines()]
     ports = {"tcp": set(), "udp": set()}
     for protocol, _, _, _, local, _, *program in sockets:
-        if not local.startswith("127.") and not any(name in str(program) for name in SYSTEM_PROGRAMS):
+        # A socket that is bound to the loopback or to the group of mDNS receives nothing at a node's address.
+        if not local.startswith(("127.", "224.0.0.251:")) and not any(name in str(program) for name in SYSTEM_PROGRAMS):
             ports[protocol].add(int(local.rpartition(":")[2]))
     for protocol, port in re.findall(r"-m (tcp|udp) --dport (\d+) -j DNAT", cluster.on(node, "iptables -t nat -S")):
         if port != "53":  # the lab's own Docker redirects DNS on the loopback interface
