@@ -5,6 +5,7 @@ The phases are derived from what the cluster still knows of the node, so the sam
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -16,6 +17,7 @@ from rpiomega.actions import replication, states
 from rpiomega.actions.managers import connect_manager
 from rpiomega.apps.ingress import SUPERVISOR
 from rpiomega.errors import BadInput, NodeError, Refused
+from rpiomega.node.steps.alerts import SilenceAlerts
 from rpiomega.node.steps.apps import CallReplica
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
@@ -304,6 +306,9 @@ class Removal:
 
     def _leave(self) -> None:
         assert self._node
+        if monitor := self.site.monitoring_node:  # Prometheus remembers a removed target for five minutes
+            with contextlib.suppress(NodeError):
+                self.session.node(monitor).step(SilenceAlerts(self.name))
         for function in ("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup"):
             self._node.call(function, detach=True)
         self._run_states("state.apply", mods="alerts.clean,monitoring.clean,firewall.clean", queue=states.QUEUE)

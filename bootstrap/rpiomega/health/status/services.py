@@ -67,7 +67,8 @@ def _silent(cluster: ClusterView, name: str, service: Service) -> Iterator[Findi
         nodes = [node.name for node in cluster.nodes_of(service)] or [cluster.reporting_manager]
         message = f"{name} is down: it runs, but does not answer at {service.silent}"
         hint = f"rpiomega logs {name}, then rpiomega restart {name}"
-        yield Finding(max(nodes, key=cluster.unreachable.__contains__), "service", "error", message, hint)
+        # While a node is offline, the likely cause is a task or a database on that node.
+        yield Finding(nodes[0], "service", "error", message, hint, min(cluster.unreachable, default=""))
 
 
 def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:

@@ -9,11 +9,11 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import local_api, prometheus
+from omega.core import local_api, prometheus, silence
 from omega.core.schema import Name
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.step import Step
+from rpiomega.node.step import Action, Step
 
 UNIT, PROMETHEUS_UNIT = "rpiomega-alertmanager", "rpiomega-prometheus"
 LOG_HINT = f"on the monitoring node: sudo journalctl -u {UNIT}"
@@ -86,6 +86,18 @@ class AwaitSamples(Step[None]):
         self.board.wait("Prometheus to record samples", probe, FIRST_SCRAPE, NO_SAMPLES_HINT)
 
 
+@dataclass
+class SilenceAlerts(Action[None]):
+    """Runs `omega.core.silence.command` for a node."""
+
+    step_name = "silence_alerts"
+
+    name: str
+
+    def run(self) -> None:
+        self.board.shell.must(["sh", "-c", silence.command([self.name])], "rpiomega apply")
+
+
 def _sample_problem() -> tuple[str, float]:
     """Return why Prometheus has no fresh samples or "", and for how many seconds after its start that is normal."""
     try:
@@ -127,14 +139,14 @@ class SendTestAlert(Step[list[Name]]):
             self.board.wait("the receivers to accept the alert", delivered, DELIVERY_TIMEOUT, LOG_HINT)
         finally:
             # Prevents retries, and a second message when the alert ends.
-            silence = {
+            mute = {
                 "matchers": [{"name": name, "value": value, "isRegex": False} for name, value in labels.items()],
                 "startsAt": now.isoformat(),
                 "endsAt": (now + 2 * LIFETIME).isoformat(),
                 "createdBy": "rpiomega",
                 "comment": "The test is over.",
             }
-            self._request("/api/v2/silences", silence)
+            self._request("/api/v2/silences", mute)
         return receivers
 
     def _counters(self) -> collections.Counter[str]:
