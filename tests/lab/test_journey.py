@@ -188,7 +188,6 @@ def project(cluster, name, files):
 
 
 def test_deploy(cluster):
-    """The second apply changes nothing, not even what has been deployed since the first."""
     output = cluster.deploy(MONITOR)
     assert f":{household.PORT}" in output and f"https://{household.HOST_NAME}" in output, output
     cluster.on(VICTIM, "docker volume create pinned_data")  # a service goes where its volume is
@@ -200,8 +199,6 @@ def test_deploy(cluster):
         ("front_web", "service", 2),
         ("pinned_store", "service", 1),
     ]
-    output = cluster.must("apply")
-    assert [line for line in output.splitlines() if line.startswith("changed ")] == [], output
 
     # Managers ask for a stack's data at the same moment; a master whose workers wait for each other answers none.
     timeout = f"timeout={cluster.lab.timeout(30):.0f}"
@@ -525,7 +522,10 @@ def test_the_masters_archive_has_its_secrets(cluster, tmp_path):
 
 
 def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, tmp_path):
-    """The owner has the kit, the SSH key of the blank boards, and the backup that followed the replacement."""
+    """The owner has the kit, the SSH key of the blank boards, and the backup that followed the replacement.
+
+    At the end, another apply changes nothing, not even the apps and stacks.
+    """
     swarm = cluster.swarm_id()
     cluster.new_cards(*cluster.names)
     cluster.forget_host_keys(*cluster.names)
