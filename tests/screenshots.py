@@ -16,7 +16,7 @@ from rpiomega_lab.cloud import apis
 from tests.lab import browser
 
 IMAGES = Path(__file__).resolve().parents[1] / "docs" / "images"
-PHONE = (360, 740)  # pixels
+PHONE = (360, 702)  # pixels
 COLOUR_SCHEMES = {"dark": 0, "light": 1}  # Blink's PreferredColorScheme
 TERMINAL = "140x32"  # `status` needs this width with backups
 COMMANDS = ("rpiomega deploy", "rpiomega ps", "rpiomega status")
