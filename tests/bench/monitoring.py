@@ -32,7 +32,8 @@ SAVE_INTERVAL = 900
 REWRITES = 4
 PROMETHEUS, HISTORY = "rpiomega-prometheus", "/var/lib/rpiomega/prometheus"
 DROP_IN = f"/run/systemd/system/{PROMETHEUS}.service.d"
-ADD_CARD = f"""set -e; systemctl stop {PROMETHEUS}; truncate -s 1G /srv/card
+ADD_CARD = f"""set -e; apt-get install -qqy --no-install-recommends e2fsprogs
+systemctl stop {PROMETHEUS}; truncate -s 1G /srv/card
 mkfs.ext4 -q -E lazy_itable_init=0,lazy_journal_init=0 /srv/card; mount -o loop,noatime /srv/card {HISTORY}
 systemctl start {PROMETHEUS}"""
 WITHOUT_MEMORY = f"""set -e; systemctl stop {PROMETHEUS}; mkdir -p {DROP_IN}
