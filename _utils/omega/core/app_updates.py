@@ -23,7 +23,8 @@ def check() -> None:
             if digest and pinned not in version.fixed_images:
                 with contextlib.suppress(app_runtime.AppError):
                     is_outdated = app_runtime.registry_digest(name, version.logins) not in ("", digest)
-            outdated |= {pinned} if is_outdated else set()
+            if is_outdated:
+                outdated.add(pinned)
     files.write(app_runtime.OUTDATED, json.dumps(sorted(outdated)))
 
 

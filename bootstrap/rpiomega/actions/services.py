@@ -13,7 +13,6 @@ from typing import Any
 
 from omega.core import app_version
 from omega.core.app_runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, App, AppState, ServiceState
-from omega.core.app_version import running_file_of
 from omega.core.replicas import PoolState
 from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.managers import connect, query_manager
@@ -356,7 +355,7 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
     """Run a command in a new container of an app's service, like `execute`. It starts no other service."""
     swarm, options = read_swarm(session), [*["-T"] * (not terminal), *([f"--user={user}"] if user else [])]
     remote = session.node(swarm.app_node(app)).remote
-    compose = _compose(app, running_file_of(app))
+    compose = _compose(app, app_version.running_file_of(app))
     docker = [*compose, "run", "--rm", "--no-deps", *options, _app_service(swarm, app, service)]
     return _attach(remote, [*docker, *command], terminal)
 

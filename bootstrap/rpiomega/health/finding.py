@@ -64,9 +64,10 @@ def grouped(findings: Iterable[Finding]) -> list[tuple[Finding, list[str]]]:
             if finding.cause == first.node
         ]
         findings = [finding for finding in findings if finding.cause != first.node]
-        if names := [finding.node for finding in others if finding.node != first.node]:
-            hint = _NODE_LIST.sub(r"\1 NODES", template.hint).replace("NODES", " ".join([first.node, *names]))
-            first = replace(first, node=", ".join([first.node, *names]), hint=hint)
+        names = [first.node, *(finding.node for finding in others if finding.node != first.node)]
+        if len(names) > 1:
+            hint = _NODE_LIST.sub(r"\1 NODES", template.hint).replace("NODES", " ".join(names))
+            first = replace(first, node=", ".join(names), hint=hint)
         result.append((first, list(dict.fromkeys(lines))))
     return result
 

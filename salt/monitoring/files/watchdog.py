@@ -134,9 +134,14 @@ def is_up(address, port):
 
 def run(settings):
     """Do this node's part forever, if it has one. Log only changes."""
-    watcher = Repair(settings["history"]) if "history" in settings else None
-    watcher, last_error = Deputy(settings["deputy"], settings["output"]) if "deputy" in settings else watcher, ""
-    while watcher:
+    if "history" in settings:
+        watcher = Repair(settings["history"])
+    elif "deputy" in settings:
+        watcher = Deputy(settings["deputy"], settings["output"])
+    else:
+        return
+    last_error = ""
+    while True:
         started, error = time.monotonic(), ""
         try:
             watcher.step(started)

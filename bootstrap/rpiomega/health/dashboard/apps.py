@@ -68,9 +68,11 @@ def _tile(cluster: ClusterView, name: str, parts: dict[str, Service]) -> Tile:
     nodes = sorted({node.name for part in parts.values() for node in cluster.nodes_of(part) or holders})
     main = max(parts.values(), key=lambda part: (bool(part.urls), bool(part.ports)))
     app = cluster.app_on(nodes[0], name) if main.app_services and nodes else AppState()
-    release, deployed = main.image.rpartition("/")[2].replace(":", " "), max(part.updated for part in parts.values())
     if main.app_services:
         release, deployed = app.release, app.deployed
+    else:
+        release = main.image.rpartition("/")[2].replace(":", " ")
+        deployed = max(part.updated for part in parts.values())
     state = min((_state(cluster, key, part, app) for key, part in parts.items()), key=list(STATES).index)
     ports = [port for service in app.services.values() for port in service.ports if ":" not in port]
     ports += [f"{port.number}/{port.protocol}" for part in parts.values() for port in part.ports]

@@ -73,10 +73,10 @@ class ReadHistory(Step[History]):
             series[name] = {entry["metric"].get("node", ""): _values(entry["values"], times) for entry in matrix}
         fired = _get(f'count_over_time(ALERTS{{alertstate="firing", since=~"[0-9]+"}}[{ALERT_DAYS}d])', time=now)
         alerts = [
-            PastAlert(labels["alertname"], float(labels["since"]), RULE_INTERVAL * float(count), labels)
-            for labels, (_, count) in ((entry["metric"], entry["value"]) for entry in fired)
+            PastAlert(labels["alertname"], float(labels["since"]), RULE_INTERVAL * float(samples), labels)
+            for labels, (_, samples) in ((entry["metric"], entry["value"]) for entry in fired)
         ]
-        return History(len(times) * step, series, alerts)
+        return History(count * step, series, alerts)
 
 
 def _get(expression: str, **parameters: Any) -> list[dict[str, Any]]:
