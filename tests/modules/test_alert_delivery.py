@@ -10,6 +10,7 @@ import socket
 import subprocess
 import threading
 import types
+from unittest import mock
 
 import formula_minion
 import pytest
@@ -101,11 +102,37 @@ def test_alertmanager_accepts_the_settings_of_email_and_telegram(alertmanager):
 
 
 @pytest.fixture
-def deputy(alertmanager, receiver, tmp_path):
+def watchdog():
+    """The globals of watchdog.py, on a node that has just booted."""
+    names = runpy.run_path(str(formula_minion.ROOT / "salt/monitoring/files/watchdog.py"))["run"].__globals__
+    names["events"] = types.SimpleNamespace(uptime=lambda: 60, record=lambda *_: None)
+    return names
+
+
+@pytest.mark.parametrize(
+    ("log", "is_set_aside"),
+    [
+        ('level=error err="opening storage failed: index header: invalid size"', True),
+        ('level=error err="opening storage failed: mkdir wal: no space left on device"', False),
+        ('level=error msg="Error loading config"', False),
+    ],
+)
+def test_only_a_damaged_history_is_set_aside_if_prometheus_does_not_start(watchdog, tmp_path, log, is_set_aside):
+    (history := tmp_path / "history").mkdir()
+    watchdog["process"] = types.SimpleNamespace(run=lambda *argv: subprocess.CompletedProcess(argv, 0, log))
+    watchdog["prometheus"] = types.SimpleNamespace(query=mock.Mock(side_effect=ConnectionError), FRESH_SAMPLES="")
+    watchdog["NOTIFICATION_LOG"] = str(tmp_path / "nflog")
+    repair = watchdog["Repair"](str(history))
+    repair.step(0)
+    assert history.exists()
+    repair.step(watchdog["REPAIR_AFTER"])
+    assert [path.name for path in tmp_path.iterdir()] == ["history.unusable" if is_set_aside else "history"]
+
+
+@pytest.fixture
+def deputy(watchdog, alertmanager, receiver, tmp_path):
     """`deputy(state, seconds)` lets the deputy watch pi1 while that is "ok", "broken" or "off"; returns its alerts."""
     address = alertmanager({"alerts": {"webhook": "url"}}, {"webhook": f"{receiver.url}/ok/webhook"}).address
-    watchdog = runpy.run_path(str(formula_minion.ROOT / "salt/monitoring/files/watchdog.py"))["run"].__globals__
-    watchdog["events"] = types.SimpleNamespace(uptime=lambda: 60, record=lambda *_: None)
     settings = {"cluster": "omega", "node": "pi1", "address": "pi1", "port": 1, "alertmanager": address}
     watcher, clock = watchdog["Deputy"](settings, tmp_path / "rpiomega.prom"), itertools.count(step=15)
 
