@@ -304,6 +304,8 @@ def check_programs(cluster):
 def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
     """Two programs that we did not write; one is replicated. Mosquitto's data is in a volume of its image."""
     example = (household.EXAMPLE.parent / "miniflux/compose.yaml").read_text()
+    # The lab's engine would wait 30 s for each first health check (moby#47648).
+    example = example.replace("      start_period:", "      start_interval: 2s\n      start_period:")
     passwords = "DB_PASSWORD=battery\nADMIN_PASSWORD=correct-horse\n"
     compose_file = project(cluster, "miniflux", {"compose.yaml": example, ".env": passwords})
     cluster.must("deploy", "--replicate", compose_file, "--node", MASTER)
