@@ -14,6 +14,7 @@
     'cloud': {'provider': entry.cloud.provider} if entry.get('cloud') else none}) %}
 {% endfor %}
 {% set ingress, monitoring = omega.ingress, omega.monitoring %}
+{% set receivers = [monitoring.heartbeat] + monitoring.alerts.values() | list %}
 include:
   - packages.dpkg
   {%- if not is_manager and salt['file.file_exists'](units ~ 'dashboard.socket') %}
@@ -60,7 +61,7 @@ dashboard.settings:
         'backup': {'bucket': omega.backup.bucket, 'max_age': omega.backup.max_age, 'drill': omega.backup.drill},
         'formula': {'remote': omega.formula.remote != ''},
         'ingress': {'address': ingress.address, 'domain': ingress.domain, 'dashboard': ingress.dashboard},
-        'monitoring': {'receivers': true if monitoring.heartbeat or monitoring.alerts.values() | select | list else false},
+        'monitoring': {'receivers': receivers | select | list != []},
         'monitoring_node': monitoring.node,
         'monitoring_deputy': monitoring.deputy,
         'swarm': {'enabled': true},
