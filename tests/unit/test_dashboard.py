@@ -124,11 +124,12 @@ def test_the_events_of_a_night_are_in_order_and_each_is_listed_once():
     reported["pi-2"]["usage"]["uptime"] = 3000
     reported["pi-2"]["log"] = [{"time": data.NOW - ago, "text": events.BOOTED} for ago in (3500, 3001)]
     reported["pi-3"]["log"] = [{"time": data.NOW - 3400, "text": "notes failed over"}]
+    reported["pi-4"]["log"] = [{"time": data.NOW - 4000, "text": events.BOOTED}]
     alert = PastAlert("NodeDown", data.NOW - 3300, 300, {"node": "pi-2"})
     snapshot = dataclasses.replace(data.snapshot(reported=reported), history=History(alerts=[alert]))
     found = [(data.NOW - entry.event.time, entry.nodes) for entry in timeline.entries(snapshot)]
-    night = [(3000, ["pi-2"]), (3300, ["pi-2"]), (3400, ["pi-3"]), (3500, ["pi-2"])]
-    assert found[:6] == [(0, list(data.ROLES)), *night, (data.DAY, list(data.ROLES))]
+    night = [(3000, ["pi-2"]), (3300, ["pi-2"]), (3400, ["pi-3"]), (3500, ["pi-2"]), (4000, ["pi-4"])]
+    assert found[:7] == [(0, list(data.ROLES)), *night, (data.DAY, list(data.ROLES))]
 
 
 def test_a_nodes_record_survives_a_torn_line_and_stays_small(tmp_path, monkeypatch):

@@ -11,8 +11,8 @@ from rpiomega.node.steps.history import ALERT_DAYS, PastAlert
 from rpiomega.remote import report
 
 DAYS, MAX_ENTRIES = ALERT_DAYS, 60
-SAME_EVENT = 120  # seconds: a boot is both in a node's record and in its uptime
-SAME_OCCASION = 3600  # seconds within which the same event of several nodes is one entry
+# Seconds within which the same event of several nodes is one entry. Their backups start at different times.
+SAME_OCCASION, SAME_POWER_CUT = 3600, 120
 
 
 @dataclass(frozen=True)
@@ -29,12 +29,15 @@ def entries(snapshot: Snapshot) -> list[Entry]:
     recent = [item for item in _events(snapshot) if -SAME_OCCASION < now - item[1].time < DAYS * 86400]
     for node, event in sorted(recent, key=lambda item: -item[1].time):
         same = next((entry for entry in reversed(result) if entry.event.text == event.text), None)
-        distance = same.event.time - event.time if same else SAME_OCCASION
-        if same and node not in same.nodes and distance < SAME_OCCASION:
-            same.nodes.append(node)
-        elif len(result) < MAX_ENTRIES and not (event.text == BOOTED and distance < SAME_EVENT):
-            result.append(Entry(event, [node]))
-    return result
+        is_boot = event.text == BOOTED
+        if same and same.event.time - event.time < (SAME_POWER_CUT if is_boot else SAME_OCCASION):
+            if node not in same.nodes:
+                same.nodes.append(node)
+                continue
+            if is_boot:  # it is both in the node's record and in its uptime
+                continue
+        result.append(Entry(event, [node]))
+    return result[:MAX_ENTRIES]
 
 
 def _events(snapshot: Snapshot) -> Iterator[tuple[str, Event]]:
