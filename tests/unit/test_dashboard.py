@@ -101,6 +101,13 @@ def test_the_tiles_follow_a_dead_board_and_outlast_the_quorum():
     assert [tile.state for tile in tiles(data.snapshot(["pi-1", "pi-3"])).values()] == ["Running"]
 
 
+def test_a_failed_task_of_an_app_is_a_finding_of_the_apps_node():
+    reported = data.facts()
+    reported["pi-3"]["deployed"]["notes"] |= {"running": 0, "nodes": [], "error": "task: non-zero exit (255)"}
+    findings = evaluate(data.snapshot(reported=reported).cluster)
+    assert [finding.node for finding in findings if finding.severity == "error"] == ["pi-2"]
+
+
 @pytest.mark.parametrize(
     ("app", "state"),
     [

@@ -116,6 +116,8 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
                 f"waits for the disk at {disk}",
                 f"connect it, then on {node}: sudo mount --mkdir {shlex.quote(disk)}",
             )
+        if is_app and not service.error.startswith((NO_NODE, ENDED)):
+            return node, service.error, f"rpiomega logs {name}"
     remote = [other for other, entry in cluster.site.all_nodes.items() if entry.is_remote]
     if (
         service.needs_remote
