@@ -312,7 +312,9 @@ def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
     miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "Boards"}))
     deploy = "deploy", project(cluster, "mosquitto", MOSQUITTO), "--node", MONITOR
     assert cluster.rpiomega(*deploy, "--yes").returncode == 2
-    cluster.must(*deploy, "--allow=device:/dev/zero", "--allow=network_mode:host")
+    deploy += "--allow=device:/dev/zero", "--allow=network_mode:host"
+    cluster.must(*deploy)
+    assert "broker_mosquitto-data" not in cluster.must(*deploy), "the image's volume is still in use"
     cluster.must("run", "mosquitto", "broker", "--", "mosquitto_pub", "-t", "door", "-m", "open", "-r", "-q", "1")
 
     cluster.must("stop", "mosquitto")

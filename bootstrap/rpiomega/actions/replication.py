@@ -76,10 +76,11 @@ def problems(site: Site, version: AppVersion, old: AppVersion | None) -> Iterato
         yield f"the external volume {volume} would not be copied; remove `external`"
 
 
-def node_problems(site: Site, node: str, fit: NodeFit) -> Iterator[str]:
+def node_problems(site: Site, app: str, node: str, fit: NodeFit) -> Iterator[str]:
     """Yield why an app cannot be replicated from the node that it belongs on."""
     if site.nodes[node] not in site.managers:
-        yield f"replicated apps run only on managers, and {node} is a worker; choose a manager, or move the app to one"
+        hint = f"first: rpiomega move {app} --to MANAGER" if fit.installed else "choose one with --node"
+        yield f"replicated apps run only on managers, and {node} is a worker; {hint}"
     for other in fit.partners:
         yield f"container {other} on {node} shares its data or network, and would stay behind in a failover"
 

@@ -70,7 +70,7 @@ class AppDeployment:
         )
         node, fit = self._choose_node(chosen_node)
         if version.replicate:
-            compose.refuse(self.project, replication.node_problems(session.site, node, fit))
+            compose.refuse(self.project, replication.node_problems(session.site, self.name, node, fit))
         if not permit(node):
             return
         sources = {path: source for path, source in self.converted.sources.items() if path in fit.send}
@@ -83,9 +83,8 @@ class AppDeployment:
         if session.dry_run:
             old = self.old.services if self.old else {}  # only a build would show whether its image changes
             built = {key: old[key]["image"] if key in old else image for key, image in self.builds.run(node).items()}
-            self._preview(
-                apps.with_images(version, {key: pins.get(name, name) for key, name in names.items()} | built, {})
-            )
+            images = {key: pins.get(name, name) for key, name in names.items()} | built
+            self._preview(node, apps.with_images(version, images, {}))
             session.warn(*(f"without --dry-run this is refused: {problem}" for problem in problems))
             return
         compose.refuse(self.project, problems)
@@ -107,8 +106,8 @@ class AppDeployment:
         if not is_remote and self.swarm.holder(self.name)[0] != node:
             Node(self.swarm.manager).step(LabelData(app_version.label_of(self.name), self.swarm.node_id(node)))
         self._upload(node, sources)
-        session.say(*self._changes(version))
-        is_unchanged = fit.installed == version.id and not sources and not any(self._changes(version))
+        session.say(*(changes := list(self._changes(node, version))))
+        is_unchanged = fit.installed == version.id and not (sources or changes)
         lines = release(session, self.swarm, record, self.previous)
         outcome = "is up to date" if is_unchanged else f"was deployed in {time.monotonic() - self.started:.0f} s"
         session.say(f"app {self.name} {outcome} on {node}", *lines)
@@ -176,9 +175,6 @@ class AppDeployment:
             yield f"note: the writable directories were copied once; the node's copies count: {node}:{folder}"
         for path in sorted({*fit.kept} & version.files.keys()):
             yield f"warning: your changes to {self.converted.sources[path]!s} are not deployed; edit {node}:{path}"
-        for path, use in self.old.paths().items() if self.old else ():
-            if use == "data" and not any(within(path, other) for other in version.paths()):
-                yield f"warning: no service will see the data in {node}:{path}, which is kept"
 
     def _upload_lines(self, sources: dict[str, Path | bytes], node: str) -> Iterator[str]:
         for path, source in sources.items():
@@ -203,9 +199,15 @@ class AppDeployment:
                 f"cannot copy the project's files: {process.last_line(output)}", "see `df -h`", subject=node
             )
 
-    def _changes(self, version: AppVersion) -> Iterator[str]:
-        """Yield a line for each service that changes, with the keys but not their values, which may be secret."""
+    def _changes(self, node: str, version: AppVersion) -> Iterator[str]:
+        """Yield a line for each service that changes, with the keys but not their values, which may be secret.
+
+        :param version: with the volumes that its images declare
+        """
         old, new = self.old.services if self.old else {}, version.services
+        for path, use in self.old.paths().items() if self.old else ():
+            if use == "data" and not any(within(path, other) for other in version.paths()):
+                yield f"warning: no service will see the data in {node}:{path}, which is kept"
         if version.replicate != (self.old.replicate if self.old else ""):
             yield f"~ replication: {version.replicate or OFF}"
         for name in sorted({*old, *new}):
@@ -215,7 +217,7 @@ class AppDeployment:
                 keys = [key for key in sorted({*old[name], *new[name]}) if old[name].get(key) != new[name].get(key)]
                 yield f"~ service {name}: {', '.join(key for key in keys if key != 'labels') or 'files or labels'}"
 
-    def _preview(self, version: AppVersion) -> None:
+    def _preview(self, node: str, version: AppVersion) -> None:
         if self.old:  # without a pull, the volumes that the images declare are known only from the last deployment
             volumes = {
                 service["image"]: [
@@ -225,7 +227,7 @@ class AppDeployment:
                 if name in self.old.services
             }
             version = apps.with_images(version, {}, volumes)
-        changes = list(self._changes(version))
+        changes = list(self._changes(node, version))
         outcome = "would be deployed" if changes or self.builds.specs else "has no changed service"
         self.session.say(*changes, f"app {self.name} {outcome}")
 
