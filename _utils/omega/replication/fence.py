@@ -37,11 +37,13 @@ def unmount(app: str) -> bool:
 
 def fence(app: str) -> bool:
     """Keep an app's containers from starting, and kill those that run. Return whether none was left."""
-    gate, was_open = f"{layout.APP_RUNTIME}/{app}/gate", unmount(app)
-    with contextlib.suppress(FileNotFoundError):
+    gate = f"{layout.APP_RUNTIME}/{app}/gate"
+    was_open = unmount(app) or os.path.isdir(gate)
+    with contextlib.suppress(OSError):  # a supervisor may be writing to it; nothing must prevent the kill
+        for name in os.listdir(gate):
+            os.remove(f"{gate}/{name}")
         os.rmdir(gate)
-        was_open = True
-    is_done = True
+    is_done = not os.path.isdir(gate)
     for bundle in [path for folder in BUNDLES for path in glob.glob(f"{folder}/moby/*")]:
         try:
             with open(f"{bundle}/config.json", encoding="utf-8") as file:
