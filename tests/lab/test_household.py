@@ -21,6 +21,7 @@ import yaml
 from lab_cluster import Cluster, reboot
 from ntfy import TOPIC, Ntfy
 
+from omega.core import layout
 from rpiomega_lab import diary, engine, household, ingress, registry, state
 
 pytestmark = pytest.mark.long
@@ -244,3 +245,11 @@ def test_a_history_from_the_future_fails_the_checks_until_it_is_set_aside(cluste
     repaired = time.time()
     cluster.wait("the heartbeat to resume", lambda: last_heartbeat() > repaired, 180)
     assert "monitoring" not in [item["check"] for item in cluster.errors()]
+
+
+def test_a_reset_stops_the_apps_and_keeps_the_pool(cluster):
+    output = cluster.must("reset", "--all", "--yes")
+    assert output.partition(" was reset.")[2].count(layout.POOL_IMAGE) == 3
+    assert [node for node in cluster.names if cluster.on(node, "pgrep containerd-shim", check=False)] == []
+    read = f"mkdir /pool && mount -o ro {layout.POOL_IMAGE} /pool && ls /pool/{diary.APP}/live-*/volumes; umount /pool"
+    assert any("notes" in cluster.on(node, read, check=False).split() for node in (MASTER, SECOND, THIRD))

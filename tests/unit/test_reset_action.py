@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.core import mounts
+from omega.core import layout, mounts
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
 from rpiomega.node import mark
@@ -166,7 +166,7 @@ def test_the_master_of_other_nodes_is_refused(cluster):
 
 
 HOSTS = "127.0.0.1\tlocalhost\n127.0.1.1\tm\n10.0.0.5\tnas\n"
-DATA = ["/disk/volumes/db/_data/row", "/etc/rpiomega/secrets/backup/password"]
+DATA = ["/disk/volumes/db/_data/row", "/etc/rpiomega/secrets/backup/password", layout.POOL_IMAGE]
 KEPT = [
     "/disk/photos/1.jpg",
     "/etc/docker/daemon.json",
@@ -211,7 +211,7 @@ def test_removing_salt_keeps_data_and_access(board):
     assert run(RemoveSalt(), board) == sorted(DATA + KEPT)
     assert board.read("/etc/hosts") == HOSTS
     remains = ReadRemains().on(board).result()
-    assert set(remains.data) == {"/disk", "/etc/rpiomega/secrets/backup"}
+    assert set(remains.data) == {"/disk", "/etc/rpiomega/secrets/backup", layout.POOL_IMAGE}
     assert "/etc/ssh/sshd_config.d/10-rpiomega.conf" in remains.other
 
 

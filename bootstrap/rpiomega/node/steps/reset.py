@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from omega.core import consul_agent, layout, mounts, service_data
 from omega.core import files as core_files
+from omega.core.app_version import APP_LABEL
 from rpiomega.node import apt, mark, salt_onedir, salt_pip, service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
@@ -30,6 +31,7 @@ DATA = {
     f"{layout.SECRETS}/backup": "keys and passwords of the backups",
     f"{layout.SECRETS}/stacks": "the apps and stacks of `rpiomega deploy`",
     f"{layout.APP_DATA}/*": "the data of an app",
+    layout.POOL_IMAGE: "the data of the replicated apps",
     f"{layout.SECRETS}/b2": "B2 application keys",
     layout.CONSUL_SNAPSHOTS: "Consul snapshots",
     "/var/lib/rpiomega/prometheus": "the history of the metrics",
@@ -140,7 +142,7 @@ class SnapshotConsul(Step[None]):
 
 @dataclass
 class Disconnect(Step[None]):
-    """Stops Salt with its jobs, leaves the swarm and removes the Consul agent, without telling the other nodes."""
+    """Stops Salt and the apps, leaves the swarm and removes the Consul agent, without telling the other nodes."""
 
     step_name = "disconnect"
 
@@ -149,6 +151,8 @@ class Disconnect(Step[None]):
         if self._has_agent():
             if in_swarm(self.board):
                 diff.add("leave the swarm")
+            if self._app_containers():
+                diff.add("stop the apps")
             # Without a running engine, assume that the container exists.
             result = self.board.shell.run(["docker", "ps", "--all", "--format", "{{.Names}}"])
             if result.code or consul_agent.CONTAINER in result.output.split():
@@ -167,7 +171,13 @@ class Disconnect(Step[None]):
         shell.must(["systemctl", "start", "docker.service"], DOCKER_HINT, timeout=300)
         if in_swarm(self.board):
             shell.must(["docker", "swarm", "leave", "--force"], DOCKER_HINT, timeout=120, finish=True)
+        if containers := self._app_containers():  # leaving has killed their supervisors
+            shell.must(["docker", "stop", *containers], DOCKER_HINT, timeout=600)
         shell.run(["docker", "rm", "--force", "--volumes", consul_agent.CONTAINER], timeout=120)
+
+    def _app_containers(self) -> list[str]:
+        result = self.board.shell.run(["docker", "ps", "--quiet", f"--filter=label={APP_LABEL}"])
+        return [] if result.code else result.output.split()
 
     def _salt_units(self) -> list[str]:
         """Return the units of Salt that are running or enabled."""
@@ -284,7 +294,11 @@ def _existing(board: Board, descriptions: dict[str, str]) -> dict[str, str]:
 
 def _owner_files(board: Board) -> dict[str, str]:
     """Return path -> description of the owner's data outside Docker. Empty directories do not count."""
-    found = {path: description for path, description in _existing(board, DATA).items() if board.glob(f"{path}/*")}
+    found = {
+        path: description
+        for path, description in _existing(board, DATA).items()
+        if os.path.isfile(board.path(path)) or board.glob(f"{path}/*")
+    }
     if _has_local_changes(board):
         found.update(
             _existing(board, dict.fromkeys([layout.FORMULA, BARE], "the formula, with changes made on this board"))
