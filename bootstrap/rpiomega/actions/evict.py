@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from omega.core import layout
 from rpiomega.actions import cloud, replication, states
 from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.managers import connect_manager
@@ -117,6 +118,10 @@ class Eviction:
             exposed.append("the Wi-Fi password")
         if site.backup.ping:
             exposed.append("the URL in backup.ping")
+        if self.record.manager and site.ingress.address:
+            exposed.append(f"the password in {layout.SECRETS}/{layout.DASHBOARD_PASSWORD} on the master")
+        if self.record.manager and site.monitoring.receivers:
+            exposed.append(f"the secrets in {layout.SECRETS}/monitoring, if it was the monitoring node or its deputy")
         exposed += [
             "registry logins: any `docker login` on the board, and those of stacks with `with_registry_auth`",
             "the board's login password, and any keys or passwords that you stored on it",
