@@ -422,8 +422,13 @@ def test_r10_a_failed_update_a_shutdown_and_a_removal(fault, cluster):
 
     fault.undo_later("the node", lambda: fault.power_on(first))
     cluster.rpiomega("shutdown", first, "--yes")
-    (row,) = json.loads(cluster.rpiomega("ps", "notebook", "--json").stdout)
-    assert (row["running"], row["replica"]["standby"]) == (1, first)
+
+    def running():
+        return [row for row in json.loads(cluster.rpiomega("ps", "notebook", "--json").stdout) if row["running"]]
+
+    # If the node was Consul's leader, the election can outlast this lab's short lease. The app then starts again.
+    (row,) = cluster.wait("the app on another node", 60, running)
+    assert row["replica"]["standby"] == first
     fault.power_on(first)
     cluster.wait_healthy(120)
     cluster.wait_salt(cluster.names)
