@@ -428,7 +428,7 @@ def test_r10_a_failed_update_a_shutdown_and_a_removal(fault, cluster):
 
     # If the node was Consul's leader, the election can outlast this lab's short lease. The app then starts again.
     (row,) = cluster.wait("the app on another node", 60, running)
-    assert row["replica"]["standby"] == first
+    assert (row["running"], row["replica"]["standby"]) == (1, first)
     fault.power_on(first)
     cluster.wait_healthy(120)
     cluster.wait_salt(cluster.names)
