@@ -143,13 +143,16 @@ def test_a_manager_or_consul_server_gets_both_authorities_replaced(cluster, site
     assert {"registry on m", "registry on w"} <= set(cluster.changes[cluster.changes.index("rpiomega.rotate_consul") :])
 
 
-@pytest.mark.parametrize("role", ["worker", "manager"])
-def test_only_a_manager_had_the_dashboards_password_and_the_secrets_of_the_alerts(cluster, site_file, role):
+@pytest.mark.parametrize(
+    ("role", "monitor", "had"),
+    [("worker", "m", [False, False]), ("worker", "stolen", [False, True]), ("manager", "m", [True, True])],
+)
+def test_who_had_the_dashboards_password_and_the_secrets_of_the_alerts(cluster, site_file, role, monitor, had):
     sections = "  ingress: {address: 192.168.1.20}\n  monitoring: {alerts: {ntfy: url}}\n"
     site_file.write_text(SITE.replace("[worker]", f"[{role}]") + sections)
-    cluster.served = site_file.read_text()
+    cluster.served = site_file.read_text().replace("{alerts:", f"{{node: {monitor}, alerts:")
     output = evict(site_file, "--yes").output.partition("secret pw")[2]
-    assert [path in output for path in ("dashboard.password", "secrets/monitoring")] == [role == "manager"] * 2
+    assert [path in output for path in ("dashboard.password", "secrets/monitoring")] == had
 
 
 @pytest.mark.parametrize("function", ["rpiomega.revoke", "swarm.evict", "rpiomega.rotate_consul"])

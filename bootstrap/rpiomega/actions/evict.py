@@ -120,7 +120,7 @@ class Eviction:
             exposed.append("the URL in backup.ping")
         if self.record.manager and site.ingress.address:
             exposed.append(f"the password in {layout.SECRETS}/{layout.DASHBOARD_PASSWORD} on the master")
-        if self.record.manager and site.monitoring.receivers:
+        if (self.record.manager or self.record.monitor) and site.monitoring.receivers:
             exposed.append(f"the secrets in {layout.SECRETS}/monitoring, if it was the monitoring node or its deputy")
         exposed += [
             "registry logins: any `docker login` on the board, and those of stacks with `with_registry_auth`",
@@ -287,4 +287,5 @@ def first_record(site: Site, name: str) -> EvictionRecord:
     files = credentials.values() if name == site.master.name else [credentials.get(name, credentials.get("*", ""))]
     manager = "manager" in site.all_nodes[name].roles or name in site.consul_servers
     provider = site.cloud_nodes[name].provider if name in site.cloud_nodes else ""
-    return EvictionRecord(manager, sorted(set(filter(None, files))), provider=provider)
+    b2_files = sorted(set(filter(None, files)))
+    return EvictionRecord(manager, b2_files, provider=provider, monitor=name == site.monitoring_node)

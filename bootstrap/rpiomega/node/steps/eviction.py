@@ -34,6 +34,7 @@ class EvictionRecord:
     :param exposure: None until the swarm was queried
     :param rotating: Consul may be unavailable, because only some agents have the new secrets
     :param provider: of a cloud node
+    :param monitor: it was the monitoring node
     """
 
     manager: bool
@@ -41,6 +42,7 @@ class EvictionRecord:
     exposure: Optional[Exposure] = None
     rotating: bool = False
     provider: str = ""
+    monitor: bool = False
 
 
 @dataclass
