@@ -25,7 +25,7 @@ NOT_HERE = {
 # Backups need a bucket, which a lab gets by `--b2`.
 NO_BUCKET = {"restic_is_new_enough", "backup_timers_follow_the_configured_schedule", "the_newest_backup_is_not_overdue"}
 # States whose checks hold in the journey and in the labs of alerts, ingress and cloud nodes.
-OTHER_LABS = {"alerts", "ingress", "keepalived", "monitoring", "names", "replication", "wireguard"}
+OTHER_LABS = {"alerts", "dashboard", "ingress", "keepalived", "monitoring", "names", "replication", "wireguard"}
 TAKEN_AWAY = "updates_are_off_after_being_disabled"
 DISK = "/mnt/disk"
 LAST_UPDATES = "/var/lib/systemd/timers/stamp-apt-daily-upgrade.timer"
