@@ -166,7 +166,8 @@ def test_the_master_of_other_nodes_is_refused(cluster):
 
 
 HOSTS = "127.0.0.1\tlocalhost\n127.0.1.1\tm\n10.0.0.5\tnas\n"
-DATA = ["/disk/volumes/db/_data/row", "/etc/rpiomega/secrets/backup/password", layout.POOL_IMAGE]
+APP = f"{layout.APP_DATA}/bot"
+DATA = ["/disk/volumes/db/_data/row", "/etc/rpiomega/secrets/backup/password", layout.POOL_IMAGE, f"{APP}/.state"]
 KEPT = [
     "/disk/photos/1.jpg",
     "/etc/docker/daemon.json",
@@ -211,7 +212,7 @@ def test_removing_salt_keeps_data_and_access(board):
     assert run(RemoveSalt(), board) == sorted(DATA + KEPT)
     assert board.read("/etc/hosts") == HOSTS
     remains = ReadRemains().on(board).result()
-    assert set(remains.data) == {"/disk", "/etc/rpiomega/secrets/backup", layout.POOL_IMAGE}
+    assert set(remains.data) == {"/disk", "/etc/rpiomega/secrets/backup", layout.POOL_IMAGE, APP}
     assert "/etc/ssh/sshd_config.d/10-rpiomega.conf" in remains.other
 
 

@@ -294,11 +294,7 @@ def _existing(board: Board, descriptions: dict[str, str]) -> dict[str, str]:
 
 def _owner_files(board: Board) -> dict[str, str]:
     """Return path -> description of the owner's data outside Docker. Empty directories do not count."""
-    found = {
-        path: description
-        for path, description in _existing(board, DATA).items()
-        if os.path.isfile(board.path(path)) or board.glob(f"{path}/*")
-    }
+    found = {path: what for path, what in _existing(board, DATA).items() if service_data.has_content(board.path(path))}
     if _has_local_changes(board):
         found.update(
             _existing(board, dict.fromkeys([layout.FORMULA, BARE], "the formula, with changes made on this board"))
