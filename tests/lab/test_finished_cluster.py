@@ -88,11 +88,6 @@ def looker(finished, tmp_path_factory):
         yield looker
 
 
-def test_every_check_is_broken_by_something_here():
-    known = {check.check for check in checks.listed()}
-    assert known == {check for each in BREAKS.values() for check in each.checks}
-
-
 @pytest.mark.parametrize("name", BREAKS)
 def test_the_check_sees_what_is_broken_and_what_is_repaired(looker, wait, name):
     broken = BREAKS[name]

@@ -208,6 +208,9 @@ BREAKS = {
         ["the_tunnel_has_exactly_its_peers_and_starts_at_boot", "packets_to_peers_have_the_address_of_the_node"],
         site={"nodes": {"vps": {"host": "vps.example.org", "remote": True}}},
     ),
+    "replication that was not applied": Break(
+        ["the_pool_is_mounted_and_its_units_run"], site={"replication": {"size": "1G"}}, seen=FIRST
+    ),
     "no time for reboots": Break(
         ["reboots_happen_only_in_the_nodes_time_slot"], site={"upgrades": {"security": True, "reboot": True}}
     ),

@@ -21,6 +21,7 @@ from rpiomega.health.verify import checks, report
 from rpiomega.health.verify.checks import Check, NodeResult
 from rpiomega.health.verify.suite import desired
 from rpiomega.health.verify.suite import test_docker as engine
+from tests.lab.verify_breaks import BREAKS
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs/reference/verify.md"
@@ -186,6 +187,10 @@ def test_a_registry_may_be_named_by_any_address_of_its_network():
     registries = {"InsecureRegistryCIDRs": ["192.168.1.0/24", "127.0.0.0/8"], "IndexConfigs": {}}  # as Docker has it
     docker = {"insecure_registries": ["192.168.1.7/24"]}
     engine.test_only_the_configured_registries_are_insecure(docker, {"RegistryConfig": registries})
+
+
+def test_the_lab_breaks_every_check():
+    assert {check.check for check in checks.listed()} == {check for each in BREAKS.values() for check in each.checks}
 
 
 def test_the_owners_options_for_pytest_do_not_deselect_checks(monkeypatch):
