@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING
 
 import yaml
 
+from omega.core import layout
 from rpiomega import site
 from rpiomega.health.dashboard import server
+from rpiomega_lab.engine import LabError
 from tests.bench.meter import PROCESSES, Meter
 
 if TYPE_CHECKING:
@@ -91,11 +93,13 @@ def _dashboard_server(meter: Meter) -> Iterator[str]:
 
 
 def _switch_on(meter: Meter) -> str:
-    """Set the cluster up with monitoring on the second node; return that node's name."""
+    """Set the cluster up with monitoring and alerts on the second node; return that node's name."""
     monitor = meter.lab.node_names()[1]
     content = yaml.safe_load(meter.lab.site_file.read_text())
-    content["rpiomega"]["monitoring"] = {"node": monitor}
+    content["rpiomega"]["monitoring"] = {"node": monitor, "alerts": {"webhook": "url"}}
     meter.lab.site_file.write_text(yaml.safe_dump(content, sort_keys=False))
+    meter.rpiomega("bootstrap")
+    meter.on(meter.master, f"echo http://127.0.0.1:9/ | install -D -m 600 /dev/stdin {layout.SECRETS}/monitoring/url")
     meter.rpiomega("up")
     return monitor
 
@@ -129,6 +133,8 @@ def _daily_writes(meter: Meter, node: str, save: str) -> float:
 def _memory(meter: Meter, node: str, unit: str) -> float:
     """Return the proportional set size of a unit's processes in MB."""
     sizes = re.findall(rf"^(\d+) kB .*/{unit}\.service", meter.on(node, PROCESSES), re.MULTILINE)
+    if not sizes:
+        raise LabError(f"{unit} does not run on {node}", "use a lab with monitoring and a receiver of alerts")
     return round(sum(map(int, sizes)) * 1024 / 1e6, 1)
 
 
