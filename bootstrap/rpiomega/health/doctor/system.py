@@ -52,7 +52,7 @@ def memory(node: Node, total_mb: int, site: Site) -> Iterator[Finding]:
     # The owner of a single board has no other node for monitoring.
     is_both = is_master and node.name == site.monitoring_node
     if is_both and total_mb < MONITORING_MASTER_MEMORY_MB and len(site.home_nodes) > 1:
-        message = f"{total_mb} MB of memory is low for both the master and monitoring, which use about 630 MB"
+        message = f"{total_mb} MB of memory is low for both the master and monitoring, which use about 680 MB"
         hint = "set monitoring.node in the site file to another node, then run `rpiomega apply`"
         yield Finding(node.name, "monitoring-memory", "warning", message, hint)
 
