@@ -2,9 +2,11 @@
 # make demo-failover  after `make demo`: pull the plug of a replicated app
 # make cloud-demo  the same with two cloud nodes, at stand-ins for AWS and Google Cloud; `make demo-down` removes it
 # make test        lint, unit tests, the basics with real daemons     make lint        only the linters
-# make test-cluster  the journey on virtual Pis, then the tests marked `cluster`; CI runs this and `make test`
+# make test-cluster  the tests marked `cluster`, then the journey on virtual Pis; CI runs this and `make test`
+#                  STORY=all|none|cloud|upgrade|eviction|restore: the journey's rare stories; by default one is chosen
 #                  CPUS=0.2: the journey, or the demo, on nodes as slow as a Raspberry Pi 3
 # make test-long   the tests marked `long`                            TESTS=FILES      only these, of any of the three
+# make test-stale  the long files, fault rows and stories whose last green run is oldest, for MINUTES=20
 # make test-vm     an emulated arm64 machine in a cluster: real kernel, reboots and power cuts; not in CI
 # make faults      faults of a whole cluster on virtual Pis: all, or ONLY=F21,G01
 # make nemesis     a random mix of faults with a checked history, SEED=1 MINUTES=30
@@ -17,6 +19,7 @@
 NODES ?=
 RELEASE ?=
 CPUS ?=
+STORY ?= auto
 # Test files run in parallel, the short ones last: most tests wait for real daemons, so three workers fit on two cores.
 # Of tests/faults only the tests that need no cluster.
 checkers = $(patsubst %,tests/faults/test_%.py,comments delay entries health history moves results search setups shown table)
@@ -33,7 +36,7 @@ started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
 .PHONY: demo demo-failover cloud-demo demo-down test test-cluster test-long test-vm faults nemesis lint lab-stacks bench
-.PHONY: screenshots kitchen lock clean
+.PHONY: test-daemons test-journey test-stale screenshots kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
@@ -64,19 +67,28 @@ test:
 # The journey has both cores to itself. A test with both markers is `long`. With CPUS it prints each command's time.
 test-cluster:
 	@sh bootstrap/workstation.sh test
-ifneq ($(filter tests/lab tests/lab/ $(journey),$(TESTS)),)
-	@RPIOMEGA_CPUS=$(CPUS) $(pytest) $(if $(CPUS),-sv) $(journey)
-	$(call phase,journey done)
-endif
+	@$(MAKE) --no-print-directory --keep-going --jobs=1 started=$(started) test-daemons test-journey
+
+test-daemons:
 ifneq ($(filter-out $(journey),$(TESTS)),)
 	@$(pytest) $(parallel) -m 'cluster and not long' --ignore $(journey) $(filter-out $(journey),$(TESTS))
 	$(call phase,tests done)
+endif
+
+test-journey:
+ifneq ($(filter tests/lab tests/lab/ $(journey),$(TESTS)),)
+	@RPIOMEGA_CPUS=$(CPUS) RPIOMEGA_STORY=$(STORY) $(pytest) $(if $(CPUS),-s) $(journey)
+	$(call phase,journey done)
 endif
 
 test-long: WORKERS = 2
 test-long:
 	@sh bootstrap/workstation.sh test
 	@$(pytest) $(parallel) -m long $(TESTS)
+
+test-stale:
+	@sh bootstrap/workstation.sh test
+	@.venv/bin/python -m tests.stale --minutes $(or $(MINUTES),20)
 
 # Each test is a step that needs the previous ones.
 test-vm:

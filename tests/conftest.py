@@ -9,6 +9,8 @@ import tempfile
 import commands
 import pytest
 
+from tests import last_green, steps
+
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "_utils"))
 # yamllint's rules make `0o10` a number for every YAML loader of the process, and Salt's loader imports them where
@@ -21,6 +23,11 @@ pytest_runtest_makereport = commands.pytest_runtest_makereport
 
 # Salt has the root logger pass everything: the reports of failures would be this logger's lines.
 logging.getLogger("docker").setLevel(logging.INFO)
+
+
+def pytest_configure(config):
+    config.pluginmanager.register(steps.Steps(config))
+    config.pluginmanager.register(last_green.Recorder(config))
 
 
 def pytest_unconfigure():

@@ -3,7 +3,8 @@
 The commands are those of the installed wheel, which is built from the working tree. The nodes get Salt and Docker from
 the stand-ins for the vendors' repositories.
 
-The tests are the steps, in their order; after one that fails the others are skipped. To work on one step:
+The tests are the steps, in their order: the set-up, the daily steps, the rare stories, and `rm`. A failed step skips
+only those that need it (tests/steps.py). A story must work without the other stories. To work on one step:
 
     RPIOMEGA_KEEP_LAB=1 .venv/bin/python -m pytest tests/lab/test_journey.py
     RPIOMEGA_LAB=journey .venv/bin/python -m pytest tests/lab/test_journey.py -s -k upgrade
@@ -32,7 +33,14 @@ from ntfy import TOPIC, Ntfy
 from rpiomega import site as sites
 from rpiomega_lab import demo, engine, everywhere, household, ingress, registry, remote, state
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.step]
+needs_backups_and_alerts = pytest.mark.needs("test_an_edit_enables_backups_and_alerts")
+needs_ca = pytest.mark.needs("test_a_browser_loads_the_app_by_name")
+needs_shop = pytest.mark.needs("test_build_and_rollback")
+needs_programs = pytest.mark.needs("test_miniflux_and_mosquitto_run_and_one_is_updated")
+needs_a_backup = pytest.mark.needs("test_back_up_and_restore_an_app")
+needs_apps_on_the_victim = pytest.mark.needs("test_an_app_moves_with_its_data")
+
 MASTER, MONITOR, VICTIM = "rpiomega-master", "rpiomega-2", "rpiomega-3"
 # An execution module that says what its job got from the memory of the minion.
 PROBE = "import sys\\n\\ndef seen(): return sorted(name for name in sys.modules if name.startswith('omega'))\\n"
@@ -124,17 +132,7 @@ def outside_the_checkout(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.fixture(scope="module")
-def failures_before(request):
-    return request.session.testsfailed
-
-
-@pytest.fixture(autouse=True)
-def skip_after_a_failed_step(request, failures_before):
-    if request.session.testsfailed > failures_before:
-        pytest.skip("an earlier step of the journey has failed")
-
-
+@pytest.mark.set_up
 def test_init(cluster):
     """The lab has written a site file too. Its settings for the stand-ins and for SSH are added to the new one."""
     lab = cluster.lab
@@ -152,6 +150,7 @@ def test_init(cluster):
     cluster.must("check")
 
 
+@pytest.mark.set_up
 def test_up(cluster):
     # The engine inside the lab's packages is older than Docker 29, where this image store is the default.
     docker = {"version": OLDER, "daemon": {"features": {"containerd-snapshotter": True}}}
@@ -187,6 +186,7 @@ def project(cluster, name, files):
     return str(folder / "compose.yaml")
 
 
+@pytest.mark.set_up
 def test_deploy(cluster):
     output = cluster.deploy(MONITOR)
     assert f":{household.PORT}" in output and f"https://{household.HOST_NAME}" in output, output
@@ -241,6 +241,7 @@ def wait_for_shop(cluster, version):
     assert cluster.wait("https://shop.local", page) == f"hello $USER, version {version}\n"
 
 
+@needs_ca
 def test_build_and_rollback(cluster):
     assert deploy_shop(cluster, SHOP_PROGRAM.format(1)).returncode == 0
     wait_for_shop(cluster, 1)
@@ -275,6 +276,7 @@ def test_a_container_reaches_no_port_of_the_cluster(cluster):
         assert found - {f"{household.PORT}/tcp", "8081/tcp"} == {"22/tcp", "80/tcp", "443/tcp"}
 
 
+@needs_shop
 def test_an_app_reaches_no_private_port_of_another(cluster):
     node = node_of_app(cluster, "shop")
     assert port_scan.servers_reached(cluster, MONITOR, "household-api", node, "shop-web", "shop_supervisor") == set()
@@ -301,6 +303,7 @@ def check_programs(cluster):
     assert cluster.must("exec", "broker", "--", "sh", "-c", script).split() == ["\0new", "open"]
 
 
+@needs_ca
 def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
     """Two programs that we did not write; one is replicated. Mosquitto's data is in a volume of its image."""
     example = (household.EXAMPLE.parent / "miniflux/compose.yaml").read_text()
@@ -328,6 +331,7 @@ def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
     check_programs(cluster)
 
 
+@needs_backups_and_alerts
 def test_back_up_and_restore_an_app(cluster):
     cluster.must("backup", "now")
     cluster.must("backup", "drill")
@@ -344,6 +348,7 @@ def test_back_up_and_restore_an_app(cluster):
     household.check(cluster.lab)
 
 
+@needs_a_backup
 def test_verify_doctor_and_status_find_nothing(cluster):
     cluster.must("verify")
     cluster.must("doctor")
@@ -353,6 +358,8 @@ def test_verify_doctor_and_status_find_nothing(cluster):
     assert (status["swarm"]["voters"], status["swarm"]["up"], status["swarm"]["quorum"]) == (3, 3, True)
 
 
+@needs_shop
+@needs_programs
 def test_dashboard(cluster, tmp_path):
     cluster.must("dashboard", "--export", str(tmp_path / "dashboard.html"))
     for page in ((tmp_path / "dashboard.html").read_text(), ingress.dashboard(cluster.lab, password(cluster))):
@@ -394,26 +401,7 @@ def test_ps_logs_exec_and_ssh(cluster):
     assert attach("ssh", other, "--", "hostname; exit 3") == (3, f"{other}\n")
 
 
-def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
-    """test_cloud_nodes.py has the second provider, a VPS, and the faults."""
-    name, entry = next(iter(demo.cloud_nodes().items()))
-    cluster.must("deploy", str(everywhere.COMPOSE_FILE))
-    cluster.edit_site(nodes={name: entry})
-    cluster.must("cloud", "up")
-    everywhere.check(cluster.lab, name, [*cluster.names, name])
-    assert cluster.on(name, f"docker ps -aq --filter name={household.STACK}") == ""
-    cluster.must("status")
-    master = MASTER, cluster.lab.node_address(MASTER)
-    of_cluster = {f"{port}/tcp" for port in (2377, 4505, 4506, 5490, 7946, 8300, 8301, 8302)}
-    assert port_scan.open_ports_from(cluster, name, "", *master) == of_cluster
-    assert port_scan.open_ports_from(cluster, name, everywhere.SERVICE, *master) == set()
-
-    cluster.must("cloud", "down", name, "--yes")
-    assert commands.parsed(cluster.rpiomega("cloud", "list", "--json")) == []
-    assert [row.split()[0] for row in cluster.swarm_nodes()] == sorted(cluster.names)
-    household.check(cluster.lab)
-
-
+@needs_programs
 def test_an_app_moves_with_its_data(cluster):
     cluster.must("move", household.APP, "--to", VICTIM, "--yes")
     household.check(cluster.lab)
@@ -428,6 +416,8 @@ def node_of_app(cluster, app):
     return node
 
 
+@needs_backups_and_alerts
+@needs_apps_on_the_victim
 def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     """tests/faults/test_replication.py counts the lost writes, and `make bench` the seconds."""
     phone, others = Ntfy(cluster.lab), cluster.others(VICTIM)
@@ -456,6 +446,7 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     assert [message["title"] for message in phone.take_messages(1)] == [f"Resolved: {alert['title']}"]
 
 
+@needs_ca
 def test_maintenance(cluster):
     node = cluster.node_of("db")
     cluster.must("maintenance", node)
@@ -466,6 +457,38 @@ def test_maintenance(cluster):
     household.check_by_name(cluster.lab)
 
 
+def test_the_masters_archive_has_its_secrets(cluster, tmp_path):
+    """test_lost_master.py replaces a master from such an archive, which takes five minutes."""
+    archive, phrase = str(tmp_path / "master.tar.age"), tmp_path / "passphrase"
+    phrase.touch(0o600)
+    phrase.write_text("correct horse battery staple")
+    cluster.must("backup", "master", archive, "--passphrase-file", str(phrase))
+    cluster.must("backup", "master", archive, "--check", "--passphrase-file", str(phrase))
+
+
+@pytest.mark.story("cloud")
+def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
+    """test_cloud_nodes.py has the second provider, a VPS, and the faults."""
+    name, entry = next(iter(demo.cloud_nodes().items()))
+    cluster.must("deploy", str(everywhere.COMPOSE_FILE))
+    cluster.edit_site(nodes={name: entry})
+    cluster.must("cloud", "up")
+    everywhere.check(cluster.lab, name, [*cluster.names, name])
+    assert cluster.on(name, f"docker ps -aq --filter name={household.STACK}") == ""
+    cluster.must("status")
+    master = MASTER, cluster.lab.node_address(MASTER)
+    of_cluster = {f"{port}/tcp" for port in (2377, 4505, 4506, 5490, 7946, 8300, 8301, 8302)}
+    assert port_scan.open_ports_from(cluster, name, "", *master) == of_cluster
+    assert port_scan.open_ports_from(cluster, name, everywhere.SERVICE, *master) == set()
+
+    cluster.must("cloud", "down", name, "--yes")
+    assert commands.parsed(cluster.rpiomega("cloud", "list", "--json")) == []
+    assert [row.split()[0] for row in cluster.swarm_nodes()] == sorted(cluster.names)
+    household.check(cluster.lab)
+
+
+@pytest.mark.story("upgrade")
+@needs_a_backup
 def test_upgrade(cluster):
     cluster.edit_site(docker={"version": NEWER})
     cluster.must("upgrade")
@@ -485,6 +508,10 @@ def renewed(cluster, node, before):
     return {name for name, digest in backup_credentials(cluster, node).items() if digest != before[name]}
 
 
+@pytest.mark.story("eviction")
+@needs_a_backup
+@needs_shop
+@needs_apps_on_the_victim
 def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     """The stolen board keeps running until it is replaced. test_stolen_board.py has a worker and the master.
 
@@ -516,20 +543,16 @@ def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     cluster.wait_healthy()
 
 
-def test_the_masters_archive_has_its_secrets(cluster, tmp_path):
-    """test_lost_master.py replaces a master from such an archive, which takes five minutes."""
-    archive, phrase = str(tmp_path / "master.tar.age"), tmp_path / "passphrase"
-    phrase.touch(0o600)
-    phrase.write_text("correct horse battery staple")
-    cluster.must("backup", "master", archive, "--passphrase-file", str(phrase))
-    cluster.must("backup", "master", archive, "--check", "--passphrase-file", str(phrase))
-
-
+@pytest.mark.story("restore")
+@needs_a_backup
+@needs_shop
+@needs_programs
 def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, tmp_path):
-    """The owner has the kit, the SSH key of the blank boards, and the backup that followed the replacement.
+    """The owner has the kit, the SSH key of the blank boards, and a backup.
 
     At the end, another apply changes nothing, not even the apps and stacks.
     """
+    cluster.must("backup", "now")
     swarm = cluster.swarm_id()
     cluster.new_cards(*cluster.names)
     cluster.forget_host_keys(*cluster.names)
@@ -559,7 +582,10 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     cluster.assert_converged()
 
 
+@needs_shop
+@pytest.mark.needs("test_restore_the_cluster_after_all_cards_and_the_workstation_burnt")
 def test_rm_keeps_the_data_until_volumes_is_given(cluster):
+    """A daily step that comes last, because the stories use the shop."""
     node = node_of_app(cluster, "shop")
     cluster.must("rm", "shop", "--yes")
     assert "shop" not in cluster.on(MASTER, "docker service ls") + cluster.on(node, "docker ps -a")

@@ -7,6 +7,8 @@ inputs:
     required: true
   tests:
     description: The Makefile's TESTS, if not all
+  story:
+    description: The Makefile's STORY
 
 runs:
   using: composite
@@ -15,7 +17,8 @@ runs:
       env:
         TARGET: ${{ inputs.target }}
         TESTS: ${{ inputs.tests }}
+        STORY: ${{ inputs.story }}
       run: |
         # Git refuses a checkout of another user.
         sudo git config --system --add safe.directory '*'
-        sudo make "$TARGET" ${TESTS:+"TESTS=$TESTS"}
+        sudo make "$TARGET" ${TESTS:+"TESTS=$TESTS"} ${STORY:+"STORY=$STORY"}
