@@ -60,7 +60,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         return {}
     site = _load_site(pillar_roots[0])
     peers = wireguard.read_peers(secrets)
-    network = (site.get("wireguard") or {}).get("network", wireguard.DEFAULT_NETWORK)
+    network = wireguard.tunnel_network(site)
     connected = {
         name: {"address": wireguard.tunnel_address(name, network)} for name in site_nodes.remote(site) if name in peers
     }

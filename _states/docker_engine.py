@@ -101,14 +101,14 @@ def configured(
     mirrors=None,
     insecure_registries=None,
     data_root="",
-    log_defaults=None,
+    defaults=None,
     swarm=None,
     base_url=docker_engine.SOCKET,
 ):
     """
     Ensure that the engine runs with these settings, merged with the owner's own.
 
-    Precedence: these settings, then daemon.json, then `log_defaults`. dockerd validates the result before anything is
+    Precedence: these settings, then daemon.json, then `defaults`. dockerd validates the result before anything is
     written. The engine is restarted only if a reload is not enough. The settings are rolled back if the engine does not
     start, or if its log settings keep containers from starting.
 
@@ -118,7 +118,7 @@ def configured(
     :param insecure_registries: list of registries without a trusted certificate
     :param data_root: a directory on a separate disk, for containerd's root too; empty: the file's value, or
         /var/lib/docker. The state fails if the current root has data
-    :param log_defaults: log-driver and log-opts; they apply unless the site or the owner configures logging differently
+    :param defaults: settings that apply unless the site or the owner has others; log-driver and log-opts count as one
     :param swarm: whether the node joins a swarm, for the compatibility check; None skips that check
     :param base_url: the engine's socket
     :return: a state result; ``changes`` maps settings to ``{old, new}``, and ``engine`` to the action, such as "reload"
@@ -128,7 +128,7 @@ def configured(
     shortcuts = {"registry-mirrors": mirrors, "insecure-registries": insecure_registries, "data-root": data_root}
     site.update({key: value for key, value in shortcuts.items() if value})
     try:
-        change = docker_settings.Settings(name, site, Service(), log_defaults or {})
+        change = docker_settings.Settings(name, site, Service(), defaults or {})
         if __opts__["test"] and change.program is None:
             comment = "would be written once Docker is installed"
             return {**ret, "result": None, "changes": change.changes, "comment": comment}

@@ -5,7 +5,7 @@
 {% if omega.cache.packages %}{% do master_ports.append(omega.cache.packages_port) %}{% endif %}
 {% if omega.cache.images %}{% do master_ports.append(omega.image_cache.port) %}{% endif %}
 {% set pools = [] %}
-{% for pool in omega.swarm.default_addr_pool or ['10.0.0.0/8'] %}
+{% for pool in omega.swarm.default_addr_pool %}
 {% set address, _, length = pool.partition('/') %}
 {% set bytes, size = address.split('.') | map('int') | list, 2 ** (32 - length | int) %}
 {% set number = ((bytes[0] * 256 + bytes[1]) * 256 + bytes[2]) * 256 + bytes[3] %}

@@ -12,7 +12,7 @@ site:
     allow: {}
     trusted: []
   wireguard:
-    network: 172.16.0.0/16
+    network: ''
     mtu: 1380
   users:
     admin: pi
@@ -158,3 +158,16 @@ node:
     paths: []
   availability: keep
   labels: {}
+ranges:
+  usual:
+    tunnel: 172.16.0.0/16
+    bridges:
+      - 172.17.0.0/16
+      - 172.18.0.0/16
+    overlays: 172.27.0.0/16
+  for_lan_172:
+    tunnel: 10.116.0.0/16
+    bridges:
+      - 10.117.0.0/16
+      - 10.118.0.0/16
+    overlays: 10.127.0.0/16

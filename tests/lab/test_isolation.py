@@ -101,7 +101,7 @@ def test_an_app_cannot_route_packets_through_its_supervisor(cluster):
     gateways = {
         address.rpartition(".")[0]: item for address, item in interfaces(cluster, MASTER, "blog_supervisor").items()
     }
-    (target,) = [address for subnet, address in shared.items() if subnet in gateways and subnet.startswith("10.")]
+    (target,) = [address for subnet, address in shared.items() if subnet in gateways and subnet.startswith("172.27.")]
     end = f"echo -n end | {inside(cluster, MASTER, 'blog_supervisor')} bash -c 'cat >/dev/udp/{target}/{intruder.PORT}'"
     with watching(cluster, inside(cluster, MASTER, "vault_supervisor"), "listen") as seen:
         arguments = "send", gateways[own.rpartition(".")[0]], f"{own},{target},routed"
@@ -147,7 +147,7 @@ def test_vxlan_from_a_cloud_node_stays_in_the_overlay_networks(cluster):
     source, lan = f"{mesh.rpartition('.')[0]}.200", cluster.lab.address(1)
     # A burst of equal sizes, which a tunnel with offloads would hand to the firewall as one packet.
     valid = f"{source},{mesh},valid"
-    datagrams = [valid, f"{source},{lan},leave", valid, f"172.18.0.200,{mesh},forge"] * 10
+    datagrams = [valid, f"{source},{lan},leave", valid, f"172.17.1.200,{mesh},forge"] * 10
     inject = "inject", cluster.lab.node_address(MASTER), vni, mac
     with watching(cluster, "nsenter --net=/run/docker/netns/ingress_sbox", "listen") as seen:
         port_scan.intrude(cluster, CLOUD, "", *inject, *datagrams, f"{source},{mesh},end")
@@ -182,7 +182,7 @@ def test_a_flood_of_events_starts_at_most_two_jobs(cluster):
 def test_a_node_that_joins_again_gets_no_task(cluster):
     """The attacker has the worker token from Consul, and stops the minion, which would publish the new NodeID."""
     token, master = cluster.on(MASTER, "docker swarm join-token -q worker"), cluster.lab.node_address(MASTER)
-    own = wireguard.tunnel_address(CLOUD, wireguard.DEFAULT_NETWORK)
+    own = wireguard.tunnel_address(CLOUD, "172.16.0.0/16")
     join = f"docker swarm join --token {token} --advertise-addr {own} {master}"
     cluster.on(CLOUD, f"systemctl stop salt-minion; docker swarm leave && {join}", timeout=300)
     node_id = cluster.on(CLOUD, "docker info -f '{{.Swarm.NodeID}}'")

@@ -161,6 +161,9 @@ def test_up(cluster):
     expected = {name: f"{name}\nsalt-minion: /usr/bin/salt-minion\noverlayfs" for name in cluster.names}
     assert remote.run_everywhere(cluster.lab, facts) == expected
 
+    networks = json.loads(cluster.on(MASTER, "docker network inspect bridge ingress"))
+    assert [network["IPAM"]["Config"][0]["Subnet"] for network in networks] == ["172.17.0.0/24", "172.27.0.0/24"]
+
     cluster.on(MASTER, "cp /etc/salt/pki/minion/minion.pub /etc/salt/pki/master/minions_pre/unknown")
     cluster.must("accept")
     keys = "cd /etc/salt/pki/master && echo minions/* minions_pre/* && rm minions_pre/unknown"

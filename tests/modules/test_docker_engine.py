@@ -127,7 +127,7 @@ ROTATED = {"log-driver": "json-file", "log-opts": {"max-size": "10m", "max-file"
     ids=json.dumps,
 )
 def test_log_settings_that_break_containers_or_the_engine_are_rolled_back(configured, daemon, settings, named):
-    answer = configured(settings=settings, log_defaults=ROTATED)
+    answer = configured(settings=settings, defaults=ROTATED)
     assert (answer["result"], answer["changes"]) == (False, {})
     assert named in answer["comment"]
     assert on_file(daemon) == {"shutdown-timeout": 20}
@@ -137,7 +137,7 @@ def test_log_settings_that_break_containers_or_the_engine_are_rolled_back(config
 
 def test_invalid_owner_settings_are_not_blamed_on_the_site_file(configured, daemon):
     (daemon.root / "daemon.json").write_text('{"labels": ["no-value"]}')
-    answer = configured(settings={"debug": True}, log_defaults=ROTATED)
+    answer = configured(settings={"debug": True}, defaults=ROTATED)
     (daemon.root / "daemon.json").write_text("{}")
     assert answer["result"] is False
     assert answer["comment"].startswith(f"{daemon.root}/daemon.json is invalid: ")
@@ -242,7 +242,7 @@ def test_a_file_that_cannot_be_written_leaves_the_engine_and_the_record_as_they_
 def test_swarm_incompatible_owner_settings_are_reported_before_writing(configured, daemon, own, said):
     text = json.dumps(own)
     (daemon.root / "daemon.json").write_text(text)
-    answer = configured(settings={"debug": True}, log_defaults=ROTATED, swarm=True)
+    answer = configured(settings={"debug": True}, defaults=ROTATED, swarm=True)
     assert answer["result"] is False
     assert f"{next(iter(own))} in {daemon.root}/daemon.json: " in answer["comment"]
     assert said in answer["comment"]
@@ -281,10 +281,10 @@ def test_an_unapplied_live_restore_setting_is_reported(configured, daemon, monke
 
 def test_a_default_that_conflicts_with_a_unit_flag_is_refused_until_it_is_null(configured, daemon, monkeypatch):
     monkeypatch.setattr(Service, "program", lambda self: ("/usr/sbin/dockerd", ["-H", "fd://", "--log-driver=local"]))
-    answer = configured(log_defaults=ROTATED)
+    answer = configured(defaults=ROTATED)
     assert answer["result"] is False
     assert "log-driver" in answer["comment"]
-    assert configured(settings={"log-driver": None}, log_defaults=ROTATED)["result"] is True
+    assert configured(settings={"log-driver": None}, defaults=ROTATED)["result"] is True
     assert on_file(daemon) == {"shutdown-timeout": 20}
 
 

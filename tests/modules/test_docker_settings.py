@@ -173,3 +173,19 @@ def test_swarm_compatible_settings_are_accepted(settings, info):
 def test_without_a_swarm_only_consuls_requirements_are_checked():
     settings = {"live-restore": True, "iptables": False, "userns-remap": "default"}
     assert [key for key, _, _ in problems(settings, swarm=False)] == ["userns-remap"]
+
+
+@pytest.mark.parametrize(
+    ("current", "site", "previous", "expected"),
+    [
+        ({}, {}, {}, {"pools": ["default"]}),
+        ({"pools": ["old default"]}, {}, {"pools": ["old default"]}, {"pools": ["default"]}),
+        ({"pools": ["owner"]}, {}, {}, {"pools": ["owner"]}),
+        ({}, {"pools": ["site"]}, {}, {"pools": ["site"]}),
+        ({}, {"pools": None}, {}, {}),
+        ({"log-driver": "local"}, {}, {}, {"log-driver": "local", "pools": ["default"]}),
+    ],
+)
+def test_a_default_yields_to_the_owner_and_to_the_site(current, site, previous, expected):
+    _, desired = resolve(current, site, {"pools": ["default"]}, previous)
+    assert desired == expected

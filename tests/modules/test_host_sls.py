@@ -4,6 +4,8 @@ Uses Salt's renderer and compiler with the master's pillar. Only single files ar
 """
 
 import fcntl
+import ipaddress
+import itertools
 import os
 import pathlib
 import re
@@ -13,6 +15,8 @@ import subprocess
 import pytest
 import salt.config
 import salt.loader
+
+from omega.core import address_ranges, wireguard
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 NODES = {
@@ -452,6 +456,26 @@ def test_a_missing_or_hung_docker_command_ends_the_reboot_check(can_reboot, prog
 def test_the_firewall_closes_the_cache_port_only_if_the_cache_runs(render, images):
     context = render("firewall", "pi2", cache={"images": images})["firewall.ruleset"]["context"]
     assert (5000 in context["master_ports"]) == images
+
+
+@pytest.mark.parametrize("block", ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"])
+def test_the_default_address_ranges_avoid_the_lan_the_clouds_and_each_other(render, block):
+    lan = ipaddress.ip_network(block)
+    nodes = {"pi1": {"address": str(lan[5]), "roles": ["master", "manager"]}}
+    states = render("docker,firewall,swarm", nodes=nodes)
+    bridges = [pool["base"] for pool in states["docker.config"]["defaults"]["default-address-pools"]]
+    (overlays,) = states["swarm.initialized"]["default_addr_pool"]
+    tunnel = wireguard.tunnel_network({"nodes": nodes})
+    assert address_ranges.for_lan(str(lan[5])) == address_ranges.AddressRanges(tunnel, bridges, overlays)
+
+    (admitted,) = states["firewall.ruleset"]["context"]["pools"]
+    assert int(admitted["network"], 16) == int(ipaddress.ip_network(overlays).network_address)
+
+    clouds = [ipaddress.ip_network("172.31.0.0/16"), ipaddress.ip_network("10.128.0.0/9")]
+    ours = [ipaddress.ip_network(text) for text in (tunnel, *bridges, overlays)]
+    assert all(network.is_private for network in ours)
+    for first, second in [*itertools.combinations(ours, 2), *itertools.product(ours, [lan, *clouds])]:
+        assert not first.overlaps(second)
 
 
 def test_the_firewall_knows_the_swarms_pools_as_docker_reads_them(render):

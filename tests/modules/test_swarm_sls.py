@@ -63,7 +63,7 @@ def test_unset_site_keys_are_not_passed_to_the_state(render):
     assert [name for name in made if name.startswith("swarm.stack")] == []
     given = made["swarm.cluster"][1]
     require = [{"swarm": "swarm.worker_token_published"}, {"swarm": "swarm.nodes_managed"}]
-    assert given == {"name": "omega", "default_addr_pool": [], "require": require}
+    assert given == {"name": "omega", "default_addr_pool": ["172.27.0.0/16"], "require": require}
 
 
 def test_managers_publish_and_rotate_the_tokens_and_every_node_joins(render, states):

@@ -118,6 +118,7 @@ def test_a_wrong_setting_fails_and_nothing_is_changed(swarm, engines, desired):
 
 def test_the_address_pool_is_set_at_init_and_later_drift_is_reported(swarm, engines):
     assert engines["pi1"].cluster()["DefaultAddrPool"] == POOL
+    assert engines["pi1"].cluster()["SubnetSize"] == 24
     assert not apply(swarm["pi1"], default_addr_pool=POOL).get("warnings")
     done = apply(swarm["pi1"], default_addr_pool=["10.56.0.0/16"])
     assert (done["result"], done["changes"], POOL[0] in done["warnings"][0]) == (True, {}, True)

@@ -98,6 +98,7 @@ def test_the_master_gets_the_edit_before_the_named_nodes_apply_it(cluster):
 @pytest.mark.parametrize("has_swarm", [False, True])
 def test_an_overlapping_address_pool_is_reported_until_the_swarm_exists(cluster, capsys, has_swarm):
     cluster.has_swarm = has_swarm
+    cluster.edit(swarm={"default_addr_pool": ["10.0.0.0/8"]})
     cluster.apply()
     assert ("swarm.default_addr_pool" in capsys.readouterr().err) is not has_swarm
 

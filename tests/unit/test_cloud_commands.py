@@ -139,7 +139,7 @@ def test_a_dry_run_creates_nothing(world):
     assert world.events == []
 
 
-@pytest.mark.parametrize("network", ["192.168.0.0/20", "172.16.4.0/24", "10.0.0.0/24"])
+@pytest.mark.parametrize("network", ["192.168.0.0/20", "172.16.4.0/24", "172.27.0.0/24"])
 def test_an_overlapping_subnet_is_refused_before_anything_costs_money(world, network):
     world.networks = [network]
     done = world.run("up")

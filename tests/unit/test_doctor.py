@@ -140,7 +140,7 @@ def test_a_finding_of_several_nodes_has_one_command_for_all():
 
 @pytest.mark.parametrize(
     ("pools", "warned"),
-    [([], True), (["172.30.0.0/16"], False), (["10.0.0.0/12"], True), (["10.0.30.0/16"], True)],
+    [([], False), (["172.30.0.0/16"], False), (["10.0.0.0/12"], True), (["10.0.30.0/16"], True)],
 )
 def test_a_home_network_inside_the_swarms_pool_is_reported(pools, warned):
     node = {"name": "n1", "address": "10.0.0.7", "roles": ["master", "manager"]}

@@ -45,7 +45,7 @@ def test_options_give_a_file_that_passes_every_check(site_file, boards, managers
     assert addresses(site) == [(host, f"10.0.0.{10 + index}") for index, host in enumerate(hosts)]
     assert (site.master.host, len(site.managers)) == (hosts[0], managers)
     assert (site.network.manage, site.network.prefix, site.network.gateway) == (True, 22, "10.0.0.1")
-    assert [warning.partition(":")[0] for warning in checks.warnings(site)] == ["swarm.default_addr_pool"]
+    assert checks.warnings(site) == []
     assert on_master(yaml.safe_load(site_file.read_text())["rpiomega"]) == []
     assert run("check").exit_code == 0
 

@@ -327,18 +327,21 @@ def test_an_unknown_time_zone_gets_a_warning(tmp_path, zone, said):
 @pytest.mark.parametrize(
     ("address", "sections", "key"),
     [
-        ("10.0.0.5", {}, "swarm.default_addr_pool"),
-        ("10.0.7.5", {}, "swarm.default_addr_pool"),
-        ("10.1.0.5", {"network": {"prefix": 8}}, "swarm.default_addr_pool"),
-        ("192.168.1.5", {"network": {"dns": ["10.0.0.53"]}}, "swarm.default_addr_pool"),
+        ("10.0.0.5", {"swarm": {"default_addr_pool": ["10.0.0.0/8"]}}, "swarm.default_addr_pool"),
+        ("192.168.1.5", {"network": {"dns": ["172.27.0.53"]}}, "swarm.default_addr_pool"),
+        (
+            "192.168.1.5",
+            {"docker": {"daemon": {"default-address-pools": [{"base": "192.168.0.0/16", "size": 24}]}}},
+            "docker.daemon.default-address-pools",
+        ),
         ("192.168.1.5", {"swarm": {"default_addr_pool": ["10.9.0.0/16", "192.168.3.0/16"]}}, "swarm.default_addr_pool"),
         ("192.168.1.5", {"swarm": {"default_addr_pool": ["172.18.0.0/16"]}}, "swarm.default_addr_pool"),
         ("192.168.1.5", {"docker": {"daemon": {"bip": "192.168.0.1/16"}}}, "docker.daemon.bip"),
         ("192.168.1.5", {"docker": {"daemon": {"bip": "invalid"}}}, None),
         ("10.0.0.5", {"swarm": {"default_addr_pool": ["10.200.0.0/16"]}}, None),
-        ("10.0.0.5", {"swarm": {"enabled": False}}, None),
+        ("10.0.0.5", {"swarm": {"enabled": False, "default_addr_pool": ["10.0.0.0/8"]}}, None),
         ("10.77.0.5", {}, None),
-        ("172.17.0.5", {}, None),  # Docker gives its bridges other subnets
+        ("172.17.0.5", {}, None),
     ],
 )
 def test_networks_that_overlap_get_a_warning(tmp_path, address, sections, key):

@@ -20,7 +20,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from omega.core import files, process
+from omega.core import address_ranges, files, process
 from omega.core.errors import Failure
 
 INTERFACE = "wg-rpiomega"
@@ -30,7 +30,6 @@ DROP_IN = f"/etc/systemd/system/{UNIT}.d/rpiomega.conf"
 RECORDS = "wireguard"  # a folder in the master's secrets, with one Peer for each node
 PORT = 51900  # UDP, on remote nodes; not WireGuard's customary 51820, which a VPS may already use
 KEEPALIVE = 15  # seconds; keeps the home router's NAT mapping, and limits the delay after its address changes
-DEFAULT_NETWORK = "172.16.0.0/16"  # a private range that Docker, AWS and Google Cloud do not use by default
 DEFAULT_MTU = 1380  # WireGuard's 80 bytes below the 1460 of Google Cloud and DS-Lite
 TIMEOUT = 120  # seconds for one command
 # With offloads, wireguard-go merges the datagrams of a flow (GRO), and the firewall sees only the first one: a forged
@@ -54,6 +53,16 @@ class Peer:
 
     public_key: str
     endpoint: str = ""
+
+
+def tunnel_network(site: Mapping[str, Any]) -> str:
+    """Return the range of the remote nodes' addresses, given the site file's content."""
+    configured = (site.get("wireguard") or {}).get("network")
+    return configured or address_ranges.for_lan(_master_address(site)).tunnel
+
+
+def _master_address(site: Mapping[str, Any]) -> str:
+    return next(entry["address"] for entry in site["nodes"].values() if "master" in entry.get("roles", ()))
 
 
 def tunnel_address(name: str, network: str) -> str:
@@ -89,10 +98,9 @@ def routes(site: Mapping[str, Any], remote: bool) -> list[str]:
     :param site: the site file's content
     :param remote: whether the node is a remote node
     """
-    ranges = [(site.get("wireguard") or {}).get("network", DEFAULT_NETWORK)]
+    ranges = [tunnel_network(site)]
     if remote:
-        master = next(entry for entry in site["nodes"].values() if "master" in entry.get("roles", ()))
-        ranges.append(f"{master['address']}/{(site.get('network') or {}).get('prefix', 24)}")
+        ranges.append(f"{_master_address(site)}/{(site.get('network') or {}).get('prefix', 24)}")
     return [str(ipaddress.IPv4Network(text, strict=False)) for text in ranges]
 
 

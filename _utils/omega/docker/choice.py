@@ -17,7 +17,7 @@ DEFAULT_LOG_DRIVER = "json-file"
 
 
 def resolve(
-    current: dict[str, Any], site: dict[str, Any], log_defaults: dict[str, Any], previous: dict[str, Any]
+    current: dict[str, Any], site: dict[str, Any], defaults: dict[str, Any], previous: dict[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """
     Return ``(managed, desired)``: the managed settings including defaults, and the complete new content of daemon.json.
@@ -25,7 +25,7 @@ def resolve(
     :param current: the file's present content
     :param site: ``docker.daemon`` of the site file, plus settings with a site key of their own, such as ``mirrors``. A
         key that is null keeps the owner's value, or the engine's default
-    :param log_defaults: log-driver and log-opts; they apply unless the owner or the site configures logging differently
+    :param defaults: settings that apply unless the owner or the site has others; LOG_KEYS count as one setting
     :param previous: `managed` of the last run
     """
     owner = unmanaged(current, previous)
@@ -38,9 +38,17 @@ def resolve(
         owner.pop("log-opts", None)
     not_overridden = unmanaged(_merge(owner, managed), managed)
     left_to_owner = any(key in not_overridden or (key in site and site[key] is None) for key in LOG_KEYS)
-    if not left_to_owner and managed.get("log-driver") in (None, log_defaults.get("log-driver")):
-        managed = _merge(log_defaults, managed)
+    if not left_to_owner and managed.get("log-driver") in (None, defaults.get("log-driver")):
+        managed = _merge(log_settings(defaults), managed)
+    for key, value in defaults.items():
+        if key not in (*LOG_KEYS, *site, *owner):
+            managed[key] = value
     return managed, _merge(owner, managed)
+
+
+def log_settings(settings: dict[str, Any]) -> dict[str, Any]:
+    """Return the part of `settings` that configures logging."""
+    return {key: settings[key] for key in LOG_KEYS if key in settings}
 
 
 def unmanaged(settings: dict[str, Any], managed: dict[str, Any]) -> dict[str, Any]:

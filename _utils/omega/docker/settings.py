@@ -37,21 +37,21 @@ class Settings:
 
     :param path: of daemon.json
     :param site: the site file's settings
-    :param log_defaults: apply unless the site or the owner configures logging differently
+    :param defaults: settings that apply unless the site or the owner has others
     :ivar changes: for the state's result, with passwords masked
     :ivar action: RELOAD, RESTART, RESTART_WITH_CONTAINERD or ""
     :ivar backup_path: the copy of daemon.json that `apply` has saved, or ""
     :raises omega.docker.config.ConfigError: daemon.json is not a JSON object
     """
 
-    def __init__(self, path: str, site: dict[str, Any], service: Service, log_defaults: dict[str, Any]) -> None:
-        self.path, self.service, self.log_defaults = path, service, log_defaults
+    def __init__(self, path: str, site: dict[str, Any], service: Service, defaults: dict[str, Any]) -> None:
+        self.path, self.service, self.defaults = path, service, defaults
         self.program, self.flags = service.program()
         self.current = config.parse(path, files.read(path))
         record = config.parse(layout.DOCKER_RECORD, files.read(layout.DOCKER_RECORD))
         self.previous, self.pending = record.get("managed") or {}, record.get("pending", "")
         self.unmanaged = choice.unmanaged(self.current, self.previous)
-        self.managed, self.desired = choice.resolve(self.current, site, log_defaults, self.previous)
+        self.managed, self.desired = choice.resolve(self.current, site, defaults, self.previous)
         self._difference = config.difference(self.current, self.desired)
         self.changes = mask.masked(self._difference)
         self.new_files: dict[str, str | None] = {}  # None removes the file
@@ -181,8 +181,8 @@ class Settings:
         """Return why the settings do not work although the engine has accepted them, or None."""
         if self.action == RELOAD:
             return engine.wait(lambda: self._not_reloaded(engine.info(base_url)), RELOAD_TIMEOUT)
-        logging = {key: self.desired[key] for key in choice.LOG_KEYS if key in self.desired}
-        if self.action and logging and logging != self.log_defaults:
+        logging = choice.log_settings(self.desired)
+        if self.action and logging and logging != choice.log_settings(self.defaults):
             return config.logging_error(base_url)
         return None
 

@@ -231,6 +231,8 @@ class Engine:
             "ListenAddr": LISTEN_ADDRESS,
             "AdvertiseAddr": address,
             "DefaultAddrPool": list(address_pool),
+            # Only Docker's CLI has this default. Without it, no network gets a subnet of the pool (measured on 28.2).
+            "SubnetSize": 24,
             "Availability": availability,
         }
         self._post("initialising the swarm", "/swarm/init", body)

@@ -90,7 +90,7 @@ class CloudUp:
         cloud = site.cloud_nodes[name]
         offer = inventories.connect(self.session, cloud.provider).preflight(cloud)
         upload.check_consul_archive(self.session, offer.architecture)
-        in_use = checks.ranges(site) | {ipaddress.IPv4Network(site.wireguard.network, strict=False): "the tunnel"}
+        in_use = checks.ranges(site) | {ipaddress.IPv4Network(site.tunnel_network, strict=False): "the tunnel"}
         for subnet in map(ipaddress.IPv4Network, offer.networks):
             for network, description in in_use.items():
                 if subnet.overlaps(network):

@@ -230,5 +230,5 @@ def _hides_addresses(subnet: str, site: Site) -> bool:
         network = ipaddress.ip_network(subnet, strict=False)
     except ValueError:  # Docker refuses it
         return False
-    in_use = [site.wireguard.network, *(f"{node.address}/{site.network.prefix}" for node in site.home_nodes.values())]
+    in_use = [site.tunnel_network, *(f"{node.address}/{site.network.prefix}" for node in site.home_nodes.values())]
     return network.is_global or any(network.overlaps(ipaddress.ip_network(item, strict=False)) for item in in_use)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 import ipaddress
 import re
@@ -18,11 +19,6 @@ MINUTES_PER_DAY = 24 * 60
 # "This network", multicast and reserved ranges (RFC 6890)
 RESERVED_NETWORKS = [ipaddress.ip_network(text) for text in ("0.0.0.0/8", "224.0.0.0/3")]
 PACKAGES_PORT = 3142  # cache.packages_port in salt/rpiomega/defaults.yaml
-# Overlay networks get consecutive /24 subnets of Docker's default pool, 10.0.0.0/8, beginning with the ingress network
-# (docs.docker.com/engine/swarm/networking). A home cluster does not get beyond the first 256.
-DEFAULT_POOL = "10.0.0.0/16"
-# docker0 and docker_gwbridge. Docker picks other subnets if these overlap a route of the node, but ignores the pool.
-BRIDGE_NETWORKS = [ipaddress.IPv4Network(text) for text in ("172.17.0.0/16", "172.18.0.0/16")]
 
 
 def problems(site: Site, base: Path | None) -> Iterator[Problem]:
@@ -40,6 +36,7 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     yield from checks_ingress.problems(site, _lan(site) if has_lan else None)
     if base:
         yield from _files(site, base)
+    yield from _pool_sizes(site)
     yield from _archive_names(site)
     yield from _upgrades(site)
     yield from checks_backup.problems(site)
@@ -66,25 +63,50 @@ def warnings(site: Site) -> list[str]:
 
 def address_pools(site: Site) -> list[ipaddress.IPv4Network]:
     """Return the ranges from which overlay networks get their subnets. Docker ignores the host bits of a pool."""
-    return [ipaddress.IPv4Network(pool, strict=False) for pool in site.swarm.default_addr_pool or [DEFAULT_POOL]]
+    pools = site.swarm.default_addr_pool or [site.default_ranges.overlays]
+    return [ipaddress.IPv4Network(pool, strict=False) for pool in pools]
+
+
+def _pool_sizes(site: Site) -> Iterator[Problem]:
+    for pool in address_pools(site):
+        if pool.prefixlen > 24:
+            cause = f"{pool} is too small: each overlay network takes a /24"
+            yield Problem(("swarm", "default_addr_pool"), "range", cause, "use a /16, or remove this key")
+
+
+def _bridge_ranges(site: Site) -> dict[ipaddress.IPv4Network, str]:
+    """Return the ranges of Docker's bridges, each with the key of `docker.daemon` that sets it."""
+    pools = site.docker.daemon.get("default-address-pools")
+    bases = site.default_ranges.bridges
+    if isinstance(pools, list):
+        bases = [str(pool.get("base")) for pool in pools if isinstance(pool, dict)]
+    keys = dict.fromkeys(bases, "default-address-pools")
+    keys[str(site.docker.daemon.get("bip"))] = "bip"
+    bridges = {}
+    for text, key in keys.items():
+        with contextlib.suppress(ValueError):  # not set, IPv6, or left to dockerd's validation
+            bridges[ipaddress.IPv4Network(text, strict=False)] = key
+    return bridges
+
+
+def _outside_ranges(site: Site) -> dict[ipaddress.IPv4Network, str]:
+    """Return the ranges that containers must be able to reach, each with its description."""
+    name_servers = {ipaddress.IPv4Network(address): "the name server" for address in site.network.dns}
+    return {_lan(site): "the LAN"} | name_servers
 
 
 def ranges(site: Site) -> dict[ipaddress.IPv4Network, str]:
     """Return the address ranges that the nodes at home use, each with its description."""
     pools = dict.fromkeys(address_pools(site), "the swarm's address pool")
-    return dict.fromkeys(BRIDGE_NETWORKS, "Docker's bridge network") | pools | {_lan(site): "the LAN"}
+    return dict.fromkeys(_bridge_ranges(site), "Docker's bridge network") | pools | {_lan(site): "the LAN"}
 
 
 def pool_warnings(site: Site) -> list[str]:
     """Return a warning if overlay networks may hide addresses that containers need, otherwise []."""
-    lan = _lan(site)
-    in_use = {lan: "the LAN"} | {ipaddress.IPv4Network(address): "the name server" for address in site.network.dns}
-    if not {"bip", "default-address-pools"} & set(site.docker.daemon):
-        in_use = dict.fromkeys(BRIDGE_NETWORKS, "Docker's bridge network") | in_use
-    suggestion = "172.28.0.0/16" if lan.overlaps(ipaddress.IPv4Network("10.200.0.0/16")) else "10.200.0.0/16"
+    in_use = _outside_ranges(site) | dict.fromkeys(_bridge_ranges(site), "Docker's bridge network")
     warnings = [
         f"swarm.default_addr_pool: the address pool {pool} overlaps {name} {network}, which containers may then not "
-        f"reach; set this key to an unused range, such as [{suggestion}], before the swarm is created"
+        "reach; set this key to an unused range before the swarm is created (`rpiomega help states address-ranges`)"
         for pool in address_pools(site)
         for network, name in in_use.items()
         if pool.overlaps(network)
@@ -93,13 +115,12 @@ def pool_warnings(site: Site) -> list[str]:
 
 
 def _bridge(site: Site) -> Iterator[str]:
-    """Warn if docker0 is configured inside the LAN. Docker avoids the LAN only when it picks the subnet itself."""
-    try:
-        bridge = ipaddress.IPv4Network(str(site.docker.daemon.get("bip")), strict=False)
-    except ValueError:  # not set, or left to dockerd's validation
-        return
-    if bridge.overlaps(_lan(site)):
-        yield f"docker.daemon.bip: {bridge} overlaps the LAN, which can disconnect the nodes; use another range"
+    """Warn if a bridge may hide the LAN. Docker avoids only the routes that exist when it creates the bridge."""
+    for bridge, key in _bridge_ranges(site).items():
+        for network, name in _outside_ranges(site).items():
+            if bridge.overlaps(network):
+                yield f"docker.daemon.{key}: {bridge} overlaps {name}, which can cut the nodes off; set another range"
+                break
 
 
 def _lan(site: Site) -> ipaddress.IPv4Network:

@@ -25,11 +25,11 @@ def problems(site: Site, in_use: Mapping[ipaddress.IPv4Network, str]) -> Iterato
     owners: dict[str, str] = {}
     for node in remote:
         yield from _node(node)
-        other = owners.setdefault(wireguard.tunnel_address(node.name, site.wireguard.network), node.name)
+        other = owners.setdefault(wireguard.tunnel_address(node.name, site.tunnel_network), node.name)
         if other != node.name:
             cause = f"its name gives the same tunnel address as {other}"
             yield Problem(("nodes", node.name), "duplicate", cause, "rename the new node")
-    tunnel = ipaddress.IPv4Network(site.wireguard.network, strict=False)
+    tunnel = ipaddress.IPv4Network(site.tunnel_network, strict=False)
     for network, description in in_use.items():
         if tunnel.overlaps(network):
             cause = f"the tunnel's network {tunnel} overlaps {description} {network}"

@@ -65,7 +65,7 @@ def parse(text: str, path: Path, files: bool = True) -> Site:
 
 def _with_tunnel_addresses(site: Site) -> Site:
     nodes = {
-        name: node.model_copy(update={"address": node.address or tunnel_address(name, site.wireguard.network)})
+        name: node.model_copy(update={"address": node.address or tunnel_address(name, site.tunnel_network)})
         for name, node in site.nodes.items()
     }
     return site.model_copy(update={"nodes": nodes})

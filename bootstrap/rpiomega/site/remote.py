@@ -38,7 +38,9 @@ class Wireguard(Section):
     """The tunnel to the remote nodes. It exists only while the cluster has one."""
 
     network: Subnet = Field(
-        wireguard.DEFAULT_NETWORK, description="Range for the remote nodes' addresses; set it before the first joins."
+        "",
+        description="Range for the remote nodes' addresses; unset: [outside the LAN](states.md#address-ranges). Set it "
+        "before the first joins.",
     )
     mtu: int = Field(
         wireguard.DEFAULT_MTU,

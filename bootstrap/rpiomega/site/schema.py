@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from pydantic import Field, PrivateAttr
 
-from omega.core import quorum, silence
+from omega.core import address_ranges, quorum, silence
 from rpiomega.roles import Roles
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
@@ -71,6 +71,17 @@ class Site(Section, Roles):
     def all_nodes(self) -> dict[str, Node]:
         """Return all entries of the file: `nodes`, and the cloud nodes that have no instance."""
         return self._entries | self.nodes
+
+    @property
+    def default_ranges(self) -> address_ranges.AddressRanges:
+        """Return the address ranges that the cluster uses unless the site file names others."""
+        address = next((node.address for node in self.home_nodes.values()), "")
+        return address_ranges.for_lan(address)
+
+    @property
+    def tunnel_network(self) -> str:
+        """Return the range of the remote nodes' addresses."""
+        return self.wireguard.network or self.default_ranges.tunnel
 
     @property
     def monitoring_node(self) -> str:

@@ -200,8 +200,8 @@ class Swarm(Section):
     )
     default_addr_pool: list[Subnet] = Field(
         [],
-        description="Address pools for overlay networks (new swarm only); empty: 10.0.0.0/8. Set it if your LAN is "
-        "10.0.x.x.",
+        description="Address pools for overlay networks (new swarm only); empty: "
+        "[outside the LAN](states.md#address-ranges).",
     )
     spec: SwarmSpec = SwarmSpec()
     labels: Literal["merge", "replace"] = Field(

@@ -4,6 +4,7 @@ import pathlib
 
 import yaml
 
+from omega.core import address_ranges
 from rpiomega import paths
 
 DEFAULTS = paths.FORMULA / "salt" / "rpiomega"
@@ -22,8 +23,11 @@ def read_site(path):
     formula = yaml.safe_load((DEFAULTS / "defaults.yaml").read_text())
     merged = merge(merge(defaults["site"], formula), site_file)
     merged["nodes"] = {name: merge(defaults["node"], entry) for name, entry in site_file["nodes"].items()}
+    master = next(name for name, entry in merged["nodes"].items() if "master" in entry["roles"])
+    ranges = address_ranges.for_lan(merged["nodes"][master]["address"])
+    merged["swarm"]["default_addr_pool"] = merged["swarm"]["default_addr_pool"] or [ranges.overlays]
+    merged["docker"]["bridge_pools"] = ranges.bridges
     if "monitoring" in site_file and not merged["monitoring"]["node"]:
-        master = next(name for name, entry in merged["nodes"].items() if "master" in entry["roles"])
         merged["monitoring"]["node"] = master
     if any(map(is_remote, merged["nodes"].values())):
         from rpiomega.site import instances, load
