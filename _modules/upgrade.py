@@ -17,12 +17,12 @@ from omega.site import nodes as site_nodes
 from omega.swarm import minion
 from omega.upgrade import facts as upgrade_facts
 from omega.upgrade import journal as upgrade_journal
-from omega.upgrade import minions, overlay, plan, ports, save, system
+from omega.upgrade import minions, overlay, plan, ports, save, system, traefik
 from omega.upgrade import run as upgrade_run
 from omega.upgrade.errors import RETRY, UpgradeError
 
 log = logging.getLogger(__name__)
-_engine, _ = minion.of_module(globals())
+_engine, _store = minion.of_module(globals())
 
 
 def __virtual__():
@@ -48,7 +48,8 @@ def run(components="all", skip="", reboot=True, backup=True, test=False, site=No
     call resumes an interrupted upgrade. The master's own reboot is left to the caller. When the workstation has started
     the upgrade and disconnects, the upgrade stops before its next step.
 
-    :param components: ``docker``, ``consul``, ``b2`` or ``os`` (system packages), separated by commas, or ``all``
+    :param components: ``docker``, ``consul``, ``b2``, ``os`` (system packages) or ``traefik``, separated by commas,
+        or ``all``
     :param skip: the nodes to skip, separated by commas
     :param reboot: reboot a node if an update requires it
     :param backup: require a recent backup of each node, if the site has backups
@@ -273,6 +274,25 @@ def install_packages():
         salt rpiomega-2 upgrade.install_packages
     """
     system.install()
+    return True
+
+
+@execution.errors
+def update_traefik(image):
+    """
+    Change Traefik's image on one manager at a time, and check that it responds. Call this on a manager.
+
+    :param image: the site's ``ingress.image``; the next apply replaces any other
+    :return: True
+    :raises CommandExecutionError: the new Traefik does not run or respond; the previous image is restored
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-2 upgrade.update_traefik traefik:v3.7.20
+    """
+    traefik.TraefikUpdate(_engine(), _store(), salt_pillar.site(__pillar__)).run(image)
     return True
 
 

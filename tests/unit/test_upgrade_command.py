@@ -88,7 +88,11 @@ def test_a_dry_run_plans_with_the_local_site_file_and_fails_on_a_problem(invoke,
     assert "traefik" in done.stderr
     assert all(problem["hint"] in done.stderr for problem in problems)
     _, arguments = master.sent[-1]
-    assert (master.dry_runs, arguments["test"], set(arguments["site"])) == ([True], True, {"docker", "consul"})
+    assert (master.dry_runs, arguments["test"], set(arguments["site"])) == (
+        [True],
+        True,
+        {"docker", "consul", "ingress"},
+    )
 
 
 def test_the_plan_lists_stopped_services_and_up_to_date_nodes():

@@ -38,6 +38,7 @@ class FakeMinions:
         self.max_drained = 0
         self.saved = []  # the versions at each snapshot
         self.failing_node = ""
+        self.traefik = "traefik:old"
         self.backup_running = False
         self.open_ports = {name: {"8080": "web"} for name in NAMES}
         self.expected_ports = {"8080": "web", "9000": "never"}
@@ -110,7 +111,18 @@ class FakeMinions:
             }
             for name in NAMES
         ]
-        return {"nodes": nodes, "services": dict(self.services), "socket_services": ["traefik"]}
+        return {
+            "nodes": nodes,
+            "services": dict(self.services),
+            "socket_services": ["traefik"],
+            "traefik": self.traefik,
+        }
+
+    def state_single(self, name, _function, _image, queue):
+        return {"x": {"result": name != self.failing_node, "comment": "manifest unknown"}}
+
+    def upgrade_update_traefik(self, _name, image):
+        self.traefik = image
 
     def swarm_drain(self, _name, node, stop, reason="", by="", test=False):
         if not test:
@@ -171,6 +183,7 @@ class Cluster:
         roles = {name: ["manager" if name in NAMES[:managers] else "worker"] for name in NAMES}
         roles["pi1"].append("master")
         self.site = {"nodes": {name: {"roles": roles[name], "address": f"{name}.lan"} for name in NAMES}}
+        self.site["ingress"] = {"image": "traefik:new"}
         monkeypatch.setattr(save, "consul", lambda client: "/consul.snap")
         for name in ("CONNECT", "PREFLIGHT", "NETWORK", "RELEASE", "SERVICES", "BOOT"):
             monkeypatch.setattr(upgrade_run, f"{name}_TIMEOUT", 0)
@@ -214,6 +227,28 @@ def fails(kind, *details):
     assert raised.value.kind == kind, raised.value
     for detail in details:
         assert detail in str(raised.value)
+
+
+def test_traefik_is_upgraded_once_and_before_the_nodes(monkeypatch):
+    cluster = Cluster(monkeypatch, ("docker", "traefik"))
+    assert cluster.run()[:2] == ["ingress", "drain pi3"]
+    assert cluster.minions.traefik == "traefik:new"
+    assert cluster.plan() == []
+    cluster.request = UpgradeRequest(("traefik",), site={"ingress": {"image": "traefik:newer"}})
+    assert cluster.plan() == ["ingress"], "a dry run uses the workstation's site file"
+    cluster.minions.traefik = ""
+    assert cluster.plan() == [], "the cluster has no ingress"
+
+
+def test_traefik_keeps_running_if_a_manager_cannot_pull_its_image(monkeypatch):
+    cluster = Cluster(monkeypatch, ("traefik",))
+    cluster.minions.failing_node = "pi3"
+    with fails("state_failed", "pi3"):
+        cluster.run()
+    assert cluster.minions.traefik == "traefik:old"
+    cluster.request = UpgradeRequest(("traefik",), skip=("pi3",))
+    assert cluster.run() == ["ingress"]
+    assert cluster.minions.saved == [], "the snapshots from before the last upgrade of the nodes are kept"
 
 
 def test_one_snapshot_is_saved_before_the_first_change(cluster):

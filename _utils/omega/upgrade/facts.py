@@ -12,7 +12,8 @@ from omega.consul.client import Client, ConsulError
 from omega.core import clock, dockerd, files
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, SwarmError, describe
-from omega.upgrade import system
+from omega.swarm.stack import routing
+from omega.upgrade import system, traefik
 
 SOCKET_SOURCES = ("run/docker.sock", "var/run/docker.sock", "run", "var/run")  # relative to /
 
@@ -102,7 +103,7 @@ def swarm_status(engine: Engine, client: Client) -> dict[str, Any]:
     :return: ``nodes``: a list, in which ``maintenance`` is the reason of a node's maintenance or "". ``services``:
         ``{name: {"running": tasks, "desired": tasks}}``, without jobs. ``desired`` is None for a global service,
         because Docker does not count the tasks that wait for a restart. ``socket_services``: the names of the
-        services that mount Docker's socket.
+        services that mount Docker's socket. ``traefik``: its image, or "" without an ingress.
     :raises omega.swarm.api.SwarmError: the node is not a manager, or the swarm has no leader
     """
     reasons = {record.node_id: record.reason or "no reason given" for record in maintenance.records(client).values()}
@@ -120,11 +121,14 @@ def swarm_status(engine: Engine, client: Client) -> dict[str, Any]:
         for entry in engine.nodes()
     ]
     services, socket_services = {}, []
+    traefik_image = ""
     for service in engine.listed("services", status=True):
+        if service["Spec"]["Name"] == routing.SERVICE:
+            traefik_image = traefik.image_of(service["Spec"])
         if mounts_socket(service["Spec"]["TaskTemplate"].get("ContainerSpec", {}).get("Mounts")):
             socket_services.append(service["Spec"]["Name"])
         status, mode = service.get("ServiceStatus") or {}, service["Spec"]["Mode"]
         if not any(name.endswith("Job") for name in mode):
             desired = None if "Global" in mode else status.get("DesiredTasks", 0)
             services[service["Spec"]["Name"]] = {"running": status.get("RunningTasks", 0), "desired": desired}
-    return {"nodes": nodes, "services": services, "socket_services": socket_services}
+    return {"nodes": nodes, "services": services, "socket_services": socket_services, "traefik": traefik_image}

@@ -3,7 +3,8 @@ Compute the steps of an upgrade from the state of the nodes. All functions are p
 
 Nodes are upgraded one at a time: the node of an interrupted run, the managers, then the workers. Leaders
 come last among the managers, so that the cluster holds only one election. The Salt master follows the other
-non-leaders, because its reboot interrupts the run. Nodes that are up to date are left out.
+non-leaders, because its reboot interrupts the run. Nodes that are up to date are left out. Traefik comes before all
+nodes, because a new Docker Engine may reject an old Traefik.
 """
 
 from __future__ import annotations
@@ -12,8 +13,10 @@ from dataclasses import dataclass, field
 
 STATE_COMPONENTS = ("docker", "consul", "b2")  # each is upgraded by the SLS of the same name
 OS = "os"  # the system's packages, which apt upgrades
-COMPONENTS = (*STATE_COMPONENTS, OS)
+TRAEFIK = "traefik"  # a service, which Swarm updates
+COMPONENTS = (*STATE_COMPONENTS, OS, TRAEFIK)
 
+INGRESS = "ingress"
 DRAIN = "drain"
 INSTALL = "install"
 REBOOT = "reboot"
@@ -107,6 +110,13 @@ def steps(nodes: list[NodeState], rebalance: bool = False) -> list[UpgradeStep]:
     if rebalance or any(step.action in (DRAIN, UNDRAIN) for step in result):
         result.append(UpgradeStep(REBALANCE, reason="move tasks back to the drained nodes"))
     return result
+
+
+def ingress_steps(deployed: str, desired: str) -> list[UpgradeStep]:
+    """Return the step that changes Traefik's image, if it differs. `deployed` is "" without an ingress."""
+    if deployed in ("", desired):
+        return []
+    return [UpgradeStep(INGRESS, reason=f"{deployed} -> {desired}, one manager at a time")]
 
 
 def _node_steps(node: NodeState) -> list[UpgradeStep]:

@@ -145,7 +145,7 @@ class RollingUpgrade:
             problems += [_state_failed(name, failure) for failure in summary.failures]
             if node.changes or node.reboot_reason:
                 problems += preflight.check_node(name, facts[name], time.time(), self.request.backup)
-        steps = plan.steps(nodes, bool(journal.get("rebalance")))
+        steps = self._plan_ingress() + plan.steps(nodes, bool(journal.get("rebalance")))
         for index, step in enumerate(steps):
             if step.action == plan.DRAIN:
                 try:
@@ -158,6 +158,12 @@ class RollingUpgrade:
         restarting = {node.name for node in nodes if node.engine_restarts}
         dropping = {name: facts[name] for name in self.names if summaries[name].drops_old_api}
         return UpgradePlan(steps, problems, boot_ids, restarting, self._api_warnings(dropping))
+
+    def _plan_ingress(self) -> list[UpgradeStep]:
+        if plan.TRAEFIK not in self.request.components:
+            return []
+        ingress = self.request.site.get("ingress") or self.site["ingress"]
+        return plan.ingress_steps(self._swarm_status()["traefik"], ingress["image"])
 
     def _api_warnings(self, facts: dict[str, Any]) -> list[str]:
         """Return a warning that names the API's clients. `facts`: those of the nodes that drop old API versions."""
@@ -228,7 +234,7 @@ class RollingUpgrade:
             self.report(f"warning: {warning}")
         # The snapshots of a resumed upgrade predate its first change, and new ones would displace them.
         resumed = journal.nodes or time.time() - journal.content.get("node_finished_at", 0) < RESUME_WINDOW
-        if upgrade.steps and not resumed:
+        if any(step.node for step in upgrade.steps) and not resumed:
             self._save_snapshots()
         for step in upgrade.steps:
             try:
@@ -251,6 +257,7 @@ class RollingUpgrade:
         if self.interrupted():
             raise Interrupted
         actions = {
+            plan.INGRESS: self._update_ingress,
             plan.DRAIN: self._drain,
             plan.INSTALL: self._install,
             plan.REBOOT: self._reboot,
@@ -335,6 +342,16 @@ class RollingUpgrade:
             self.report(f"{name} is back in service")
 
     # -- the steps -----------------------------------------------------------------------------------------
+
+    def _update_ingress(self, _journal: Journal, _name: str) -> None:
+        image = self.site["ingress"]["image"]
+        # Pull first, so that no Traefik stops for an image that does not exist.
+        for name in self._managers():
+            if name not in self.request.skip:
+                result = self.minions.call(name, "state.single", "container.image_present", image, queue=True)
+                if failures := changes.summarize(result).failures:
+                    raise _state_failed(name, failures[0])
+        self.minions.call(self._managers()[0], "upgrade.update_traefik", image)
 
     def _drain(self, journal: Journal, name: str) -> None:
         journal.update(rebalance=True)
@@ -472,7 +489,7 @@ class RollingUpgrade:
     def _swarm_status(self) -> dict[str, Any]:
         """Return `omega.upgrade.facts.swarm_status` of the first manager that responds."""
         if not self.has_swarm:
-            return {"nodes": [], "services": {}, "socket_services": []}
+            return {"nodes": [], "services": {}, "socket_services": [], "traefik": ""}
         causes = []
         for name in self._managers():
             results = self.minions.gather([name], "upgrade.swarm_status", timeout=60)

@@ -23,7 +23,7 @@ from rpiomega.remote.session import Session
 from rpiomega.site.load import unknown_node
 
 # A dry run does not send the site file. If the master's differs, these sections override it.
-VERSION_SECTIONS = {"docker", "consul"}
+VERSION_SECTIONS = {"docker", "consul", "ingress"}
 
 
 @dataclass(frozen=True)
@@ -78,7 +78,7 @@ def upgrade(session: Session, options: UpgradeOptions) -> None:
 
 
 class ClusterUpgrade:
-    """The phases of an upgrade of Docker, Consul, b2 or the system packages."""
+    """The phases of an upgrade of Docker, Consul, Traefik, b2 or the system packages."""
 
     def __init__(self, session: Session, options: UpgradeOptions):
         self._session, self._options = session, options

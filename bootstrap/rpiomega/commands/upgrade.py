@@ -8,7 +8,7 @@ from rpiomega.actions import upgrade as action
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
-COMPONENTS = ("docker", "consul", "b2", "os", "all")
+COMPONENTS = ("docker", "consul", "traefik", "b2", "os", "all")
 
 
 @click.command()
@@ -22,9 +22,9 @@ COMPONENTS = ("docker", "consul", "b2", "os", "all")
 def upgrade(session: Session, component: str, skip: tuple[str, ...], no_reboot: bool, no_backup: bool) -> None:
     """Upgrade the nodes, one at a time.
 
-    Installs the releases that the site file names. The argument selects a component: docker, consul, b2, or os for the
-    system's packages. The default is all four. Each node is drained before its engine stops or it reboots, and must be
-    healthy again before the next node starts. Run the command again to resume after an interruption.
+    Installs the releases that the site file names. The argument selects a component: docker, consul, traefik, b2, or
+    os for the system's packages. The default is all. Each node is drained before its engine stops or it reboots, and
+    must be healthy again before the next node starts. Run the command again to resume after an interruption.
 
     To upgrade Salt, set `salt.version` and run `rpiomega up`.
     """
