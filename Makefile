@@ -29,6 +29,9 @@ WORKERS ?= 3
 unexport PYTHONDONTWRITEBYTECODE
 
 journey = tests/lab/test_journey.py
+# Of a folder, only the files with the marker: each worker would otherwise import thousands of tests to deselect them.
+marked = $(if $(wildcard $(1)/.),$(sort $(shell grep -rl --include='test_*.py' 'mark\.cluster' $(1))),$(1))
+daemon_tests = $(filter-out $(journey),$(foreach path,$(TESTS),$(call marked,$(path))))
 pytest = .venv/bin/python -m pytest -p tests.phases -rfEs
 parallel = -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 options = $(if $(NODES),--nodes $(NODES)) $(if $(RELEASE),--release $(RELEASE)) $(if $(CPUS),--cpus $(CPUS))
@@ -36,7 +39,7 @@ started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
 .PHONY: demo demo-failover cloud-demo demo-down test test-cluster test-long test-vm faults nemesis lint lab-stacks bench
-.PHONY: test-daemons test-journey test-stale screenshots kitchen lock clean
+.PHONY: lint-types lint-others test-daemons test-journey test-stale screenshots kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
@@ -70,8 +73,8 @@ test-cluster:
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 started=$(started) test-daemons test-journey
 
 test-daemons:
-ifneq ($(filter-out $(journey),$(TESTS)),)
-	@$(pytest) $(parallel) -m 'cluster and not long' --ignore $(journey) $(filter-out $(journey),$(TESTS))
+ifneq ($(daemon_tests),)
+	@$(pytest) $(parallel) -m 'cluster and not long' $(daemon_tests)
 	$(call phase,tests done)
 endif
 
@@ -106,11 +109,16 @@ nemesis:
 
 lint:
 	@test -x .venv/bin/mypy || sh bootstrap/workstation.sh test
+	@$(MAKE) --no-print-directory --jobs=2 lint-types lint-others
+
+lint-types:
+	.venv/bin/mypy
+
+lint-others:
 	.venv/bin/ruff check .
 	.venv/bin/ruff format --check .
 	.venv/bin/lint-imports --no-logo --no-cache
 	.venv/bin/python -m pytest -qq --noconftest tests/unit/test_import_rules.py
-	.venv/bin/mypy
 	.venv/bin/yamllint --strict .
 	.venv/bin/salt-lint $$(git ls-files '*.sls' ':!pillar/site.example.sls')
 	.venv/bin/mkdocs build --strict

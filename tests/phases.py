@@ -1,20 +1,20 @@
-"""Pytest plugin: how long each folder of tests took, before pytest's own last line."""
+"""Pytest plugin: the files that took longest, before pytest's own last line."""
 
 import collections
-import pathlib
 
 import pytest
 
+SHOWN = 15
 durations = collections.Counter()
 
 
 @pytest.hookimpl
 def pytest_runtest_logreport(report):
-    folder = pathlib.PurePath(report.nodeid.partition("::")[0]).parent
-    durations[str(folder)] += report.duration
+    durations[report.nodeid.partition("::")[0]] += report.duration
 
 
 @pytest.hookimpl
 def pytest_terminal_summary(terminalreporter):
-    parts = ", ".join(f"{folder} {seconds:.0f} s" for folder, seconds in durations.items())
-    terminalreporter.write_line(f"phases: {parts}")
+    terminalreporter.write_sep("=", f"slowest files, of {durations.total():.0f} s in all workers")
+    for file, seconds in durations.most_common(SHOWN):
+        terminalreporter.write_line(f"{seconds:5.0f} s  {file}")

@@ -359,6 +359,7 @@ def test_verify_doctor_and_status_find_nothing(cluster):
     assert status["findings"] == []
     assert {service["name"]: service["running"] for service in status["services"]}["household"] == 1
     assert (status["swarm"]["voters"], status["swarm"]["up"], status["swarm"]["quorum"]) == (3, 3, True)
+    cluster.assert_converged()
 
 
 @needs_shop
