@@ -6,7 +6,7 @@ Salt 3008 has no Docker states, and those of earlier releases could not predict 
 
 import os
 
-from omega.core import image_archive
+from omega.core import image_archive, image_pull, job
 from omega.docker import containers, engine
 
 
@@ -131,6 +131,5 @@ def _pull(client, name):
     hint = "check this node's DNS, clock and disk (`df`), or set an image archive in the site file"
     with engine.api_errors(f"{name} cannot be pulled", hint):
         # The SDK's `images.pull` ignores errors in the stream, and then reports only that the image is missing.
-        for line in client.api.pull(name, stream=True, decode=True):
-            if "error" in line:
-                raise docker.errors.DockerException(line["error"])
+        if error := image_pull.follow(name, client.api.pull(name, stream=True, decode=True), job.waiting):
+            raise docker.errors.DockerException(error)

@@ -121,14 +121,14 @@ def test_a_service_that_the_next_apply_would_move_back_is_refused(stack, constra
     assert bool(plan.refused) == refused
 
 
-def test_the_labels_of_the_new_volume_come_from_the_services_and_not_from_the_source_node():
+def test_the_labels_of_the_new_volume_come_from_the_services_and_not_from_the_source_node(monkeypatch):
     swarm = view(("db", "a", [], ["data"], {}))
     swarm.services["db"].template["ContainerSpec"]["Mounts"][0]["VolumeOptions"] = {"Labels": {"tier": "gold"}}
     plan = volume_plan.plan_move(swarm, ["data"], swarm.nodes["id-a"], swarm.nodes["id-b"], []).to_json()
     node = FakeNode({InstallRsync: None, PrepareTarget: []})
     forged = facts(a={**HERE, "labels": {"rpiomega.backup": "no"}}, b=NONE)
-    session = types.SimpleNamespace(node=lambda name: node)
-    volumes.Transfer(session, MoveRequest(("data",), "b", "a"), forged, {})._prepare(plan)
+    monkeypatch.setattr(volumes, "connect", lambda session, name: node)
+    volumes.Transfer(None, MoveRequest(("data",), "b", "a"), forged, {})._prepare(plan)
     assert node.sent[-1].labels == {"data": {"tier": "gold"}}
 
 
@@ -298,9 +298,10 @@ def test_the_manager_gives_up_when_the_heartbeat_stops(monkeypatch, tmp_path):
         workstation.wait_for("start")
 
 
-def test_the_source_volume_is_retired_before_the_copy_becomes_valid():
+def test_the_source_volume_is_retired_before_the_copy_becomes_valid(monkeypatch):
     node, result = FakeNode({ChangeVolume: "data.moved"}), {"volumes": {"data": {}}}
-    transfer(types.SimpleNamespace(say=print, node=lambda name: node), result)._retire_source("data")
+    monkeypatch.setattr(volumes, "connect", lambda session, name: node)
+    transfer(types.SimpleNamespace(say=print), result)._retire_source("data")
     assert result["volumes"]["data"]["kept"] == "data.moved"
     assert node.sent == [ChangeVolume("retire", "data"), ChangeVolume("finalize", "data")]
 

@@ -26,6 +26,7 @@ from omega.core import (
     app_version,
     dockerd,
     files,
+    image_pull,
     layout,
     lease,
     local_api,
@@ -168,11 +169,16 @@ def states() -> dict[str, AppState]:
 
 def registry_digest(name: str, logins: dict[str, Any]) -> str:
     """Return the digest that a tag has in its registry now; "" if it has none. `logins`: besides `own_logins`."""
+    found = engine("GET", f"/distribution/{quote(name)}/json", headers=_login_header(name, logins))
+    return str(found["Descriptor"]["digest"]) if found else ""
+
+
+def _login_header(name: str, logins: dict[str, Any]) -> dict[str, str]:
+    """Return the Engine API's header with the login for an image's registry. `logins`: besides `own_logins`."""
     login = {**own_logins(), **logins}.get(app_version.registry_of(name), {})
     user, _, password = base64.b64decode(login.get("auth", "")).decode().partition(":")
-    header = base64.urlsafe_b64encode(json.dumps({"username": user, "password": password}).encode()).decode()
-    found = engine("GET", f"/distribution/{quote(name)}/json", headers={"X-Registry-Auth": header})
-    return str(found["Descriptor"]["digest"]) if found else ""
+    credentials = {"username": user, "password": password, "identitytoken": login.get("identitytoken", "")}
+    return {"X-Registry-Auth": base64.urlsafe_b64encode(json.dumps(credentials).encode()).decode()}
 
 
 def outdated_images() -> list[str]:
@@ -388,16 +394,17 @@ class App:
 
     def pull(self, version: AppVersion, service: dict[str, Any]) -> None:
         """Pull the image of a service unless this node has it."""
-        if image(service["image"]):
+        reference = service["image"]
+        if image(reference):
             return
-        name, platform = service["image"].partition("@")[0], [f"--platform={service.get('platform', '')}"]
+        name = reference.partition("@")[0]
         self.report(f"pulling {name}")
-        with self.locked("pulling"), tempfile.TemporaryDirectory(dir=self.runtime) as config:
-            files.write(f"{config}/config.json", json.dumps({"auths": {**own_logins(), **version.logins}}), 0o600)
-            code, output = self.run(["docker", "--config", config, "pull", *platform, "--", service["image"]], name)
-        if code:
+        login = _login_header(reference, version.logins)
+        with self.locked("pulling"):
+            error = image_pull.pull(reference, self.report, service.get("platform", ""), login, self._sleep)
+        if error or not image(reference):
             hint = "check its name and the Internet connection; for a private image see `rpiomega help apps`"
-            raise AppError("pull", f"cannot pull {name}: {process.last_line(output)}", hint)
+            raise AppError("pull", f"cannot pull {name}: {process.last_line(error, 'Docker has ended the pull')}", hint)
 
     def compose(self, version: AppVersion, *arguments: str) -> None:
         """Run a command of Compose for a version, which need not be the installed one."""

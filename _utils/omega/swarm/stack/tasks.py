@@ -100,7 +100,10 @@ class Convergence:
             self.idle.append(f"{service.name} (waits for {nodes})")
         elif unfinished:
             self.pending.append(service)
-            yield f"{service.name}: {running} of {desired} tasks run{service.data_problem() or service.error_suffix()}"
+            cause = service.data_problem() or service.error_suffix()
+            if not cause and service.pulling:
+                cause = " (pulling the image)"
+            yield f"{service.name}: {running} of {desired} tasks run{cause}"
         elif service.ended():
             self.idle.append(f"{service.name} (ended with exit code 0)")
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
 
-from rpiomega.actions.managers import connect_manager
+from rpiomega.actions.managers import connect, connect_manager
 from rpiomega.actions.volume.manager_job import ManagerJob
 from rpiomega.actions.volume.plan import MoveRequest, VolumeFacts, check_move, describe_move, find_source
 from rpiomega.actions.volume.relay import Peer, relay
@@ -134,7 +134,7 @@ class Copier:
 
     @functools.cached_property
     def _nodes(self) -> dict[str, Node]:
-        return {name: self.session.node(name) for name in (self.source, self.target)}
+        return {name: connect(self.session, name) for name in (self.source, self.target)}
 
     def copy(self, name: str, verify: bool = False, final: bool = False) -> float:
         """Copy the changes since the previous pass; return the duration in seconds. See `CopyPass`."""

@@ -53,7 +53,10 @@ class PrepareTarget(Step[list[str]]):
     def apply(self) -> None:
         for name, labels in self.labels.items():
             local.create(name, labels)
-        self._errors = [error for image in self.images if (error := local.pull(image))]
+        self._errors = [error for image in self.images if (error := local.pull(image, self._report))]
+
+    def _report(self, text: str) -> None:
+        self.board.tell("waiting", text=text)
 
     def verify(self) -> None:
         """Do nothing: the engine has confirmed the operation."""

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import IO, Any
 from urllib.parse import quote
 
-from omega.core import dockerd, files, local_api
+from omega.core import dockerd, files, image_pull, local_api
 from rpiomega.node import api
 from rpiomega.node.errors import StepError
 from rpiomega.node.volume import tree
@@ -129,7 +129,7 @@ def read_state(name: str) -> VolumeState:
     return dataclasses.replace(state, copied_from=origin["source"], modified=modified)
 
 
-def pull(image: str) -> str:
+def pull(image: str, report: image_pull.Report) -> str:
     """Pull an image if it is missing; return the error, or "". The swarm may still pull it with its registry login."""
 
     def present() -> bool:
@@ -137,10 +137,8 @@ def pull(image: str) -> str:
 
     if not image or present():
         return ""
-    try:
-        _request("POST", f"/images/create?fromImage={quote(image, safe='')}")
-    except StepError as error:
-        return error.message
+    if error := image_pull.pull(image, report):
+        return f"cannot pull image {image}: {error}"
     return "" if present() else f"cannot pull image {image}"
 
 
