@@ -22,6 +22,28 @@ docker_answers() { .venv/bin/python -c 'import docker; docker.from_env(version="
 # The lab builds an arm64 card in containers, whose programs the kernel passes to QEMU (binfmt_misc).
 emulator_registered() { [ "$(uname -m)" = aarch64 ] || [ -e /proc/sys/fs/binfmt_misc/qemu-aarch64 ]; }
 
+# quietly TITLE COMMAND...: prints the title, and a dot every few seconds. Prints the command's output only if it fails.
+quietly() {
+    printf 'workstation: %s ' "$1" >&2
+    shift
+    output=$(mktemp)
+    started=$(date +%s)
+    # A background job ignores Ctrl-C, so it checks that this script still runs.
+    while sleep 3 2>/dev/null && kill -0 $$ 2>/dev/null; do printf . >&2; done >/dev/null &
+    dots=$!
+    status=0
+    "$@" >"$output" 2>&1 || status=$?
+    kill $dots
+    if [ $status != 0 ]; then
+        echo " FAILED" >&2
+        tail -n 20 "$output" | sed -E 's|://[^/@ ]+@|://[hidden]@|g; s/^/  | /' >&2
+        say "full output: $output. Fix the cause, then run the same command again: it continues here."
+        exit 1
+    fi
+    echo " $(($(date +%s) - started)) s" >&2
+    rm -f "$output"
+}
+
 missing_packages() {
     python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
     [ "$1" != lock ] || return 0
@@ -78,10 +100,9 @@ install_packages() {
         exit 1
     fi
     have apt-get || { say "missing: $missing- install them with this system's package manager"; exit 1; }
-    say "installing $missing"
-    apt_get update -qq
+    quietly "updating the package lists" apt_get update
     # shellcheck disable=SC2086
-    apt_get install -qq -y --no-install-recommends $missing >/dev/null
+    quietly "installing ${missing% }" apt_get install -y --no-install-recommends $missing
 }
 
 # Since trixie the docker command is a package of its own; tests, test-kitchen and people use it, the lab does not.
@@ -92,7 +113,7 @@ install_docker_command() {
             say "missing: the docker command (docker-cli or docker.io)"
             exit 1
         fi
-        apt_get install -qq -y --no-install-recommends docker-cli >/dev/null
+        quietly "installing docker-cli" apt_get install -y --no-install-recommends docker-cli
     fi
 }
 
@@ -104,8 +125,8 @@ unpack_program() {
     shift 2
     if [ -x "$link" ] || have "$program"; then return 0; fi
     have apt-get || { say "missing: $program - install it with this system's package manager"; exit 1; }
+    [ "$(id -u)" != 0 ] || quietly "updating the package lists" apt_get update
     say "unpacking $program"
-    [ "$(id -u)" != 0 ] || apt_get update -qq
     download=$(mktemp -d)
     for package; do
         if (cd "$download" && apt-get download -qq "$package" 2>/dev/null); then break; fi
@@ -169,8 +190,8 @@ make_venv() {
     # A venv that is incomplete, moved or copied from another checkout fails, or runs that one's code.
     "$1/bin/pip" --version 2>/dev/null | grep -qF " from $(pwd -P)/$1/" || python3 -m venv --clear "$1"
     [ "$(cat "$stamp" 2>/dev/null)" = "$want" ] && return 0
-    say "making $1 with extra \`$2\`"
-    PIP_DISABLE_PIP_VERSION_CHECK=1 "$1/bin/pip" install --quiet --editable ".[$2]"
+    quietly "installing the Python packages for \`$2\` in $1" \
+        "$1/bin/pip" install --disable-pip-version-check --no-input --editable ".[$2]"
     echo "$want" > "$stamp"
 }
 

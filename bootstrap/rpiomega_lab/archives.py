@@ -66,7 +66,7 @@ def consul(client: docker.DockerClient, release: str, report: image.Report, arch
     if path.exists() and not overridden:
         return Archive(default, path)
     preexisting = client.images.list(name=default)
-    if not overridden and image.pull(default, default, arch):
+    if not overridden and image.pull(default, default, report, arch):
         report(f"{default} from the registry")
         _save(client, default, path)
         if not preexisting:

@@ -113,7 +113,7 @@ def up(name: str, **options: Any) -> None:
 @click.option("--cloud", is_flag=True, help="Add two cloud nodes, at stand-ins for AWS and Google Cloud.")
 def demo(name: str, **options: Any) -> None:
     """Turn virtual Pis into a verified cluster, with the commands a person would type."""
-    phases = Phases(Lab(state.check_name(name)).results / "demo.log")
+    phases = Phases(Lab(state.check_name(name)).results / "demo.log", _next_steps(name))
     click.echo(f"Full log: {phases.log}\n")
     run = run_cloud_demo if options["cloud"] else run_demo
     options["ingress"] = not options["cloud"] and (ingress.has_traefik() or registry.hub_reachable())
@@ -122,9 +122,23 @@ def demo(name: str, **options: Any) -> None:
     click.echo(f"Log in:         .venv/bin/rpiomega lab ssh{option} {cluster.node_names()[0]}")
     click.echo(f"Apply an edit:  .venv/bin/rpiomega apply --site {os.path.relpath(cluster.site_file)}")
     click.echo(f"Dashboard:      .venv/bin/rpiomega dashboard --site {os.path.relpath(cluster.site_file)}")
-    click.echo(f"Remove the lab: {'make demo-down' if name == 'demo' else f'.venv/bin/rpiomega lab down{option}'}")
+    click.echo(f"Remove the lab: {_down_command(name)}")
     if not options["cloud"]:
         print_app_urls(cluster)
+
+
+def _next_steps(name: str) -> list[str]:
+    """Return the lines that say how to go on after a demo has failed."""
+    site_file = os.path.relpath(Lab(name).site_file)
+    return [
+        "Continue:       run the same command again; finished images and nodes are kept",
+        f"Find the cause: .venv/bin/rpiomega doctor --site {site_file} (once the virtual Pis have started)",
+        f"Remove the lab: {_down_command(name)}",
+    ]
+
+
+def _down_command(name: str) -> str:
+    return "make demo-down" if name == "demo" else f".venv/bin/rpiomega lab down --name {name}"
 
 
 @lab.command()
@@ -132,7 +146,7 @@ def demo(name: str, **options: Any) -> None:
 def failover(name: str) -> None:
     """Deploy a replicated app on the demo's cluster, and cut the power of its node."""
     current = state.existing(name)
-    run_failover(current, Phases(current.results / "failover.log"))
+    run_failover(current, Phases(current.results / "failover.log", _next_steps(name)))
 
 
 @lab.command()

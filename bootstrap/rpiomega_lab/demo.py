@@ -21,8 +21,6 @@ from rpiomega_lab.phases import Phases
 from rpiomega_lab.state import Lab
 
 ROOT = Path(__file__).resolve().parents[2]
-APPLY_TIMEOUT = 1500
-STATE_APPLY = "sudo salt '*' state.apply"
 ACCEPT_ALL = "sudo salt-key -A -y"
 # Architecture -> the instance types for AWS and Google Cloud. Instances are containers with the host's architecture.
 INSTANCE_TYPES = {"amd64": ("t3.small", "e2-small"), "arm64": ("t4g.small", "c4a-standard-1")}
@@ -35,27 +33,27 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     with phases.phase("rpiomega bootstrap"):
         bootstrap(lab, log)
     with phases.phase(ACCEPT_ALL):
-        _on_master(lab, ACCEPT_ALL, 120, log)
+        phases.write(remote.run(lab, lab.node_names()[0], ACCEPT_ALL))
         accept(lab, log)  # verifies the fingerprints, and waits until the minions are connected
-    with phases.phase(STATE_APPLY):
-        _on_master(lab, STATE_APPLY, APPLY_TIMEOUT, log)
+    with phases.phase("rpiomega apply"):
+        _rpiomega(lab, "apply", log)
     with phases.phase("rpiomega verify"):
-        _rpiomega(lab, "verify", 600, log)
+        _rpiomega(lab, "verify", log)
     with phases.phase("Test published ports and the overlay network"), smoke.service(lab):
         smoke.answers(lab)
         smoke.overlay_traffic(lab)
     with phases.phase("rpiomega deploy examples/household/compose.yml, and front.yml"):
         for arguments in household.prepare(lab):
-            _rpiomega(lab, shlex.join(["deploy", *arguments]), APPLY_TIMEOUT, log)
+            _rpiomega(lab, shlex.join(["deploy", *arguments]), log)
     with phases.phase("Test the household"):
         household.check(lab)
         if lab.ingress:
-            _rpiomega(lab, shlex.join(["ca", "--out", str(lab.ca_file)]), 120, log)
+            _rpiomega(lab, shlex.join(["ca", "--out", str(lab.ca_file)]), log)
             household.check_by_name(lab)
     phases.print_total()
     for command in ("status", "ps"):
         click.echo()
-        _rpiomega(lab, command, 120)
+        _rpiomega(lab, command)
     click.echo()
     return lab
 
@@ -76,10 +74,10 @@ def run_failover(lab: Lab, phases: Phases) -> None:
     log = phases.log
     with phases.phase("replication: {size: 1G}, and rpiomega apply"):
         sitefile.update(lab, {"replication": {"size": "1G"}})
-        _rpiomega(lab, "apply", APPLY_TIMEOUT, log)
+        _rpiomega(lab, "apply", log)
     with phases.phase("rpiomega deploy examples/household/replicated.yml"):
-        _rpiomega(lab, shlex.join(["deploy", diary.prepare(lab)]), APPLY_TIMEOUT, log)
-    _rpiomega(lab, f"ps {diary.APP}", 120)
+        _rpiomega(lab, shlex.join(["deploy", diary.prepare(lab)]), log)
+    _rpiomega(lab, f"ps {diary.APP}")
     client = diary.Client(lab)
     node = client.await_write().node
     board = pi.find(engine.connect(), lab, node)
@@ -100,20 +98,20 @@ def run_cloud(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     """Run the demo of cloud nodes on the lab that `bring_up` returns. Raise LabError at the first failure."""
     lab, log = _start(bring_up, phases), phases.log
     with phases.phase("rpiomega up (the nodes at home)"):
-        _rpiomega(lab, "up", 3000, log)
+        _rpiomega(lab, "up", log)
     with phases.phase("rpiomega cloud up (AWS and Google Cloud stand-ins)"):
         entries = cloud_nodes()
         sitefile.update(lab, {"nodes": entries})
-        _rpiomega(lab, "cloud up", 3000, log)
+        _rpiomega(lab, "cloud up", log)
     with phases.phase("rpiomega deploy examples/everywhere/compose.yml"):
-        _rpiomega(lab, shlex.join(["deploy", str(everywhere.COMPOSE_FILE)]), APPLY_TIMEOUT, log)
+        _rpiomega(lab, shlex.join(["deploy", str(everywhere.COMPOSE_FILE)]), log)
     names = [*lab.node_names(), *entries]
     with phases.phase("Send requests over the overlay network"):
         for node in names:
             everywhere.check(lab, node, names)
     phases.print_total()
     click.echo(f"\nThe task on each node got responses from: {', '.join(names)}\n")
-    _rpiomega(lab, "cloud list", 120)
+    _rpiomega(lab, "cloud list")
     click.echo("\nAWS and Google Cloud are stand-ins on this machine: no real account was used.")
     command = f".venv/bin/rpiomega cloud down cloud-1 --site {os.path.relpath(lab.site_file)}"
     click.echo(f"Delete a node:  . {os.path.relpath(lab.cloud_env)} && {command}")
@@ -130,12 +128,12 @@ def cloud_nodes() -> dict[str, dict[str, Any]]:
 
 def bootstrap(lab: Lab, log: Path | None = None) -> None:
     """Run `rpiomega bootstrap` on all nodes. `log`: the file for its output, in place of standard output."""
-    _rpiomega(lab, "bootstrap", 1800, log)
+    _rpiomega(lab, "bootstrap", log)
 
 
 def accept(lab: Lab, log: Path | None = None) -> None:
     """Run `rpiomega accept` on all nodes. `log`: as for `bootstrap`."""
-    _rpiomega(lab, "accept", 300, log)
+    _rpiomega(lab, "accept", log)
 
 
 def _start(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
@@ -146,25 +144,12 @@ def _start(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     return lab
 
 
-def _on_master(lab: Lab, command: str, timeout: float, log: Path) -> None:
-    master = lab.node_names()[0]
-    _run(lab, remote.argv(lab, master, command), f"`{command}` on {master}", timeout, log)
-
-
-def _rpiomega(lab: Lab, command: str, timeout: float, log: Path | None = None) -> None:
+def _rpiomega(lab: Lab, command: str, log: Path | None = None) -> None:
+    """Run a command without a time limit: each has its own timeouts, which it extends while the nodes advance."""
     argv = [sys.executable, "-m", "rpiomega", *shlex.split(command), "--site", str(lab.site_file)]
-    _run(lab, argv, f"`rpiomega {command}`", timeout, log)
-
-
-def _run(lab: Lab, argv: list[str], description: str, timeout: float, log: Path | None) -> None:
-    timeout, environment = lab.timeout(timeout), os.environ | apis.environment(lab)
+    environment = os.environ | apis.environment(lab)
     sys.stdout.flush()
     with log.open("a") if log else contextlib.nullcontext() as output:
-        try:
-            done = subprocess.run(
-                argv, stdout=output, stderr=output, timeout=timeout, check=False, cwd=ROOT, env=environment
-            )
-        except subprocess.TimeoutExpired:
-            raise LabError(f"{description} timed out after {timeout:.0f} s") from None
+        done = subprocess.run(argv, stdout=output, stderr=output, check=False, cwd=ROOT, env=environment)
     if done.returncode:
-        raise LabError(f"{description} failed with exit code {done.returncode}")
+        raise LabError(f"`rpiomega {command}` failed with exit code {done.returncode}")

@@ -11,6 +11,7 @@ import hashlib
 import io
 import os
 import shutil
+import signal
 import subprocess
 import tarfile
 import tempfile
@@ -21,8 +22,9 @@ import docker
 import docker.errors
 from docker.models.containers import Container
 
+from omega.core import image_pull
 from rpiomega.backup.restic_program import DEBIAN_MIRROR, debian_mirror
-from rpiomega_lab import engine
+from rpiomega_lab import builds, engine
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
 
@@ -33,7 +35,6 @@ STACKS = ("networkmanager", "netplan", "netplan-nm", "networkd", "dhcpcd")
 ARMBIAN = ("armbian", "armbian-nm")
 FILES = Path(__file__).parent / "files"
 REPOSITORY = "rpiomega/lab"
-BUILD_TIMEOUT = 2400  # seconds
 Report = Callable[[str], None]
 # The entries of qemu-user-static in binfmt_misc, which run the programs of a foreign architecture in containers.
 _EMULATORS = {"amd64": "qemu-x86_64", "arm64": "qemu-aarch64"}
@@ -55,7 +56,7 @@ def ensure_pi(client: docker.DockerClient, release: str, report: Report, stack: 
     if not _exists(client, stack_tag):
         report(f"building image {stack_tag}")
         settings = engine.inherited_environment(*engine.PROXY_VARIABLES) | {"STACK": stack}
-        _provision(client, tag, script, payload, settings, stack_tag)
+        _provision(client, tag, script, payload, settings, stack_tag, report)
         _remove_older(client, f"{REPOSITORY}:{stack}-{release}-", stack_tag)
     return stack_tag
 
@@ -106,7 +107,7 @@ def ensure_machine(client: docker.DockerClient, release: str, report: Report, st
     tag = prefix + digest.hexdigest()[:10]
     if not _exists(client, tag):
         report(f"building image {tag}")
-        _provision(client, qemu, "provision-machine.sh", payload, {}, tag, card)
+        _provision(client, qemu, "provision-machine.sh", payload, {}, tag, report, card)
         _remove_older(client, prefix, tag)
     return tag
 
@@ -125,11 +126,11 @@ def ensure_base(client: docker.DockerClient, release: str, report: Report, arch:
         return tag
     if release not in RELEASES:
         raise LabError(f"unknown release {release}: choose one of {', '.join(RELEASES)}")
-    if pull(f"{_HUB_ACCOUNTS[foreign]}debian:{release}-slim", tag, foreign):
+    if pull(f"{_HUB_ACCOUNTS[foreign]}debian:{release}-slim", tag, report, foreign):
         report(f"base image debian:{release}-slim from the registry")
     else:
         report(f"no image registry is reachable: building {tag} with mmdebstrap")
-        _mmdebstrap(client, release, tag, foreign)
+        _mmdebstrap(client, release, tag, foreign, report)
     return tag
 
 
@@ -144,7 +145,7 @@ def remove_all(client: docker.DockerClient) -> list[str]:
 
 @contextlib.contextmanager
 def builders_removed_on_error(client: docker.DockerClient) -> Iterator[None]:
-    """Remove the build containers if the block fails. Otherwise other threads would wait up to 40 minutes for them."""
+    """Remove the build containers if the block fails. Otherwise other threads would wait for them."""
     try:
         yield
     except BaseException:
@@ -186,7 +187,7 @@ def _ensure(
     base = ensure_base(client, release, report, arch)
     report(f"building image {tag}")
     payload = {name: (FILES / name).read_bytes() for name in names} | {"host-ca.pem": ca}
-    _provision(client, base, script, payload, settings | EMULATED_CPU.get(arch, {}), tag)
+    _provision(client, base, script, payload, settings | EMULATED_CPU.get(arch, {}), tag, report)
     _remove_older(client, f"{REPOSITORY}:{kind}-{release}-", tag)
     return tag
 
@@ -198,6 +199,7 @@ def _provision(
     payload: dict[str, bytes],
     environment: dict[str, str],
     tag: str,
+    report: Report,
     card: str = "",
 ) -> None:
     """Run `script` in a container of `base`, and commit it as `tag`. The files of image `card` are put in /card."""
@@ -210,7 +212,7 @@ def _provision(
             if card:
                 _copy_image(client, card, container, "card")
             container.start()
-            code = container.wait(timeout=BUILD_TIMEOUT)["StatusCode"]
+            code = builds.wait_for_container(script, container, report)
             if code:
                 log = container.logs(tail=15).decode(errors="replace").strip()
                 raise LabError(f"cannot build image {tag}: {script} failed with {code}:\n{log}")
@@ -230,12 +232,12 @@ def _copy_image(client: docker.DockerClient, tag: str, target: Container, folder
         source.remove(force=True, v=True)
 
 
-def _mmdebstrap(client: docker.DockerClient, release: str, tag: str, arch: str) -> None:
+def _mmdebstrap(client: docker.DockerClient, release: str, tag: str, arch: str, report: Report) -> None:
     if not shutil.which("mmdebstrap"):
         raise LabError("mmdebstrap is missing: `apt-get install mmdebstrap`, or use a machine with a registry")
     packages = [name for part in _package_lists(release) for name in (FILES / part).read_text().split()]
     skip = [f"--dpkgopt=path-exclude=/usr/share/{part}/*" for part in ("doc", "man", "locale")]
-    command = ["mmdebstrap", "--quiet", "--variant=minbase", *skip, f"--include={','.join(packages)}", release]
+    command = ["mmdebstrap", "--verbose", "--variant=minbase", *skip, f"--include={','.join(packages)}", release]
     if arch:
         command.insert(1, f"--architectures={arch}")
     environment = os.environ | EMULATED_CPU.get(arch, {})
@@ -243,12 +245,19 @@ def _mmdebstrap(client: docker.DockerClient, release: str, tag: str, arch: str) 
         command += ["-", debian_mirror()]
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
         tarball = Path(folder, "base.tar")
-        with tarball.open("wb") as out:
-            process = subprocess.run(
-                command, stdout=out, stderr=subprocess.PIPE, env=environment, timeout=BUILD_TIMEOUT, check=False
+        log = Path(folder, "log")
+        with tarball.open("wb") as out, log.open("wb") as errors:
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=out, stderr=errors, env=environment, start_new_session=True
             )
+        try:
+            builds.wait("mmdebstrap", lambda: process.poll() is None, log.read_bytes, report)
+        except BaseException:
+            os.killpg(process.pid, signal.SIGINT)  # mmdebstrap waits for its apt and dpkg, then unmounts
+            process.wait()
+            raise
         if process.returncode:
-            lines = process.stderr.decode(errors="replace").strip().splitlines()
+            lines = log.read_text(errors="replace").strip().splitlines()
             cause = next((line for line in lines if line.startswith("E:")), lines[-1] if lines else "no message")
             raise LabError(f"mmdebstrap {release} failed: {cause}; check that {debian_mirror()} can be reached")
         repository, _, name = tag.partition(":")
@@ -256,15 +265,17 @@ def _mmdebstrap(client: docker.DockerClient, release: str, tag: str, arch: str) 
             client.api.import_image_from_file(str(tarball), repository=repository, tag=name)
 
 
-def pull(reference: str, tag: str, arch: str = "") -> bool:
+def pull(reference: str, tag: str, report: Report, arch: str = "") -> bool:
     """Pull an image and tag it; return False if that fails or the registry does not respond within 20 s.
 
     :param arch: by default this machine's
     """
     try:
         client = docker.from_env(version="auto", timeout=20)
-        image = client.images.pull(reference, platform=f"linux/{arch}" if arch else None)
-        return image.tag(*tag.split(":"))
+        messages = client.api.pull(reference, stream=True, decode=True, platform=f"linux/{arch}" if arch else None)
+        if image_pull.follow(reference, messages, report):
+            return False
+        return client.images.get(reference).tag(*tag.split(":"))
     except Exception:  # noqa: BLE001 - after any failure the caller builds the image
         return False
 

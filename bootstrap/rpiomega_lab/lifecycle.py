@@ -56,7 +56,8 @@ def up(client: docker.DockerClient, lab: Lab, report: Report) -> Lab:
         if lab.machines:  # only SSH shows whether a machine has booted
             state.write_ssh(lab, {name: pi.wait_host_keys(lab, name, nodes[name]) for name in lab.machines})
         for arch in machine.foreign_architectures(lab) if lab.registry else []:
-            registry.add_platform(client, lab, image.ensure_card(client, lab.release, report, lab.stack, arch), arch)
+            card = image.ensure_card(client, lab.release, report, lab.stack, arch)
+            registry.add_platform(client, lab, card, arch, report)
         states = dict(zip(names, pool.map(lambda n: pi.wait_booted(lab, n, nodes[n]), names), strict=True))
         if lab.cloud:
             nodes |= _start_cloud(client, lab, list(nodes.values()), report)

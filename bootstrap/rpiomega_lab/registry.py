@@ -11,7 +11,7 @@ import docker.errors
 import requests.exceptions
 
 from rpiomega.site.ingress import Ingress
-from rpiomega_lab import engine, image, ingress, network
+from rpiomega_lab import builds, engine, image, ingress, network
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
@@ -38,7 +38,7 @@ def ensure(client: docker.DockerClient, lab: Lab, tag: str) -> None:
     network.start_service(client, lab, f"{lab.network}-registry", tag, command, lab.address(HOST))
 
 
-def add_platform(client: docker.DockerClient, lab: Lab, card: str, arch: str) -> None:
+def add_platform(client: docker.DockerClient, lab: Lab, card: str, arch: str, report: image.Report) -> None:
     """Add a foreign architecture to the registry's python:3-slim, from the files of the card image `card`."""
     scripts = {name: (image.FILES / name).read_bytes() for name in ("registry_images.py", "registry_platform.py")}
     with engine.translate_errors(f"cannot add {arch} to the registry"):
@@ -52,7 +52,7 @@ def add_platform(client: docker.DockerClient, lab: Lab, card: str, arch: str) ->
         try:
             container.put_archive("/lab", image.archive(scripts))
             container.start()
-            if container.wait(timeout=image.BUILD_TIMEOUT)["StatusCode"]:
+            if builds.wait_for_container(f"python:3-slim for {arch}", container, report):
                 log = container.logs(tail=10).decode(errors="replace").strip()
                 raise LabError(f"cannot add {arch} to the registry: {log}")
         finally:

@@ -12,9 +12,10 @@ import yaml
 from salt.utils.dictupdate import update
 
 from omega.core import polling
-from rpiomega_lab import demo, engine, household, lifecycle, pi, remote
+from rpiomega_lab import engine, household, lifecycle, pi, remote
 from rpiomega_lab.cloud import apis, instances
 
+APPLY_TIMEOUT = 1500  # seconds
 BUCKET = "lab-backup"
 # Two releases of the engine in the lab's repository.
 OLDER, NEWER = "28.5.1", "28.5.2"
@@ -82,7 +83,7 @@ class Cluster:
         """Apply states, by default all, on all nodes at once; return node -> state id -> result."""
         start = time.monotonic()
         command = f"sudo salt --out=json --static --timeout={self.lab.timeout(600):.0f} '*' state.apply {states}"
-        text = remote.run(self.lab, self.master, command, demo.APPLY_TIMEOUT, check=False)
+        text = remote.run(self.lab, self.master, command, APPLY_TIMEOUT, check=False)
         print(f"$ {command}   # {time.monotonic() - start:.0f} s")
         return dict.fromkeys(self.names, "no answer") | json.loads(text)
 

@@ -8,7 +8,7 @@ import os
 
 import pytest
 import yaml
-from lab_cluster import Cluster
+from lab_cluster import APPLY_TIMEOUT, Cluster
 from salt.utils.dictupdate import update
 
 from rpiomega.health.verify import checks
@@ -84,7 +84,7 @@ class Node:
 
     def apply(self, *more):
         """Apply all states; return what did not end well, and how many changed something."""
-        text = remote.run(self.lab, self.cluster.master, f"{APPLY} {' '.join(more)}", demo.APPLY_TIMEOUT, check=False)
+        text = remote.run(self.lab, self.cluster.master, f"{APPLY} {' '.join(more)}", APPLY_TIMEOUT, check=False)
         (states,) = json.loads(text).values()
         assert isinstance(states, dict), states
         failed = {name: one["comment"] for name, one in states.items() if one["result"] is False}

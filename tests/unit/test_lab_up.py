@@ -73,7 +73,7 @@ def test_an_image_that_was_there_before_the_lab_stays(tmp_path, monkeypatch, bef
     images = set(before)
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path))
     monkeypatch.delenv("RPIOMEGA_CONSUL", raising=False)
-    monkeypatch.setattr(image, "pull", lambda reference, tag, arch: images.add(tag) or True)
+    monkeypatch.setattr(image, "pull", lambda reference, tag, report, arch: images.add(tag) or True)
     engine_images = SimpleNamespace(
         list=lambda name: [name] if name in images else [],
         get=lambda name: SimpleNamespace(save=lambda named: [b"layers"]),
