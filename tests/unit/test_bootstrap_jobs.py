@@ -42,6 +42,9 @@ class Row:
     def start(self, what):
         pass
 
+    def advance(self, number, total):
+        pass
+
     def event(self, event):
         pass
 

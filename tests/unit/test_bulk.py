@@ -43,18 +43,32 @@ def test_a_non_utf8_line_is_logged_and_displayed(tmp_path, capsys):
 
 
 def test_without_a_terminal_a_long_run_prints_the_current_step(tmp_path, monkeypatch):
-    monkeypatch.setattr(bulks, "HEARTBEAT_INTERVAL", 0)
+    monkeypatch.setattr(bulks, "PROGRESS_INTERVAL", 0)
     output = io.StringIO()
     bulk = Bulk(["a"], tmp_path, 1, Console(file=output))
     bulk.print_lines = False
 
     def work(row):
         row.start("state.apply")
-        row.event({"event": "progress", "what": "", "detail": "pkg.installed docker"})
-        until(lambda: "a: state.apply pkg.installed docker" in output.getvalue(), 10)
+        row.event({"event": "state", "id": "time.wait", "sls": "time", "number": 3, "total": 9})
+        until(lambda: "a: 3 of 9: Clock" in output.getvalue(), 10)
 
     bulk.run(work, lambda: None)
     assert bulk.rows["a"].state == "done"
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_a_failed_state_is_printed_while_the_node_still_runs(tmp_path, is_terminal):
+    output = io.StringIO()
+    bulk = Bulk(["a"], tmp_path, 1, terminal.Terminal(file=output, force_terminal=is_terminal))
+    bulk.print_lines = False
+
+    def work(row):
+        row.event({"event": "state_failed", "id": "docker.install", "message": "no space\nb: done\a"})
+        assert "a: docker.install failed: no space b: done\\x07" in output.getvalue()
+
+    bulk.run(work, lambda: None)
+    bulk.check()
 
 
 def test_a_full_disk_under_the_logs_stops_no_node(tmp_path):

@@ -184,7 +184,29 @@ def test_a_minion_without_the_formulas_modules_applies_states_as_a_state_job(mac
     finally:
         unsynced.replace(machine.modules)
     assert caught.value.message == "broken: Failure!"
-    assert next_event(events, "progress")["detail"].startswith("cmd.run ")
+    assert next_event(events, "state")["total"] == 2
+
+
+def test_states_are_counted_and_only_final_failures_are_reported_at_once_without_secrets(machine, connect):
+    second_try = f"! mkdir {machine.folder}/tried"
+    states = {
+        "retried": {"cmd.run": [{"name": second_try}, {"retry": {"attempts": 2, "interval": 0}}]},
+        "broken": {"cmd.run": [{"name": "echo password=hush >&2; false"}]},
+        "skipped": {"test.nop": [{"require": ["broken"]}]},
+        "last": {"test.nop": []},
+    }
+    (machine.folder / "states/counted.sls").write_text(json.dumps(states))
+    node, events = connect()
+    node.call("state.apply", mods="counted", local=True)
+    reported = [event for event in events.queue if event["event"].startswith("state")]
+    assert [(event["id"], event.get("number") or event["message"]) for event in reported] == [
+        ("retried", 1),
+        ("retried", 1),
+        ("broken", 2),
+        ("broken", "password=[hidden]"),
+        ("last", 4),
+    ]
+    assert "hush" not in json.dumps(list(events.queue))
 
 
 def test_reporting_does_nothing_outside_a_job():

@@ -75,7 +75,7 @@ def test_a_board_without_a_matching_archive_is_refused_before_any_step(session, 
     memberships = {"pi1": Membership(start=[], architecture="arm64")}
     run.preflight = SimpleNamespace(passed=lambda name: None, memberships=memberships)
     with pytest.raises(NodeError, match="arm64"):
-        run._steps(SimpleNamespace(name="pi1", start=print), run.site.master)
+        run._steps(SimpleNamespace(name="pi1", start=print, advance=print), run.site.master)
 
 
 def test_a_new_workstation_gets_all_archives_from_the_backup(tmp_path):

@@ -268,7 +268,8 @@ class RollingUpgrade:
         node_steps = [other for other in upgrade.steps if other.node == step.node]
         started = time.monotonic()
         journal.update(step=step.label)
-        self.report(f"{step.label}: started ({step.reason})" if step.reason else f"{step.label}: started")
+        heading = f"{step.label}: started, step {upgrade.steps.index(step) + 1} of {len(upgrade.steps)}"
+        self.report(f"{heading} ({step.reason})" if step.reason else heading)
         if step.node and step is node_steps[0]:
             self._begin_node(journal, upgrade, step.node)
         if step.action in (plan.INSTALL, plan.REBOOT) and not journal.nodes[step.node].get("drained"):

@@ -22,14 +22,13 @@ def send_test_alert(session: Session) -> list[str]:
     configured = site.monitoring.receivers
     if not configured:
         raise BadInput(f"{session.site_file} has no receiver in monitoring.alerts", "see `rpiomega help monitoring`")
+    states.apply_on_node(session, site.monitoring_node, ["alerts"])
     with about_node(site.monitoring_node):
         node = session.node(site.monitoring_node)
-        states.apply_states(node, ["alerts"])
         node.step(AwaitSamples())
         receivers = node.step(SendTestAlert(site.cluster))
     if deputy := site.monitoring_deputy:  # it has its own copy of the secrets
-        with about_node(deputy):
-            states.apply_states(session.node(deputy), ["alerts"])
+        states.apply_on_node(session, deputy, ["alerts"])
     if untested := ", ".join(sorted(configured.difference(receivers))):
         raise Refused("not_applied", f"the cluster does not have the receiver {untested} yet", "rpiomega apply")
     return receivers

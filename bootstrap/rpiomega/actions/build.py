@@ -17,7 +17,7 @@ from rpiomega.actions import states
 from rpiomega.actions.managers import connect_manager
 from rpiomega.apps import context
 from rpiomega.apps.compose import Project
-from rpiomega.errors import BadInput, NodeError, Refused, about_node
+from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.registry import CollectImages, EnableRegistry
 from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Row
@@ -98,8 +98,8 @@ class Builds:
         if master.step(EnableRegistry()):
             return
         session.say("setting up the registry for built images on the master")
-        with about_node(session.site.master.name):
-            states.apply_states(master, [*STATES, "backup"])  # the backups now include the images
+        # The backups now include the images.
+        states.apply_on_node(session, session.site.master.name, [*STATES, "backup"])
 
         def apply(row: Row) -> None:
             states.apply_states(session.node(row.name, row, wait=0), STATES)

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 from omega.core import mask
 from omega.core.schema import Keys
-from rpiomega.errors import ChecksFailed, NodeError, on_interrupt
+from rpiomega.errors import ChecksFailed, NodeError, about_node, on_interrupt
 from rpiomega.remote import boundary, report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
@@ -102,6 +102,15 @@ def apply_states(node: Node, names: Sequence[str] = (), **arguments: Any) -> Sta
     return run
 
 
+def apply_on_node(session: Session, name: str, sls: Sequence[str]) -> None:
+    """Connect to a node and run `apply_states` with live progress. Raise its NodeError, which names the node."""
+    bulk = session.run([name], lambda row: apply_states(session.node(name, row), sls), quiet=True)
+    if bulk.errors:
+        with about_node(name):
+            raise bulk.errors[name]
+    bulk.check()
+
+
 def apply_highstate(
     session: Session, names: Iterable[str], connect: Callable[[Row], Node] | None = None, **arguments: Any
 ) -> dict[str, StateRun]:
@@ -120,7 +129,8 @@ def apply_highstate(
     def apply(row: Row) -> None:
         node = connect(row) if connect else session.node(row.name, row)
         runs[row.name] = run = _call(node, run_id=run_id, **arguments)
-        row.start("state.apply")  # in place of the last state's name
+        row.advance(run.total, run.total)
+        row.show(f"{len(run.changes)} {'would change' if session.dry_run else 'changed'}, {len(run.failures)} failed")
         if run.failures:
             raise NodeError(f"{report.count(len(run.failures), 'state')} failed")
 

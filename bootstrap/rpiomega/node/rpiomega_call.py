@@ -48,15 +48,43 @@ def _append(line: str) -> None:
         file.write(f"{line}\n")
 
 
-class _StateProgress(logging.Handler):
-    """Reports each state when it starts. Salt's own `state_events` fire only after a state, and go to the master."""
+def _report_states() -> None:
+    """Make this process append a `state` event before each state, and `state_failed` after one that has failed.
 
-    def emit(self, record: logging.LogRecord) -> None:
-        # The message is "Executing state %s.%s for [%s]" (salt/state.py, State.call).
-        if str(record.msg).startswith("Executing state ") and isinstance(record.args, tuple):
-            module, function, name = record.args
-            with contextlib.suppress(OSError):  # a full /run must not fail the state
-                _append(json.dumps({"event": "progress", "what": "", "detail": f"{module}.{function} {name!s:.60}"}))
+    Salt has no hook for this: its `state_events` fire only after a state, and each is a request to the master. So two
+    methods of salt/state.py are wrapped: `call` runs a state, and `event` gets its result after all retries.
+    """
+    from salt.state import State  # slow to import, and most calls do not need it
+
+    original_call = State.call
+    original_event = State.event
+
+    def call(self: Any, low: dict[str, Any], chunks: Any = None, running: Any = None, *args: Any, **kwargs: Any) -> Any:
+        if chunks and running is not None:
+            number = min(len(running) + 1, len(chunks))  # `running` also has the results of sub-states
+            # The state's `name` is left out: it may be a whole script, or a URL with a password.
+            _report("state", id=str(low.get("__id__")), sls=str(low.get("__sls__")), number=number, total=len(chunks))
+        return original_call(self, low, chunks, running, *args, **kwargs)
+
+    def event(self: Any, result: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
+        if result.get("result") is False and result.get("__state_ran__", True):
+            _report("state_failed", id=str(result.get("__id__")), message=_failure_message(result))
+        return original_event(self, result, *args, **kwargs)
+
+    State.call = call
+    State.event = event
+
+
+def _failure_message(result: dict[str, Any]) -> str:
+    """Return the error output of a `cmd` state, whose comment only repeats the command; otherwise the comment."""
+    changes = result.get("changes")
+    stderr = changes.get("stderr") if isinstance(changes, dict) else ""
+    return str(stderr or result.get("comment"))
+
+
+def _report(kind: str, **values: Any) -> None:
+    with contextlib.suppress(OSError):  # a full /run must not fail the state
+        _append(json.dumps({"event": kind, **values}))
 
 
 def _call(name: str, arguments: dict[str, Any], published: dict[str, Any]) -> dict[str, Any]:
@@ -70,9 +98,7 @@ def _call(name: str, arguments: dict[str, Any], published: dict[str, Any]) -> di
         return _failed("invalid_arguments", f"{name}: {error}", SYNC_HINT)
     _register(name, published["__pub_jid"])
     if name.startswith("state."):
-        state_log = logging.getLogger("salt.state")
-        state_log.setLevel(min(logging.INFO, state_log.getEffectiveLevel()))
-        state_log.addHandler(_StateProgress())
+        _report_states()
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in signature.parameters.values()):
         arguments = {**arguments, **published, "__pub_fun": name}  # as salt.minion.load_args_and_kwargs does
     return {"event": "result", "value": function(**arguments)}

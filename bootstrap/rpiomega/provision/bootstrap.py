@@ -36,6 +36,7 @@ from rpiomega.site import locks
 SALT_INCOMING = "/opt/rpiomega/incoming"
 # Seconds to wait for the master's key: the master may have to build Salt first.
 MASTER_TIMEOUT = 5400.0
+STAGES = 5  # of a node's progress: preflight, system settings, address and reboot, Salt, minion
 RESTARTING = {"salt", "formula", "master"}  # steps that restart the master if they change something
 KEYS_TIMEOUT = 60.0
 
@@ -110,6 +111,7 @@ class Bootstrap:
             self.builders.finished(row.name)
 
     def _steps(self, row: Row, node: SiteNode) -> None:
+        row.advance(1, STAGES)
         row.start("ssh")
         remote = self.preflight.passed(row.name)
         membership = self.preflight.memberships.get(row.name)
@@ -124,6 +126,7 @@ class Bootstrap:
             warn_about_memory(self.session, row.name, membership)
         if is_master and membership:
             warn_about_pool(self.session, membership)
+        row.advance(2, STAGES)
         outcomes = self._run_steps(remote, row, self._first_steps(node))
         row.notes += self._other_firewalls.admit_nodes()
         if outcomes[Hostname].status == "changed":
@@ -132,6 +135,7 @@ class Bootstrap:
         reasons = " and ".join(filter(None, [*(outcome.reboot for outcome in outcomes), renewal_reboot]))
         if reasons:
             row.notes.append(f"reboot needed {reasons}")
+        row.advance(3, STAGES)
         if static:
             remote = self._address(remote, row, node)
         if reasons and self.options.reboot and not self.session.dry_run:
@@ -140,6 +144,7 @@ class Bootstrap:
             row.notes.remove(f"reboot needed {reasons}")
             row.notes.append(f"rebooted {reasons}")
             Node(remote, row.event).step(Cmdline(), dry_run=True)  # adds a note if the flags have had no effect
+        row.advance(4, STAGES)
         inventory = outcomes[ReadInventory].result
         if is_master:
             fingerprint = self._install_master(remote, row, inventory)
@@ -147,6 +152,7 @@ class Bootstrap:
         else:
             self._run_steps(remote, row, self._salt(remote, row, inventory.salt, is_master=False))
             fingerprint = self._wait_for_master(row)
+        row.advance(5, STAGES)
         minion = Minion(node.name, self.site.master.address, inventory.salt.kind, fingerprint, self.options.new_master)
         if node.is_remote and not self.session.dry_run:
             self._remote_minions[row.name] = minion

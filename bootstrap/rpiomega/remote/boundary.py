@@ -30,6 +30,7 @@ MAX_JOB_BYTES = 128 << 20  # the progress of a backup that takes three days has 
 MAX_VALUES = 200_000  # in one event; in Python, a value needs twenty times the memory of its JSON
 MAX_DEPTH = 64
 MAX_NOTES = 1000  # of one job; notes are the only events that are kept in memory
+MAX_FAILED_STATES = 1000  # of one job; each is printed
 
 # Kind -> its keys. `rpiomega.node.job` and `rpiomega.node.steps.call` send the events; the launcher sends `upload`.
 EVENTS = {
@@ -39,7 +40,9 @@ EVENTS = {
     "barrier": Keys({}),
     "log": Keys({"text": str}),
     "start": Keys({"step": Name}),
-    "progress": Keys({"what": str}, step=Name, group=str, detail=str, percent=float),
+    "progress": Keys({"what": str}, step=Name, group=str, percent=float),
+    "state": Keys({"id": str, "sls": str, "number": int, "total": int}),
+    "state_failed": Keys({"id": str, "message": str}),
     "waiting": Keys({"text": str}),
     "note": Keys({"text": str}),
     "job": Keys({"id": Annotated[str, Matches("[0-9a-f]{32}")]}),
@@ -212,6 +215,7 @@ class Protocol:
 
     def __init__(self, steps: int):
         self._limits = {"upload": 1, "ready": 1, "result": 1, "barrier": 2, "done": steps, "note": MAX_NOTES}
+        self._limits["state_failed"] = MAX_FAILED_STATES
         self._counts: Counter[str] = Counter()
 
     def count(self, event: Event) -> None:

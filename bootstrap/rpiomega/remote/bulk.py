@@ -20,10 +20,13 @@ from rich.table import Table
 from rich.text import Text
 
 from rpiomega.errors import NodeError, NodesFailed, Stopped
+from rpiomega.remote import titles
 from rpiomega.remote.report import escaped
 
 MAX_LOG_SIZE = 5_000_000  # bytes; a larger log is rotated to NAME.log.1
 HEARTBEAT_INTERVAL = 30  # seconds between progress lines when there is no live table
+PROGRESS_INTERVAL = 10  # the same for a node that counts its steps, while it advances
+MAX_FAILURE_WIDTH = 300  # characters of a failed state's message, until the result prints all of it
 STYLES = {"failed": "red", "done": "green", "stopped": "yellow"}
 
 
@@ -56,11 +59,16 @@ class Row:
 
     `state`: waiting, running, done, failed or stopped. `changed`: the steps that changed something; `diffs`: their
     diffs. `notes`: messages to print when the run has ended.
+
+    :param say: prints a line if the run lists each step
+    :param emit: receives every event
     """
 
     def __init__(self, name: str, log_file: Path, say: Callable[[str], None], emit: Callable[[dict[str, Any]], None]):
         self.name = name
+        self.position = ""  # such as "3 of 5"
         self.step = ""
+        self.title = ""  # of the step, or of its current Salt state
         self.detail = ""  # progress within the step
         self.state = "waiting"
         self.error: NodeError | None = None
@@ -82,8 +90,20 @@ class Row:
 
     def start(self, step: str) -> None:
         """Record that a step has started."""
-        self.step, self.detail = step, ""
+        if self.step.startswith("state."):
+            self.position = ""  # it has counted the states of that step
+        self.step = step
+        self.show(titles.STEPS.get(step, step))
         self.log(f"== {step}")
+
+    def advance(self, number: int, total: int) -> None:
+        """Record that the node has reached part `number` of `total`."""
+        self.position = f"{number} of {total}"
+
+    def show(self, title: str) -> None:
+        """Replace the title of the current step, and clear its progress."""
+        self.title = title
+        self.detail = ""
 
     def event(self, event: dict[str, Any]) -> None:
         """Log an event of a job on the node, and update the row."""
@@ -95,8 +115,15 @@ class Row:
             self.start(step)
         elif kind == "progress":
             self._progress(event)
+        elif kind == "state":
+            self.advance(event["number"], event["total"])
+            self.show(titles.state(event["sls"], event["id"]))
+            self.log(self.activity)
+        elif kind == "state_failed":
+            self.log(f"FAILED {event['id']}: {event['message']}")
         elif kind == "waiting":
-            self._set_detail(event["text"])
+            self.detail = event["text"]
+            self.log(self.detail)
             self._say(f"{self.name}: {self.detail}")
         elif kind == "note":
             self.log(event["text"])
@@ -122,7 +149,7 @@ class Row:
             self._note(note)
 
     def _progress(self, event: dict[str, Any]) -> None:
-        """Handle the progress of a step: the live table shows each percent or detail, plain lines only new groups."""
+        """Handle the progress of a step: the live table shows each percent, plain lines only new groups."""
         group = " ".join(str(event[key]) for key in ("what", "group") if event.get(key))
         if group != self._group:
             self._group = group
@@ -130,17 +157,11 @@ class Row:
             self._say(f"{self.name}: {group}")
         percent = event.get("percent")
         self.detail = f"{group} {percent:.0f} %" if percent else group
-        if detail := event.get("detail"):
-            self._set_detail(detail)
-
-    def _set_detail(self, detail: str) -> None:
-        self.detail = detail
-        self.log(self.detail)
 
     @property
     def activity(self) -> str:
         """The current step and its progress."""
-        return f"{self.step} {self.detail}".strip()
+        return joined(self.position, self.title, self.detail)
 
     @property
     def seconds(self) -> float:
@@ -175,6 +196,7 @@ class Bulk:
         self.log_folder = log_folder
         self.jobs = jobs
         self.interrupted = False
+        self._reported: dict[str, tuple[str, float]] = {}  # node -> its last printed activity, and its `seconds` then
         self._lock = threading.Lock()
         self._output_closed: Future[None] = Future()
 
@@ -243,21 +265,31 @@ class Bulk:
         ended: SimpleQueue[Future[None]] = SimpleQueue()
         for future in (*futures, self._output_closed):
             future.add_done_callback(ended.put)
-        pending, reported_at = set(futures), time.monotonic()
+        pending = set(futures)
         while pending:
             # With a timeout: a signal that arrives just before this thread blocks does not wake it.
             with contextlib.suppress(Empty):
                 pending.discard(ended.get(timeout=1))
             if self._output_closed.done():
                 raise KeyboardInterrupt
-            if not self.live and time.monotonic() - reported_at >= HEARTBEAT_INTERVAL:
-                reported_at = time.monotonic()
-                self._print_running()
+            if not self.live:
+                for row in self.rows.values():
+                    self._print_activity(row)
 
-    def _print_running(self) -> None:
-        for row in self.rows.values():
-            if row.state == "running":
-                self._print(f"{row.name}: {row.activity} (running for {row.seconds:.0f} s)")
+    def _print_activity(self, row: Row) -> None:
+        """Print what a running node is doing, if its next line is due."""
+        activity = row.activity
+        reported, reported_at = self._reported.get(row.name, ("", 0.0))
+        interval = PROGRESS_INTERVAL if row.position and activity != reported else HEARTBEAT_INTERVAL
+        if row.state == "running" and row.seconds - reported_at >= interval:
+            self._reported[row.name] = (activity, row.seconds)
+            self._print(f"{row.name}: {activity} [{row.seconds:.0f} s]")
+
+    def _print_failed_state(self, event: dict[str, Any]) -> None:
+        message = " ".join(event["message"].split()).removeprefix(f"{event['node']}: ")
+        if len(message) > MAX_FAILURE_WIDTH:  # the cause may be at either end
+            message = f"{message[: MAX_FAILURE_WIDTH // 2]} ... {message[-MAX_FAILURE_WIDTH // 2 :]}"
+        self._print(f"{event['node']}: {event['id']} failed: {message}")
 
     def _run_node(self, work: Callable[[Row], object], row: Row) -> None:
         row.began, row.state = time.monotonic(), "running"
@@ -287,7 +319,9 @@ class Bulk:
             self._emit(end)
 
     def _emit(self, event: dict[str, Any]) -> None:
-        """Pass an event to `on_event`. The output of programs goes only to the log."""
+        """Pass an event to `on_event`, and print a failed state. The output of programs goes only to the log."""
+        if event["event"] == "state_failed":
+            self._print_failed_state(event)
         if self.on_event and event["event"] != "log":
             self._output(self.on_event, {**event, "time": round(time.time(), 3)})
 
@@ -320,8 +354,8 @@ class Bulk:
         )
 
     def _table(self) -> Table:
-        table = Table("node", "step", "state", "changed", "s", box=None)
+        table = Table("node", "state", "s", "step", "changed", box=None)  # the columns whose width varies come last
         for row in self.rows.values():
             state = Text(row.state, STYLES.get(row.state, ""))
-            table.add_row(row.name, row.activity, state, " ".join(row.changed), f"{row.seconds:.0f}")
+            table.add_row(row.name, state, f"{row.seconds:.0f}", row.activity, " ".join(row.changed))
         return table

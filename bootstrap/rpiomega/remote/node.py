@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
+from omega.core import mask
 from rpiomega.errors import CallError, NodeError, about_node
 from rpiomega.node.step import Step
 from rpiomega.node.steps.call import Call, CallResult, Request
@@ -153,7 +154,7 @@ class Node:
 
         def on_event(event: Event) -> None:
             nonlocal reconnects
-            if event["event"] == "progress":
+            if event["event"] in ("progress", "state"):
                 reconnects = 0
             self.on_event(event)
 
@@ -204,8 +205,10 @@ class _Job:
                 on_event({"event": "note", "step": function, "text": f"{function} was already running: reattached"})
         elif kind == "result":
             self._result = decode(CallResult, event["result"], function)
-        elif kind in ("progress", "note", "waiting"):
+        elif kind in ("progress", "note", "waiting", "state", "state_failed"):
             self._step = replace(self._step, offset=decode(int, event.pop("offset", None), "offset"))
+            if kind == "state_failed":
+                event["message"] = mask.masked(event["message"])
             on_event({"step": function, **event})
         elif kind == "log":
             on_event(event)

@@ -329,9 +329,9 @@ class Replacement:
         record = session.master().step(ReadEviction(self.name), dry_run=True)
         if not (record and record.exposure and record.exposure.labels):
             return
-        states.apply_states(session.master(), ["consul"])  # registers the node's token
+        states.apply_on_node(session, self.site.master.name, ["consul"])  # registers the node's token
         # Its labels bring it tasks at once, which need the supervisor's image and the registry's CA.
-        states.apply_states(session.node(self.name), ["registry", "apps", "swarm"])
+        states.apply_on_node(session, self.name, ["registry", "apps", "swarm"])
         connect_manager(session)[1].call("swarm.restore_labels", node=self.name, labels=record.exposure.labels)
 
     def _end_maintenance(self) -> None:

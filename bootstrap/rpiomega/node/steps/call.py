@@ -4,7 +4,8 @@ A job is a folder ``/run/rpiomega/jobs/ID/`` that only root can read:
 
 - ``request``: the `Request` as JSON. No argument is on a command line, where Salt would parse it as YAML.
 - ``events``: JSON lines. The function appends `progress`, `waiting` and `note` (`omega.core.job`),
-  `rpiomega_call.serve` appends `serving` and then `result` or `failed`, and the script appends `exit`.
+  `rpiomega_call.serve` appends `serving` and then `result` or `failed`, and the script appends `exit`. A state run adds
+  `state` and `state_failed`.
 - ``caller``: locked while the workstation is connected; a detached job has no such file.
 - ``signal-NAME``: touched by the step `Signal`.
 - ``run``, ``modules/``, ``output``: the script that starts salt-call, the serving module, and what salt-call printed.
