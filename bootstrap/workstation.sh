@@ -75,6 +75,8 @@ missing_packages() {
         have dockerd || echo docker.io
         # The tests start a systemd of their own, also on a machine that does not run systemd.
         [ -x /usr/lib/systemd/systemd ] || [ -x /lib/systemd/systemd ] || echo systemd
+        have nft || echo nftables
+        have curl || echo curl
         have rsync || echo rsync
         have bwrap || echo bubblewrap
         have chromium || have chromium-browser || echo chromium

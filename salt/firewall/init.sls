@@ -1,5 +1,6 @@
 {#- An nftables table of our own. The bootstrap adds new addresses to it: see rpiomega.node.steps.firewall. -#}
 {% from 'rpiomega/map.jinja' import omega, master, node, roles with context %}
+{% from 'ingress/clients.jinja' import private_networks with context %}
 {% set ruleset = '/etc/rpiomega/firewall.nft' %}
 {% set master_ports = omega.registry.ports.values() | list %}
 {% if omega.cache.packages %}{% do master_ports.append(omega.cache.packages_port) %}{% endif %}
@@ -61,6 +62,7 @@ firewall.ruleset:
         replication_port: {{ omega.replication.port }}
         pools: {{ pools | json }}
         ingress_address: {{ omega.ingress.address | json }}
+        ingress_clients: {{ (private_networks if omega.ingress.address and 'manager' in roles else []) | json }}
         exporter_port: {{ omega.monitoring.exporter_port }}
         scraper: {{ (omega.nodes[omega.monitoring.node].address if omega.monitoring.node else '') | json }}
         deputy: {{ (omega.nodes[omega.monitoring.deputy].address if omega.monitoring.deputy else '') | json }}

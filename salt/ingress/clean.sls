@@ -9,6 +9,7 @@ ingress.clean.proxy:
     - names:
       - {{ omega.ingress.api_dir }}
       - {{ omega.ingress.dynamic_dir }}/middlewares.yml
+      - {{ omega.ingress.dynamic_dir }}/access.yml
       - {{ omega.ingress.dynamic_dir }}/acme.yml
       - /etc/systemd/system/rpiomega-docker-proxy.service
       - {{ omega.ingress.proxy_config }}

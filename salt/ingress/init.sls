@@ -4,6 +4,7 @@
 {% if omega.ingress.address and 'manager' in roles %}
 include:
   - ingress.proxy
+  - ingress.access
   - ingress.certificate
   {#- Before `swarm`, so that Traefik's network exists when the stacks that join it are deployed. #}
   - ingress.traefik

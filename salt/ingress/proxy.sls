@@ -42,7 +42,8 @@ ingress.middlewares:
           routers:
             rpiomega-ping:
               rule: Path(`/ping`) && HostRegexp(`^[0-9.]+$`)
-              entryPoints: [web]
+              {#- Without the firewall, the node's own requests can count as public: see clients.jinja. #}
+              entryPoints: {{ ['web'] if omega.firewall.enabled else ['web', 'public-http'] }}
               priority: 1000003
               service: ping@internal
             rpiomega-dashboard:

@@ -12,3 +12,4 @@ ingress.stack:
       - swarm: swarm.cluster
       - service: ingress.proxy
       - file: ingress.middlewares
+      - file: ingress.access

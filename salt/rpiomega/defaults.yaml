@@ -82,6 +82,8 @@ ingress:
   proxy_config: /etc/rpiomega/docker-proxy.cfg
   api_dir: /var/lib/rpiomega/ingress/api
   dynamic_dir: /var/lib/rpiomega/ingress/dynamic
+  # Ports on the loopback interface of Traefik's container. omega.core.routes has the same names.
+  entry_points: {web: 8000, websecure: 8001, public-http: 8002, public: 8003}
   acme_script: /usr/local/lib/rpiomega/acme.sh
   secrets: /etc/rpiomega/secrets
 

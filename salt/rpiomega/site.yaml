@@ -110,6 +110,8 @@ site:
       credentials: ''
       resolvers: []
     dashboard: private
+    private_networks:
+      - 100.64.0.0/10
     image: traefik:v3.7.1
   replication:
     size: ''

@@ -238,7 +238,7 @@ def test_removing_the_domain_stops_the_renewals(cluster):
         cluster.must("rm", stack, "--yes")
     assert cluster.set_ingress(address=cluster.address).returncode == 0
     assert "rpiomega-acme" not in cluster.on(cluster.master, "systemctl list-timers")
-    without_apps = {f"{cluster.lab.name}.local.yml", "middlewares.yml", "unavailable.yml"}
+    without_apps = {f"{cluster.lab.name}.local.yml", "access.yml", "middlewares.yml", "unavailable.yml"}
     for node in cluster.names:
         assert set(cluster.on(node, "ls /var/lib/rpiomega/ingress/dynamic").split()) == without_apps
     cluster.on(cluster.master, REMOVE_PEBBLE)

@@ -25,6 +25,7 @@ import dashboard_data
 import installed
 import port_scan
 import pytest
+import stranger
 import thief
 import yaml
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
@@ -54,7 +55,7 @@ services:
     init: true
     environment: [GREETING]
     volumes: [data:/data]
-    x-ingress: {name: shop, port: 8000}
+    x-ingress: {name: shop, port: 8000, public: true}
 volumes: {data: {}}
 """,
     ".env": "GREETING='hello $USER'\n",
@@ -233,7 +234,7 @@ def test_a_browser_loads_the_app_by_name(cluster, tmp_path):
 
 def deploy_shop(cluster, program):
     """Deploy the project `shop` with this shell script as its program; return the finished process."""
-    return cluster.rpiomega("deploy", project(cluster, "shop", SHOP | {"start.sh": program}))
+    return cluster.rpiomega("deploy", project(cluster, "shop", SHOP | {"start.sh": program}), "--allow=public:shop")
 
 
 def wait_for_shop(cluster, version):
@@ -335,6 +336,15 @@ def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
 
 
 @needs_backups_and_alerts
+def test_the_internet_reaches_only_the_public_app(cluster):
+    """tests/modules/test_ingress_access.py has labels, port 80 and IPv6."""
+    private = [household.HOST_NAME, "household-api.local", "miniflux.local", f"{cluster.lab.name}.local"]
+    expected = dict.fromkeys(private, 403) | {"shop.local": 200}
+    assert stranger.statuses(cluster.lab, expected) == expected
+    rows = commands.parsed(cluster.rpiomega("ps", "--json"))
+    assert [name for row in rows for name in row["public"]] == ["shop.local"]
+
+
 def test_back_up_and_restore_an_app(cluster):
     cluster.must("backup", "now")
     cluster.must("backup", "drill")

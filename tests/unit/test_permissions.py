@@ -168,6 +168,14 @@ def test_a_file_in_the_home_directory_does_not_own_it(project, site):
             False,
         ),
         ("labels: [traefik.http.services.a.loadbalancer.server.url=http://b]", "", "upstream:http://b", False),
+        ("x-ingress: [{name: a, port: 80, public: true}, {name: b, port: 80}]", "", "public:a", False),
+        (
+            "labels: ['traefik.http.routers.a.rule=Host(`a.org`)', 'traefik.http.routers.A.entryPoints=web, pub lic']",
+            "",
+            "public:a.org",
+            False,
+        ),
+        ("labels: [traefik.tcp.routers.without-rule.entrypoints=public-http]", "", "public:without-rule", False),
     ],
 )
 def test_what_an_app_wants_of_its_node_is_listed(project, site, service, top, name, is_root):

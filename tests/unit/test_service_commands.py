@@ -165,6 +165,13 @@ def test_the_table_of_a_stack_escapes_a_tasks_error(manager):
     assert "off-line" in table and "https://shop.local" in table and "exit 1\\x1b[2J" in table
 
 
+def test_ps_marks_public_names(manager, listed):
+    assert "(public)" not in invoke("ps", "shop").stdout
+    listed.services["shop_web"].state.public.extend(["shop.local", "tcp.example.org"])
+    table = invoke("ps", "shop").stdout
+    assert "https://shop.local (public)" in table and "tcp.example.org (public)" in table
+
+
 def test_another_manager_is_queried_if_the_first_fails(manager, listed):
     manager.answers[ListServices] = lambda node, _: listed if node.remote.name == "n" else NodeError("no leader")
     assert invoke("logs", "shop_web").stdout.startswith("192.168.1.11 ")

@@ -58,6 +58,12 @@ def test_only_a_route_without_tls_is_also_on_port_80(routing):
     assert routes.problem({**SHOP, "tls": "no"})
 
 
+def test_only_a_route_that_says_so_is_public(routing):
+    routed = routing(web=[SHOP, {"name": "photos", "port": 80, "public": True}]).routed(spec())
+    assert routes.public_names(routed["Labels"]) == {"photos.local"}
+    assert routes.problem({**SHOP, "public": "false"})
+
+
 def test_the_name_of_the_dashboard_is_refused(routing):
     with pytest.raises(SwarmError):
         routing({**SITE, "cluster": "shop"}, web=SHOP)
@@ -160,6 +166,8 @@ def test_a_name_or_router_of_another_stack_is_refused(routing, name, labels, is_
         ({"traefik.tcp.routers.ssh.rule": "HostSNI(`*`)", "traefik.tcp.routers.ssh.entrypoints": "ssh"}, False),
         ({f"{ROUTER}.rule": "Host(`a.local`)", f"{ROUTER}.service": "app@docker"}, False),
         ({f"{ROUTER}.rule": "PathPrefix(`/`)"}, True),
+        ({f"{ROUTER}.rule": "PathPrefix(`/`)", f"{ROUTER}.entrypoints": "public"}, True),
+        ({f"{ROUTER}.rule": "Host(`a.local`)", f"{ROUTER}.entrypoints": "rpiomega-443"}, True),
         ({f"{ROUTER}.rule": "Host(`a.local`) || Method(`POST`)"}, True),
         ({f"{ROUTER}.rule": "Host(`a.local`) && Path(`/a`) || Path(`/login`)"}, True),
         ({f"{ROUTER}.rule": "!Host(`a.local`)"}, True),

@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
 EXTENSION = "x-ingress"  # of a service: a route, or a list of routes
@@ -17,8 +18,13 @@ SELF_SIGNED, ROUTED_HEADER = "rpiomega-self-signed@file", "X-Rpiomega-Routed"
 # Traefik's networks: for services that were created by hand, for the supervisors of apps, and one for each stack.
 NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps", "rpiomega-route-"
 INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
-HTTP, HTTPS = "web", "websecure"  # the entry points
+HTTP, HTTPS = "web", "websecure"  # the entry points for clients at home or on a VPN
 ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
+# The entry points for all other clients, each with its private counterpart; see salt/ingress/access.sls.
+PUBLIC_HTTP = "public-http"
+PUBLIC_HTTPS = "public"
+PUBLIC_ENTRY_POINTS = {PUBLIC_HTTP: HTTP, PUBLIC_HTTPS: HTTPS}
+_RESERVED_ENTRY_POINTS = {"rpiomega-80", "rpiomega-443"}  # these get the connections of all clients
 # Of a router on port 80 that takes precedence over the redirection to HTTPS, whose priority is in salt/ingress.
 PLAIN_PRIORITY = 1_000_002
 MAX_NAME_LENGTH = 253  # RFC 1035, section 2.3.4, as text
@@ -38,6 +44,16 @@ _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _HOST_NAME = re.compile(rf"(?:{_DNS_LABEL}\.)*(?![0-9]+$){_DNS_LABEL}")
 
 
+@dataclass
+class _Router:
+    """An HTTP or TCP router. Labels whose keys differ only in case can give it several rules."""
+
+    protocol: str
+    name: str
+    rules: list[str] = field(default_factory=list)
+    entry_points: set[str] = field(default_factory=set)
+
+
 def entries(extension: Any) -> list[Any]:
     """Return the routes in the value of an `x-ingress`, unchecked."""
     return extension if isinstance(extension, list) else [extension]
@@ -45,15 +61,16 @@ def entries(extension: Any) -> list[Any]:
 
 def problem(entry: Any) -> str:
     """Return what is wrong with one of `entries`, or ""."""
-    if not isinstance(entry, dict) or set(entry) - {"scheme", "tls"} != {"name", "port"}:
-        return "needs the keys name and port, and allows only scheme and tls besides"
+    if not isinstance(entry, dict) or set(entry) - {"scheme", "tls", "public"} != {"name", "port"}:
+        return "needs the keys name and port, and allows only scheme, tls and public besides"
     name, port = entry["name"], str(entry["port"])
     if not (isinstance(name, str) and re.fullmatch(_DNS_LABEL, name)):
         return "needs a name of lowercase letters, digits and -, without .local"
     if not (re.fullmatch("[1-9][0-9]*", port) and int(port) <= 65535):
         return "needs a port from 1 to 65535"
-    if not isinstance(entry.get("tls", True), bool):
-        return "needs true or false for tls"
+    for key in ("tls", "public"):
+        if not isinstance(entry.get(key, False), bool):
+            return f"needs true or false for {key}"
     return "" if entry.get("scheme", "http") in ("http", "https") else "needs the scheme http or https"
 
 
@@ -74,6 +91,27 @@ def urls(spec: dict[str, Any]) -> list[str]:
     plain = hosts({"Labels": {f"{router}.rule": labels.get(f"{router}.rule", "") for router in routers}})
     found = {} if is_disabled(labels) else paths(spec)
     return [f"{'http' if host in plain else 'https'}://{host}{path}" for host, path in sorted(found.items())]
+
+
+def public_rules(spec: dict[str, Any]) -> list[str]:
+    """Return the rules of a service's HTTP routers that answer the Internet over HTTPS."""
+    routers = [router for router in _routers(spec.get("Labels") or {}) if router.protocol == "http"]
+    return [rule for router in routers if PUBLIC_HTTPS in router.entry_points for rule in router.rules]
+
+
+def public_names(labels: Mapping[str, str]) -> set[str]:
+    """Return the host names of the HTTP and TCP routers that answer the Internet; without one, the router's name."""
+    names = set()
+    for router in _routers(labels):
+        if router.entry_points & PUBLIC_ENTRY_POINTS.keys():
+            host_names = {name for rule in router.rules for name in _host_arguments(rule)}
+            names |= host_names or {router.name}
+    return names
+
+
+def entry_point_names(label_value: str) -> list[str]:
+    """Return the names in the value of a router's label `entrypoints`."""
+    return "".join(label_value.split()).split(",")
 
 
 def hosts(spec: dict[str, Any]) -> list[str]:
@@ -117,6 +155,8 @@ def label_problems(services: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
             if _REFERENCE_LABEL.fullmatch(key) and target not in own and not target.endswith("@internal"):
                 hint = f"add the label traefik.http.services.{target}.loadbalancer.server.port"
                 yield f"service {name}: {key} names a Traefik service that this project does not define; {hint}"
+        if any(router.entry_points & _RESERVED_ENTRY_POINTS for router in _routers(labels)):
+            yield f"service {name}: the entry points rpiomega-* are reserved; use {HTTPS} or {PUBLIC_HTTPS}"
         for router, rule in _rules(labels):
             if not _requires_host(rule):
                 hint = "begin its rule with Host(`NAME.local`) &&"
@@ -125,12 +165,25 @@ def label_problems(services: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
 
 def _rules(labels: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Yield (router, rule), except for routers that only have entry points of another installation."""
-    found = [(match, value) for key, value in labels.items() if (match := _ROUTER_LABEL.fullmatch(key))]
-    for match, rule in () if is_disabled(labels) else found:
-        own = f"{match[0].rpartition('.')[0]}.entrypoints".lower()
-        names = {name.strip() for other, value in found if other[0].lower() == own for name in value.split(",")}
-        if match[3].lower() == "rule" and (not names or names & {*ENTRY_POINTS, ""}):
-            yield match[2], rule
+    for router in _routers(labels):
+        if not router.entry_points or router.entry_points & {*ENTRY_POINTS, *PUBLIC_ENTRY_POINTS, ""}:
+            for rule in router.rules:
+                yield router.name, rule
+
+
+def _routers(labels: Mapping[str, str]) -> list[_Router]:
+    """Return the routers that have a rule or entry points; none if Traefik ignores the service."""
+    if is_disabled(labels):
+        return []
+    routers: dict[str, _Router] = {}
+    for match in filter(None, map(_ROUTER_LABEL.fullmatch, labels)):
+        protocol, name, option = match.groups()
+        router = routers.setdefault(f"{protocol}.{name}".lower(), _Router(protocol.lower(), name))
+        if option.lower() == "rule":
+            router.rules.append(labels[match[0]])
+        else:
+            router.entry_points.update(entry_point_names(labels[match[0]]))
+    return list(routers.values())
 
 
 def _requires_host(rule: str) -> bool:

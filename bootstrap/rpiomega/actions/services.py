@@ -182,6 +182,7 @@ def _row(swarm: Swarm, name: str) -> dict[str, Any]:
         "desired": state.desired,
         "nodes": swarm.node_names(state.nodes),
         "urls": state.urls,
+        "public": state.public,
         "ports": list(_published_ports(swarm, service)),
         "data": [_data_location(swarm, state, data) for data in state.data],
         "status": status,

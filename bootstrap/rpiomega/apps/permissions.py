@@ -81,7 +81,10 @@ def wanted(project: Project, site: Site, is_stack: bool, deployments: Collection
             found[f"file:{_shown(project, path)}"] = "gets it from this machine"
     for name, service in project.services.items():
         found.update(_of_service(service, site, is_stack))
-        for key, url in (all_labels(service) if is_stack else ingress.traefik_labels(project, name)).items():
+        labels = all_labels(service) if is_stack else ingress.traefik_labels(project, name)
+        for route in _public_routes(service, labels):
+            found[f"public:{route}"] = "answers everyone on the Internet, once your router forwards the port"
+        for key, url in labels.items():
             if _UPSTREAM_LABEL.fullmatch(key):
                 found[f"upstream:{url}"] = "has the ingress send requests there, past any other app's middlewares"
     found.update([*_of_mounts(project), *_of_resources(project, site, {*deployments} - {project.name})])
@@ -111,6 +114,15 @@ def lines(permissions: Mapping[str, str], site: Site, node: str = "") -> list[st
         root = f"controls {node}, and all apps there"
     width = min(40, max(map(len, permissions), default=0))
     return [f"  {name:<{width}}  {root if effect == ROOT else effect}" for name, effect in permissions.items()]
+
+
+def _public_routes(service: dict[str, Any], labels: Mapping[str, str]) -> Iterator[str]:
+    """Yield the names under which a service answers the Internet."""
+    # An app's supervisor has the labels of all its services, so another service could enable these routers.
+    yield from routes.public_names({**labels, "traefik.enable": "true"})
+    for entry in routes.entries(service.get(routes.EXTENSION, [])):
+        if not routes.problem(entry) and entry.get("public"):
+            yield entry["name"]
 
 
 def _workstation_paths(project: Project) -> Iterator[Path]:

@@ -7,6 +7,7 @@ import itertools
 import os
 import sys
 from typing import Any
+from urllib.parse import urlsplit
 
 import click
 
@@ -45,13 +46,21 @@ def _table(rows: list[dict[str, Any]]) -> list[str]:
             [row["name"]],
             [f"{row['running']}/{row['desired']}"],
             nodes,
-            row["urls"] or row["ports"],
+            _url_cells(row) or row["ports"],
             [_data_cell(data, row["nodes"]) for data in row["data"]],
             [status[:MAX_ERROR]],
             fillvalue="",
         )
     widths = [max(map(len, column)) for column in zip(*lines)]
     return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths)).rstrip() for line in lines]
+
+
+def _url_cells(row: dict[str, Any]) -> list[str]:
+    """Return a row's URLs, with a mark on the public ones. A public TCP router has only a name."""
+    cells = {urlsplit(url).hostname: url for url in row["urls"]}
+    for name in row["public"]:
+        cells[name] = f"{cells.get(name, name)} (public)"
+    return list(cells.values())
 
 
 def _with_replica(row: dict[str, Any]) -> tuple[list[str], str]:

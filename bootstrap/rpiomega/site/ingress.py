@@ -6,7 +6,17 @@ from typing import Literal
 
 from pydantic import Field
 
-from rpiomega.site.values import AcmeFile, AcmeServer, Address, DnsProvider, Domain, Email, Image, Section
+from rpiomega.site.values import (
+    AcmeFile,
+    AcmeServer,
+    Address,
+    DnsProvider,
+    Domain,
+    Email,
+    Image,
+    Section,
+    SourceNetwork,
+)
 
 
 class Acme(Section):
@@ -34,6 +44,11 @@ class Ingress(Section):
     domain: Domain = Field("", description="Your own domain: services are also NAME.DOMAIN. Requires `acme`.")
     acme: Acme = Acme()
     dashboard: Literal["private", "public"] = Field(
-        "private", description="Whether the page at https://CLUSTER.local asks for a password."
+        "private", description="Whether the page at https://CLUSTER.local asks private clients for a password."
+    )
+    private_networks: list[SourceNetwork] = Field(
+        ["100.64.0.0/10"],
+        description="Clients that reach every route, besides the nodes' network and the private address ranges. "
+        "The default is the range of Tailscale and NetBird.",
     )
     image: Image = Field("traefik:v3.7.1", description="Traefik's image; Docker 29 requires 3.6.1 or newer.")

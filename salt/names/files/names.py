@@ -146,8 +146,11 @@ def write(path, text, mode):
     temporary.replace(path)
 
 
-def fallback_routers(urls):
-    """Return Traefik's configuration for the time in which a URL has no router, because its service has no task."""
+def fallback_routers(urls, public_rules):
+    """Return Traefik's configuration for the time in which a URL has no router, because its service has no task.
+
+    For requests that match one of `public_rules`, the Internet gets the status 503 without the page.
+    """
     routers = {}
     for number, url in enumerate(map(urlsplit, sorted(urls))):
         rule = f"Host(`{url.hostname}`) && PathPrefix(`{url.path or '/'}`)"
@@ -156,6 +159,16 @@ def fallback_routers(urls):
         if url.scheme == "http":
             plain = {"priority": routes.PLAIN_PRIORITY - 1, "entryPoints": [routes.HTTP]}
             routers[f"rpiomega-unavailable-{number}-plain"] = router | plain
+    for number, rule in enumerate(sorted(public_rules)):
+        # A rule is a project's text. Traefik runs this file as a template, and YAML lacks JSON's surrogate pairs.
+        if "{{" in rule or not rule.isascii():
+            continue
+        routers[f"rpiomega-unavailable-{number}-public"] = {
+            "rule": rule,
+            "service": "rpiomega-nobody",
+            "entryPoints": [routes.PUBLIC_HTTPS],
+            "priority": -1,  # below the service's own router, and above the one that answers 403
+        }
     return {"http": {"routers": routers}} if routers else {}
 
 
@@ -262,18 +275,20 @@ def main(address, authority, directory, own_address, dashboard):
         try:
             services, now = list_services(), time.time()
             urls = {url for service in services for url in routes.urls(service["Spec"])}
+            public_rules = {url for service in services for url in routes.public_rules(service["Spec"])}
             # Wall time, so that a correction of the clock also triggers the check.
             due = abs(now - checked_at) > CHECK_INTERVAL
-            if due or urls != checked_urls:
+            if due or (urls, public_rules) != checked_urls:
                 names |= (current := {dashboard, *local_names(services)})
                 names &= current
                 update_resolver(names, address)
                 update_certificates(names, authority, directory, now)
-                write(directory / "unavailable.yml", json.dumps(fallback_routers(urls)), 0o600)
+                write(directory / "unavailable.yml", json.dumps(fallback_routers(urls, public_rules)), 0o600)
                 # avahi-publish exits if another device has the name. Retrying on every poll would flood the journal.
                 publishers = {name: process for name, process in publishers.items() if process.poll() is None}
                 update_publishers(names, address, publishers)
-                checked_urls, checked_at = urls, now
+                checked_urls = (urls, public_rules)
+                checked_at = now
             last_problem = ""
         except OSError as error:
             if str(error) != last_problem:

@@ -136,8 +136,12 @@ class Routing:
             server = f"traefik.http.services.{router}.loadbalancer.server"
             labels[f"traefik.http.routers.{router}.rule"] = rule
             labels[f"traefik.http.routers.{router}.service"] = router
+            if extension.get("public"):
+                labels[f"traefik.http.routers.{router}.entrypoints"] = routes.PUBLIC_HTTPS
             if not extension.get("tls", True):
                 plain = {"rule": rule, "service": router, "entrypoints": HTTP, "priority": str(routes.PLAIN_PRIORITY)}
+                if extension.get("public"):
+                    plain["entrypoints"] = routes.PUBLIC_HTTP
                 labels.update({f"traefik.http.routers.{router}-plain.{key}": value for key, value in plain.items()})
             labels.update({f"{server}.{key}": str(extension[key]) for key in ("port", "scheme") if key in extension})
         return labels
@@ -178,7 +182,7 @@ def _adapted(labels: dict[str, str]) -> dict[str, str]:
             if sum(other.startswith(resolver[1]) for other in labels) == 1:
                 result[resolver[1]] = "true"
         elif _ENTRY_POINT_LABEL.fullmatch(key):
-            result[key] = ",".join(routes.ENTRY_POINTS.get(name, name) for name in value.replace(" ", "").split(","))
+            result[key] = _adapted_entry_points(value)
         elif not _NETWORK_LABEL.fullmatch(key):
             result[key] = re.sub(r"@docker\b", "@swarm", value) if _ROUTER.fullmatch(key) else value
     # A service that speaks only HTTPS has a self-signed certificate.
@@ -191,6 +195,16 @@ def _adapted(labels: dict[str, str]) -> dict[str, str]:
     if all(result[key] == HTTP for key in entry_points):
         result.update(dict.fromkeys(entry_points, HTTPS))
     return result
+
+
+def _adapted_entry_points(label_value: str) -> str:
+    """Return a router's entry points by their names in this ingress. A public router also answers at home."""
+    names = []
+    for name in routes.entry_point_names(label_value):
+        if name in routes.PUBLIC_ENTRY_POINTS:
+            names.append(routes.PUBLIC_ENTRY_POINTS[name])
+        names.append(routes.ENTRY_POINTS.get(name, name))
+    return ",".join(dict.fromkeys(names))
 
 
 def _claims(spec: Spec) -> dict[str, dict[str, str]]:

@@ -51,6 +51,7 @@ class Service:
     :param stack: the name of its stack
     :param needs_remote: whether a constraint on the label of remote nodes keeps it off the nodes at home
     :param hosts: its names in Traefik, and `urls` an address for each
+    :param public: the names under which it answers the Internet
     :param silent: "URL: problem" if one of them was requested, and does not work
     :param image: without its digest
     :param updated: the Unix time of the last change of its spec
@@ -73,6 +74,7 @@ class Service:
     needs_remote: bool = False
     hosts: list[Name] = field(default_factory=list)
     urls: list[Url] = field(default_factory=list)
+    public: list[str] = field(default_factory=list)
     silent: str = ""
     image: str = ""
     updated: float = 0.0
@@ -226,6 +228,7 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         needs_remote=remote_placement.requires_label(spec),
         hosts=routes.hosts(spec),
         urls=routes.urls(spec),
+        public=sorted(routes.public_names(spec.get("Labels") or {})),
         image=(spec["TaskTemplate"].get("ContainerSpec") or {}).get("Image", "").partition("@")[0],
         updated=rfc3339.seconds(entry["UpdatedAt"]) if "UpdatedAt" in entry else 0.0,
         ports=[

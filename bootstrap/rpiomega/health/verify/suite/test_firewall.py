@@ -23,7 +23,8 @@ def test_the_firewall_is_loaded_and_starts_at_boot(host, table):
 
 
 def test_the_firewall_admits_exactly_the_nodes_of_the_site(site, table):
-    admitted = {address for item in table if "set" in item for address in item["set"].get("elem", [])}
+    sets = {item["set"]["name"]: item["set"].get("elem", []) for item in table if "set" in item}
+    admitted = set(sets.get("nodes", []))
     addresses = {node["address"] for node in site["nodes"].values()}
     assert addresses <= admitted, f"not admitted: {', '.join(sorted(addresses - admitted))}"
     assert admitted <= addresses, f"admitted, but not in the site file: {', '.join(sorted(admitted - addresses))}"

@@ -1,0 +1,273 @@
+"""Who reaches a route: the real Traefik and nftables with the formula's configuration, between two network namespaces.
+
+Neither namespace has a way out. A stand-in for the Docker API gives Traefik the labels of a deployment.
+"""
+
+import contextlib
+import http.server
+import json
+import os
+import runpy
+import shutil
+import socketserver
+import subprocess
+import sys
+import threading
+from urllib.parse import urlsplit
+
+import formula_minion
+import pytest
+import salt.loader
+import yaml
+
+from omega.core import routes
+from omega.core.polling import until
+from omega.swarm.stack.routing import Routing
+from rpiomega_lab import ingress
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+
+NODE = "192.168.1.10"
+NODE_IPV6 = "2001:db8:0:1::10"
+HOME = "192.168.1.50"
+HOME_IPV6 = "2001:db8:0:1::50"
+STRANGER = "198.18.1.50"
+STRANGER_IPV6 = "2001:db8:0:2::50"
+DOCKER_BRIDGE = "172.18.0.1"
+PRIVATE = [HOME, DOCKER_BRIDGE, "10.8.0.2", "100.64.0.2", "fd00:8::2"]
+SITE = {
+    "cluster": "home",
+    "nodes": {"pi1": {"address": NODE, "roles": ["master", "manager"]}},
+    "ingress": {"address": "192.168.1.20"},
+}
+NO_RESPONSE = 0
+PORT = 5495  # the dashboard's: one server plays it and all apps
+SERVER = f"""
+from wsgiref.simple_server import make_server
+def app(request, respond):
+    respond("200 OK", [])
+    return [" ".join(request.get("HTTP_X_FORWARDED_" + name, "") for name in ("FOR", "PROTO", "PORT")).encode()]
+make_server("", {PORT}, app).serve_forever()
+"""
+EXTENSION = [
+    {"name": "vault", "port": PORT},
+    {"name": "sensor", "port": PORT, "tls": False},
+    {"name": "photos", "port": PORT, "public": True},
+    {"name": "feed", "port": PORT, "public": True, "tls": False},
+]
+LABELS = {
+    "traefik.http.routers.blog.rule": "Host(`blog.local`)",
+    "traefik.http.routers.blog.entrypoints": "https",
+    "traefik.http.routers.shared.rule": "Host(`blog.local`) && PathPrefix(`/shared`)",
+    "traefik.http.routers.shared.entrypoints": "public",
+    "traefik.http.services.blog.loadbalancer.server.port": str(PORT),
+}
+BY_HAND = {
+    "traefik.enable": "true",
+    "traefik.http.routers.manual.rule": "Host(`manual.local`)",
+    "traefik.http.services.manual.loadbalancer.server.port": str(PORT),
+    "traefik.tcp.routers.stream.rule": "HostSNI(`stream.local`)",
+    "traefik.tcp.routers.stream.tls": "true",
+    "traefik.tcp.services.stream.loadbalancer.server.port": str(PORT),
+}
+
+
+class Network:
+    """The namespaces of a node and of its clients."""
+
+    def __init__(self):
+        self.node = f"ingress-node-{os.getpid()}"
+        self.clients = f"ingress-clients-{os.getpid()}"
+
+    def on_node(self, *command):
+        return ["ip", "netns", "exec", self.node, *command]
+
+    def get(self, client, url, *options):
+        """Return the status, and the redirection's target or the body, for a request from this address."""
+        node = f"[{NODE_IPV6}]" if ":" in client else NODE
+        command = ["ip", "netns", "exec", self.clients, "curl", "--silent", "--insecure", "--http1.1", "--noproxy", "*"]
+        command += ["--max-time", "30", "--interface", client, "--connect-to", f"::{node}:"]
+        command += ["--write-out", "%{stderr}%{http_code} %{redirect_url}", *options, url]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        status, _, location = done.stderr.partition(" ")
+        return int(status), location or done.stdout
+
+    def status(self, *request):
+        return self.get(*request)[0]
+
+
+def ip(arguments):
+    subprocess.run(["ip", *arguments.split()], check=True)
+
+
+@pytest.fixture(scope="module")
+def network():
+    network = Network()
+    addresses = {network.node: [NODE, NODE_IPV6], network.clients: [*PRIVATE, HOME_IPV6, STRANGER, STRANGER_IPV6]}
+    with contextlib.ExitStack() as cleanup:
+        for name in addresses:
+            ip(f"netns add {name}")
+            cleanup.callback(ip, f"netns delete {name}")
+        ip(f"-n {network.node} link add eth0 type veth peer eth0 netns {network.clients}")
+        for name, own in addresses.items():
+            ip(f"-n {name} link set lo up")
+            ip(f"-n {name} link set eth0 up")
+            for address in own:
+                ip(f"-n {name} address add {address} dev eth0 {'nodad' if ':' in address else ''}")
+            ip(f"-n {name} -4 route add default dev eth0")
+            ip(f"-n {name} -6 route add default dev eth0")
+        yield network
+
+
+@pytest.fixture(scope="module")
+def render(tmp_path_factory, machine_grains):
+    """render(**site) returns the states of `ingress` by ID, and Salt's functions."""
+
+    def render(**site):
+        opts = formula_minion.options(tmp_path_factory.mktemp("minion"))
+        opts.update(id="pi1", grains={**machine_grains, "id": "pi1"}, pillar={"rpiomega": SITE | site})
+        functions = salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))
+        chunks = functions["state.show_low_sls"]("ingress")
+        assert all(isinstance(chunk, dict) for chunk in chunks), chunks
+        return {chunk["__id__"]: chunk for chunk in chunks}, functions
+
+    return render
+
+
+def service_specs(folder):
+    """Return two services as `deploy` creates them, and one that was created by hand."""
+    path = folder / "compose.yaml"
+    path.write_text(yaml.safe_dump({"services": {"web": {"x-ingress": EXTENSION}}}))
+    routing = Routing("apps", [str(path)], SITE)
+    common = {"TaskTemplate": {}, "EndpointSpec": {"Mode": "dnsrr"}}
+    return [
+        routing.routed({"Name": "apps_web", **common}),
+        routing.routed({"Name": "apps_blog", "Labels": LABELS, **common}),
+        {"Name": "manual", "Labels": BY_HAND, **common},
+    ]
+
+
+@contextlib.contextmanager
+def docker_api(path, specs):
+    """Serve these services at a UNIX socket, each with a task at the node's address."""
+    attachment = {"Network": {"ID": "1"}, "Addresses": [f"{NODE}/24"]}
+    answers = {
+        "version": {"ApiVersion": "1.47"},
+        "services": [{"ID": spec["Name"], "Spec": spec} for spec in specs],
+        "networks": [{"Id": "1", "Name": routes.NETWORK}],
+        "tasks": [{"ID": "1", "Status": {"State": "running"}, "NetworksAttachments": [attachment]}],
+    }
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.send_header("Api-Version", "1.47")
+            self.end_headers()
+            self.wfile.write(json.dumps(answers.get(os.path.basename(urlsplit(self.path).path), {})).encode())
+
+        def log_message(self, *_):
+            pass
+
+    with socketserver.UnixStreamServer(str(path), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield
+        server.shutdown()
+
+
+@contextlib.contextmanager
+def running(command):
+    with subprocess.Popen(command) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+@pytest.fixture(scope="module")
+def traefik(network, render, tmp_path_factory):
+    """The network, with Traefik on its node. The apps `down` and `public-down` have no task."""
+    if not ingress.has_traefik():
+        pytest.skip(ingress.NO_TRAEFIK)
+    folder = tmp_path_factory.mktemp("traefik")
+    specs = service_specs(folder)
+    states, _ = render()
+    fallback_routers = runpy.run_path(str(formula_minion.ROOT / "salt/names/files/names.py"))["fallback_routers"]
+    public_rules = ["Host(`public-down.local`)", "Host(`a.local`) && Path(`/{{ fail }}`)"]
+    public_rules += [rule for spec in specs for rule in routes.public_rules(spec)]
+    files = {name: states[f"ingress.{name}"]["dataset"] for name in ("access", "middlewares")}
+    files["unavailable"] = fallback_routers(["https://down.local", "https://public-down.local"], public_rules)
+    (folder / "dynamic").mkdir()
+    for name, content in files.items():
+        (folder / "dynamic" / f"{name}.yml").write_text(json.dumps(content))
+    (folder / "api").mkdir()
+    options = states["ingress.stack"]["compose"]["services"]["traefik"]["command"]
+    options = [option.replace("/var/lib/rpiomega/ingress", str(folder)) for option in options]
+    with (
+        docker_api(folder / "api/docker.sock", specs),
+        running(network.on_node(sys.executable, "-c", SERVER)),
+        running(network.on_node(ingress.traefik_binary(), *options)),
+    ):
+        for client in (HOME, HOME_IPV6):
+            until(lambda client=client: network.status(client, "https://photos.local") == 200, 60, "Traefik's routes")
+        yield network
+
+
+@pytest.mark.parametrize("name", ["vault", "sensor", "blog", "manual", "stream", "home", "down"])
+def test_a_route_answers_only_private_clients(traefik, name):
+    expected = dict.fromkeys(PRIVATE, 503 if name == "down" else 200) | {STRANGER: 403, STRANGER_IPV6: 403}
+    assert {client: traefik.status(client, f"https://{name}.local") for client in expected} == expected
+
+
+@pytest.mark.parametrize("client", [HOME, STRANGER])
+def test_a_public_route_answers_everyone_and_gets_the_real_address(traefik, client):
+    for url in ("https://photos.local", "https://blog.local/shared"):
+        assert traefik.get(client, url, "-H", "X-Forwarded-For: 10.0.0.1") == (200, f"{client} https 443")
+    assert traefik.get(client, "http://feed.local") == (200, f"{client} http 80")
+    assert traefik.get(client, "http://photos.local") == (301, "https://photos.local/")
+    assert traefik.status(client, "https://public-down.local") == 503
+
+
+@pytest.mark.parametrize("url", ["http://sensor.local", f"http://{NODE}/ping"])
+def test_port_80_is_private_too(traefik, url):
+    assert traefik.status(HOME, url) == 200
+    assert traefik.status(STRANGER, url, "--location") == 403
+
+
+@pytest.mark.parametrize(
+    "trick",
+    [
+        ["https://vault.local", "-H", f"X-Forwarded-For: {HOME}", "-H", f"X-Real-Ip: {HOME}"],
+        ["https://photos.local", "-H", "Host: vault.local"],
+        [f"https://{NODE}", "-H", "Host: vault.local"],
+        ["https://blog.local/shared/../admin", "--path-as-is"],
+    ],
+)
+def test_a_stranger_cannot_pass_for_a_private_client(traefik, trick):
+    assert traefik.status(STRANGER, *trick) == 403
+
+
+def test_a_client_cannot_state_its_address_with_the_proxy_protocol(traefik):
+    assert traefik.status(STRANGER, "http://feed.local", "--haproxy-protocol") == 400
+
+
+@pytest.mark.skipif(not shutil.which("nft"), reason="nftables is not installed")
+def test_only_private_clients_reach_docker_proxy(traefik, render):
+    """Traefik listens in the node's own namespace here, as docker-proxy does."""
+    states, functions = render()
+    template = (formula_minion.ROOT / "salt/firewall/files/ruleset.nft").read_text()
+    context = states["firewall.ruleset"]["context"]
+    ruleset = functions["file.apply_template_on_contents"](template, "jinja", context, None, "base")
+    subprocess.run(traefik.on_node("nft", "--file", "-"), input=ruleset, text=True, check=True)
+    try:
+        for url in ("http://feed.local", "https://feed.local"):
+            assert {traefik.status(client, url) for client in [*PRIVATE, HOME_IPV6]} == {200}
+            for client in (STRANGER, STRANGER_IPV6):
+                assert traefik.status(client, url, "--connect-timeout", "0.5") == NO_RESPONSE
+    finally:
+        subprocess.run(traefik.on_node("nft", "flush", "ruleset"), check=True)
+
+
+def test_without_the_firewall_only_the_nodes_network_and_listed_networks_are_private(render):
+    states, _ = render(firewall={"enabled": False}, ingress={**SITE["ingress"], "private_networks": ["10.8.0.0/24"]})
+    rule = states["ingress.access"]["dataset"]["tcp"]["routers"]["rpiomega-websecure"]["rule"]
+    assert rule == "ClientIP(`192.168.1.20/24`) || ClientIP(`10.8.0.0/24`)"
