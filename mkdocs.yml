@@ -39,6 +39,7 @@ nav:
       - how-to/restore.md
       - how-to/nodes.md
       - how-to/cloud.md
+      - how-to/admins.md
       - how-to/stolen-board.md
       - how-to/maintenance.md
       - how-to/upgrade.md

@@ -32,6 +32,7 @@ rpiomega:
   # SSH login: by key, with passwordless `sudo`.
   users:
     admin: pi
+    authorized_keys: []  # the line of each admin's .pub file; see `rpiomega help admins`
     identity: ""
     port: 22
 

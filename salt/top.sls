@@ -3,6 +3,7 @@
 base:
   '*':
     - rpiomega.modules
+    - admins
     - packages.proxy
     - time
     - journal

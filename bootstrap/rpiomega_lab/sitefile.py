@@ -7,6 +7,7 @@ from typing import Any
 
 import yaml
 
+from rpiomega.provision import admins
 from rpiomega_lab import b2_container, cache, ingress, machine, registry
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
@@ -47,7 +48,12 @@ def write(
             "gateway": lab.address(1),
             "dns": [lab.address(2)],
         },
-        "users": {"admin": "pi", "identity": str(lab.key), "known_hosts": str(lab.known_hosts)},
+        "users": {
+            "admin": "pi",
+            "authorized_keys": admins.own_keys(lab.key),
+            "identity": str(lab.key),
+            "known_hosts": str(lab.known_hosts),
+        },
         "salt": {"version": "3008", "source": "auto"},
         "docker": {"source": "vendor" if "docker" in repositories else "distribution"},
         "sources": cache.sources(lab),

@@ -16,6 +16,8 @@ site:
     mtu: 1380
   users:
     admin: pi
+    authorized_keys: []
+    revoked_keys: []
     identity: ''
     known_hosts: ''
     port: 22

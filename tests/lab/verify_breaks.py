@@ -6,6 +6,8 @@ swarm. Where the node cannot be broken without losing it, the site file asks for
 
 from dataclasses import dataclass, field
 
+from public_keys import public_key
+
 FIRST, SECOND, LAST = 0, 1, -1
 KEPT = "/root/rpiomega-red"
 CONSUL = "docker exec -e CONSUL_HTTP_TOKEN rpiomega-consul consul"
@@ -158,6 +160,10 @@ BREAKS = {
     ),
     "a port that is not restricted": Break(
         ["the_firewall_restricts_the_configured_ports"], site={"firewall": {"allow": {"8080/tcp": []}}}
+    ),
+    "an admin without access": Break(
+        ["the_admins_keys_are_installed_and_revoked_keys_are_absent"],
+        site={"users": {"authorized_keys": [public_key("bob@desktop")]}},
     ),
     "journal elsewhere": Break(["the_journal_uses_the_configured_storage"], site={"journal": "other storage"}),
     "journal without that limit": Break(

@@ -8,6 +8,7 @@ import pytest
 import yaml
 from click.testing import CliRunner
 from fake_node import FakeNode
+from public_keys import public_key
 
 from rpiomega.actions import apply, cloud
 from rpiomega.cloud import driver, inventory
@@ -43,7 +44,7 @@ class World:
         users = {"identity": "key", "known_hosts": "known_hosts"}
         self.site_file.write_text(yaml.safe_dump({"rpiomega": {"cluster": "home", "nodes": NODES, "users": users}}))
         (folder / "key").touch()
-        (folder / "key.pub").write_text("ssh-ed25519 AAAA owner\n")
+        (folder / "key.pub").write_text(public_key("owner"))
         monkeypatch.setenv("XDG_STATE_HOME", str(folder))
         monkeypatch.setenv("RPIOMEGA_CACHE", str(folder))
         monkeypatch.setattr(driver, "load", self._load)

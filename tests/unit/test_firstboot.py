@@ -11,11 +11,12 @@ import yaml
 from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
+from public_keys import public_key
 
 from rpiomega.commands.cli import main
 from rpiomega.provision.firstboot import firstrun
 
-KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIK6UB957vANukS7UswBoK9XmaRbgdFBJM owner@desk"
+KEY = public_key("owner@desk")
 # A test vector of IEEE 802.11i-2004, H.4.3.
 SSID, SECRET = "ThisIsASSID", "ThisIsAPassword"
 KEY_OF_NETWORK = "0dc0d6eb90555ed6419756b9a15ec3e3209b63df707dd508d14581f8982721af"

@@ -35,8 +35,7 @@ def invoke(tmp_path):
 def master(monkeypatch):
     """The master, whose connection is named "first boot" until it is rebooted."""
     monkeypatch.setattr(Session, "node", lambda *_: Node("first boot"))
-    monkeypatch.setattr(upgrade.preflight, "membership", lambda remote: None)
-    monkeypatch.setattr(upgrade.preflight, "refusals", lambda *_: {})
+    monkeypatch.setattr(upgrade.preflight, "check_master", lambda *_: None)
     monkeypatch.setattr(upgrade, "reboot", lambda *_: "second boot")
     return FakeNode().install(monkeypatch)
 

@@ -20,7 +20,7 @@ from rpiomega.remote.bulk import Log, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
-from rpiomega.site.document import TOP, settings
+from rpiomega.site.document import TOP, flatten, settings, shared_settings
 
 # The keys of the site file that only the bootstrap implements.
 BOOTSTRAP_KEYS = (
@@ -85,18 +85,11 @@ def accept_phase(session: Session, names: Sequence[str]) -> Phase:
     return Phase("Accept the Salt keys", run)
 
 
-def flatten(mapping: dict[str, Any], prefix: str = "") -> dict[str, Any]:
-    """Return dotted key -> value for the scalars and lists in a nested mapping."""
-    flat = {}
-    for key, value in mapping.items():
-        flat.update(flatten(value, f"{prefix}{key}.") if isinstance(value, dict) else {f"{prefix}{key}": value})
-    return flat
-
-
 def changed_keys(old: dict[str, Any], new: dict[str, Any], patterns: Sequence[str]) -> list[str]:
     """Return the dotted keys that match a pattern and were added, changed or removed; not those of removed nodes."""
     remaining = {name: node for name, node in (old.get("nodes") or {}).items() if name in new["nodes"]}
-    before, after = flatten({**old, "nodes": remaining}), flatten(new)
+    before = shared_settings({**old, "nodes": remaining})
+    after = shared_settings(new)
     changed = [key for key in after | before if before.get(key) != after.get(key)]
     return [key for key in changed if any(fnmatch.fnmatchcase(key, pattern) for pattern in patterns)]
 
@@ -196,7 +189,7 @@ class Apply:
         edited_keys = flatten(edited)
         omitted = {
             # Salt's pillar override can add and change keys, but cannot remove them.
-            "removed keys": [key for key in flatten(self._served) if key not in edited_keys],
+            "removed keys": [key for key in shared_settings(self._served) if key not in edited_keys],
             "new secrets for": changed_keys(self._served, edited, SECRET_KEYS),
             "the new revision of": ["the formula"] if self._unsent_formula else [],
         }

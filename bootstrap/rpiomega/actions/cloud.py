@@ -15,8 +15,8 @@ from rpiomega.cloud.driver import Instance
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.steps.keys import ReadKeys
 from rpiomega.provision import preflight, upload
+from rpiomega.provision.admins import first_boot_keys
 from rpiomega.provision.firstboot import instance as firstboot
-from rpiomega.provision.firstboot.settings import public_keys
 from rpiomega.remote import known_hosts
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
@@ -74,12 +74,10 @@ class CloudUp:
         for name in self.names:
             with about_node(name):
                 session.say(f"{name}: {self._check_new(name) if name in new else self._check_existing(name)}")
-        self._keys = public_keys(session.site, session.site_file.parent, None)
+        self._keys = first_boot_keys(session.site, session.site_file.parent)
         master = session.master()
         with about_node(session.site.master.name):
-            membership = preflight.membership(master.remote)
-            for error, _ in preflight.refusals(session.site, {session.site.master.name: membership}).values():
-                raise error
+            membership = preflight.check_master(session.site, master.remote)
         preflight.require_not_evicted(session.site, self.names, membership)
         apply.require_bootstrapped(session, list(session.site.home_nodes), membership)
         keys = master.step(ReadKeys(dict.fromkeys(new, "")), dry_run=True)

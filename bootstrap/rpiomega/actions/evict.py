@@ -177,10 +177,7 @@ class Eviction:
     def _preflight(self) -> None:
         """Set `record`. Only the master's files are read, so that no outage of Consul or the swarm delays the start."""
         session, name, master = self.session, self.name, self.session.master()
-        membership = preflight.membership(master.remote)
-        conflicts = preflight.refusals(session.site, {session.site.master.name: membership}, leaving=[name])
-        for error, _ in conflicts.values():
-            raise error
+        membership = preflight.check_master(session.site, master.remote, leaving=[name])
         served = parse(membership.site, session.site_file, files=False)
         if name in served.all_nodes:
             self.record = first_record(served, name)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from omega.core import authorized_keys
 from rpiomega.backup import restic_program, site_files
 from rpiomega.backup.archive import content, encrypted, live, snapshot
 from rpiomega.backup.archive.content import MasterArchive
@@ -14,9 +15,11 @@ from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.formula import SITE_FILES
 from rpiomega.node.steps.inventory import SERVED
 from rpiomega.node.steps.master_saved import MasterSaved
+from rpiomega.provision import admins
 from rpiomega.remote.session import Session
 from rpiomega.site import Site, selection
 from rpiomega.site import load as load_site
+from rpiomega.site.document import CONSUL_ARCHIVE
 
 Source = EncryptedArchive | Kit  # the value of --from
 OTHER_CLUSTER_HINT = "use a file of this cluster, or restore the saved site file into a new folder with --site ./FOLDER"
@@ -60,6 +63,7 @@ def load(session: Session, source: Source, passphrase_file: Path | None = None, 
     :param passphrase_file: for an archive file; None: prompt
     :param at: for a kit: use the newest backup up to this time, in seconds since 1970; 0: the newest
     :raises Refused: ``other_cluster``, ``other_master``, ``other_bucket``: the source does not match the site file;
+        ``outdated_keys``: see `admins.conflicts`;
         ``no_backup_keys``; the kinds of `EncryptedArchive.decrypt`, `snapshot.find` and `snapshot.read`
     :raises BadInput: there is no site, and the current folder has a site file that is not registered
     """
@@ -83,7 +87,7 @@ def load(session: Session, source: Source, passphrase_file: Path | None = None, 
     session.say(f"{newest}: {archive.describe()}")
 
     def read_copy(key: str, name: str) -> bytes:
-        if key.startswith(site_files.CONSUL_IMAGE):  # too large for an archive
+        if key.startswith(CONSUL_ARCHIVE):  # too large for an archive
             return snapshot.read_file(repositories, newest, f"{SERVED}/{name}")
         return archive.read(f"{SITE_FILES}/{key}")
 
@@ -130,6 +134,8 @@ def _restore_site_files(session: Session, archive: MasterArchive, read_copy: sit
     path, saved = session.site_file, archive.read(content.SITE_FILE).decode(errors="replace")
     if path.exists():
         current = path.read_text(encoding="utf-8")
+        for cause, hint in admins.conflicts(load_site(path, files=False), saved):
+            raise Refused("outdated_keys", cause, hint)
         if current != saved:
             session.say(f"{path}: differs from the saved site file; using yours")
         if not session.dry_run:
@@ -146,3 +152,5 @@ def _restore_site_files(session: Session, archive: MasterArchive, read_copy: sit
             selection.ignore_in_git(path.parent)
         site_files.write_private(path, site_files.restore(saved, path.parent, read_copy, False, session.say).encode())
         session.say(f"{path}: restored")
+        for key in archive.site.users.authorized_keys:
+            session.say(f"the saved site file authorizes the key {authorized_keys.label(key)}; revoke it if it is lost")

@@ -254,9 +254,8 @@ class Removal:
 
         Raise BadInput if the master's file shows that the user has confused `remove` and `cloud down`.
         """
-        name, master = self.name, preflight.membership(self.session.master().remote)
-        for error, _ in preflight.refusals(self.site, {self.site.master.name: master}, leaving=[name]).values():
-            raise error
+        name = self.name
+        master = preflight.check_master(self.site, self.session.master().remote, leaving=[name])
         entry = (settings(master.site).get("nodes") or {}).get(name)
         if isinstance(entry, dict) and bool(entry.get("cloud")) != self.request.cloud:
             if self.request.cloud:

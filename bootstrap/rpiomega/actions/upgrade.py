@@ -96,9 +96,7 @@ class ClusterUpgrade:
         """Connect to the master, and refuse a site file that belongs to another cluster."""
         with about_node(self._master):
             self._node = self._session.master()
-            membership = preflight.membership(self._node.remote)
-            for error, _ in preflight.refusals(self._session.site, {self._master: membership}).values():
-                raise error
+            preflight.check_master(self._session.site, self._node.remote)
 
     def _send_site_file(self) -> bool:
         """Write the site file on the master, except in a dry run; return whether the master's file differed."""

@@ -20,7 +20,7 @@ from rpiomega.remote.session import Session, require_board
 @click.option("--release", type=click.Choice(list(write.RELEASES)), default="trixie", show_default=True,
               help="The image on the card: Raspberry Pi OS by its Debian name, or Ubuntu.")  # fmt: skip
 @click.option("--key", type=click.Path(path_type=Path, exists=True, dir_okay=False),
-              help="The owner's SSH public key; default: that of users.identity.")  # fmt: skip
+              help="A public key besides users.authorized_keys; default: that of users.identity.")  # fmt: skip
 @options.pass_session
 def firstboot(session: Session, node: str, output: Path, release: str, key: Path | None) -> None:
     """Write the first-boot files for a node's SD card.

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import click
 
-from omega.core import files
+from omega.core import authorized_keys, files
 from rpiomega.commands import options
 from rpiomega.errors import NodeError
+from rpiomega.provision import admins
 from rpiomega.provision.scan import hosts as local_network
 from rpiomega.provision.scan.run import SshLogin, scan
 from rpiomega.remote.report import printable
@@ -29,6 +30,7 @@ NAME_TAKEN_HINT = "choose another cluster name (--cluster)"
 @click.option("--scan", "use_scan", is_flag=True, help="Use all boards that a scan finds.")
 @click.option("--cluster", default="home", show_default=True, help="Cluster name.")
 @click.option("--user", default="pi", show_default=True, help="SSH user on the boards.")
+@click.option("--key", type=options.EXISTING_FILE, help="Your SSH public key; default: that of ssh's default key.")
 @click.option(
     "--first-address",
     type=IPv4Address,
@@ -46,6 +48,7 @@ def init(
     use_scan: bool,
     cluster: str,
     user: str,
+    key: Path | None,
     first_address: IPv4Address | None,
     network: IPv4Network | None,
     gateway: IPv4Address | None,
@@ -64,6 +67,7 @@ def init(
         raise click.UsageError(f"{site_file} already exists: edit it, or add --force to overwrite it")
     if hosts and use_scan:
         raise click.UsageError("--host and --scan are mutually exclusive")
+    keys = admins.read_keys(key) if key else admins.own_keys()
     interactive = not hosts and not use_scan and _has_terminal()
     if interactive:
         cluster = click.prompt("Cluster name", default=cluster)
@@ -83,7 +87,7 @@ def init(
     if not boards:
         raise click.ClickException("no board with SSH found: switch the boards on, or add --host ADDRESS for each")
     prefix = network.prefixlen if network else _local_prefix(first_address or boards[0])
-    settings = template.NewSite(cluster, boards, user, prefix, first_address, gateway, ingress)
+    settings = template.NewSite(cluster, boards, user, prefix, first_address, gateway, ingress, keys=keys)
     site = _write(site_file, template.render(settings))
     if not session.site_option:
         selection.ignore_in_git(site_file.parent)
@@ -154,6 +158,10 @@ def _print_summary(session: Session, site: Site) -> None:
     for node in site.nodes.values():
         address = f"{node.host} -> {node.address}" if node.host else node.address
         click.echo(f"  {node.name:15}  {address}  {', '.join(node.roles)}")
+    for key in site.users.authorized_keys:
+        click.echo(f"Admin's SSH key: {authorized_keys.label(key)}")
+    if not site.users.authorized_keys:
+        click.echo("No public key was found in ~/.ssh: add yours to users.authorized_keys.")
     if not site.network.manage:
         click.echo("Reserve these addresses in your router's DHCP settings: they must not change.")
     if not session.site_option:

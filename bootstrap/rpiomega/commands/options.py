@@ -103,6 +103,7 @@ _site_option = functools.partial(
 )
 site = _site_option(help="A site's name, folder or file; default: the current site.")
 new_site = _site_option("new_site", help="Write to this folder or file instead, and do not register the site.")
+ssh_config = _session_option("--ssh-config", type=EXISTING_FILE, help="An ssh_config to use instead of yours.")
 dry_run = _session_option("--dry-run", is_flag=True, help="Show what would change; change nothing.")
 yes = _session_option("--yes", is_flag=True, help="Do not ask for confirmation.")
 as_json = _session_option("--json", "as_json", is_flag=True, help="Print JSON on standard output.")
@@ -123,7 +124,7 @@ def connection(wait: float = Session.wait) -> Callable[[Command], Command]:
     folder = click.Path(path_type=Path, file_okay=False)
     decorators: list[Callable[[Command], Command]] = [
         site,
-        _session_option("--ssh-config", type=EXISTING_FILE, help="An ssh_config to use instead of yours."),
+        ssh_config,
         _session_option("--log-dir", type=folder, envvar="RPIOMEGA_LOGS", help="The folder for the nodes' logs."),
         _session_option(
             "--jobs", "-j", type=click.IntRange(1), default=Session.jobs, show_default=True, help="Nodes in parallel."

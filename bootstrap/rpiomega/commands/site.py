@@ -7,8 +7,10 @@ from pathlib import Path
 import click
 from rich.table import Table
 
+from rpiomega.actions.fetch_site import FetchRequest, fetch_site
 from rpiomega.commands import options
 from rpiomega.remote import terminal
+from rpiomega.remote.session import Session
 from rpiomega.site import load, selection
 from rpiomega.site.selection import RegisteredSites
 
@@ -44,19 +46,42 @@ def use(name: str) -> None:
 
 
 @site.command()
-@click.argument("path", type=click.Path(path_type=Path, exists=True), default=".")
+@click.argument("path", type=click.Path(path_type=Path), default=".")
 @click.option("--name", help="The site's name; default: the name of its cluster.")
-def add(path: Path, name: str | None) -> None:
+@click.option("--from", "source", metavar="[USER@]HOST", help="Fetch the site from this master of a running cluster.")
+@click.option("--identity", type=options.EXISTING_FILE, help="With --from: your private SSH key; default: ssh's.")
+@click.option("--port", type=click.IntRange(1, 65535), help="With --from: the SSH port.")
+@click.option("--force", is_flag=True, help="With --from: replace a site file that differs from the master's.")
+@options.ssh_config
+@options.pass_session
+def add(
+    session: Session,
+    path: Path,
+    name: str | None,
+    source: str | None,
+    identity: Path | None,
+    port: int | None,
+    force: bool,
+) -> None:
     """Register an existing site, and make it the current one.
 
     PATH is the site's folder, such as a clone of your repository, or its site file. Default: the current folder.
+
+    With --from, first fetch the site file, the files that it names and the nodes' host keys into PATH. USER is pi,
+    unless PATH has a site file. See `rpiomega help admins`.
     """
     if name and not selection.NAME.fullmatch(name):
         raise click.BadParameter("use letters, digits and hyphens", param_hint="--name")
-    file = selection.file_at(path)
-    cluster = load(file, files=False).cluster  # a clone lacks the files that git ignores
-    selection.register(name or cluster, file, "choose another --name")
-    click.echo(f"{name or cluster} is now the current site: {file.absolute()}")
+    session.site_file = selection.file_at(path)
+    if source:
+        name = fetch_site(session, FetchRequest(source, name, identity, port, force))
+    elif identity or port or force:
+        raise click.UsageError("--identity, --port and --force need --from")
+    else:
+        cluster = load(session.site_file, files=False).cluster  # a clone lacks the files that git ignores
+        name = name or cluster
+        selection.register(name, session.site_file, "choose another --name")
+    click.echo(f"{name} is now the current site: {session.site_file.absolute()}")
 
 
 @site.command()

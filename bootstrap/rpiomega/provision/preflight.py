@@ -18,7 +18,7 @@ from rpiomega.errors import NodeError, Refused, Stopped
 from rpiomega.health.doctor import system
 from rpiomega.node.mark import Mark
 from rpiomega.node.steps.membership import Membership, ReadMembership
-from rpiomega.provision import firewall
+from rpiomega.provision import admins, firewall
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
@@ -66,6 +66,8 @@ class Preflight:
                 remote.connect(self.wait)
             peer = next((node.address for node in self.site.nodes.values() if node.name != name), "")
             data = membership(remote, peer)
+            if name == self.site.master.name:
+                admins.require_login_not_revoked(self.site, remote)
         except BaseException as error:  # noqa: BLE001 - `passed` raises it in the node's worker
             with self._changed:
                 self._errors[name] = error
@@ -116,6 +118,15 @@ def membership(remote: Remote, peer: str = "") -> Membership:
         if error.kind != "python":
             raise
         return Membership(start=[remote.at])  # a board without Python has not been bootstrapped
+
+
+def check_master(site: Site, remote: Remote, leaving: Iterable[str] = ()) -> Membership:
+    """Return the master's membership. Raise NodeError if the site file must not be sent to it; see `refusals`."""
+    master = membership(remote)
+    for conflict in refusals(site, {site.master.name: master}, leaving=leaving).values():
+        raise conflict.error
+    admins.require_login_not_revoked(site, remote)
+    return master
 
 
 def warn_about_pool(session: Session, master: Membership) -> None:
@@ -225,6 +236,7 @@ def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: 
             hint = f"{MOVED_ROLE_HINT}. If {name} was never the master, it may be compromised: `rpiomega help security`"
             yield f"{name} is the master of this cluster, but the site file gives that role to {site.master.name}", hint
         return
+    yield from admins.conflicts(site, data.site)
     for removed, entry in nodes.items() if isinstance(nodes, dict) else ():
         if removed not in site.all_nodes and removed in data.accepted and removed not in leaving:
             command = "cloud down" if isinstance(entry, dict) and entry.get("cloud") else "remove"

@@ -20,6 +20,7 @@ from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings, SshError
 from rpiomega.site import Site, instances, load, selection
+from rpiomega.site.board import Users
 from rpiomega.site.load import unknown_node
 
 
@@ -71,7 +72,10 @@ class Session:
         :raises BadInput: there is no site
         """
         if self.no_site:
-            hint = "run `rpiomega init` in a new folder, `rpiomega site add FOLDER`, or `rpiomega site use NAME`"
+            hint = (
+                "run `rpiomega init` in a new folder, `rpiomega site add FOLDER`, or `rpiomega site use NAME`; "
+                "for a cluster that already runs: `rpiomega site add --from MASTER`"
+            )
             raise BadInput("there is no current site", hint)
         return instances.located(load(self.site_file))
 
@@ -129,15 +133,15 @@ class Session:
     @cached_property
     def pool(self) -> Pool:
         """The SSH connections."""
-        users = self.site.users
+        return Pool(self.ssh_settings(self.site.users), lambda text: self.warn(f"warning: {text}"))
+
+    def ssh_settings(self, users: Users) -> Settings:
+        """Return the login settings for the section `users` of the site file."""
 
         def resolved(path: str) -> Path | None:
             return (self.site_file.parent / Path(path).expanduser()).resolve() if path else None
 
-        settings = Settings(
-            users.admin, users.port, resolved(users.identity), resolved(users.known_hosts), self.ssh_config
-        )
-        return Pool(settings, lambda text: self.warn(f"warning: {text}"))
+        return Settings(users.admin, users.port, resolved(users.identity), resolved(users.known_hosts), self.ssh_config)
 
     def node(self, name: str, row: Row | None = None, wait: float | None = None) -> Node:
         """Connect to a node.

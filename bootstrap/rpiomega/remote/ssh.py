@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any
 
+from omega.core.files import replacing
 from omega.core.polling import TimedOut, until
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.remote import boundary, ssh_config
@@ -31,6 +32,8 @@ BUSY_TIMEOUT = 60  # seconds for the handshake with a board that has accepted th
 COMMAND_TIMEOUT = 300  # seconds for a login or a short command; keepalives detect a dead board much sooner
 # ssh's messages when ConnectTimeout expires after the TCP connection was established (OpenSSH: kex.c, packet.c).
 HANDSHAKE_TIMED_OUT = re.compile(rb"timed out during banner exchange|Connection to \S+ port \d+ timed out")
+# In ssh's debug log (OpenSSH: sshconnect2.c, input_userauth_pk_ok).
+ACCEPTED_KEY = re.compile(r"^debug1: Server accepts key: .* (SHA256:[A-Za-z0-9+/]{43})", re.MULTILINE)
 # Seconds between keepalives, and how many may go unanswered. A busy board replies within this minute.
 ALIVE_INTERVAL, ALIVE_COUNT = 10, 6
 PAUSE = 1.0
@@ -323,6 +326,19 @@ class Remote:
         # The client's address and port, then the board's (sshd(8), ENVIRONMENT).
         return "".join(self.run("echo $SSH_CONNECTION").stdout.decode(errors="replace").split()[2:3])
 
+    def login_key(self) -> str:
+        """Return the fingerprint of the key with which a new connection logs in; "" if none. Raise SshError."""
+        with tempfile.NamedTemporaryFile(dir=self.pool.folder) as log:
+            line = self.argv("true", timeout=BUSY_TIMEOUT, options={**NO_MULTIPLEXING, "LogLevel": "DEBUG1"})
+            line[1:1] = ["-E", log.name]  # not standard error, to which the node can write
+            result = self._run(line, None, COMMAND_TIMEOUT, MAX_LOGIN_BYTES)
+            text = log.read(MAX_LOGIN_BYTES).decode(errors="replace")
+        if result.returncode:
+            raise classify(text, self.at, self.pool.settings)
+        # ssh goes on to the next key if it cannot sign with an accepted key, such as one that needs a passphrase.
+        accepted = ACCEPTED_KEY.findall(text)
+        return accepted[-1] if accepted else ""
+
     def upload(self, source: Path, target: str, timeout: float = 1800) -> None:
         """Copy a file to a path only root can read."""
         folder = str(Path(target).parent)
@@ -332,6 +348,12 @@ class Remote:
         with source.open("rb") as stream:
             process = self._start(self.argv(shell("sh", "-c", script)), stdin=stream)
         self._copied(process, source.name, timeout)
+
+    def download(self, source: str, target: Path, timeout: float = 1800) -> None:
+        """Copy a file of the board to `target` on this machine, atomically and with mode 0600."""
+        script = self.as_root(shell("cat", "--", source))
+        with replacing(str(target)) as stream:
+            self._copied(self._start(self.argv(shell("sh", "-c", script))), source, timeout, stream)
 
     def take(self, source: str, target: Path, timeout: float = 1800) -> None:
         """Move a file of the board to `target` on this machine."""

@@ -40,8 +40,8 @@ _CAUSES = [
         r"Permission denied",
         "auth",
         "{at} refuses the key login of user {user}",
-        "check users.admin and users.identity of the site file; `ssh-copy-id {user}@{at}` installs your key; a key "
-        "with a passphrase needs `ssh-add`",
+        "check users.admin and users.identity of the site file; a key with a passphrase needs `ssh-add`; for a new "
+        "computer or a lost key, see `rpiomega help admins`",
     ),
     (
         r"Could not resolve hostname",

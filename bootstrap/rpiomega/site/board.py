@@ -20,6 +20,7 @@ from rpiomega.site.values import (
     Login,
     Name,
     Package,
+    PublicKey,
     Role,
     Section,
     Ssid,
@@ -115,6 +116,12 @@ class Users(Section):
     """SSH login: by key, with passwordless `sudo`. Paths are relative to the site file."""
 
     admin: Login = Field("pi", description="Login user; also gets access to Docker.")
+    authorized_keys: list[PublicKey] = Field(
+        [], description="The admins' public keys, each the line of a .pub file. Every key is root on all nodes."
+    )
+    revoked_keys: list[PublicKey] = Field(
+        [], description="Public keys that are removed from all nodes. To revoke a key, move its line here for good."
+    )
     identity: LocalFile = Field("", description="Private key file; empty: ssh's default.")
     known_hosts: LocalFile = Field("", description="Known hosts file; empty: ssh's default.")
     port: int = Field(22, ge=1, le=65535, description="SSH port.")

@@ -10,7 +10,7 @@ import zoneinfo
 from collections.abc import Iterator
 from pathlib import Path
 
-from omega.core import git
+from omega.core import authorized_keys, git
 from rpiomega.site import checks_backup, checks_ingress, checks_remote, locks
 from rpiomega.site.errors import Problem
 from rpiomega.site.schema import Site
@@ -37,6 +37,7 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     if base:
         yield from _files(site, base)
     yield from _pool_sizes(site)
+    yield from _admin_keys(site)
     yield from _archive_names(site)
     yield from _upgrades(site)
     yield from checks_backup.problems(site)
@@ -278,9 +279,27 @@ def _files(site: Site, base: Path) -> Iterator[Problem]:
         try:
             path.open("rb").close()
         except FileNotFoundError:
-            yield Problem(key, "not_found", f"{path} does not exist", "paths are relative to the site file")
+            hint = "paths are relative to the site file"
+            if key == ("users", "identity"):
+                hint += "; for a new computer or a lost key, see `rpiomega help admins`"
+            yield Problem(key, "not_found", f"{path} does not exist", hint)
         except OSError as error:
             yield Problem(key, "unreadable", f"cannot read {path}: {error.strerror}", "check the path and permissions")
+
+
+def _admin_keys(site: Site) -> Iterator[Problem]:
+    users = site.users
+    revoked = {authorized_keys.fingerprint(key) for key in users.revoked_keys}
+    for name, keys in (("authorized_keys", users.authorized_keys), ("revoked_keys", users.revoked_keys)):
+        for index, key in enumerate(keys):
+            path = ("users", name, index)
+            fingerprint = authorized_keys.fingerprint(key)
+            if not fingerprint:
+                yield Problem(path, "format", "the key is damaged", "copy the whole line of its .pub file again")
+            elif name == "authorized_keys" and fingerprint in revoked:
+                yield Problem(path, "conflict", "the key is also in users.revoked_keys", "delete this line")
+    if users.revoked_keys and not users.authorized_keys:
+        yield Problem(("users", "revoked_keys"), "last_key", "no key would be left", "add one to users.authorized_keys")
 
 
 def _archive_names(site: Site) -> Iterator[Problem]:

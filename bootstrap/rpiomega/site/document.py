@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import json
+from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Any
 
 import yaml
@@ -11,6 +13,11 @@ from omega.site import file as site_file
 from rpiomega.site.errors import KeyPath, Problem
 
 TOP = "rpiomega"
+# The keys whose values are paths on the workstation. The master gets a copy of each of the NAMED_FILES.
+IDENTITY = "users.identity"
+KNOWN_HOSTS = "users.known_hosts"
+CONSUL_ARCHIVE = "consul.archive"  # a path, or one for each architecture
+NAMED_FILES = (CONSUL_ARCHIVE, "sources.ca_bundle", "network.wifi.secret_file")
 
 
 def settings(text: str) -> dict[str, Any]:
@@ -20,9 +27,75 @@ def settings(text: str) -> dict[str, Any]:
     return body if isinstance(body, dict) else {}
 
 
+def flatten(mapping: dict[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return dotted key -> value for the scalars and lists in a nested mapping."""
+    flat = {}
+    for key, value in mapping.items():
+        flat.update(flatten(value, f"{prefix}{key}.") if isinstance(value, dict) else {f"{prefix}{key}": value})
+    return flat
+
+
+def named_files(text: str) -> dict[str, str]:
+    """Return dotted key -> path for the NAMED_FILES of a valid site file."""
+    return {key: path for key, path in flatten(settings(text)).items() if key.startswith(NAMED_FILES) and path}
+
+
+def file_name(path: str) -> str:
+    """Return the name of a named file on another workstation, where it must not become a hidden file such as .git."""
+    return Path(path).name.lstrip(".")
+
+
+def shared_settings(mapping: dict[str, Any]) -> dict[str, Any]:
+    """Return the flattened settings without what differs between workstations: SSH's files, and folders."""
+    shared = {}
+    for key, value in flatten(mapping).items():
+        if key.startswith(NAMED_FILES):
+            shared[key] = file_name(str(value))
+        elif key not in (IDENTITY, KNOWN_HOSTS):
+            shared[key] = value
+    return shared
+
+
 def same_settings(text: str, other: str) -> bool:
-    """Return whether two site files are equal apart from comments, key order and formatting."""
-    return Document(text).data == Document(other).data
+    """Return whether two site files have the same `shared_settings`, whatever their comments and layout are."""
+    return shared_settings(settings(text)) == shared_settings(settings(other))
+
+
+def with_values(text: str, values: Mapping[str, str]) -> str:
+    """Return a valid site file's text with new strings for dotted keys. A missing key is added unless its value is "".
+
+    Comments and layout are preserved, unless YAML's anchors or block scalars make an edit in place inexact.
+    """
+    for key, value in values.items():
+        if flatten(settings(text)).get(key, "") == value:
+            continue
+        path = [TOP, *key.split(".")]
+        desired = json.loads(json.dumps(Document(text).data))  # a copy in which aliases share nothing
+        section = desired
+        for name in path[:-1]:
+            section = section.setdefault(name, {})
+        section[path[-1]] = value
+        text = _edited(text, yaml.compose(text, yaml.SafeLoader), path, value)
+        if Document(text).data != desired:
+            text = yaml.safe_dump(desired, sort_keys=False)
+    return text
+
+
+def _edited(text: str, node: Any, path: list[str], value: object) -> str:
+    """Return the text with a new value at `path` below a YAML node. A missing key becomes the first of its mapping."""
+    start = node.start_mark.index
+    if not path:
+        return text[:start] + json.dumps(value) + text[node.end_mark.index :]
+    for key, child in node.value:
+        if key.value == path[0]:
+            return _edited(text, child, path[1:], value)
+    for name in reversed(path[1:]):
+        value = {name: value}
+    entry = f"{path[0]}: {json.dumps(value)}"
+    if node.flow_style:
+        return f"{text[: start + 1]}{entry}, {text[start + 1 :]}"
+    indent = " " * node.start_mark.column
+    return f"{text[:start]}{entry}\n{indent}{text[start:]}"
 
 
 def comment_out(text: str, keys: Iterable[KeyPath]) -> str:

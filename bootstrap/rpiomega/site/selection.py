@@ -55,6 +55,10 @@ class RegisteredSites:
             raise BadInput(f"there is no site {name}: {known}", hint)
         return self.sites[name]
 
+    def name_of(self, file: Path) -> str:
+        """Return the name under which a site file is registered, or ""."""
+        return next((name for name, path in self.sites.items() if path == _absolute(file)), "")
+
     def require_free(self, name: str, file: Path, hint: str) -> None:
         """Raise BadInput with `hint` if the name belongs to another site file that still exists."""
         other = self.sites.get(name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
@@ -25,8 +26,10 @@ rpiomega:
   # {network_comment}
   network: {network}
 
-  # SSH login: by key, with passwordless sudo.
-  users: {users}
+  # SSH login: by key, with passwordless sudo. A second admin, or a lost key: `rpiomega help admins`.
+  users:
+    admin: {user}
+    authorized_keys:{keys}
 
   # An unused address, outside your router's DHCP range, at which your apps are https://NAME.local.
   {ingress}
@@ -43,6 +46,7 @@ class NewSite:
     :param first_address: start of the consecutive static addresses; None keeps the current addresses
     :param gateway: router and name server; None keeps the boards' current gateway
     :param ingress: the address of the apps; None for no ingress
+    :param keys: the admins' public SSH keys
     """
 
     cluster: str
@@ -52,6 +56,7 @@ class NewSite:
     first_address: IPv4Address | None = None
     gateway: IPv4Address | None = None
     ingress: IPv4Address | None = None
+    keys: Sequence[str] = ()
 
 
 def render(site: NewSite) -> str:
@@ -64,7 +69,8 @@ def render(site: NewSite) -> str:
         nodes="\n".join(_node(site, index) for index in range(len(site.hosts))),
         network_comment=_STATIC if site.first_address else _DHCP,
         network=_inline(network),
-        users=_inline({"admin": site.user}),
+        user=json.dumps(site.user),
+        keys="".join(f"\n      - {json.dumps(key, ensure_ascii=False)}" for key in site.keys) or " []",
         ingress=f"ingress: {{address: {site.ingress}}}" if site.ingress else "# ingress: {address: 192.168.1.20}",
     )
 

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BaseModel, ConfigDict
 
-from omega.core import mask
+from omega.core import authorized_keys, mask
 
 
 class Section(BaseModel):
@@ -85,6 +85,13 @@ Interface = _string(r"[A-Za-z0-9._-]{0,15}", "an interface name", "example: eth0
 Ssid = _string(r"[^\0\r\n]{1,32}", "an SSID", "use 1 to 32 bytes of UTF-8", max_bytes=32)
 Country = _string(r"([A-Z]{2})?", "a country code", "use two uppercase letters, such as GB")
 Login = _string(r"[a-z_][a-z0-9_-]{0,31}", "a user name", "use lowercase letters, digits, _ and -")
+# Sensitive: a pasted private key must not reach error messages.
+PublicKey = _string(
+    authorized_keys.PUBLIC_KEY,
+    "an SSH public key",
+    "paste the line of a .pub file: ssh-ed25519 AAAA... alice@laptop",
+    sensitive=True,
+)
 Timezone = _string(r"|[A-Za-z_]+(/[A-Za-z0-9_+-]+)*", "a time zone", "example: Europe/Berlin")
 Locale = _string(r"|C(\.UTF-8)?|[a-z]{2,3}_[A-Z]{2}(\.[\w-]+)?(@\w+)?", "a locale", "example: en_GB.UTF-8")
 Package = _string(r"[a-z0-9][a-z0-9+.-]+", "a Debian package name", "use lowercase letters, digits, + . and -")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 from dataclasses import dataclass
 
@@ -133,6 +134,26 @@ class RotateSessionKey(Step[None]):
 
     def verify(self) -> None:
         """Do nothing: the key for jobs exists only in the master's memory, so it is new after each start."""
+
+
+@dataclass
+class ReadHostKeys(Step[dict[str, list[str]]]):
+    """Asks minions for their public SSH host keys; returns name -> ["TYPE KEY", ...] for those that respond."""
+
+    step_name = "host_keys"
+
+    names: list[str]
+
+    def result(self) -> dict[str, list[str]]:
+        command = ["salt", "--out=json", "--out-indent=-1", "--list", ",".join(self.names)]  # one line for each minion
+        command += ["ssh.host_keys", "private=False", "certs=False"]
+        host_keys = {}
+        for line in self.board.shell.run(command, timeout=240).output.splitlines():
+            # Salt's warnings are not JSON, and the result of a minion that is down is a sentence.
+            with contextlib.suppress(ValueError, AttributeError):
+                for name, keys in json.loads(line).items():
+                    host_keys[name] = [" ".join(key.split()[:2]) for key in keys.values()]
+        return host_keys
 
 
 @dataclass

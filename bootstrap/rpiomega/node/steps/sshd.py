@@ -64,7 +64,7 @@ class Sshd(Step[None]):
     def apply(self) -> None:
         if self.passwords == "off" and not self.proven:
             cause = "password logins stay on: key login could not be verified"
-            raise StepError(cause, "install your key with `ssh-copy-id`, or set system.ssh_passwords to keep")
+            raise StepError(cause, "install your key (`rpiomega help admins`), or set system.ssh_passwords to keep")
         before = self.board.read(PATH)
         files.write(self.board.path(PENDING), "")
         self._file().apply(self.board)

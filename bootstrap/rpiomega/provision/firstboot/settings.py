@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import ipaddress
-import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from rpiomega.errors import NodeError
 from rpiomega.node.network.stack import Wifi
+from rpiomega.provision.admins import first_boot_keys
 from rpiomega.provision.static_address import wifi_settings
 from rpiomega.site import Node, Site
 
@@ -17,8 +17,6 @@ GROUPS = ("adm", "dialout", "cdrom", "audio", "users", "sudo", "video", "games",
           "i2c", "netdev", "render")  # fmt: skip
 
 SSHD_PORT_FILE = "/etc/ssh/sshd_config.d/20-rpiomega-port.conf"
-
-_PUBLIC_KEY = re.compile(r"(ssh-(ed25519|rsa)|ecdsa-sha2-\S+|sk-\S+) [A-Za-z0-9+/=]+( [^\r\n]*)?")
 
 
 @dataclass(frozen=True)
@@ -46,7 +44,7 @@ def for_node(site: Site, node: Node, base: Path, key_file: Path | None = None) -
     """Return a node's first boot settings.
 
     :param base: directory of the site file
-    :param key_file: SSH public key to authorize; see `public_keys`
+    :param key_file: SSH public key to authorize; see `first_boot_keys`
     :raises NodeError: a key or setting is missing or unusable
     """
     if ipaddress.ip_address(node.address).is_loopback:
@@ -64,7 +62,7 @@ def for_node(site: Site, node: Node, base: Path, key_file: Path | None = None) -
     return FirstBoot(
         name=node.name,
         user=site.users.admin,
-        keys=public_keys(site, base, key_file),
+        keys=first_boot_keys(site, base, key_file),
         interface=interface,
         address=node.address if static else "",
         prefix=network.prefix,
@@ -73,32 +71,3 @@ def for_node(site: Site, node: Node, base: Path, key_file: Path | None = None) -
         wifi=wifi,
         port=site.users.port,
     )
-
-
-def public_keys(site: Site, base: Path, key_file: Path | None) -> list[str]:
-    """Return the SSH public keys in `key_file`, in the .pub file of users.identity, or in the first default key."""
-    identity = site.users.identity
-    if key_file:
-        candidates = [key_file]
-    elif identity:
-        candidates = [Path(f"{(base / Path(identity).expanduser())}.pub")]
-    else:
-        home = Path.home() / ".ssh"
-        candidates = [home / name for name in ("id_ed25519.pub", "id_ecdsa.pub", "id_rsa.pub")]
-    for path in candidates:
-        try:
-            text = path.read_text(encoding="utf-8", errors="replace")
-        except FileNotFoundError:
-            continue
-        except OSError as error:
-            cause = f"{path} cannot be read: {error.strerror}"
-            raise NodeError(cause, "select a public key with --key FILE", "firstboot") from None
-        if "PRIVATE KEY" in text:
-            raise NodeError(f"{path} is a private key", f"use the public key {path}.pub", "firstboot")
-        keys = [line.strip() for line in text.splitlines() if _PUBLIC_KEY.fullmatch(line.strip())]
-        if keys:
-            return keys
-        raise NodeError(f"{path} contains no SSH public key", "generate one with `ssh-keygen -t ed25519`", "firstboot")
-    tried = ", ".join(str(path) for path in candidates)
-    raise NodeError(f"no public key (tried {tried})", "generate one with `ssh-keygen -t ed25519`, or use --key FILE",
-                    "firstboot")  # fmt: skip
