@@ -55,7 +55,7 @@ def cloud(meter: Meter, section: Section) -> None:
         "python3",
         "-c",
         DOWNLOAD,
-        f"http://{wireguard.tunnel_address(name, "172.16.0.0/16")}:{BARE_PORT}",
+        f"http://{wireguard.tunnel_address(name, '172.16.0.0/16')}:{BARE_PORT}",
     ]
     overlay = ["docker", "exec", everywhere.task(lab, meter.master), *bare[:3], f"http://{address}:8000"]
     master = instances.find(client, lab, meter.master)

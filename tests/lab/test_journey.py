@@ -30,6 +30,7 @@ import thief
 import yaml
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
 from ntfy import TOPIC, Ntfy
+from public_keys import public_key
 
 from rpiomega import site as sites
 from rpiomega_lab import demo, engine, everywhere, household, ingress, registry, remote, state
@@ -43,6 +44,7 @@ needs_a_backup = pytest.mark.needs("test_back_up_and_restore_an_app")
 needs_apps_on_the_victim = pytest.mark.needs("test_an_app_moves_with_its_data")
 
 MASTER, MONITOR, VICTIM = "rpiomega-master", "rpiomega-2", "rpiomega-3"
+LOST_KEY = public_key("owner@lost-laptop")
 # An execution module that says what its job got from the memory of the minion.
 PROBE = "import sys\\n\\ndef seen(): return sorted(name for name in sys.modules if name.startswith('omega'))\\n"
 PROBE_PATH = "/var/cache/salt/minion/extmods/modules/probe_memory.py"
@@ -141,12 +143,14 @@ def test_init(cluster):
     lab.site_file.unlink()
     options = [f"--host={lab.leased_address(name)}" for name in cluster.names]
     options += [f"--cluster={lab.name}", f"--first-address={lab.node_address(MASTER)}"]
-    options += [f"--ingress={lab.address(ingress.HOST)}"]
+    options += [f"--ingress={lab.address(ingress.HOST)}", f"--key={lab.key}.pub"]
     done = run(cluster.command("init", *options), 120, cwd=lab.folder, env=cluster.environment)
     assert done.returncode == 0, done.stderr
     written = yaml.safe_load(lab.site_file.read_text())["rpiomega"]
     for key in ("cluster", "nodes", "ingress"):
         assert written[key] == expected.pop(key)
+    assert written["users"]["authorized_keys"] == expected["users"]["authorized_keys"]
+    expected["users"]["authorized_keys"].append(LOST_KEY)
     cluster.edit_site(**expected)
     cluster.must("check")
 
@@ -171,7 +175,17 @@ def test_up(cluster):
     assert set(cluster.on(MASTER, keys).split()) == {*(f"minions/{name}" for name in expected), "minions_pre/unknown"}
 
 
+def add_an_admin_and_revoke_the_lost_key(cluster):
+    """Edit the site file. The second admin's private key is `second_admin` in the lab's folder."""
+    second_admin = cluster.lab.folder / "second_admin"
+    if not second_admin.exists():
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", second_admin], check=True)
+    keys = [key.with_suffix(".pub").read_text().strip() for key in (cluster.lab.key, second_admin)]
+    cluster.edit_site(users={"authorized_keys": keys, "revoked_keys": [LOST_KEY]})
+
+
 def test_an_edit_enables_backups_and_alerts(cluster):
+    add_an_admin_and_revoke_the_lost_key(cluster)
     phone = Ntfy(cluster.lab)
     cluster.set_alert_url("ntfy-url", f"{phone.url}/{TOPIC}")
     cluster.edit_site(backup={"bucket": BUCKET}, monitoring={"alerts": {"ntfy": "ntfy-url"}})
@@ -179,6 +193,28 @@ def test_an_edit_enables_backups_and_alerts(cluster):
     assert TOPIC not in cluster.must("apply")
     cluster.must("alerts", "test")
     assert [message["title"] for message in phone.take_messages(1)] == ["Test alert"]
+
+
+@needs_backups_and_alerts
+def test_a_second_admin_fetches_the_site(cluster, tmp_path):
+    """The previous step's apply has installed the second admin's key, and revoked the lost key."""
+    lab = cluster.lab
+    first_login = tmp_path / "first_login"
+    first_login.write_text(f"UserKnownHostsFile {tmp_path}/known_hosts\n")
+    only_known_hosts = tmp_path / "only_known_hosts"
+    only_known_hosts.write_text("StrictHostKeyChecking yes\n")
+    environment = cluster.environment | {"XDG_CONFIG_HOME": str(tmp_path / "config")}
+
+    def as_second_admin(*arguments):
+        done = run(cluster.command(*arguments), lab.timeout(300), env=environment)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    login = f"--from={lab.node_address(MASTER)}", f"--identity={lab.folder}/second_admin"
+    as_second_admin("site", "add", "home", *login, f"--ssh-config={first_login}")
+    for node in cluster.names:
+        keys = as_second_admin("ssh", f"--ssh-config={only_known_hosts}", node, "--", "cat .ssh/authorized_keys")
+        assert keys.splitlines() == sites.load(tmp_path / "home/site.sls").users.authorized_keys
 
 
 def project(cluster, name, files):
