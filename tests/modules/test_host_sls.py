@@ -15,6 +15,7 @@ import subprocess
 import pytest
 import salt.config
 import salt.loader
+from public_keys import public_key
 
 from omega.core import address_ranges, wireguard
 
@@ -58,6 +59,14 @@ def render(minion):
         return {chunk["__id__"]: chunk for chunk in low}
 
     return render
+
+
+def test_the_admins_keys_are_managed_only_if_the_site_lists_some(minion, render):
+    assert render("admins") == {}
+    key = public_key("Zoë: #1")
+    node = minion(users={"admin": "nobody", "authorized_keys": [key]})
+    (result,) = node["state.sls"]("admins", test=True).values()
+    assert result["changes"] == {"added": [key], "revoked": []}
 
 
 def test_packages_come_from_formula_site_role_and_node(render):
