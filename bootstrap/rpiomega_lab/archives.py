@@ -18,7 +18,7 @@ import docker
 import docker.errors
 
 from rpiomega.site.schema import Consul
-from rpiomega_lab import engine, image
+from rpiomega_lab import builds, engine, image
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.folders import atomic_file, cache_folder
@@ -36,7 +36,7 @@ tar -C /out -cf /image.tar .
 """
 _BUSYBOX = """
 set -e
-apt-get update -qq && apt-get install -qq -y --no-install-recommends busybox-static >/dev/null
+apt-get update -q && apt-get install -q -y --no-install-recommends busybox-static
 mkdir -p /out/www /out/bin /out/tmp
 cp "$(command -v busybox)" /out/bin/busybox
 for applet in $(/out/bin/busybox --list); do ln -s busybox "/out/bin/$applet" 2>/dev/null || true; done
@@ -81,7 +81,8 @@ def consul(client: docker.DockerClient, release: str, report: image.Report, arch
     if not path_of(name, arch).exists():
         report(f"building {name}" if overridden else f"no image registry is reachable: building {name}")
         program = "/usr/bin/consul"
-        _assemble(client, release, name, _GATHER.format(program=program), {program: source.path}, ["consul"], arch)
+        script = _GATHER.format(program=program)
+        _assemble(client, release, report, name, script, {program: source.path}, ["consul"], arch)
     return Archive(name, path_of(name, arch))
 
 
@@ -90,7 +91,7 @@ def smoke(client: docker.DockerClient, release: str, report: image.Report) -> Ar
     if not path_of(SMOKE).exists():
         report(f"building {SMOKE}")
         serve = ["/bin/busybox", "httpd", "-f", "-p", "8080", "-h", "/www"]
-        _assemble(client, release, SMOKE, _BUSYBOX, {}, serve)
+        _assemble(client, release, report, SMOKE, _BUSYBOX, {}, serve)
     return Archive(SMOKE, path_of(SMOKE))
 
 
@@ -102,6 +103,7 @@ def path_of(name: str, arch: str = "") -> Path:
 def _assemble(
     client: docker.DockerClient,
     release: str,
+    report: image.Report,
     name: str,
     script: str,
     files: dict[str, Path],
@@ -109,7 +111,7 @@ def _assemble(
     arch: str = "",
 ) -> None:
     """Run `script` in the Debian base image, and write the archive of image `name` from its /image.tar."""
-    base = image.ensure_base(client, release, lambda line: None, arch)
+    base = image.ensure_base(client, release, report, arch)
     with engine.translate_errors(f"cannot build {name}"):
         container = client.containers.create(
             base,
@@ -121,7 +123,7 @@ def _assemble(
             for target, source in files.items():
                 container.put_archive("/", image.archive({target.lstrip("/"): source.read_bytes()}))
             container.start()
-            if container.wait(timeout=600)["StatusCode"]:
+            if builds.wait_for_container(name, container, report):
                 log = container.logs(tail=10).decode(errors="replace").strip()
                 raise LabError(f"cannot build {name}: {log}")
             chunks, _ = container.get_archive("/image.tar")

@@ -15,6 +15,7 @@ On nodes as slow as a Raspberry Pi 3: `make test-cluster CPUS=0.2 TESTS=tests/la
 import base64
 import json
 import os
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -160,7 +161,9 @@ def test_up(cluster):
     # The engine inside the lab's packages is older than Docker 29, where this image store is the default.
     docker = {"version": OLDER, "daemon": {"features": {"containerd-snapshotter": True}}}
     cluster.edit_site(docker=docker, monitoring={"node": MONITOR}, replication={"size": "1G"})
-    cluster.must("up", "--reboot", timeout=3000)
+    up = cluster.rpiomega("up", "--reboot", timeout=3000)
+    assert up.returncode == 0, up.stdout + up.stderr
+    assert re.search(rf"^{MASTER}: \d+ of \d+: ", up.stderr, re.MULTILINE), "the states have shown no progress"
 
     facts = "hostname; dpkg -S /usr/bin/salt-minion; sudo docker info -f '{{.Driver}}'"
     expected = {name: f"{name}\nsalt-minion: /usr/bin/salt-minion\noverlayfs" for name in cluster.names}
