@@ -1,13 +1,17 @@
 """What `rpiomega deploy` lists, and what it refuses, of a project from the web. The real Compose reads the files."""
 
 import base64
+import dataclasses
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import test_compose
 from test_deploy_command import SITE
 
+from omega.core.stack_record import StackRecord
 from rpiomega import site as sites
+from rpiomega.actions.deploy import restore
 from rpiomega.apps import app, compose, ingress, permissions
 from rpiomega.apps.permissions import ROOT
 from rpiomega.errors import BadInput
@@ -202,6 +206,20 @@ def test_a_container_cannot_pass_for_a_part_of_another_app(project, label):
 def test_an_app_with_an_overlapping_route_is_refused_before_it_starts(project, rule):
     loaded = project(f"labels: ['traefik.http.routers.a.rule={rule}']")
     assert len(list(ingress.problems(loaded, {"vault": "vault"}))) == 1
+
+
+def test_a_restore_does_not_share_a_route_again(project, site):
+    entry_points = "traefik.http.routers.b.entryPoints"
+    loaded = project(f"x-ingress: {{name: a, port: 80, public: true}}, expose: [80], labels: [{entry_points}=public]")
+    stack = ingress.supervisor_stack(test_compose.version(loaded), ingress.Routes(loaded, {}))
+    shared = StackRecord(0, 0, False, stack, {}, [], permissions=wanted(loaded, site))
+    assert restore.keep_private(Mock(), shared, shared) == shared
+
+    restored = restore.keep_private(Mock(), shared, dataclasses.replace(shared, permissions={}))
+    supervisor = restored.compose["services"][ingress.SUPERVISOR]
+    assert "public" not in supervisor["x-ingress"][0]
+    assert supervisor["deploy"]["labels"][entry_points] == "websecure"
+    assert restored.permissions == {}
 
 
 def test_apps_do_not_share_dockers_default_network(project):

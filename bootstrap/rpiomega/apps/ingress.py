@@ -124,6 +124,20 @@ class Routes:
         return app_version.FIRST_FORWARD_PORT + self.forwards.index(forward)
 
 
+def with_private_routes(stack: dict[str, Any]) -> dict[str, Any]:
+    """Return a copy of a `supervisor_stack` in which no route answers the Internet."""
+    stack = copy.deepcopy(stack)
+    supervisor = stack["services"][SUPERVISOR]
+    for entry in supervisor.get(routes.EXTENSION, []):
+        entry.pop("public", None)
+    labels = supervisor["deploy"]["labels"]
+    for key, value in labels.items():
+        if key.lower().endswith(".entrypoints"):
+            names = [routes.PUBLIC_ENTRY_POINTS.get(name, name) for name in routes.entry_point_names(value)]
+            labels[key] = ",".join(names)
+    return stack
+
+
 def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "") -> dict[str, Any]:
     """Return the stack that supervises an app. It is the same for all versions that have the same services and routes.
 

@@ -21,6 +21,7 @@ from rpiomega.site.firewall import CLUSTER_PORTS
 
 ROOT = "root"  # the effect of a permission that gives control of the node
 ALL = "all"  # of --allow
+PUBLIC = "public:"  # the prefix of the permission for a public route
 
 # These act only on the service's own containers, or are checked by other functions of this module.
 _HARMLESS_KEYS = re.compile(
@@ -83,7 +84,7 @@ def wanted(project: Project, site: Site, is_stack: bool, deployments: Collection
         found.update(_of_service(service, site, is_stack))
         labels = all_labels(service) if is_stack else ingress.traefik_labels(project, name)
         for route in _public_routes(service, labels):
-            found[f"public:{route}"] = "answers everyone on the Internet, once your router forwards the port"
+            found[PUBLIC + route] = "answers everyone on the Internet, once your router forwards the port"
         for key, url in labels.items():
             if _UPSTREAM_LABEL.fullmatch(key):
                 found[f"upstream:{url}"] = "has the ingress send requests there, past any other app's middlewares"

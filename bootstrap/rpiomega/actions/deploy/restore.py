@@ -7,10 +7,12 @@ import time
 
 from omega.core import app_version
 from omega.core.app_version import AppVersion
+from omega.core.stack_record import StackRecord
 from rpiomega.actions import restore as node_restore
 from rpiomega.actions.deploy import app, records
 from rpiomega.actions.managers import connect
 from rpiomega.actions.services import read_swarm
+from rpiomega.apps import ingress, permissions
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import RestoreRequest
 from rpiomega.errors import BadInput, NodeError, NodesFailed, on_interrupt
@@ -71,9 +73,20 @@ def restore_app(session: Session, name: str, at: float, timeout: int) -> None:
     record = dataclasses.replace(
         record or current, created=time.time(), node=node, timeout=timeout, app=restored.to_text()
     )
+    record = keep_private(session, record, current)
     # From now on, no failure may start the newer version on the older data.
     connection.step(InstallVersion(record.app))
     if swarm.holder(name)[1]:
         Node(swarm.manager).step(LabelData(app_version.label_of(name), swarm.node_id(node)))
     lines = app.release(session, swarm, record, current, may_roll_back=False)
     session.say(f"app {name} was restored on {node}", *lines)
+
+
+def keep_private(session: Session, restored: StackRecord, current: StackRecord) -> StackRecord:
+    """Return the restored record; with only private routes if it would share one that the owner no longer shares."""
+    public = {name for name in restored.permissions if name.startswith(permissions.PUBLIC)}
+    if public <= current.permissions.keys():
+        return restored
+    session.warn("warning: that version had a public route which you no longer share: all its routes are now private")
+    others = {name: effect for name, effect in restored.permissions.items() if name not in public}
+    return dataclasses.replace(restored, compose=ingress.with_private_routes(restored.compose), permissions=others)
