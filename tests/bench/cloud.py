@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from omega.core import wireguard
+from omega.core import address_ranges, wireguard
 from omega.core.polling import until
 from rpiomega_lab import demo, engine, everywhere, lifecycle, sitefile
 from rpiomega_lab.cloud import apis, instances, internet
@@ -55,7 +55,7 @@ def cloud(meter: Meter, section: Section) -> None:
         "python3",
         "-c",
         DOWNLOAD,
-        f"http://{wireguard.tunnel_address(name, '172.16.0.0/16')}:{BARE_PORT}",
+        f"http://{wireguard.tunnel_address(name, address_ranges.USUAL.tunnel)}:{BARE_PORT}",
     ]
     overlay = ["docker", "exec", everywhere.task(lab, meter.master), *bare[:3], f"http://{address}:8000"]
     master = instances.find(client, lab, meter.master)

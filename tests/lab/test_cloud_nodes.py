@@ -17,7 +17,7 @@ import pytest
 import yaml
 from lab_cluster import Cluster, failed, reboot
 
-from omega.core import wireguard
+from omega.core import address_ranges, wireguard
 from omega.core.polling import until
 from rpiomega_lab import demo, everywhere, household, pi, state
 from rpiomega_lab.cloud import instances, internet
@@ -81,7 +81,7 @@ def assert_gone(cluster, name):
     remains = f"ls -d /etc/salt/pki/master/*/{name} /etc/rpiomega/secrets/*/{name}.json"
     assert cluster.on(cluster.master, f"{remains} 2>/dev/null", check=False) == ""
     assert cluster.salt(cluster.master, "rpiomega.removal", name)["consul"] == "absent"
-    address = wireguard.tunnel_address(name, "172.16.0.0/16")
+    address = wireguard.tunnel_address(name, address_ranges.USUAL.tunnel)
     for node in cluster.names:
         assert address not in cluster.on(node, "wg show all allowed-ips; nft list set inet rpiomega nodes")
 

@@ -18,7 +18,7 @@ import yaml
 from lab_cluster import Cluster
 from port_scan import container, inside, interfaces
 
-from omega.core import wireguard
+from omega.core import address_ranges, wireguard
 from rpiomega_lab import demo, ingress, remote, state
 from rpiomega_lab.cloud import instances
 
@@ -182,7 +182,7 @@ def test_a_flood_of_events_starts_at_most_two_jobs(cluster):
 def test_a_node_that_joins_again_gets_no_task(cluster):
     """The attacker has the worker token from Consul, and stops the minion, which would publish the new NodeID."""
     token, master = cluster.on(MASTER, "docker swarm join-token -q worker"), cluster.lab.node_address(MASTER)
-    own = wireguard.tunnel_address(CLOUD, "172.16.0.0/16")
+    own = wireguard.tunnel_address(CLOUD, address_ranges.USUAL.tunnel)
     join = f"docker swarm join --token {token} --advertise-addr {own} {master}"
     cluster.on(CLOUD, f"systemctl stop salt-minion; docker swarm leave && {join}", timeout=300)
     node_id = cluster.on(CLOUD, "docker info -f '{{.Swarm.NodeID}}'")

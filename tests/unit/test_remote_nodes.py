@@ -11,7 +11,7 @@ import yaml
 from fake_node import FakeNode
 from site_problems import kinds, on_master, on_workstation
 
-from omega.core import schema, wireguard
+from omega.core import address_ranges, schema, wireguard
 from omega.core.wireguard import Peer
 from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.tunnel import ProbeTunnel, RecordPeers, Tunnel, TunnelKey
@@ -181,7 +181,7 @@ def set_up(tmp_path, monkeypatch):
 
 def test_a_new_remote_node_becomes_a_peer_of_the_nodes_outside_the_run(set_up):
     done = set_up({})
-    address = wireguard.tunnel_address("vps", "172.16.0.0/16") + "/32"
+    address = wireguard.tunnel_address("vps", address_ranges.USUAL.tunnel) + "/32"
     assert done.configured == {"m": {address}, "w": {address}, "vps": {"192.168.1.10/32", "192.168.1.11/32"}}
     assert (done.errors, done.started, done.records["vps"]) == ({}, ["vps"], Peer(key("vps"), VPS["host"]))
 
