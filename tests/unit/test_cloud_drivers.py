@@ -446,3 +446,28 @@ def test_no_command_imports_an_sdk():
     modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     assert "rpiomega.commands.status" in modules
     assert not {"boto3", "botocore", "google.auth", "google.cloud.compute_v1", "moto"}.intersection(modules)
+
+
+@pytest.mark.parametrize(
+    ("account", "code", "status", "message", "kind"),
+    [
+        ("aws", "InvalidParameterCombination", 400, "The instance type is not eligible for Free Tier.", "free_plan"),
+        ("aws", "InvalidParameterCombination", 400, "Another conflict", "api"),
+        ("aws", "PendingVerification", 400, "Your request is being validated", "verification"),
+        ("aws", "Blocked", 400, "This account is currently blocked", "account"),
+        ("aws", "UnauthorizedOperation", 403, "with an explicit deny in a service control policy", "policy"),
+        ("gcp", "conditionNotMet", 412, "Constraint constraints/compute.vmExternalIpAccess violated", "policy"),
+        ("gcp", "CONDITION_NOT_MET", 412, "'locations/x' violates constraints/gcp.resourceLocations", "policy"),
+    ],
+    indirect=["account"],
+)
+def test_a_restricted_account_is_not_taken_for_a_missing_permission(account, code, status, message, kind):
+    account.api.fail(CREATE[account.provider], code, message, status)
+    assert failure(account.driver.create, account.spec()) == kind
+
+
+@aws
+@pytest.mark.parametrize(("name", "mode"), [("t3.small", "standard"), ("t4g.small", "standard"), ("m6g.large", None)])
+def test_a_burstable_instance_cannot_buy_cpu_credits(account, name, mode):
+    account.driver.create(account.spec(type=name))
+    assert account.request().get("CreditSpecification.CpuCredits") == mode

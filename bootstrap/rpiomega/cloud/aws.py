@@ -11,6 +11,7 @@ https://wiki.debian.org/Cloud/AmazonEC2Image.
 from __future__ import annotations
 
 import contextlib
+import re
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -50,19 +51,27 @@ ERROR_CODES = {
         "UnauthorizedOperation",
         "AccessDenied",
         "AuthFailure.ServiceLinkedRoleCreationNotPermitted",
-        "Blocked",
-        "OptInRequired",
-        "PendingVerification",
     ),
+    "account": ("Blocked", "OptInRequired"),
+    "verification": ("PendingVerification",),
     "type": ("InvalidInstanceType", "Unsupported"),
     "network": ("VPCIdNotSpecified", "MissingInput"),
     "quota": ("VcpuLimitExceeded", "InstanceLimitExceeded", "MaxSpotInstanceCountExceeded", "VolumeLimitExceeded"),
     "capacity": ("InsufficientInstanceCapacity", "UnfulfillableCapacity", "SpotMaxPriceTooLow"),
 }
+# These refusals share their codes with others: InvalidParameterCombination and UnauthorizedOperation.
+ERROR_MESSAGES = {"free_plan": "not eligible for Free Tier", "policy": "service control policy"}
+# The kinds with which one region can refuse an account that other regions serve.
+REGION_REFUSALS = ("denied", "policy", "account", "verification")
 HINTS = common.HINTS | {
     "no_credentials": "run `aws configure`, or set AWS_PROFILE",
     "credentials": "renew the credentials with `aws configure` or `aws sso login`",
     "denied": "grant the permissions that `rpiomega help cloud` lists",
+    "policy": "your AWS organisation forbids this: ask its administrator, or try another `region` or `type`",
+    "account": "complete the sign-up and the payment method in the AWS console, or contact AWS Support",
+    "verification": "AWS is verifying your account for this region: wait for its email, up to 4 hours, and retry",
+    "free_plan": "your account has AWS's free plan: upgrade it, or choose a `type` that `aws ec2 "
+    "describe-instance-types --filters Name=free-tier-eligible,Values=true` lists, such as t4g.small",
     "location": "correct `region` in the site file, or enable the region for the account",
     "type": "choose a `type` that `aws ec2 describe-instance-type-offerings` lists for the region",
     "network": "run `aws ec2 create-default-vpc` for the region",
@@ -208,6 +217,10 @@ class Ec2Driver:
                 _tag_specification("volume", tags),
             ],
         }
+        # T3, T3a and T4g default to `unlimited`, which bills CPU time above the baseline. Only T types take this option
+        # (Amazon EC2 User Guide, "Unlimited mode for burstable performance instances").
+        if re.match(r"t\d", cloud.type):
+            request["CreditSpecification"] = {"CpuCredits": "standard"}
         if cloud.spot:
             options = {"SpotInstanceType": "one-time", "InstanceInterruptionBehavior": "terminate"}
             request["InstanceMarketOptions"] = {"MarketType": "spot", "SpotOptions": options}
@@ -262,7 +275,8 @@ class Ec2Driver:
         try:
             yield
         except exceptions.ClientError as error:
-            kind = _kind(_code(error))
+            message = error.response["Error"].get("Message") or ""
+            kind = _kind(_code(error), message)
             # EC2 answers AuthFailure to a wrong key, to a wrong clock, and in a region that is not enabled.
             if kind == "credentials":
                 if common.clock_is_wrong(error.response["ResponseMetadata"].get("HTTPHeaders", {}).get("date")):
@@ -271,7 +285,6 @@ class Ec2Driver:
                     raise _error(
                         "location", f"the region {region} is unknown, or not enabled for this account"
                     ) from None
-            message = error.response["Error"].get("Message") or ""
             message = message.partition("Encoded authorization failure message")[0]
             raise _error(kind, f"{error.operation_name} failed ({_code(error)}): {message}", region) from None
         except (exceptions.ConnectionError, exceptions.HTTPClientError) as error:
@@ -290,7 +303,7 @@ class Ec2Driver:
         regions = self._enabled_regions()
         with ThreadPoolExecutor(len(regions)) as pool:
             futures = [pool.submit(self._list_region, region) for region in regions]
-        allowed = [future for future in futures if getattr(future.exception(), "kind", "") != "denied"]
+        allowed = [future for future in futures if getattr(future.exception(), "kind", "") not in REGION_REFUSALS]
         return [instance for future in allowed or futures for instance in future.result()]
 
 
@@ -330,7 +343,10 @@ def _group_missing(error: Exception) -> bool:
     return _code(error) in GROUP_NOT_FOUND
 
 
-def _kind(code: str) -> str:
+def _kind(code: str, message: str = "") -> str:
+    for kind, phrase in ERROR_MESSAGES.items():
+        if phrase in message:
+            return kind
     return next((kind for kind, codes in ERROR_CODES.items() if code in codes), "api")
 
 

@@ -24,7 +24,8 @@ MIN_MEMORY_MB = 900
 class CloudError(ClassifiedFailure, NodeError):
     """A request to a provider failed.
 
-    `kind` is ``no_sdk``, ``no_credentials``, ``credentials`` (rejected or expired), ``denied``, ``clock``,
+    `kind` is ``no_sdk``, ``no_credentials``, ``credentials`` (rejected or expired), ``denied`` (a permission),
+    ``policy`` (of an organisation), ``account`` (inactive), ``verification``, ``free_plan``, ``clock``,
     ``unreachable``, ``location``, ``type``, ``image``, ``network``, ``quota``, ``capacity``, ``timeout`` or ``api``.
     """
 

@@ -47,6 +47,8 @@ STATES: dict[str, Literal["starting", "running"]] = {  # every other status coun
 # Patterns for "STATUS REASON: MESSAGE" of an API error; the first match counts.
 ERROR_PATTERNS = {
     "credentials": r"^401 ",
+    # Such as "412 conditionNotMet: Constraint constraints/compute.vmExternalIpAccess violated for project 1".
+    "policy": r"\b(constraints|customConstraints)/|[Oo]rg(anization)? [Pp]olic",
     "quota": r"QUOTA_EXCEEDED|quotaExceeded",
     "capacity": r"RESOURCE_POOL_EXHAUSTED",
     "location": r"field 'zone'|'locations/|/zones/[^/']+' was not found",
@@ -59,6 +61,8 @@ HINTS = common.HINTS | {
     "no_credentials": "run `gcloud auth application-default login` and `gcloud config set project PROJECT`",
     "credentials": "run `gcloud auth application-default login`, or renew the key in GOOGLE_APPLICATION_CREDENTIALS",
     "denied": "enable Compute Engine and billing in the project, and grant the roles that `rpiomega help cloud` lists",
+    "policy": "ask an administrator of your organisation to exempt the project from this constraint (console: IAM & "
+    "Admin, Organization Policies), or use a project without an organisation",
     "location": "choose a `zone` that `gcloud compute zones list` shows",
     "type": "choose a `type` that `gcloud compute machine-types list` shows for the zone",
     "network": "run `gcloud compute networks create default`",
