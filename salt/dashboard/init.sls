@@ -85,10 +85,13 @@ dashboard.packages:
     - install_recommends: False
     - cache_valid_time: 900
 
-dashboard.password:
+dashboard.secrets:
   file.managed:
-    - name: /etc/rpiomega/dashboard.password
-    - contents_pillar: rpiomega_secrets:dashboard
+    - names:
+      - /etc/rpiomega/dashboard.password:
+        - contents_pillar: rpiomega_secrets:dashboard:password
+      - /etc/rpiomega/dashboard.key:
+        - contents_pillar: rpiomega_secrets:dashboard:session_key
     - show_changes: False
     - mode: '0600'
 
@@ -99,7 +102,7 @@ dashboard.restart:
     - onchanges:
       - cmd: dashboard.programs
       - file: dashboard.settings
-      - file: dashboard.password
+      - file: dashboard.secrets
       - file: dashboard.units
 {% endif %}
 
@@ -112,7 +115,7 @@ dashboard.sockets:
       - file: dashboard.settings
       {%- if is_manager %}
       - pkg: dashboard.packages
-      - file: dashboard.password
+      - file: dashboard.secrets
       - cmd: dashboard.restart
       {%- endif %}
     - watch:

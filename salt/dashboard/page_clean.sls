@@ -8,5 +8,6 @@ dashboard.page_clean:
       - /etc/systemd/system/rpiomega-dashboard.socket
       - /etc/systemd/system/rpiomega-dashboard.service
       - /etc/rpiomega/dashboard.password
+      - /etc/rpiomega/dashboard.key
     - require:
       - service: dashboard.page_clean

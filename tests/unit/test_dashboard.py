@@ -18,7 +18,7 @@ from omega.core import events, local_api, schema
 from omega.core.app_version import folder_of
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, NodeError
-from rpiomega.health.dashboard import apps, facts, gauges, page, server, timeline, workstation
+from rpiomega.health.dashboard import apps, facts, gauges, login, page, server, timeline, workstation
 from rpiomega.health.finding import grouped
 from rpiomega.health.status.evaluate import evaluate
 from rpiomega.node import usage
@@ -342,9 +342,32 @@ def test_the_server_listens_only_on_its_loopback_address_and_reports_a_port_in_u
     assert "--port" in error.value.hint
 
 
+def test_guesses_of_the_password_are_limited_and_sessions_continue():
+    now = 0
+    app = server.create_app(lambda: "the page", ["home.local"], login.Login("secret", b"key", lambda: now))
+    home = {"base_url": "https://home.local"}
+    phone = app.test_client()
+    phone.post(**home, data={"password": "secret"})
+    intruder = app.test_client()
+    for _ in range(login.MAX_GUESSES // 2):
+        assert intruder.get(**home).status_code == 401  # not a guess
+        assert intruder.get(**home, auth=("", "wrong")).status_code == 401
+        assert intruder.post(**home, data={"password": "wrong"}).status_code == 401
+
+    now = login.GUESS_WINDOW - 1
+    for response in (intruder.get(**home, auth=("", "secret")), intruder.post(**home, data={"password": "secret"})):
+        assert (response.status_code, response.headers["Retry-After"]) == (429, "1")
+    intruder.set_cookie(server.COOKIE, login.Login("secret", b"").token, domain="home.local")
+    assert intruder.get(**home).status_code == 401
+    assert phone.get(**home).text == "the page"
+
+    now = login.GUESS_WINDOW
+    assert intruder.get(**home, auth=("", "secret")).text == "the page"
+
+
 def test_the_households_page_needs_the_password_once():
     def client(password):
-        return server.create_app(lambda: "the page", ["home.local"], password).test_client()
+        return server.create_app(lambda: "the page", ["home.local"], login.Login(password, b"key")).test_client()
 
     home, phone = {"base_url": "https://home.local"}, client("secret")
     refused = [phone.get(**home), phone.get(**home, auth=("", "")), phone.post(**home, data={"password": "säcret"})]

@@ -24,6 +24,7 @@ import base64
 import contextlib
 import functools
 import hashlib
+import hmac
 import json
 import os
 import pathlib
@@ -144,12 +145,16 @@ class Store:
             parts = paths if "manager" in site_nodes.roles(site, name) else ["root"]
             return {part: paths[part].read_text() for part in parts}
 
-    def dashboard_for(self, site: dict[str, Any], name: str) -> str | None:
-        """Return the password of the cluster's page; None unless node ``name`` runs the ingress."""
-        if not (site.get("ingress") or {}).get("address") or "manager" not in site_nodes.roles(site, name):
+    def dashboard_for(self, site: dict[str, Any], name: str) -> dict[str, str] | None:
+        """Return ``{password, session_key}`` of the cluster's page; None unless node ``name`` runs the ingress."""
+        authority = self.local_ca_for(site, name) or {}
+        if "key" not in authority:
             return None
+        # Derived from a key that only the managers have, and that the eviction of a manager replaces.
+        session_key = hmac.new(authority["key"].encode(), b"dashboard sessions", "sha256").hexdigest()
         with self.locked():
-            return self._read_or_create(layout.DASHBOARD_PASSWORD, _password).decode()
+            password = self._read_or_create(layout.DASHBOARD_PASSWORD, _password).decode()
+        return {"password": password, "session_key": session_key}
 
     def delete_local_ca(self) -> None:
         """Delete the CA for .local names, so that a new CA is generated."""

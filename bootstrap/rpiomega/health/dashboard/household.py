@@ -1,7 +1,7 @@
 """Serves https://CLUSTER.local and the page of an unavailable app, on each manager, behind Traefik.
 
 systemd starts this module for the first connection, as a user without privileges, and it exits when nobody looks.
-Usage: household.py PASSWORD_FILE
+Usage: household.py FOLDER, which has dashboard.password and dashboard.key
 """
 
 from __future__ import annotations
@@ -11,20 +11,23 @@ import sys
 import time
 from pathlib import Path
 
-from rpiomega.health.dashboard import facts, server
+from rpiomega.health.dashboard import facts, login, server
 
-IDLE_TIME = 600.0  # seconds
+IDLE_TIME = login.GUESS_WINDOW  # seconds; an earlier exit would forget wrong guesses that still count
 LISTEN_FD = 3  # sd_listen_fds(3)
 
 
-def main(password: str) -> None:
+def main(secrets: Path) -> None:
     """Serve requests until there has been none for IDLE_TIME."""
+    password = (secrets / "dashboard.password").read_text(encoding="utf-8").strip()
+    session_key = (secrets / "dashboard.key").read_bytes()
     site, requested = facts.read_site(), [time.monotonic()]
     hosts = [f"{site.cluster}.{domain}" for domain in ("local", site.ingress.domain) if domain]
     is_public = site.ingress.dashboard == "public"
     if not (password or is_public):
         sys.exit("the password is empty: write one to the master's /etc/rpiomega/secrets/dashboard.password, and apply")
-    app = server.create_app(server.LivePage(lambda: facts.take(site)), hosts, "" if is_public else password)
+    access = None if is_public else login.Login(password, session_key)
+    app = server.create_app(server.LivePage(lambda: facts.take(site)), hosts, access)
     app.teardown_request(lambda _: requested.__setitem__(0, time.monotonic()))
     server.serve(app, socket.socket(fileno=LISTEN_FD))
     while (remaining := requested[0] + IDLE_TIME - time.monotonic()) > 0:
@@ -32,4 +35,4 @@ def main(password: str) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]).read_text(encoding="utf-8").strip())
+    main(Path(sys.argv[1]))

@@ -126,7 +126,10 @@ def render(snapshot: Snapshot, live: bool) -> str:
 
 
 def notice(kind: str, host: str, **values: object) -> str:
-    """Return a small page in place of `host`. `kind`: ``login`` with `failed`, or ``unavailable`` with `dashboard`."""
+    """Return a small page in place of `host`.
+
+    :param kind: ``login`` with `failed` and `wait` (seconds), or ``unavailable`` with `dashboard`
+    """
     return _TEMPLATES.get_template(f"{kind}.html").render(host=host, reload_interval=RELOAD_INTERVAL, **values)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hmac
 import logging
 import socket
 import threading
@@ -11,11 +10,13 @@ from collections.abc import Callable, Collection
 
 import flask
 import waitress.server
+from werkzeug.exceptions import TooManyRequests
 from werkzeug.wrappers import Response
 
 from omega.core.errors import Failure
 from rpiomega.errors import BadInput, Stopped
 from rpiomega.health.dashboard import page
+from rpiomega.health.dashboard.login import Login
 from rpiomega.health.dashboard.snapshot import Snapshot
 
 ADDRESS = "127.0.0.1"
@@ -48,34 +49,22 @@ class LivePage:
 
 
 def create_app(
-    current_page: Callable[[], str], hosts: Collection[str] = (ADDRESS, "localhost"), password: str = ""
+    current_page: Callable[[], str], hosts: Collection[str] = (ADDRESS, "localhost"), login: Login | None = None
 ) -> flask.Flask:
     """Return the WSGI application. A Failure of `current_page` becomes status 503.
 
     :param hosts: the names that get the page. Against DNS rebinding: no web site may point its own name here
-    :param password: if set, the page needs it: once in a form, or by HTTP's basic authentication
+    :param login: if set, the page needs its password: once in a form, or by HTTP's basic authentication
     """
     app = flask.Flask(__name__, static_folder=None)
-    token = hmac.new(password.encode(), b"session", "sha256").hexdigest()  # a new password ends all sessions
 
-    def is_password(text: str | None) -> bool:
-        return hmac.compare_digest((text or "").strip().encode(), password.encode())
-
-    def is_admitted() -> bool:
-        cookie, basic = flask.request.cookies.get(COOKIE, ""), flask.request.authorization
-        return hmac.compare_digest(cookie.encode(), token.encode()) or is_password(basic.password if basic else "")
-
-    @app.route("/", methods=["GET", "POST"] if password else ["GET"])
+    @app.route("/", methods=["GET", "POST"] if login else ["GET"])
     def index() -> Response:
-        request, host = flask.request, flask.request.host.partition(":")[0].lower()
+        host = flask.request.host.partition(":")[0].lower()
         if host not in hosts:
             flask.abort(400)
-        if request.method == "POST" and is_password(request.form.get("password")):
-            response = flask.redirect("/", 303)
-            response.set_cookie(COOKIE, token, COOKIE_LIFETIME, secure=True, httponly=True, samesite="Lax")
+        if login and (response := _authenticate(login, host)):
             return response
-        if password and not is_admitted():
-            return Response(page.notice("login", host, failed=request.method == "POST"), 401, mimetype="text/html")
         try:
             return flask.Response(current_page())
         except Failure as error:
@@ -95,6 +84,28 @@ def create_app(
         return response
 
     return app
+
+
+def _authenticate(login: Login, host: str) -> Response | None:
+    """Return None if the current request may see the page; otherwise the login form, or the redirect after it."""
+    request = flask.request
+    is_form = request.method == "POST"
+    if not is_form and login.is_session(request.cookies.get(COOKIE, "")):
+        return None
+    guess = request.form.get("password")
+    if not is_form and request.authorization:
+        guess = request.authorization.password
+    try:
+        if not guess or not login.try_password(guess):
+            return flask.Response(page.notice("login", host, failed=is_form, wait=0), 401)
+    except TooManyRequests as error:
+        html = page.notice("login", host, failed=False, wait=error.retry_after)
+        return flask.Response(html, 429, error.get_headers())
+    if not is_form:
+        return None
+    response = flask.redirect("/", 303)
+    response.set_cookie(COOKIE, login.token, COOKIE_LIFETIME, secure=True, httponly=True, samesite="Lax")
+    return response
 
 
 def start(app: flask.Flask, port: int) -> str:
