@@ -102,7 +102,7 @@ def _stamp(path, tool, lock_file):
 
 def _locked_version(lock_file, tool, python):
     """Return the tool's version in the lock file, which may depend on the version of `python`; None if unknown."""
-    result = process.run([python, "-c", "import platform; print(platform.python_version())"], PIP_TIMEOUT)
+    result = process.run([python, "-I", "-c", "import platform; print(platform.python_version())"], PIP_TIMEOUT)
     if result.returncode:
         return None
     for line in re.findall(rf"(?m)^{re.escape(tool)}==[^\\\n]+", files.read(lock_file)):
@@ -133,10 +133,12 @@ def _build(path, tool, lock_file, python):
 def _create(path, tool, lock_file, python):
     # Installing pip into the environment takes as long as installing the tool. Since 22.3, the base interpreter's pip
     # can work on another environment (pip.pypa.io/en/stable/topics/python-option).
-    if "--python " in process.run([python, "-m", "pip", "--help"], PIP_TIMEOUT).stdout:
-        venv, pip = [python, "-m", "venv", "--without-pip", path], [python, "-m", "pip", "--python", path]
+    if "--python " in process.run([python, "-I", "-m", "pip", "--help"], PIP_TIMEOUT).stdout:
+        venv = [python, "-I", "-m", "venv", "--without-pip", path]
+        pip = [python, "-I", "-m", "pip", "--python", path]
     else:
-        venv, pip = [python, "-m", "venv", path], [os.path.join(path, "bin/pip")]
+        venv = [python, "-I", "-m", "venv", path]
+        pip = [os.path.join(path, "bin/pip")]
     pip += ["--disable-pip-version-check", "install", "--quiet", "--require-hashes", "--only-binary=:all:"]
     pip += ["-r", lock_file]
     for command, hint in ((venv, VENV_HINT), (pip, PIP_HINT)):

@@ -196,3 +196,12 @@ def test_the_lab_breaks_every_check():
 def test_the_owners_options_for_pytest_do_not_deselect_checks(monkeypatch):
     monkeypatch.setenv("PYTEST_ADDOPTS", "-k no_such_check")
     assert checks.listed()
+
+
+def test_no_code_or_setting_of_the_current_folder_is_loaded(tmp_path, monkeypatch):
+    for name in ("pytest.py", "conftest.py", "yaml.py", "planted.py"):
+        (tmp_path / name).write_text("raise SystemExit('planted code ran')")
+    (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = -p planted\npythonpath = .\n")
+    monkeypatch.setenv("PYTEST_PLUGINS", "planted")
+    monkeypatch.chdir(tmp_path)
+    assert checks.listed()

@@ -32,7 +32,9 @@ from rpiomega.remote.ssh import Remote, SshError, classify
 NO_SUDO, NO_PYTHON, NO_SPACE = 91, 92, 93
 # `launcher` prepends the uppercase variables. sudo clears the environment, so `env` sets it again.
 # /dev/shm is in memory: a card that is full or read-only can still be examined.
+# `python -c` and salt-call load files from the current folder, and an app may have mounted the admin's home.
 LAUNCHER = r"""
+cd /
 umask 077
 if [ "$(id -u)" = 0 ]; then become=; else become="sudo -n"; fi
 if [ -e "$CACHED/__main__.py" ]; then

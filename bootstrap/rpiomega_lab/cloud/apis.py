@@ -44,7 +44,7 @@ def ensure(client: docker.DockerClient, lab: Lab, pi_image: str) -> None:
         instances.remove_all(client, lab)
         lab.cloud_env.unlink(missing_ok=True)
         with log.open("a") as output:
-            command = [sys.executable, "-m", MODULE, lab.name, pi_image]
+            command = [sys.executable, "-P", "-m", MODULE, lab.name, pi_image]
             environment = os.environ | {"RPIOMEGA_LAB_DIR": str(state.ROOT)}
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment, start_new_session=True
@@ -99,7 +99,7 @@ def _pid(lab: Lab) -> int:
         arguments = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
     except (OSError, ValueError):
         return 0
-    return pid if arguments[2:4] == [MODULE, lab.name] else 0
+    return pid if arguments[3:5] == [MODULE, lab.name] else 0
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -20,6 +21,10 @@ TIMEOUT = 3600.0  # seconds; a last resort, because SSH's keepalives detect a de
 MAX_OUTPUT_BYTES = 8 << 20  # of pytest
 # testinfra keeps all output of a command in memory. The limit is in KiB; macOS does not enforce it.
 LIMIT_MEMORY = ["sh", "-c", 'ulimit -d 1048576 2>/dev/null; exec "$@"', "sh"]
+# Only our own code runs: -P keeps the current folder off the module path, and pytest reads no ini file and no
+# conftest.py from the folders above the suite, and no plugin but testinfra.
+PYTEST = [sys.executable, "-P", "-m", "pytest", "-c", os.devnull, f"--confcutdir={FOLDER}", "-p", "testinfra.plugin"]
+PYTEST_VARIABLES = {"PYTEST_ADDOPTS": "", "PYTEST_PLUGINS": "", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 OPTIONS = ["-q", "-p", "no:cacheprovider", "--tb=line"]
 # pytest's exit codes after a complete run: all passed, some failed, none selected.
 COMPLETED = (0, 1, 5)
@@ -113,8 +118,8 @@ def ssh_config(remote: Remote, name: str) -> str:
 
 def _pytest(arguments: list[str], env: dict[str, str]) -> tuple[subprocess.CompletedProcess[str], list[Check]]:
     with tempfile.NamedTemporaryFile(prefix="rpiomega-verify-", suffix=".jsonl") as report:
-        command = [sys.executable, "-m", "pytest", str(FOLDER), f"--rootdir={FOLDER}", f"--report={report.name}"]
-        env = {**env, "PYTEST_ADDOPTS": ""}  # a `-k` there would deselect checks
+        command = [*PYTEST, str(FOLDER), f"--rootdir={FOLDER}", f"--report={report.name}"]
+        env = env | PYTEST_VARIABLES
         process = boundary.run(
             [*LIMIT_MEMORY, *command, *OPTIONS, *arguments], env, "the node", TIMEOUT, MAX_OUTPUT_BYTES
         )

@@ -137,7 +137,7 @@ def consul(host, site):
     def run(arguments):
         # The token is read on the node, so that it appears in no argument list or test output.
         script = (
-            "export CONSUL_HTTP_TOKEN=$(python3 -c \"import json;print(json.load(open('{dir}/consul.json'))"
+            "export CONSUL_HTTP_TOKEN=$(python3 -I -c \"import json;print(json.load(open('{dir}/consul.json'))"
             "['acl']['tokens']['agent'])\") && docker exec -e CONSUL_HTTP_TOKEN {container} consul {arguments}"
         ).format(dir=site["consul"]["config_dir"], container=site["consul"]["container"], arguments=arguments)
         result = host.run(script)

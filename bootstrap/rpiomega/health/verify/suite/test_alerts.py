@@ -17,7 +17,7 @@ def monitoring(site, node, name):
 
 def get(host, url):
     script = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1], timeout=30).read().decode())"
-    result = host.run("no_proxy='*' python3 -c %s %s", script, url)
+    result = host.run("no_proxy='*' python3 -I -c %s %s", script, url)
     assert result.rc == 0, f"{url} does not respond"
     return json.loads(result.stdout)
 

@@ -53,5 +53,5 @@ def test_the_admin_users_b2_account_is_configured_and_private(host, site, has_ac
     assert account, f"{paths[-1]} is missing"
     assert account.mode == 0o600, f"{account.path} has mode {account.mode:o}"
     assert account.user == user.name, f"{account.path} belongs to {account.user}"
-    same = host.run("python3 -c %s %s %s", SAME_KEY, account.path, "/etc/rpiomega/b2.env")
+    same = host.run("python3 -I -c %s %s %s", SAME_KEY, account.path, "/etc/rpiomega/b2.env")
     assert same.stdout.strip() == "same", f"{account.path} does not have the account of /etc/rpiomega/b2.env"

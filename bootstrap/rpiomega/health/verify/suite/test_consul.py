@@ -62,7 +62,7 @@ def test_servers_follow_the_number_of_managers(consul, site):
 
 
 def test_there_is_a_leader(host):
-    result = host.run("python3 -c %s", LEADER)
+    result = host.run("python3 -I -c %s", LEADER)
     assert result.rc == 0, "the agent does not respond at 127.0.0.1:8500"
     assert json.loads(result.stdout), "the servers have no leader"
 
@@ -94,7 +94,7 @@ def test_gossip_is_encrypted_and_access_denied_by_default(host, site):
         "import json,sys; found=json.load(open(sys.argv[1]));"
         "print(len(found.get('encrypt', '')), found.get('acl', {}).get('default_policy'))"
     )
-    actual = host.run("python3 -c %s %s", program, f"{site['consul']['config_dir']}/consul.json")
+    actual = host.run("python3 -I -c %s %s", program, f"{site['consul']['config_dir']}/consul.json")
     assert actual.rc == 0, "the agent's configuration cannot be read"
     length, policy = actual.stdout.split()
     assert length == "44", "there is no gossip key"
@@ -105,14 +105,14 @@ def test_gossip_is_encrypted_and_access_denied_by_default(host, site):
 def test_the_docker_and_minion_health_checks_pass(host, name, unit, minion):
     if unit == "salt-minion" and not minion:
         pytest.skip("this node has no minion")
-    result = host.run("python3 -c %s", HEALTH % (name, unit))
+    result = host.run("python3 -I -c %s", HEALTH % (name, unit))
     assert result.rc == 0, "the agent does not respond at 127.0.0.1:8500"
     status = result.stdout.strip()
     assert status == "passing", f"{unit} is {status}: see `journalctl -u rpiomega-consul-health`"
 
 
 def test_dns_resolves_every_node(host, site):
-    asked = {name: host.run("python3 -c %s", DNS % name) for name in site["nodes"]}
+    asked = {name: host.run("python3 -I -c %s", DNS % name) for name in site["nodes"]}
     wrong = [
         f"{name}.node.consul is {asked[name].stdout.strip() or 'unknown'}, not {entry['address']}"
         for name, entry in site["nodes"].items()

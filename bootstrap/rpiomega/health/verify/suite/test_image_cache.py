@@ -25,5 +25,5 @@ def test_the_image_cache_responds(host, node, site, url):
     if not site["cache"]["image"]:
         assert host.service("docker-registry").is_enabled, "docker-registry is not enabled"
     script = f"import urllib.request as r; print(r.urlopen('{url}/v2/', timeout=60).status)"
-    result = host.run("python3 -c %s", script)
+    result = host.run("python3 -I -c %s", script)
     assert result.stdout.strip() == "200", f"{url} returns {(result.stderr.strip() or 'nothing').splitlines()[-1]}"

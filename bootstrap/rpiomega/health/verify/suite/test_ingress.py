@@ -30,7 +30,7 @@ def test_traefik_responds_and_redirects_to_https(host, ingress):
     if host.check_output("docker node inspect self --format '{{.Spec.Availability}}'") == "drain":
         pytest.skip("the node is drained")
     for path, expected in (("/ping", "200"), ("/", "301")):
-        status = host.run("python3 -c %s GET %s", HTTP_STATUS, path).stdout.strip()
+        status = host.run("python3 -I -c %s GET %s", HTTP_STATUS, path).stdout.strip()
         assert status == expected, f"port 80 returns {status or 'nothing'} for {path}"
 
 
@@ -38,7 +38,7 @@ def test_traefik_can_only_read_the_docker_api(host, ingress):
     socket = f"{ingress['api_dir']}/docker.sock"
     requests = [("GET", "/services", "200"), ("GET", "/swarm", "403"), ("POST", "/services/create", "403")]
     for method, path, expected in requests:
-        status = host.run("python3 -c %s %s %s %s", HTTP_STATUS, method, path, socket).stdout.strip()
+        status = host.run("python3 -I -c %s %s %s %s", HTTP_STATUS, method, path, socket).stdout.strip()
         assert status == expected, f"the proxy returns {status or 'nothing'} for {method} {path}"
     assert host.service("rpiomega-docker-proxy").is_enabled, "rpiomega-docker-proxy is not enabled"
 

@@ -27,7 +27,7 @@ def test_prometheus_scrapes_exactly_the_nodes_of_the_site(host, site, name):
     if site["monitoring"]["node"] != name:
         pytest.skip("only the monitoring node runs Prometheus")
     script = f"{FETCH}; sys.stdout.buffer.write(c.getresponse().read())"
-    result = host.run("python3 -c %s %s /api/v1/targets", script, site["monitoring"]["prometheus"])
+    result = host.run("python3 -I -c %s %s /api/v1/targets", script, site["monitoring"]["prometheus"])
     assert result.rc == 0, "Prometheus is not responding"
     targets = {target["labels"]["node"]: target for target in json.loads(result.stdout)["data"]["activeTargets"]}
     assert set(targets) == set(site["nodes"]), f"Prometheus scrapes {', '.join(sorted(targets))}"

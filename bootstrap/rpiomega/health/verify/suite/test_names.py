@@ -50,5 +50,5 @@ def test_each_local_name_has_a_valid_certificate(host, node, local_names):
 def test_the_resolver_of_the_apps_knows_the_local_names(host, site, node):
     if not (site["ingress"]["address"] and site["firewall"]["enabled"]) or is_remote(node):
         pytest.skip("only nodes at home with the firewall and an ingress have a resolver")
-    answer = host.run("python3 -c %s %s %s", QUERY, site["names"]["resolver"], site["cluster"]).stdout.strip()
+    answer = host.run("python3 -I -c %s %s %s", QUERY, site["names"]["resolver"], site["cluster"]).stdout.strip()
     assert answer == site["ingress"]["address"], f"{site['cluster']}.local resolves to {answer or 'nothing'}"
