@@ -192,6 +192,7 @@ def test_an_edit_enables_backups_and_alerts(cluster):
     phone = Ntfy(cluster.lab)
     cluster.set_alert_url("ntfy-url", f"{phone.url}/{TOPIC}")
     cluster.edit_site(backup={"bucket": BUCKET}, monitoring={"alerts": {"ntfy": "ntfy-url"}})
+    assert "next: rpiomega backup init" in cluster.rpiomega("up").stderr
     cluster.must("backup", "init", *cluster.admin_key)
     assert TOPIC not in cluster.must("apply")
     cluster.must("alerts", "test")

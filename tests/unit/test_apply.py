@@ -1,6 +1,7 @@
 """`rpiomega apply` and `rpiomega up` against nodes that answer from a table."""
 
 import json
+import re
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -17,7 +18,7 @@ from rpiomega.node.steps.hostname import Hostname
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
 from rpiomega.node.steps.keys import WaitForMinions
 from rpiomega.node.steps.master import Master
-from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.node.steps.membership import Membership, ReadMembership, provided_secrets
 from rpiomega.provision import formula
 from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome
@@ -46,6 +47,7 @@ class Cluster:
     def __init__(self, folder, monkeypatch):
         self.folder, self.site_file, self.served = folder, folder / "site.sls", site_text()
         self.has_swarm, self.version = False, ""
+        self.secrets = []
         self.edit()
         answers = {
             ReadMembership: self._membership,
@@ -64,7 +66,7 @@ class Cluster:
         name = node.remote.name
         served = self.served if name == "pi1" else ""
         facts = {"swarm": self.has_swarm, "site": served, "accepted": list(NODES), "formula_version": self.version}
-        return Membership([name], name, "home", **facts)
+        return Membership([name], name, "home", secrets=self.secrets, **facts)
 
     def edit(self, **sections):
         self.site_file.write_text(site_text(**sections))
@@ -226,3 +228,50 @@ def test_up_contacts_no_board_if_the_formula_cannot_be_packed(cluster, monkeypat
     with cluster.session() as session, pytest.raises(NodeError, match="no git"):
         apply.up(session, list(NODES), reboot=True)
     assert not cluster.node.sent
+
+
+ACME = {"email": "me@example.org", "provider": "duckdns", "credentials": "dns"}
+EMAIL = {"to": "me@example.org", "server": "example.org", "user": "me", "password": "smtp"}
+
+
+@pytest.mark.parametrize(
+    ("sections", "files"),
+    [
+        ({"backup": {"bucket": "my-backups"}}, [f"backup/nodes/{name}/key" for name in NODES]),
+        ({"b2": {"credentials": {"*": "all", "pi2": "own"}}}, ["b2/all", "b2/own"]),
+        ({"ingress": {"address": "10.0.0.9", "domain": "example.org", "acme": ACME}}, ["acme/dns"]),
+        ({"monitoring": {"heartbeat": "url"}}, ["monitoring/url"]),
+        ({"monitoring": {"alerts": {"ntfy": "url"}}}, ["monitoring/url"]),
+        ({"monitoring": {"alerts": {"email": EMAIL}}}, ["monitoring/smtp"]),
+        ({"monitoring": {"alerts": {"telegram": {"token": "bot", "chat": 1}}}}, ["monitoring/bot"]),
+    ],
+)
+def test_up_and_apply_change_nothing_while_the_master_lacks_a_secret(cluster, sections, files):
+    cluster.edit(**sections)
+    cluster.secrets = files[:-1]
+    with cluster.session() as session, pytest.raises(Refused) as by_up:
+        apply.up(session, list(NODES), reboot=True)
+    with pytest.raises(Refused) as by_apply:
+        cluster.apply()
+    assert by_up.value.kind == by_apply.value.kind == "missing_secrets"
+    assert cluster.node.sent == cluster.steps(ReadMembership)
+
+    cluster.secrets = files
+    assert list(cluster.apply()) == list(NODES)
+
+
+def test_a_blank_master_needs_the_bootstrap_before_backup_init(cluster):
+    cluster.edit(backup={"bucket": "my-backups"})
+    cluster.served = ""
+    with cluster.session() as session, pytest.raises(Refused) as refusal:
+        apply.up(session, list(NODES), reboot=True)
+    assert re.findall(r"rpiomega (\w+)", refusal.value.hint) == ["bootstrap", "backup"]
+
+
+def test_an_empty_or_world_readable_secret_does_not_count(tmp_path):
+    files = [("backup/nodes/pi1/key", "x", 0o600), ("monitoring/empty", "", 0o600), ("acme/open", "x", 0o644)]
+    for name, text, mode in files:
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(mode)
+    assert provided_secrets(SimpleNamespace(path=lambda _: tmp_path)) == ["backup/nodes/pi1/key"]

@@ -12,7 +12,7 @@ from rpiomega.errors import Refused, about_node
 from rpiomega.health.finding import up_hint
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.membership import Membership
-from rpiomega.provision import keys, upload
+from rpiomega.provision import keys, secrets, upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.preflight import Preflight, require_not_evicted, warn_about_pool
@@ -37,7 +37,7 @@ def apply(session: Session, names: Sequence[str], downgrade: bool = False) -> di
     A dry run changes neither the master nor the nodes' configuration, and prints what its prediction omits.
 
     :param downgrade: send the formula even if the master has a newer one
-    :raises Refused: ``needs_bootstrap``, see `require_bootstrapped`; ``downgrade``
+    :raises Refused: ``needs_bootstrap``, see `require_bootstrapped`; ``downgrade``; ``missing_secrets``
     :raises NodeError: the preflight refused the site file, or the master is unreachable
     """
     run = Apply(session, names, downgrade)
@@ -52,14 +52,28 @@ def up(session: Session, names: Sequence[str], reboot: bool) -> dict[str, states
     highstate too.
 
     :param reboot: reboot the boards that need it
+    :raises Refused: ``missing_secrets``, before any board is changed
     """
     boards = session.select([session.site.master.name, *names])
     run = Apply(session, session.select([*boards, *(node.name for node in session.site.managers)]))
+    if secrets.required(session.site, run.names):
+        secrets.require_present(session, run.names, _probe_master(session))
     check, _send, highstate = run.phases()  # the bootstrap sends the site file and the formula
     run_phases(
         session, [bootstrap_phase(session, boards, reboot=reboot), accept_phase(session, boards), check, highstate]
     )
     return run.results
+
+
+def _probe_master(session: Session) -> Membership:
+    """Return the facts of the master's board, which may still be blank. Raise as `Preflight.passed` does."""
+    master = session.site.master.name
+    session.say(f"looking for the site's secrets on {master}")
+    preflight = Preflight(session.site, session.pool, session.wait)
+    preflight.open({master: Log(session.log_folder / f"{master}.log").write})
+    with about_node(master):
+        preflight.passed(master)
+    return preflight.memberships[master]
 
 
 def bootstrap_phase(session: Session, names: Sequence[str], **options: bool) -> Phase:
@@ -149,6 +163,7 @@ class Apply:
         require_bootstrapped(self.session, self.names, membership)
         if not (self._downgrade or self.site.formula.remote):
             revision.refuse_downgrade(membership.formula_version)
+        secrets.require_present(self.session, self.names, membership)
         warn_about_pool(self.session, membership)
         self._served = settings(membership.site)
         for name in self.site.cloud_nodes:

@@ -15,9 +15,12 @@ from rpiomega.health.doctor.backup import check
 from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.membership import ReadMembership
 from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Bulk, Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
+from rpiomega.site import Site
 
 LIST_TIMEOUT = 900.0  # seconds
 Snapshot = Annotated[dict[str, Any], Keys({"id": str, "time": Timestamp, "group": str, "mode": str, "run": str})]
@@ -38,12 +41,18 @@ def init(session: Session, admin_key: AdminKey, **options: bool) -> list[str] | 
     if replaced:
         _deliver_keys(session, [name for name in site.nodes if key_path(name) in replaced or name == site.master.name])
     is_new = any(path not in replaced for path in written)
-    commands = ["rpiomega apply"] if is_new else []
+    commands = [_apply_command(site, setup.master)] if is_new else []
     if replaced:
         commands.append("rpiomega backup now")  # the master's last backup has the old keys
     if is_new or "reader" in written:
         commands.append("rpiomega backup kit")
     return [] if session.dry_run else commands
+
+
+def _apply_command(site: Site, master: Node) -> str:
+    """Return the command that brings new keys to the nodes. `apply` refuses nodes that are not in the cluster yet."""
+    accepted = master.step(ReadMembership(), dry_run=True).accepted
+    return "rpiomega apply" if set(site.backed_up) <= set(accepted) else "rpiomega up --reboot"
 
 
 def _deliver_keys(session: Session, names: list[str]) -> None:

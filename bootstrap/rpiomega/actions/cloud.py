@@ -14,7 +14,7 @@ from rpiomega.cloud import inventory as inventories
 from rpiomega.cloud.driver import Instance
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.steps.keys import ReadKeys
-from rpiomega.provision import preflight, upload
+from rpiomega.provision import preflight, secrets, upload
 from rpiomega.provision.admins import first_boot_keys
 from rpiomega.provision.firstboot import instance as firstboot
 from rpiomega.remote import known_hosts
@@ -80,6 +80,7 @@ class CloudUp:
             membership = preflight.check_master(session.site, master.remote)
         preflight.require_not_evicted(session.site, self.names, membership)
         apply.require_bootstrapped(session, list(session.site.home_nodes), membership)
+        secrets.require_present(session, self._nodes_to_apply(), membership)
         keys = master.step(ReadKeys(dict.fromkeys(new, "")), dry_run=True)
         self._ended = [name for name in new if keys[name]]
 
@@ -138,13 +139,18 @@ class CloudUp:
         firstboot.first_contact(session.pool, instance, row, is_new=not known)
         inventories.remember(session, instance)
 
+    def _nodes_to_apply(self) -> list[str]:
+        """Return the new nodes, the managers, which admit them, and the monitoring node."""
+        site = self.session.site
+        names = [*self._boards, *(node.name for node in site.managers)]
+        if site.monitoring_node:
+            names.append(site.monitoring_node)
+        return list(dict.fromkeys(names))
+
     def _apply_states(self) -> None:
-        """Apply the highstate on the new nodes, on the managers, which admit them, and on the monitoring node."""
-        session, started = self.session, time.monotonic()
-        names = [*self._boards, *(node.name for node in session.site.managers)]
-        if session.site.monitoring_node:
-            names.append(session.site.monitoring_node)
-        run = apply.Apply(session, session.select(list(dict.fromkeys(names))))
+        session = self.session
+        started = time.monotonic()
+        run = apply.Apply(session, session.select(self._nodes_to_apply()))
         run.check()
         run.apply()
         states.print_result(session, run.results, started)

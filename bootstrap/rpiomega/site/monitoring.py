@@ -44,6 +44,17 @@ class Monitoring(Section):
     )
 
     @property
+    def secret_files(self) -> dict[str, str]:
+        """Return key -> file name, for the keys of this section that name a file on the master."""
+        alerts = self.alerts
+        files = {"alerts.ntfy": alerts.ntfy, "alerts.webhook": alerts.webhook, "heartbeat": self.heartbeat}
+        if alerts.email:
+            files["alerts.email.password"] = alerts.email.password
+        if alerts.telegram:
+            files["alerts.telegram.token"] = alerts.telegram.token
+        return {key: name for key, name in files.items() if name}
+
+    @property
     def receivers(self) -> set[str]:
         """Return the names of the configured receivers in Alertmanager, which include ``heartbeat``."""
         return {name for name, value in {**self.alerts.model_dump(), "heartbeat": self.heartbeat}.items() if value}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import glob
 import os
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Annotated
 
 from omega.core import layout
@@ -18,6 +19,8 @@ from rpiomega.node.steps.eviction import block_file
 from rpiomega.node.steps.machineid import in_swarm
 
 ACCEPTED = "/etc/salt/pki/master/minions"
+# The secrets that the master cannot generate, below layout.SECRETS.
+PROVIDED_SECRETS = ("acme/*", "b2/*", "monitoring/*", "backup/nodes/*/key")
 
 
 @dataclass(frozen=True)
@@ -31,7 +34,7 @@ class Membership:
     unknown; `ssh`: client address, client port, server address and server port of the workstation's connection, [] if
     unknown; `source`: the address from which it connects to `ReadMembership.peer`, "" if unknown; `memory_mb`: MiB, 0
     if unknown; `formula_version`: the version of rpiomega whose formula it has as a master; `evicted`: the names that
-    it blocks as a master.
+    it blocks as a master; `secrets`: the result of `provided_secrets`.
     """
 
     start: list[str]
@@ -49,11 +52,23 @@ class Membership:
     memory_mb: int = 0
     formula_version: formula_tree.Version = ""
     evicted: list[str] = field(default_factory=list)
+    secrets: list[str] = field(default_factory=list)
 
 
 def served_site(board: Board) -> str:
     """Return the text of the site file that a board serves as a Salt master, "" if it is none."""
     return (board.read(layout.SITE_FILE) or "") if board.exists(layout.MASTER_CONFIG) else ""
+
+
+def provided_secrets(board: Board) -> list[str]:
+    """Return the paths of the PROVIDED_SECRETS that have content, and that only their owner can access."""
+    folder = Path(board.path(layout.SECRETS))
+    usable = []
+    for pattern in PROVIDED_SECRETS:
+        for file in folder.glob(pattern):
+            if file.is_file() and file.stat().st_size and not file.stat().st_mode & 0o077:
+                usable.append(str(file.relative_to(folder)))
+    return sorted(usable)
 
 
 @dataclass
@@ -84,6 +99,7 @@ class ReadMembership(Step[Membership]):
             evicted=[
                 path.rpartition(layout.EVICTED.format(""))[2] for path in glob.glob(self.board.path(block_file("*")))
             ],
+            secrets=provided_secrets(self.board),
             architecture=self.board.architecture(),
             ssh=links.ssh_connection(),
             source=links.source_address(self.peer) if self.peer else "",

@@ -1,0 +1,63 @@
+"""Checks before a run that the master has the secrets that it cannot generate. Their states are among the last."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from omega.core import generations, layout
+from rpiomega.errors import Refused
+from rpiomega.node.steps.membership import Membership
+from rpiomega.remote.session import Session
+from rpiomega.site import Site
+
+BACKUP = "backup.bucket"
+
+
+@dataclass(frozen=True)
+class RequiredSecret:
+    """A file below layout.SECRETS, the key of the site file that needs it, and the help topic for its content."""
+
+    path: str
+    key: str
+    topic: str
+
+
+def required(site: Site, names: Collection[str]) -> list[RequiredSecret]:
+    """Return the secrets that the owner must provide before the highstate can succeed on the nodes `names`."""
+    secrets = []
+    for name in names:
+        if site.backup.bucket and name in site.backed_up:
+            secrets.append(RequiredSecret(f"backup/{generations.key_path(name)}", BACKUP, "backup"))
+        account = site.b2.credentials.get(name, site.b2.credentials.get("*"))
+        if site.b2.enabled and account:
+            secrets.append(RequiredSecret(f"b2/{account}", "b2.credentials", "site b2"))
+    if site.ingress.domain and site.master.name in names:
+        secrets.append(RequiredSecret(f"acme/{site.ingress.acme.credentials}", "ingress.acme.credentials", "ingress"))
+    if site.monitoring_node in names or site.monitoring_deputy in names:
+        for key, file in site.monitoring.secret_files.items():
+            secrets.append(RequiredSecret(f"monitoring/{file}", f"monitoring.{key}", "monitoring"))
+    return list(dict.fromkeys(secrets))
+
+
+def require_present(session: Session, names: Collection[str], master: Membership) -> None:
+    """Raise Refused (``missing_secrets``), naming all `required` secrets that the master lacks. A dry run warns."""
+    missing = [secret for secret in required(session.site, names) if secret.path not in master.secrets]
+    if not missing:
+        return
+    causes = []
+    steps = []
+    if any(secret.key == BACKUP for secret in missing):
+        causes.append(f"{BACKUP} is set, but not all nodes have a key for it yet")
+        if not master.site:  # `backup init` stores the keys on a Salt master
+            steps.append("rpiomega bootstrap --reboot" + session.site_option)
+        steps.append(f"rpiomega backup init{session.site_option}")
+    for secret in missing:
+        if secret.key != BACKUP:
+            file = f"{layout.SECRETS}/{secret.path} on {session.site.master.name}"
+            causes.append(f"the file of {secret.key} is missing, empty or accessible to other users")
+            steps.append(f"write {file}, with mode 0600 (`rpiomega help {secret.topic}`)")
+    refusal = Refused("missing_secrets", "; ".join(causes), "; ".join([*steps, "then repeat this command"]))
+    if not session.dry_run:
+        raise refusal
+    session.warn(f"warning: {refusal.message}; {refusal.hint}")
