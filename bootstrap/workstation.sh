@@ -144,10 +144,16 @@ unpack_alert_programs() {
     unpack_program "$1" prometheus-alertmanager prometheus-alertmanager
 }
 
-# `rpiomega deploy` reads its files with Compose 2. Debian 12 has only Compose 1, so the program is that of Debian 13,
-# which apt downloads and verifies with a package index of its own.
+# `rpiomega deploy` reads its files with Compose 2 or newer: conda-forge has the current one. Debian 12 has only
+# Compose 1, so the fallback is that of Debian 13, which apt downloads and verifies with a package index of its own.
 unpack_compose() {
     if [ -x "$1/bin/docker-compose" ] || docker compose version >/dev/null 2>&1; then return 0; fi
+    if have micromamba; then
+        say "installing docker-compose from conda-forge"
+        micromamba create --yes --quiet --no-deps --channel conda-forge --prefix "$PWD/$1/packages/compose" docker-compose
+        ln -sf ../packages/compose/bin/docker-compose "$1/bin/"
+        return 0
+    fi
     keyring=/usr/share/keyrings/debian-archive-keyring.gpg
     [ -e $keyring ] || { say "missing: Docker Compose - on Ubuntu: apt-get install docker-compose-v2"; exit 1; }
     say "unpacking docker-compose"

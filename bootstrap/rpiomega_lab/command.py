@@ -26,7 +26,7 @@ DOCKER = click.option(
 SALT = click.option(
     "--salt",
     type=click.Choice(["onedir", "pip"]),
-    help="Source of Salt; onedir is the lab's stand-in for Salt's repository. Default: pip.",
+    help="Source of Salt; onedir is Salt's repository or, if it is unreachable, a stand-in. Default: onedir.",
 )
 B2 = click.option(
     "--b2/--no-b2",

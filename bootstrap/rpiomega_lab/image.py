@@ -71,8 +71,8 @@ def ensure_vendor(client: docker.DockerClient, release: str, report: Report, sal
     kind, parts = ("vendor-salt", "docker salt") if salt else ("vendor", "docker")
     names = ["vendor_apt.py", *(f"vendor_{part}.py" for part in parts.split())]
     settings = {"PARTS": parts, "RELEASE": release, "MIRROR": debian_mirror()}
-    if suite := os.environ.get("RPIOMEGA_DOCKER_SUITE"):
-        kind, settings["SUITE"] = f"{kind}-{suite}", suite
+    if micromamba := shutil.which("micromamba"):
+        names.append(micromamba)
     return _ensure(client, kind, release, names, report, settings, "provision-vendor.sh")
 
 
@@ -83,7 +83,8 @@ def ensure_b2(client: docker.DockerClient, release: str, report: Report) -> str:
 
 def ensure_registry(client: docker.DockerClient, release: str, report: Report) -> str:
     """Return the tag of the image with the stand-in for Docker Hub."""
-    return _ensure(client, "registry", release, ["registry_images.py", "docker-entrypoint.sh"], report)
+    scripts = ["registry_images.py", "registry_program.py", "docker-entrypoint.sh"]
+    return _ensure(client, "registry", release, scripts, report)
 
 
 def ensure_qemu(client: docker.DockerClient, release: str, report: Report) -> str:
@@ -174,6 +175,7 @@ def _ensure(
     script: str = "",
     arch: str = "",
 ) -> str:
+    """Return the tag of an image, building it if necessary. `parts`: files for /lab, absolute or relative to FILES."""
     script = script or f"provision-{kind}.sh"
     names = [script, "common.sh", *parts]
     ca = _host_certificates()
@@ -186,7 +188,7 @@ def _ensure(
         return tag
     base = ensure_base(client, release, report, arch)
     report(f"building image {tag}")
-    payload = {name: (FILES / name).read_bytes() for name in names} | {"host-ca.pem": ca}
+    payload = {Path(name).name: (FILES / name).read_bytes() for name in names} | {"host-ca.pem": ca}
     _provision(client, base, script, payload, settings | EMULATED_CPU.get(arch, {}), tag, report)
     _remove_older(client, f"{REPOSITORY}:{kind}-{release}-", tag)
     return tag

@@ -21,6 +21,7 @@ from rpiomega_lab.state import Lab
 
 HOST = 9  # of ingress.address, in the lab's network
 NO_TRAEFIK = "no image registry is reachable, and neither traefik nor micromamba is in PATH"
+OLDER_IMAGE = "traefik:v3.7.0"  # to upgrade from
 INSTALL_TIMEOUT = 600  # seconds
 MDNS_TIMEOUT = 1.5  # seconds
 
@@ -39,7 +40,8 @@ def traefik_binary() -> Path:
         raise LabError(NO_TRAEFIK, "install one of them")
     if program := shutil.which("traefik"):
         return Path(program)
-    version = Ingress().image.partition(":v")[2]
+    # Any patch release of the product's version: conda-forge may lack the newest.
+    version = Ingress().image.partition(":v")[2].rpartition(".")[0]
     path = cache_folder() / f"traefik-{version}" / "traefik"
     if not path.exists():
         with tempfile.TemporaryDirectory() as work, atomic_file(path) as temporary:

@@ -13,6 +13,8 @@ import docker.errors
 from docker.models.containers import Container
 from docker.models.volumes import Volume
 
+from rpiomega.site.ingress import Ingress
+from rpiomega.site.schema import Consul
 from rpiomega_lab import (
     archives,
     b2_container,
@@ -20,6 +22,7 @@ from rpiomega_lab import (
     engine,
     folders,
     image,
+    ingress,
     limits,
     machine,
     network,
@@ -115,11 +118,11 @@ def bring_up(
         if arch not in lab.machines.values():
             raise LabError(f"--vm applies to new nodes, and lab {name} gets none", f"add --nodes {lab.nodes + 1}")
     served = set(lab.vendor.split())
-    for part, source, vendor_source in (("docker", docker, "vendor"), ("salt", salt, "onedir")):
-        if source == vendor_source:
-            served.add(part)
-        elif source:
-            served.discard(part)
+    if docker == "vendor":
+        served.add("docker")
+    elif docker:
+        served.discard("docker")
+    lab.salt = salt or lab.salt
     lab.vendor = " ".join(sorted(served))
     lab.b2 = lab.b2 if b2 is None else b2
     lab.cloud, lab.vps = lab.cloud or cloud, lab.vps or vps
@@ -133,6 +136,7 @@ def bring_up(
 def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str, list[archives.Archive]]:
     """Create images, archives, network and service containers. Return the node image and the image archives."""
     _check_ownership(client, lab)
+    vendor.select_salt(lab, report)
     with ThreadPoolExecutor() as pool, image.builders_removed_on_error(client):
         image.ensure_base(client, lab.release, report)
         builders = (image.ensure_cache, archives.consul, archives.smoke)
@@ -150,11 +154,15 @@ def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str
     cache.ensure(client, lab, helper_image)
     if vendors:
         vendor.ensure(client, lab, vendors.result())
+        for part, served in vendor.repositories(client, lab).items():
+            report(f"stand-in for {part.title()}'s packages: {served['programs']}")
     if registry_image:
         report(f"no image registry is reachable: stand-in for Docker Hub at {registry.url(lab)}")
         registry.ensure(client, lab, registry_image.result())
+        registry.add_program(client, lab, "consul", binary.ensure().path, image_archives[0].image)
         if lab.ingress:
-            registry.add_traefik(client, lab)
+            traefik = ingress.traefik_binary()
+            registry.add_program(client, lab, "traefik", traefik, Ingress().image, ingress.OLDER_IMAGE)
     if b2_image:
         report(f"stand-in for B2 at {b2_container.endpoint(lab)}")
         b2_container.ensure(client, lab, b2_image.result())
@@ -219,8 +227,14 @@ def _write_site(
             with folders.atomic_file(target) as new:
                 shutil.copyfile(archive.path, new)
     repositories = {part: served["repository"] for part, served in vendors.items()}
-    files = {arch: archive.path.name for arch, archive in ({binary.architecture(): consul} | foreign_consul).items()}
-    sitefile.write(lab, {"image": consul.image, "archive": files if foreign_consul else consul.path.name}, repositories)
+    section: dict[str, Any] = {"image": consul.image}
+    # The nodes pull the image, as an owner's do, unless no registry has it for all of them.
+    if foreign_consul:
+        by_architecture = {binary.architecture(): consul} | foreign_consul
+        section["archive"] = {arch: archive.path.name for arch, archive in by_architecture.items()}
+    elif not lab.registry and consul.image != Consul().image:
+        section["archive"] = consul.path.name
+    sitefile.write(lab, section, repositories)
 
 
 def status(client: docker.DockerClient, lab: Lab) -> list[dict[str, Any]]:

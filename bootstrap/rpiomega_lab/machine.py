@@ -56,11 +56,11 @@ def check_supported(lab: Lab) -> None:
     if lab.machines and lab.stack not in image.STACKS:
         raise LabError(f"there is no card image for --stack {lab.stack}", "leave out --vm")
     for arch in foreign_architectures(lab):
-        if "salt" in lab.vendor:
-            raise LabError(f"the stand-in for Salt's repository has no packages for {arch}", "use --salt pip")
-        for variable in ("RPIOMEGA_CONSUL", "RPIOMEGA_CONSUL_FROM_SOURCE"):
-            if os.environ.get(variable, "") not in ("", "0"):
-                raise LabError(f"{variable} provides no Consul for {arch}", f"unset {variable}")
+        if lab.salt != "pip":
+            hint = "create the lab with --salt pip"
+            raise LabError(f"the stand-in for Salt's repository has no packages for {arch}", hint)
+        if os.environ.get("RPIOMEGA_CONSUL"):
+            raise LabError(f"RPIOMEGA_CONSUL provides no Consul for {arch}", "unset it")
 
 
 def ensure_time_server(client: docker.DockerClient, lab: Lab, tag: str) -> None:

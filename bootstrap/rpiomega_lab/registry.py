@@ -6,16 +6,18 @@ pulls its images as a real board does.
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import docker
 import docker.errors
 import requests.exceptions
 
-from rpiomega.site.ingress import Ingress
-from rpiomega_lab import builds, engine, image, ingress, network
+from rpiomega_lab import builds, engine, image, network
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
 HOST = 6
+PUSH_TIMEOUT = 600  # seconds
 
 
 def hub_reachable() -> bool:
@@ -65,23 +67,13 @@ def publish_release(client: docker.DockerClient, lab: Lab, name: str, script: st
     engine.run(container, ["python3", "/lab/registry_images.py", name, script])
 
 
-def add_traefik(client: docker.DockerClient, lab: Lab) -> None:
-    """Add a stand-in for Traefik's image, made from `ingress.traefik_binary`.
-
-    :raises LabError: if there is no such binary, or the registry rejects the image
-    """
-    name = Ingress().image
-    with engine.translate_errors(f"cannot add {name} to the registry"):
+def add_program(client: docker.DockerClient, lab: Lab, program: str, binary: Path, *names: str) -> None:
+    """Add stand-ins for the images `names` of "consul" or "traefik", unless the registry has them. Raise LabError."""
+    with engine.translate_errors(f"cannot add {program} to the registry"):
         container = client.containers.get(f"{lab.network}-registry")
-        tag = f"/srv/registry/docker/registry/v2/repositories/library/{name.replace(':', '/_manifests/tags/')}"
-        if not container.exec_run(["test", "-e", tag]).exit_code:
+        marker = f"/lab/pushed/{names[0]}"
+        if not container.exec_run(["test", "-e", marker]).exit_code:
             return
-        program = ingress.traefik_binary()
-        files = {
-            script: (image.FILES / script).read_bytes() for script in ("registry_images.py", "registry_traefik.py")
-        }
-        container.exec_run(["mkdir", "-p", "/lab"])
-        container.put_archive("/lab", image.archive({**files, "traefik": program.read_bytes()}))
-        code, output = container.exec_run(["python3", "/lab/registry_traefik.py", name])
-    if code:
-        raise LabError(f"cannot add {name} to the registry: {output.decode(errors='replace').strip()}")
+        container.put_archive("/lab", image.archive({program: binary.read_bytes()}))
+    engine.run(container, ["python3", "/lab/registry_program.py", program, *names], timeout=PUSH_TIMEOUT)
+    engine.run(container, ["mkdir", "-p", marker])

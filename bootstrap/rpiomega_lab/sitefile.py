@@ -54,7 +54,7 @@ def write(
             "identity": str(lab.key),
             "known_hosts": str(lab.known_hosts),
         },
-        "salt": {"version": "3008", "source": "auto"},
+        "salt": {"version": "3008", "source": "pip" if lab.salt == "pip" else "auto"},
         "docker": {"source": "vendor" if "docker" in repositories else "distribution"},
         "sources": cache.sources(lab),
     }

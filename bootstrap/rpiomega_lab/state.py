@@ -24,7 +24,8 @@ VPS, VPS_HOST = "vps", 10
 class Lab:
     """One lab. `subnet` is empty until the network exists; `limits` lists the features that this host lacks.
 
-    `vendor`: the apt repositories that are served: "docker", "docker salt", or "" (use the distribution's Docker).
+    `vendor`: the apt repositories that are served, some of "docker salt". Without Docker's, the nodes get Debian's.
+    `salt`: "pip", or "onedir" for Salt's packages; `up` adds their stand-in to `vendor` if they cannot be reached.
     `b2`, `registry`: whether the stand-ins for Backblaze B2 and Docker Hub run.
     `cpus`: the CPU quota of each node in cores, 0 for no quota.
     `machines`: node -> Debian architecture, for the nodes that are virtual machines.
@@ -39,6 +40,7 @@ class Lab:
     subnet: str = ""
     stack: str = "networkmanager"
     vendor: str = "docker"
+    salt: str = "onedir"
     b2: bool = False
     registry: bool = False
     cloud: bool = False

@@ -1,16 +1,19 @@
 """Stand-ins for Docker's and Salt's apt repositories, which a lab may not be able to reach.
 
 Package names, versions, paths and signatures follow the vendors', so that key, source file, pin, hold and upgrade are
-really exercised. The programs inside come from Debian (Docker) and PyPI (Salt). One container per lab serves them.
+really exercised. files/vendor_docker.py and files/vendor_salt.py build them. One container per lab serves them.
 """
 
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from typing import Any
 
 import docker
 
+from rpiomega.node import salt_onedir
+from rpiomega.site.software import SaltRepository
 from rpiomega_lab import engine, network
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
@@ -28,6 +31,17 @@ def container_name(lab: Lab) -> str:
     return f"{lab.network}-vendor"
 
 
+def select_salt(lab: Lab, report: Callable[[str], None]) -> None:
+    """Add the stand-in for Salt's repository to `lab.vendor` if the lab needs the packages, and cannot reach them."""
+    if lab.salt == "pip" or "salt" in lab.vendor:
+        return
+    problem = salt_onedir.reachable(SaltRepository().uri)
+    if problem:
+        lab.vendor = f"{lab.vendor} salt".strip()
+    else:
+        report("Salt's packages are the vendor's own")
+
+
 def ensure(client: docker.DockerClient, lab: Lab, image: str) -> None:
     """Start the lab's repository server unless it is running."""
     command = ["python3", "-m", "http.server", "80", "--directory", "/srv/www"]
@@ -35,12 +49,12 @@ def ensure(client: docker.DockerClient, lab: Lab, image: str) -> None:
 
 
 def repositories(client: docker.DockerClient, lab: Lab) -> dict[str, dict[str, Any]]:
-    """Return ``docker`` or ``salt`` -> `repository` (as in the site file) and `versions` (oldest first)."""
+    """Return ``docker`` or ``salt`` -> `repository` (as in the site file), `versions` (oldest first), `programs`."""
     with engine.translate_errors(f"no repositories in lab {lab.name}"):
         container = client.containers.get(container_name(lab))
     build = engine.run(container, ["ls", "/srv/www"])
     result = {}
-    for part in engine.run(container, ["ls", f"/srv/www/{build}"]).split():
+    for part in lab.vendor.split():
         paths, base_url = PATHS[part], f"http://{lab.address(HOST)}/{build}"
         try:
             metadata = json.loads(engine.run(container, ["cat", f"/srv/www/{build}/{paths['root']}/about.json"]))
@@ -50,5 +64,6 @@ def repositories(client: docker.DockerClient, lab: Lab) -> dict[str, dict[str, A
         result[part] = {
             "repository": {**repository, "fingerprint": metadata["fingerprint"]},
             "versions": metadata["versions"],
+            "programs": metadata["programs"],
         }
     return result

@@ -47,7 +47,7 @@ def cluster(make_lab):
     if name := os.environ.get("RPIOMEGA_LAB"):
         cluster = Cluster(state.existing(name))
     else:
-        cluster = Cluster(make_lab("isolation", 2, cloud=True, ingress=True, vendor="docker salt")).set_up()
+        cluster = Cluster(make_lab("isolation", 2, cloud=True, ingress=True)).set_up()
     for name, (service, top) in PROJECTS.items():
         route = {"x-ingress": {"name": name, "port": 8000}} if name != "home" else {}
         path = cluster.lab.folder / f"{name}.yaml"

@@ -118,8 +118,7 @@ def bring_up(tmp_path, monkeypatch):
     monkeypatch.setattr(engine, "connect", client)
     monkeypatch.setattr(lifecycle, "up", lambda client, lab, report: machine.check_supported(lab) or lab)
     monkeypatch.delenv("RPIOMEGA_CONSUL", raising=False)
-    monkeypatch.delenv("RPIOMEGA_CONSUL_FROM_SOURCE", raising=False)
-    Lab("demo", nodes=2, subnet="192.168.140.0/24").save()
+    Lab("demo", nodes=2, subnet="192.168.140.0/24", salt="pip").save()
     return lambda nodes, **options: lifecycle.bring_up(print, "demo", nodes, None, **options)
 
 

@@ -81,7 +81,7 @@ def cluster(figures):
     figures.record("accelerator", machine.accelerator("arm64"))
     try:
         with figures.timed("lab up"):
-            lab = lifecycle.up(client, state.Lab("vm", machines={MACHINE: "arm64"}), print)
+            lab = lifecycle.up(client, state.Lab("vm", salt="pip", machines={MACHINE: "arm64"}), print)
         yield Cluster(lab)
     finally:
         if not os.environ.get("RPIOMEGA_KEEP_LAB"):

@@ -1,8 +1,7 @@
 """A Consul binary, kept in the cache folder.
 
 By default Debian's last packaged release: every Debian mirror has it, and it needs no build. RPIOMEGA_CONSUL names
-another binary, which is used in place. RPIOMEGA_CONSUL_FROM_SOURCE=1 builds a newer release, with the current
-configuration syntax, from the Go module proxy; it needs a Go toolchain.
+another binary, which is used in place.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ import io
 import os
 import platform
 import re
-import shutil
 import subprocess
 import tarfile
 import urllib.error
@@ -22,7 +20,7 @@ from pathlib import Path
 
 from rpiomega.backup.restic_program import debian_mirror
 from rpiomega_lab.engine import LabError
-from rpiomega_lab.folders import atomic_file, cache_folder, cache_lock
+from rpiomega_lab.folders import atomic_file, cache_folder
 
 PACKAGED = "1.8.7"
 _DEB = "pool/main/c/consul/consul_1.8.7+dfsg1-2+b3_{}.deb"
@@ -32,13 +30,6 @@ _SHA256 = {
     "arm64": "7318cfa77a7ba6f71dd096e44353279de246ffc6561216ace42353685dcf8255",
 }
 _MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
-# The newest release that builds as a dependency. Consul's go.mod replaces its sub-modules with local folders, which
-# only applies inside its repository, and from 1.14 on their published versions are incompatible with each other.
-SOURCE = "1.13.9"
-_CONSUL = "github.com/hashicorp/consul"
-_SUBMODULES = ("api@v1.15.3", "sdk@v0.11.0")
-_MODULE = Path(__file__).parent.parent / "files" / "consul-from-source"
-_BUILD_TIMEOUT = 3600
 
 
 @dataclass(frozen=True)
@@ -50,17 +41,15 @@ class Binary:
 
 
 def ensure(arch: str = "") -> Binary:
-    """Return a Consul binary: RPIOMEGA_CONSUL, or one that is downloaded or built on first use.
+    """Return a Consul binary: RPIOMEGA_CONSUL, or one that is downloaded on first use.
 
     :param arch: a foreign architecture, which always gets Debian's release; by default this machine's
-    :raises LabError: if the binary cannot be run, downloaded or built
+    :raises LabError: if the binary cannot be run or downloaded
     """
     if arch:
         return _packaged(arch)
     if override := os.environ.get("RPIOMEGA_CONSUL"):
         return _from_path(Path(override))
-    if os.environ.get("RPIOMEGA_CONSUL_FROM_SOURCE", "") not in ("", "0"):
-        return _built(SOURCE)
     return _packaged(architecture())
 
 
@@ -119,48 +108,3 @@ def _member(package: bytes, name: str) -> bytes:
                 return data.extractfile(name).read()  # type: ignore[union-attr]  # it is a regular file
         offset += 60 + size + size % 2
     raise LabError(f"the Consul package has no {name}")
-
-
-def _built(version: str) -> Binary:
-    path = cache_folder() / f"consul-{version}-{architecture()}" / "consul"
-    if path.exists():
-        return Binary(path, version)
-    if not shutil.which("go"):
-        raise LabError("RPIOMEGA_CONSUL_FROM_SOURCE is set but there is no `go`: install Go, or unset it")
-    with cache_lock(lambda line: None, 2 * _BUILD_TIMEOUT, "consul-source.lock", "build of Consul"):
-        if not path.exists():  # another process may have built it while this one waited
-            _build(version, path)
-    return Binary(path, version)
-
-
-def _build(version: str, path: Path) -> None:
-    work = cache_folder() / "consul-source"
-    shutil.rmtree(work, ignore_errors=True)
-    shutil.copytree(_MODULE, work)
-    flags = f"-s -w -X {_CONSUL}/version.GitDescribe=v{version}"
-    with atomic_file(path) as temporary:
-        for command in (
-            ["go", "get", f"{_CONSUL}@v{version}", *(f"{_CONSUL}/{module}" for module in _SUBMODULES)],
-            ["go", "build", "-trimpath", "-ldflags", flags, "-o", str(temporary), _CONSUL],
-        ):
-            process = subprocess.run(
-                command,
-                cwd=work,
-                env=os.environ | {"CGO_ENABLED": "0", "GOFLAGS": "-mod=mod"},
-                capture_output=True,
-                text=True,
-                timeout=_BUILD_TIMEOUT,
-                check=False,
-            )
-            if process.returncode:
-                cause = _first_error(process.stderr)
-                message = f"`{' '.join(command[:2])}` of Consul {version} failed: {cause}"
-                raise LabError(message, "unset RPIOMEGA_CONSUL_FROM_SOURCE")
-
-
-def _first_error(text: str) -> str:
-    """Return the line with the error: Go also prints downloads, warnings and the modules that lead to the error."""
-    lines = [
-        line.strip() for line in text.splitlines() if not re.match(r"go: (downloading|warning|added|upgraded)", line)
-    ]
-    return next((line for line in lines if " reading http" in line), lines[0] if lines else "no message")

@@ -1,11 +1,13 @@
 """Runs in the registry's container: builds stand-ins for public images from Debian's packages, and pushes them.
 
 A stand-in has the environment, volume, stop signal and entrypoint of the official image, dash as `sh`, and busybox for
-all other tools. Formats: github.com/distribution/distribution, docs/content/spec (api.md, manifest-v2-2.md).
+all other tools. As on Docker Hub, a tag is an index with several platforms and an attestation.
+Formats: github.com/opencontainers/image-spec, and docs/attestations/attestation-storage.md of github.com/moby/buildkit.
 """
 
 from __future__ import annotations
 
+import functools
 import gzip
 import hashlib
 import json
@@ -16,7 +18,10 @@ import tempfile
 import urllib.request
 from typing import Any
 
-TYPE = "application/vnd.docker"
+TYPE = "application/vnd.oci.image"
+MANIFEST = f"{TYPE}.manifest.v1+json"
+INDEX = f"{TYPE}.index.v1+json"
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # `add PATH...` copies files and folders to $out, with the shared libraries that they need.
 PRELUDE = """
@@ -108,34 +113,74 @@ def digest(data: bytes) -> str:
 
 def send(method: str, url: str, data: bytes = b"", kind: str = "application/octet-stream") -> str:
     """Send a request to the registry, and return the Location of its answer."""
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(urllib.request.Request(url, data, {"Content-Type": kind}, method=method)) as answer:
+    with OPENER.open(urllib.request.Request(url, data, {"Content-Type": kind}, method=method)) as answer:
         return answer.headers["Location"]
 
 
-def upload(repository: str, kind: str, data: bytes) -> dict[str, Any]:
+def repository(image: str) -> str:
+    """Return the URL of an image's repository."""
+    name = image.partition(":")[0]
+    return f"http://127.0.0.1/v2/{name if '/' in name else f'library/{name}'}"
+
+
+def platform() -> dict[str, str]:
+    """Return the platform of this container."""
+    architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
+    return {"os": "linux", "architecture": architecture}
+
+
+@functools.cache
+def compressed(tar: bytes) -> bytes:
+    return gzip.compress(tar, 1, mtime=0)
+
+
+def upload(image: str, kind: str, data: bytes) -> dict[str, Any]:
     """Upload a blob, and return its descriptor."""
-    send("PUT", f"{send('POST', f'{repository}/blobs/uploads/')}&digest={digest(data)}", data)
-    return {"mediaType": f"{TYPE}.{kind}", "size": len(data), "digest": digest(data)}
+    location = send("POST", f"{repository(image)}/blobs/uploads/")
+    send("PUT", f"{location}&digest={digest(data)}", data)
+    return {"mediaType": kind, "size": len(data), "digest": digest(data)}
+
+
+def push_manifest(image: str, config: dict[str, Any], layers: list[dict[str, Any]]) -> dict[str, Any]:
+    """Upload a manifest without a tag, and return its entry for an index."""
+    uploaded = upload(image, f"{TYPE}.config.v1+json", json.dumps(config).encode())
+    manifest = json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, "config": uploaded, "layers": layers}).encode()
+    send("PUT", f"{repository(image)}/manifests/{digest(manifest)}", manifest, MANIFEST)
+    target = {"os": config["os"], "architecture": config["architecture"]}
+    return {"mediaType": MANIFEST, "size": len(manifest), "digest": digest(manifest), "platform": target}
+
+
+def push_image(image: str, layers: list[bytes], settings: dict[str, Any], target: dict[str, str]) -> dict[str, Any]:
+    """Upload the image for the platform `target`, and return its entry for an index."""
+    config = {
+        **target,
+        "config": {**settings, "Labels": {"rpiomega.lab.stand-in": f"not the official {image}"}},
+        "rootfs": {"type": "layers", "diff_ids": [digest(tar) for tar in layers]},
+    }
+    uploaded = [upload(image, f"{TYPE}.layer.v1.tar+gzip", compressed(tar)) for tar in layers]
+    return push_manifest(image, config, uploaded)
+
+
+def push_attestation(image: str, subject: str) -> dict[str, Any]:
+    """Upload an empty attestation for the manifest with the digest `subject`, and return its entry for an index."""
+    statement = upload(image, "application/vnd.in-toto+json", b"{}")
+    rootfs = {"type": "layers", "diff_ids": [statement["digest"]]}
+    entry = push_manifest(image, {"os": "unknown", "architecture": "unknown", "rootfs": rootfs}, [statement])
+    annotations = {"vnd.docker.reference.type": "attestation-manifest", "vnd.docker.reference.digest": subject}
+    return {**entry, "annotations": annotations}
+
+
+def push_index(image: str, entries: list[dict[str, Any]]) -> None:
+    """Move the image's tag to an index of these entries."""
+    index = json.dumps({"schemaVersion": 2, "mediaType": INDEX, "manifests": entries})
+    send("PUT", f"{repository(image)}/manifests/{image.partition(':')[2]}", index.encode(), INDEX)
 
 
 def push(image: str, layers: list[bytes], settings: dict[str, Any]) -> None:
-    name, _, tag = image.partition(":")
-    repository = f"http://127.0.0.1/v2/{name if '/' in name else f'library/{name}'}"
-    config = {
-        "architecture": subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip(),
-        "os": "linux",
-        "config": {**settings, "Labels": {"rpiomega.lab.stand-in": f"not the official {image}: Debian's packages"}},
-        "rootfs": {"type": "layers", "diff_ids": [digest(tar) for tar in layers]},
-    }
-    kind = f"{TYPE}.distribution.manifest.v2+json"
-    manifest = {
-        "schemaVersion": 2,
-        "mediaType": kind,
-        "config": upload(repository, "container.image.v1+json", json.dumps(config).encode()),
-        "layers": [upload(repository, "image.rootfs.diff.tar.gzip", gzip.compress(tar, 1, mtime=0)) for tar in layers],
-    }
-    send("PUT", f"{repository}/manifests/{tag}", json.dumps(manifest).encode(), kind)
+    """Publish an image. The first entry of its index cannot run, so a client has to select its platform."""
+    foreign = push_image(image, [layer("")], settings, {"os": "linux", "architecture": "s390x"})
+    native = push_image(image, layers, settings, platform())
+    push_index(image, [foreign, native, push_attestation(image, native["digest"])])
 
 
 if __name__ == "__main__":

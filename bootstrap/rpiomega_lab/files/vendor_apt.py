@@ -13,6 +13,9 @@ import subprocess
 import tempfile
 from typing import Any
 
+MICROMAMBA = "/lab/micromamba"  # the host's, if it has one
+CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
+
 
 def run(*command: str, **options: Any) -> str:
     """Run a command, give what it prints; CalledProcessError if it fails."""
@@ -27,6 +30,15 @@ def download(package: str, folder: pathlib.Path) -> pathlib.Path:
     tree = folder / "tree"
     run("dpkg-deb", "--raw-extract", str(deb), str(tree))
     return tree
+
+
+def install_from_conda_forge(prefix: pathlib.Path, *arguments: str) -> bool:
+    """Install packages in the new folder `prefix`. Return False if there is no micromamba."""
+    if not os.path.exists(MICROMAMBA):
+        return False
+    options = ["--yes", "--quiet", "--no-pyc", "--always-copy", "--ssl-verify", CA_BUNDLE, "--channel", "conda-forge"]
+    run(MICROMAMBA, "create", "--prefix", str(prefix), *options, *arguments)
+    return True
 
 
 def fields(tree: pathlib.Path) -> dict[str, str]:

@@ -1,9 +1,12 @@
-"""`vendor_docker.py RELEASE ROOT`: Debian's Docker under the names, versions and paths of Docker's own repository."""
+"""`vendor_docker.py RELEASE ROOT`: Docker under the names, versions and paths of Docker's own repository.
+
+The engine is Debian's newest that runs on the release. The clients are conda-forge's, or else Debian 13's.
+"""
 
 from __future__ import annotations
 
-import os
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -11,10 +14,17 @@ import tempfile
 
 import vendor_apt as apt
 
-# As Docker numbers its packages. The programs inside are Debian's and say so.
+# As Docker numbers its packages. The programs inside report their own versions.
 VERSIONS = ("28.5.1", "28.5.2", "29.7.2")
 CONTAINERD = ("1.7.28-1", "1.7.29-1", "2.2.1-1")
-PLUGINS = {"docker-buildx": "0.29.1-1", "docker-compose": "2.40.3-1"}
+PLUGINS = "usr/libexec/docker/cli-plugins"
+# Docker's package -> (that of Debian and of conda-forge, the path of its program).
+CLIENTS = {
+    "docker-ce-cli": ("docker-cli", "usr/bin/docker"),
+    "docker-buildx-plugin": ("docker-buildx", f"{PLUGINS}/docker-buildx"),
+    "docker-compose-plugin": ("docker-compose", f"{PLUGINS}/docker-compose"),
+}
+ENGINE = ("docker.io", "containerd", "runc")
 NUMBERS = {"bookworm": "12", "trixie": "13"}
 # What docker-ce depends on, by its major version (deb/common/control of docker-ce-packaging, branches 28.x and master).
 NEEDS = {
@@ -27,7 +37,11 @@ RELATIONS = {
         "Conflicts": "docker.io, docker-engine",
         "Replaces": OLD,
     },
-    "docker-ce-cli": {"Conflicts": "docker-engine, docker-cli", "Replaces": OLD},
+    "docker-ce-cli": {
+        "Conflicts": "docker-engine, docker-cli",
+        "Replaces": OLD,
+        "Recommends": "docker-buildx-plugin, docker-compose-plugin",
+    },
     "docker-buildx-plugin": {"Conflicts": "docker-buildx", "Replaces": "docker-buildx"},
     "docker-compose-plugin": {"Conflicts": "docker-compose", "Replaces": "docker-compose"},
     "containerd.io": {
@@ -39,43 +53,88 @@ RELATIONS = {
 
 
 def main(release: str, root: pathlib.Path) -> None:
-    """Make the repository for a release of Debian in the folder `root`."""
+    """Build the repository for a release of Debian in the folder `root`."""
     linux = root / "linux/debian"
     pool = linux / f"dists/{release}/pool/stable/{apt.architecture()}"
     vendor = f"~debian.{NUMBERS[release]}~{release}"
+    versions = [f"5:{version}-1{vendor}" for version in VERSIONS]
+    suite = "testing" if runs_here("testing") else release
+
+    def build(tree: pathlib.Path, package: str, version: str, *depends: str) -> None:
+        control = {"Package": package, "Version": version, "Description": f"stand-in for {package}"}
+        if depends:
+            control["Depends"] = ", ".join(depends)
+        apt.build(tree, control | RELATIONS[package], pool)
+
     with tempfile.TemporaryDirectory() as folder:
         work = pathlib.Path(folder)
-        engine, containerd = apt.download("docker.io", work / "engine"), apt.download("containerd", work / "containerd")
-        needs = {"docker-ce": [apt.fields(engine)["Depends"]], "containerd.io": [apt.fields(containerd)["Depends"]]}
-        subprocess.run(["cp", "-a", str(apt.download("runc", work / "runc") / "usr"), str(containerd)], check=True)
-        init = engine / "usr/bin/docker-init"
-        init.unlink(missing_ok=True)
-        tini = apt.download("tini-static" if has("tini-static") else "tini", work / "tini")
-        shutil.copy2(tini / "usr/bin/tini-static", init)
-        client = work / "client"
-        if has("docker-cli"):
-            apt.download("docker-cli", client)
-            client /= "tree"
-        else:
-            split_client(engine, client)
-        trees = {"docker-ce": engine, "docker-ce-cli": client}
-        restart_on_upgrade(engine / "DEBIAN/postinst")
-        for package, tree in trees.items():
-            for version in VERSIONS:
-                depends = NEEDS[version.split(".")[0]] if package == "docker-ce" else ""
-                control = {"Package": package, "Version": f"5:{version}-1{vendor}"}
-                apt.build(tree, {**control, **described(package, needs, depends)}, pool)
+        engine = unpack_engine(suite, work)
+        programs = [f"dockerd {version_in(apt.fields(engine)['Version'])}"]
+        for number, version in zip(VERSIONS, versions):
+            build(engine, "docker-ce", version, NEEDS[number.split(".")[0]], *libraries(suite, "docker.io"))
+
+        containerd = apt.download(f"containerd/{suite}", work / "containerd")
+        apt.run("cp", "-a", str(apt.download(f"runc/{suite}", work / "runc") / "usr"), str(containerd))
         for version in CONTAINERD:
-            control = {"Package": "containerd.io", "Version": version + vendor, **described("containerd.io", needs)}
-            apt.build(containerd, control, pool)
-        if release == "bookworm":  # it has neither plugin, and those of its successor run there too
-            pathlib.Path("/etc/apt/sources.list.d/plugins.list").write_text(f"deb {os.environ['MIRROR']} trixie main\n")
-            subprocess.run(["apt-get", "update", "-q"], check=True)
-        for plugin, version in PLUGINS.items():
-            control = {"Package": f"{plugin}-plugin", "Version": version + vendor}
-            apt.build(apt.download(plugin, work / plugin), control | described(f"{plugin}-plugin", needs), pool)
-    versions = [f"5:{version}-1{vendor}" for version in VERSIONS]
-    apt.publish(linux, release, "stable", linux / "gpg", {"versions": versions})
+            build(containerd, "containerd.io", version + vendor, *libraries(suite, "containerd", "runc"))
+
+        if suite != "bookworm":  # whose engine is too old for the current clients
+            apt.install_from_conda_forge(work / "conda", "--no-deps", *(name for name, _ in CLIENTS.values()))
+        for package, (name, path) in CLIENTS.items():
+            number = copy_client(name, work, work / package / path)
+            programs.append(f"{name} {number}")
+            for version in versions if package == "docker-ce-cli" else [f"{number}-1{vendor}"]:
+                build(work / package, package, version)
+    apt.publish(linux, release, "stable", linux / "gpg", {"versions": versions, "programs": ", ".join(programs)})
+
+
+def version_in(text: str) -> str:
+    return re.findall(r"\d+\.\d+\.\d+", text)[0]
+
+
+def libraries(suite: str, *packages: str) -> list[str]:
+    """Return the dependencies of Debian's packages that their stand-in needs too."""
+    records = apt.run("apt-cache", "show", *(f"{package}/{suite}" for package in packages))
+    dependencies = ", ".join(re.findall(r"(?m)^Depends: (.*)", records)).split(", ")
+    return [dependency for dependency in dependencies if dependency.startswith(("lib", "adduser"))]
+
+
+def runs_here(suite: str) -> bool:
+    """Return whether a suite has an engine, and this release has the libraries for it."""
+    try:
+        apt.run("apt-get", "download", "--print-uris", *(f"{package}/{suite}" for package in ENGINE))
+        apt.run("apt-get", "satisfy", "--simulate", *libraries(suite, *ENGINE))
+    except subprocess.CalledProcessError:
+        return False
+    return True
+
+
+def unpack_engine(suite: str, work: pathlib.Path) -> pathlib.Path:
+    """Return the tree of docker-ce: Debian's engine, at the vendor's paths."""
+    engine = apt.download(f"docker.io/{suite}", work / "engine")
+    for name in ("usr/bin/docker", "usr/bin/docker-init", "DEBIAN/md5sums"):
+        (engine / name).unlink(missing_ok=True)
+    tini = apt.download("tini/trixie", work / "tini")
+    shutil.copy2(tini / "usr/bin/tini-static", engine / "usr/bin/docker-init")
+    for program in list(engine.glob("usr/sbin/*")):
+        program.rename(engine / "usr/bin" / program.name)
+    for unit in engine.rglob("docker.service"):
+        unit.write_text(unit.read_text().replace("/usr/sbin/", "/usr/bin/").replace(" $DOCKER_OPTS", ""))
+    restart_on_upgrade(engine / "DEBIAN/postinst")
+    return engine
+
+
+def copy_client(name: str, work: pathlib.Path, target: pathlib.Path) -> str:
+    """Copy the program of a package to `target`, from `work`/conda or else from Debian 13; return its version."""
+    target.parent.mkdir(parents=True)
+    conda = work / "conda"
+    if conda.exists():
+        shutil.copy2(conda / "bin" / target.name, target)
+        (record,) = conda.glob(f"conda-meta/{name}-*.json")
+        return version_in(record.name)
+    tree = apt.download(f"{name}/trixie", work / name)
+    shutil.copy2(tree / dict(CLIENTS.values())[name], target)
+    return version_in(apt.fields(tree)["Version"])
 
 
 def restart_on_upgrade(script: pathlib.Path) -> None:
@@ -84,27 +143,6 @@ def restart_on_upgrade(script: pathlib.Path) -> None:
     if start not in text:
         raise SystemExit(f"{script} starts the engine in another way than known here")
     script.write_text(text.replace(start, "deb-systemd-invoke ${2:+re}start 'docker.service'"))
-
-
-def has(package: str) -> bool:
-    """Tell whether the distribution has a package of that name."""
-    return bool(subprocess.run(["apt-cache", "show", package], capture_output=True, check=False).stdout)
-
-
-def split_client(engine: pathlib.Path, client: pathlib.Path) -> None:
-    """Move the command line, which older releases pack with the engine, into a tree of its own."""
-    (client / "usr/bin").mkdir(parents=True)
-    (engine / "usr/bin/docker").rename(client / "usr/bin/docker")
-
-
-def described(package: str, needs: dict[str, list[str]], depends: str = "") -> dict[str, str]:
-    """Return the relations of a package: Docker's, with the libraries that Debian's build of the program needs."""
-    libraries = [
-        need for line in needs.get(package, []) for need in line.split(", ") if need.startswith(("lib", "adduser"))
-    ]
-    depends = ", ".join(filter(None, [depends, *libraries]))
-    relations = {**RELATIONS[package], **({"Depends": depends} if depends else {})}
-    return {**relations, "Description": f"{package}, repacked from Debian's"}
 
 
 if __name__ == "__main__":

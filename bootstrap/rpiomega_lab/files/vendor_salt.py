@@ -1,97 +1,113 @@
-"""`vendor_salt.py RELEASE ROOT`: Salt from the Python package index under the names and paths of Salt's own repository.
+"""`vendor_salt.py RELEASE ROOT`: the newest Salt 3008, packaged with the Debian files of Salt's own source release.
 
-Two point releases, and the second looks for the libraries of `salt-pip` in another folder, as after a change of the
-Python that is bundled (salt#70513).
+So units, maintainer scripts and the master's user `salt` are the vendor's. The bundled Python is not: conda-forge's
+is also built for glibc 2.17, and lacks the same functions. Without micromamba it is the distribution's.
 """
 
 from __future__ import annotations
 
-import importlib.metadata
-import pathlib
+import os
+import re
 import shutil
-import subprocess
 import sys
 import tempfile
+from pathlib import Path
 
 import vendor_apt as apt
 
-HOME = "/opt/saltstack/salt"
-COMMANDS = {
-    "salt-common": ["salt-pip"],
-    "salt-minion": ["salt-minion", "salt-call"],
-    "salt-master": ["salt-master", "salt", "salt-key", "salt-run", "salt-cp"],
-}
-UNIT = """[Unit]
-Description=The {name} of Salt
-After=network.target
-
-[Service]
-Type=notify
-NotifyAccess=all
-KillMode=process
-LimitNOFILE=8192
-ExecStart=/usr/bin/{name}
-
-[Install]
-WantedBy=multi-user.target
-"""
-POSTINST = """#!/bin/sh
-set -e
-[ -d /run/systemd/system ] || exit 0
-systemctl daemon-reload
-systemctl enable --quiet {name}.service
-systemctl restart {name}.service || true
-"""
-SALT_PIP = """#!/bin/sh
-# Puts libraries beside Salt, in the folder of this release's Python.
-[ "$1" != install ] || export PIP_TARGET={extras}
-exec {home}/bin/python3 -m pip "$@"
+HOME = Path("/opt/saltstack/salt")
+PYTHON = str(HOME / "bin/python3")
+PIP = (PYTHON, "-m", "pip", "--quiet", "--no-cache-dir")
+PACKAGES = ("salt-common", "salt-minion", "salt-master")
+# Salt recognises its onedir by this attribute, which relenv sets (salt/scripts.py).
+RELENV = f"import pathlib, sys; sys.RELENV = pathlib.Path('{HOME}')\n"
+OTHER_EXTRAS = f"import os; os.environ['SALT_EXTRAS_DIR'] = '{HOME}/extras-older'\n"
+# Appended to debian/rules. The omitted steps take minutes, and do not change how a package behaves.
+RULES = f"""
+override_dh_auto_build:
+\tmkdir -p build/onedir && cp -al {HOME} build/onedir/
+override_dh_builddeb:
+\tdh_builddeb -- -Zzstd -z1
+override_dh_strip override_dh_strip_nondeterminism override_dh_makeshlibs override_dh_shlibdeps override_dh_auto_test:
+\ttrue
+override_dh_auto_configure:
 """
 
 
-def main(release: str, root: pathlib.Path) -> None:
-    """Make the repository in the folder `root`/saltproject-deb; `release` does not matter to it, as with Salt's own."""
+def main(root: Path) -> None:
+    """Build the repository in the folder `root`/saltproject-deb, with two point releases.
+
+    The older one has the same code, but keeps the libraries of `salt-pip` in another folder, as before a change of the
+    bundled Python (salt#70513).
+    """
     top = root / "saltproject-deb"
-    subprocess.run([sys.executable, "-m", "venv", "--copies", HOME], check=True)
-    command = [f"{HOME}/bin/pip", "install", "--quiet", "--no-cache-dir", "--no-compile", "salt~=3008.0"]
-    subprocess.run(command, check=True)
-    (site,) = pathlib.Path(HOME).glob("lib/python3.*/site-packages")
-    (found,) = importlib.metadata.distributions(name="salt", path=[str(site)])
-    major, _, minor = found.version.partition(".")
-    versions = [f"{major}.{int(minor) + step}" for step in (0, 1)]
-    python = "{}.{}".format(*sys.version_info[:2])
-    for version, bundled in zip(versions, (python, f"{python}.next")):
-        extras = f"{HOME}/extras-{bundled}"
-        (site / "salt_onedir_extras.pth").write_text(f"{extras}\n")
-        pip = pathlib.Path(HOME, "bin/salt-pip")
-        pip.write_text(SALT_PIP.format(extras=extras, home=HOME))
-        pip.chmod(0o755)
-        with tempfile.TemporaryDirectory() as folder:
-            for package in COMMANDS:
-                build(package, version, pathlib.Path(folder, package), top / "pool")
-    apt.publish(top, "stable", "main", root / "public", {"versions": versions})
+    python = install_python()
+    with tempfile.TemporaryDirectory() as folder:
+        source = download_source(Path(folder))
+        site_packages = install_salt(source)
+        newest = source.name.removeprefix("salt-")
+        major, minor = newest.split(".")
+        older = f"{major}.{int(minor) - 1}"
+        for version, startup in ((older, RELENV + OTHER_EXTRAS), (newest, RELENV)):
+            (site_packages / "_relenv.pth").write_text(startup)
+            build_packages(source, version, top / "pool")
+    shutil.rmtree(HOME)
+    about = {"versions": [older, newest], "programs": f"Salt {newest} on {python}"}
+    apt.publish(top, "stable", "main", root / "public", about)
 
 
-def build(package: str, version: str, tree: pathlib.Path, pool: pathlib.Path) -> None:
-    """Make one package of a release in `tree`."""
-    binaries = tree / "usr/bin"
-    binaries.mkdir(parents=True)
-    for command in COMMANDS[package]:
-        (binaries / command).symlink_to(f"{HOME}/bin/{command}")
-    control = {"Package": package, "Version": version, "Description": f"{package}, of the Python package index"}
-    if package == "salt-common":
-        shutil.copytree(HOME, tree / HOME.lstrip("/"), symlinks=True)
-    else:
-        control["Depends"] = f"salt-common (= {version})"
-        unit = tree / f"usr/lib/systemd/system/{package}.service"
-        unit.parent.mkdir(parents=True)
-        unit.write_text(UNIT.format(name=package))
-        script = tree / "DEBIAN/postinst"
-        script.parent.mkdir()
-        script.write_text(POSTINST.format(name=package))
-        script.chmod(0o755)
-    apt.build(tree, control, pool)
+def install_python() -> str:
+    """Install a Python in HOME; return its description."""
+    if not apt.install_from_conda_forge(HOME, "python=3.14", "pip"):
+        apt.run(sys.executable, "-m", "venv", "--copies", str(HOME))
+        return f"Debian's {apt.run(PYTHON, '--version').strip()}, unlike the vendor's (install micromamba)"
+    # Like relenv's Python, it trusts the system's certificates.
+    bundle = HOME / "ssl/cacert.pem"
+    bundle.unlink()
+    bundle.symlink_to(apt.CA_BUNDLE)
+    return f"conda-forge's {apt.run(PYTHON, '--version').strip()}"
+
+
+def download_source(folder: Path) -> Path:
+    """Unpack Salt's source release below `folder`; return its directory, `salt-VERSION`."""
+    apt.run(*PIP, "download", "--no-deps", "--no-binary=salt", "salt~=3008.0", cwd=folder)
+    (archive,) = folder.glob("salt-*.tar.gz")
+    apt.run("tar", "-xf", str(archive), cwd=folder)
+    return folder / archive.name.removesuffix(".tar.gz")
+
+
+def install_salt(source: Path) -> Path:
+    """Install Salt in HOME, laid out as a onedir; return the folder site-packages."""
+    (site_packages,) = {path.resolve() for path in HOME.glob("lib/python3.*/site-packages")}
+    lock = source / "requirements/static/pkg" / site_packages.parent.name.replace("python", "py") / "linux.lock"
+    # The vendor's libraries. A mirror may not have the newest release of one yet.
+    lock.write_text(re.sub(r"(?m)^([\w.-]+)==", r"\1<=", lock.read_text()))
+    apt.run(*PIP, "install", "--no-compile", "--no-deps", "--requirement", str(lock), source.name.replace("-", "=="))
+    shutil.copytree(source / "pkg/common/onedir", site_packages, dirs_exist_ok=True)
+    for command in [*HOME.glob("bin/salt*"), HOME / "bin/spm"]:
+        command.rename(HOME / command.name)
+    unused = ["include", "share", "man", "conda-meta", "compiler_compat", "lib/t[ck]*", "lib/**/__pycache__"]
+    for pattern in unused:
+        apt.run("rm", "-rf", *map(str, HOME.glob(pattern)))
+    return site_packages
+
+
+def build_packages(source: Path, version: str, pool: Path) -> None:
+    """Package HOME as this version, in the folder `pool`."""
+    debian = source / "debian"
+    apt.run("rm", "-rf", str(debian), str(source / "build"))
+    shutil.copytree(source / "pkg/debian", debian)
+    changelog = debian / "changelog"
+    changelog.write_text(re.sub(r"\(.*?\)", f"({version})", changelog.read_text(), count=1))
+    rules = debian / "rules"
+    rules.write_text(rules.read_text() + RULES)
+    rules.chmod(0o755)
+    selection = " ".join(f"--package={package}" for package in PACKAGES)
+    apt.run("debian/rules", "binary", cwd=source, env=os.environ | {"DH_OPTIONS": selection})
+    pool.mkdir(parents=True, exist_ok=True)
+    for package in source.parent.glob("*.deb"):
+        shutil.move(package, pool)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], pathlib.Path(sys.argv[2]))
+    main(Path(sys.argv[2]))

@@ -1,3 +1,0 @@
-module rpiomega/consul
-
-go 1.23
