@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import tempfile
 from collections.abc import Sequence
 from typing import Any
 
@@ -90,11 +91,12 @@ def validation_error(settings: dict[str, Any], dockerd: str, flags: Sequence[str
     :param flags: the unit's flags; a setting that is in both the flags and the file is an error
     :raises ConfigError: dockerd cannot be run
     """
-    # Use a memfd: the settings may contain credentials, and an older dockerd reads them as another user.
-    handle = os.memfd_create("daemon.json")
-    try:
-        with open(handle, "w", encoding="utf-8", closefd=False) as file:
-            json.dump(settings, file)
+    # A file without a name, in memory: the settings may contain credentials. An older dockerd reads it as another user.
+    with tempfile.TemporaryFile("w", encoding="utf-8", dir="/dev/shm") as file:
+        json.dump(settings, file)
+        file.flush()
+        handle = file.fileno()
+        os.fchmod(handle, 0o444)
         command = [dockerd, *flags, "--config-file", f"/proc/self/fd/{handle}"]
         # --validate was added in Docker 23.
         result = process.run([*command, "--validate"], TIMEOUT, pass_fds=[handle])
@@ -103,8 +105,6 @@ def validation_error(settings: dict[str, Any], dockerd: str, flags: Sequence[str
             result = process.run(command, TIMEOUT, pass_fds=[handle], user=NOBODY, group=NOBODY, extra_groups=[])
             if "needs to be started with root" in result.stderr:
                 return None
-    finally:
-        os.close(handle)
     if result.aborted:
         raise ConfigError(f"cannot validate the settings: {result.error}")
     return re.sub(r"^.*with file \S+: ", "", result.error) if result.returncode else None
