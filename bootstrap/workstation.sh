@@ -66,6 +66,7 @@ missing_packages() {
         have git || echo git
         [ -x /usr/sbin/sshd ] || echo openssh-server
         have gpg || echo gnupg
+        [ -d /usr/share/extrepo/offline-data ] || echo extrepo-offline-data
         have growpart || echo cloud-guest-utils
         have sfdisk || echo fdisk
         have mkfs.ext4 || echo e2fsprogs

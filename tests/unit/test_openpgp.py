@@ -13,6 +13,7 @@ import pytest
 
 from omega.core import openpgp
 from rpiomega.remote import agent
+from rpiomega.site.software import DockerRepository
 
 KEY = (pathlib.Path(__file__).parent / "data/signing-key.asc").read_bytes()
 # The output of `gpg --show-keys` for that file.
@@ -32,6 +33,13 @@ def gpg(tmp_path_factory):
         made("--quick-add-uid", made.fingerprints["rsa3072"], "another name <other@example.org>")
         yield made
         made.close()
+
+
+def test_dockers_real_key_has_the_pinned_fingerprint():
+    """The lab's repository has a key of its own. Debian's extrepo-offline-data has the one that owners download."""
+    key = pathlib.Path("/usr/share/extrepo/offline-data/debian/bookworm/docker-ce.asc").read_bytes()
+    fingerprint = DockerRepository().fingerprint
+    assert openpgp.primary_fingerprints(openpgp.pinned(key, fingerprint)) == [fingerprint]
 
 
 def packet(tag, body, size=None):
