@@ -127,7 +127,7 @@ def cluster(make_lab, tmp_path_factory):
         if name := os.environ.get("RPIOMEGA_LAB"):
             lab = state.existing(name)
         else:
-            lab = make_lab("journey", 3, vendor="docker salt", b2=True, cloud=True, ingress=True)
+            lab = make_lab("journey", 3, b2=True, cloud=True, ingress=True)
     return InstalledCluster(lab, program.result())
 
 
@@ -168,6 +168,7 @@ def test_up(cluster):
     facts = "hostname; dpkg -S /usr/bin/salt-minion; sudo docker info -f '{{.Driver}}'"
     expected = {name: f"{name}\nsalt-minion: /usr/bin/salt-minion\noverlayfs" for name in cluster.names}
     assert remote.run_everywhere(cluster.lab, facts) == expected
+    assert cluster.on(MASTER, "ps -o user= $(systemctl show --property=MainPID --value salt-master)") == "salt"
 
     networks = json.loads(cluster.on(MASTER, "docker network inspect bridge ingress"))
     assert [network["IPAM"]["Config"][0]["Subnet"] for network in networks] == ["172.17.0.0/24", "172.27.0.0/24"]

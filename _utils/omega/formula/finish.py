@@ -3,7 +3,7 @@ Finish a formula update once no job is running: sync the minions' modules, and r
 
 The script waits because `salt` reports a job as lost if the master restarts, and because modules must not be replaced
 during an apply. `state.apply NAME` does not sync, so without this script a node would run new states with old modules.
-`jobs.active` asks the minions, so it also lists what the workstation runs with ``salt-call``, such as a drain.
+It asks the minions, so it also sees what the workstation runs with ``salt-call``, such as a drain.
 `formula.followed` starts it in a transient unit (systemd-run(1)), whose journal has the output::
 
       python -I omega/formula/finish.py MASTER_CONFIG SERVICE
@@ -37,12 +37,13 @@ def main(master_config: str, service: str) -> None:
 
 def active_jobs(master_config: str) -> dict[str, str]:
     """Return ``{job ID: function}`` of the jobs that run on minions."""
-    import salt.config
-    import salt.runner
+    import salt.client
 
-    opts = salt.config.master_config(master_config)
-    jobs = salt.runner.RunnerClient(opts).cmd("jobs.active", [], print_event=False)
-    return {jid: job.get("Function", "") for jid, job in jobs.items()}
+    # Not the runner jobs.active: as root, it leaves folders in the job cache that the master's user cannot write to.
+    with salt.client.LocalClient(master_config) as client:
+        answers = client.cmd("*", "saltutil.running")
+    running = [job for jobs in answers.values() if isinstance(jobs, list) for job in jobs]
+    return {job["jid"]: job.get("fun", "") for job in running}
 
 
 def sync_minions(master_config: str) -> list[str]:

@@ -35,9 +35,12 @@ def _read_file(directory: pathlib.Path, name: str, receiver: str, pattern: str, 
         raise Failure(f"the {receiver} secret in the site file is not a file name", f"name a file in {directory}")
     path = directory / name
     subject = f"the {receiver} secret {path} on the master"
-    hint = f"write {expected} to it, with mode 0600 and the owner of {directory.parent} (`rpiomega help monitoring`)"
+    hint = f"write {expected} to it, with mode 0600 (`rpiomega help monitoring`)"
     try:
         mode, secret = path.stat().st_mode, path.read_text(encoding="utf-8", errors="replace").strip()
+    except PermissionError:
+        hint = f"run `rpiomega apply`, or there: sudo chown -R --reference={directory.parent} {directory}"
+        raise Failure(f"cannot read {subject}: it does not belong to the Salt master's user", hint) from None
     except OSError as error:
         raise Failure(f"cannot read {subject}: {error.strerror}", hint) from None
     if mode & 0o077:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 import re
 from dataclasses import dataclass, field
 from typing import Any
@@ -29,6 +30,8 @@ ESSENTIAL = [
     "minimum_auth_version",
 ]
 PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.services.pinning
+# What the owner creates in layout.SECRETS with sudo, and the master reads. "." is the folder itself.
+HAND_WRITTEN = (".", "b2", "b2/*", "monitoring", "monitoring/*", layout.DASHBOARD_PASSWORD)
 KEY_TIMEOUT = 90.0
 # In the master's cache, which its user can write to. See omega.core.modules.
 MODULE_ARCHIVES = "/var/cache/salt/master/rpiomega"
@@ -102,7 +105,9 @@ class Master(Step[str]):
         if not os.path.isdir(path):
             diff.add(f"create {layout.SECRETS}, readable only by the master")
         if not diff:
-            self._effective_settings()
+            user = self._effective_settings().get("user", "root")
+            for secret in self._foreign_secrets(user):
+                diff.add(f"give {secret} to the master's user {user}")
         diff += service.check(self.board, UNIT)
         if not diff:
             service.check_program(self.board, UNIT, service.PROGRAMS[self.kind].format("salt-master"))
@@ -145,6 +150,14 @@ class Master(Step[str]):
             raise StepError(cause, salt_config.remove_hint("master", "fileserver_backend"))
         self._settings = settings
         return settings
+
+    def _foreign_secrets(self, user: str) -> list[str]:
+        """Return the paths of HAND_WRITTEN that a master which runs as `user` does not own, and so cannot read."""
+        if user == "root":
+            return []
+        uids = [account.pw_uid for account in pwd.getpwall() if account.pw_name == user]
+        paths = [path for pattern in HAND_WRITTEN for path in self.board.glob(f"{layout.SECRETS}/{pattern}")]
+        return [path for path in paths if os.lstat(self.board.path(path)).st_uid not in uids]
 
     def _create_secrets_folder(self, user: str) -> None:
         folder = self.board.path(layout.SECRETS)
