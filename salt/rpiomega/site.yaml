@@ -114,7 +114,7 @@ site:
     dashboard: private
     private_networks:
       - 100.64.0.0/10
-    image: traefik:v3.7.1
+    image: traefik:v3.7.20
   replication:
     size: ''
   monitoring:

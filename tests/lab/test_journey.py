@@ -34,6 +34,7 @@ from ntfy import TOPIC, Ntfy
 from public_keys import public_key
 
 from rpiomega import site as sites
+from rpiomega.site.ingress import Ingress
 from rpiomega_lab import demo, engine, everywhere, household, ingress, registry, remote, state
 
 pytestmark = [pytest.mark.cluster, pytest.mark.step]
@@ -157,7 +158,9 @@ def test_init(cluster):
 
 
 @pytest.mark.set_up
-def test_up(cluster):
+def test_up(cluster, request):
+    if any(item.name == "test_upgrade" for item in request.session.items):  # all other runs test the product's pin
+        cluster.edit_site(ingress={"image": ingress.OLDER_IMAGE})
     # The engine inside the lab's packages is older than Docker 29, where this image store is the default.
     docker = {"version": OLDER, "daemon": {"features": {"containerd-snapshotter": True}}}
     cluster.edit_site(docker=docker, monitoring={"node": MONITOR}, replication={"size": "1G"})
@@ -545,8 +548,11 @@ def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
 @pytest.mark.story("upgrade")
 @needs_a_backup
 def test_upgrade(cluster):
-    cluster.edit_site(docker={"version": NEWER})
+    traefik = Ingress().image
+    cluster.edit_site(docker={"version": NEWER}, ingress={"image": traefik})
     cluster.must("upgrade")
+    show_image = "docker inspect -f '{{.Config.Image}}' $(docker ps -q --filter name=rpiomega-ingress_traefik)"
+    cluster.wait("the new Traefik", lambda: {cluster.on(node, show_image) for node in cluster.names} == {traefik})
     versions = remote.run_everywhere(cluster.lab, "dpkg-query -W -f '${Version}' docker-ce")
     assert [node for node, version in versions.items() if NEWER not in version] == []
     household.check(cluster.lab)

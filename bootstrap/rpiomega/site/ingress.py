@@ -51,4 +51,4 @@ class Ingress(Section):
         description="Clients that reach every route, besides the nodes' network and the private address ranges. "
         "The default is the range of Tailscale and NetBird.",
     )
-    image: Image = Field("traefik:v3.7.1", description="Traefik's image; Docker 29 requires 3.6.1 or newer.")
+    image: Image = Field("traefik:v3.7.20", description="Traefik's image; Docker 29 requires 3.6.1 or newer.")
