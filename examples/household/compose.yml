@@ -14,6 +14,8 @@ services:
     <<: *app
     command: python /app.py web orders notes sensors inbox
     ports: ["8081:8000"]
+    volumes: ["/etc/timezone:/etc/timezone:ro", "/etc/localtime:/etc/localtime:ro"]
+    restart: always
     x-ingress: {name: household-api, port: 8000}
 
   db:

@@ -15,6 +15,8 @@ services:
     <<: *app
     command: python /app.py web orders notes uploads
     ports: ["8082:8000"]
+    volumes: ["/etc/timezone:/etc/timezone:ro", "/etc/localtime:/etc/localtime:ro"]
+    restart: always
     x-ingress: {name: diary, port: 8000}
 
   db:

@@ -3,17 +3,19 @@
 
 apps.clean:
   service.dead:
-    - names: [rpiomega-boot-event.timer, rpiomega-update-check.timer]
+    - names: [rpiomega-boot-event.timer, rpiomega-update-check.timer, rpiomega-supervisor-image.timer]
     - enable: False
   file.absent:
     - require:
       - service: apps.clean
     - names:
-      {%- for unit in ['boot-event.service', 'boot-event.timer', 'update-check.service', 'update-check.timer'] %}
-      - /etc/systemd/system/rpiomega-{{ unit }}
+      {%- for job in ['boot-event', 'update-check', 'supervisor-image'] %}
+      - /etc/systemd/system/rpiomega-{{ job }}.service
+      - /etc/systemd/system/rpiomega-{{ job }}.timer
       {%- endfor %}
       - /var/lib/rpiomega/events
       - {{ omega.consul.programs }}/supervisor.sh
+      - {{ omega.consul.programs }}/supervisor-image
       - {{ omega.consul.programs }}/supervise-app
       - {{ omega.consul.programs }}/omega
       - {{ omega.apps.versions }}

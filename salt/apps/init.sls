@@ -6,6 +6,7 @@ include:
   - docker
   - packages.dpkg
   - apps.haproxy
+  - apps.image
   - rpiomega.library
 
 {#- Debian 12 has only Compose 1, and `rpiomega deploy` then says that the node needs Docker's packages. #}
@@ -60,22 +61,6 @@ apps.{{ job }}:
     - watch:
       - file: apps.{{ job }}
 {% endfor %}
-
-{% set has_image = 'docker image inspect ' ~ apps.supervisor_image ~ ' >/dev/null 2>&1' %}
-apps.supervisor.image:
-  cmd.run:
-    - name: |
-        set -e
-        if {{ has_image }}; then exit; fi
-        cd "$(mktemp -d)" && trap 'rm -r "$PWD"' EXIT && chmod 755 .
-        for folder in bin lib lib64 sbin usr; do ln -s /host/$folder $folder; done
-        tar -c . | docker import - {{ apps.supervisor_image }}
-        echo "changed=yes comment='Created {{ apps.supervisor_image }}'"
-    - shell: /bin/sh
-    - stateful:
-      - test_name: {{ has_image }} || echo "changed=yes comment='Would create {{ apps.supervisor_image }}'"
-    - require:
-      - service: docker.service
 
 {% if node.get('app_data') and not (salt['file.is_link'](apps.data) and salt['file.readlink'](apps.data) == node.app_data) %}
 apps.data:

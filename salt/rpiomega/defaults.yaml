@@ -51,7 +51,7 @@ docker:
       vendor: [docker.io, docker-cli, containerd, runc, podman-docker]
       distribution: [docker-ce, docker-ce-cli, docker-ce-rootless-extras, containerd.io]
 
-# omega.core.layout and rpiomega.apps.supervisor have the same values.
+# omega.core.layout and omega.core.app_version have the same values.
 apps:
   data: /srv/rpiomega-data
   versions: /var/lib/rpiomega/apps

@@ -223,6 +223,37 @@ def test_a_job_runs_once_and_a_failed_migration_rolls_back(cluster, project):
     assert findings(cluster) == []
 
 
+def test_system_paths_return_after_a_reboot_and_none_becomes_a_directory(cluster, project):
+    """/run/late.sock stands for a socket or device that appears after dockerd has started."""
+    cluster.on(NODE, "touch /run/late.sock")
+    app = project("usual").write(
+        """
+        services:
+          web:
+            <<: *idle
+            restart: always
+            volumes:
+              - /etc/timezone:/etc/timezone:ro
+              - /etc/localtime:/etc/localtime:ro
+              - /var/run/docker.sock:/var/run/docker.sock
+              - /run/late.sock:/late.sock
+              - /run/transcode:/transcode
+          sidecar:
+            <<: *idle
+            restart: always
+            volumes_from: [web]
+        """
+    )
+    app.must_deploy()
+    reboot(cluster.lab, NODE)
+    cluster.wait("status to name the socket", lambda: any("/run/late.sock" in line for line in findings(cluster)))
+    cluster.on(NODE, "test ! -e /run/late.sock && test ! -e /run/rpiomega/apps/usual/timezone")
+    cluster.on(NODE, "touch /run/late.sock")
+    app.wait_running()
+    for service in ("web", "sidecar"):
+        app.run(service, "test -f /etc/timezone && test -f /late.sock && test -d /transcode")
+
+
 def test_a_slow_start_is_not_killed(cluster, project):
     compose = """
         services:

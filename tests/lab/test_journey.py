@@ -78,8 +78,11 @@ services:
     image: eclipse-mosquitto:2
     network_mode: host
     devices: ["/dev/zero:/dev/ttyUSB0"]
-    volumes: ["./mosquitto.conf:/mosquitto/config/mosquitto.conf"]
-    restart: unless-stopped
+    volumes:
+      - ./mosquitto.conf:/mosquitto/config/mosquitto.conf
+      - /etc/timezone:/etc/timezone:ro
+      - /etc/localtime:/etc/localtime:ro
+    restart: always
 """,
     "mosquitto.conf": """\
 listener 1883
@@ -477,7 +480,12 @@ def node_of_app(cluster, app):
 @needs_backups_and_alerts
 @needs_apps_on_the_victim
 def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
-    """tests/faults/test_replication.py counts the lost writes, and `make bench` the seconds."""
+    """The standby has just lost its images, and the household has the usual mounts and `restart: always`.
+
+    tests/faults/test_replication.py counts the lost writes, and `make bench` the seconds.
+    """
+    (app,) = commands.parsed(cluster.rpiomega("ps", "miniflux", "--json"))
+    cluster.on(app["replica"]["standby"], "docker system prune --all --force")
     phone, others = Ntfy(cluster.lab), cluster.others(VICTIM)
     with cluster.powered_off(VICTIM):
         cluster.wait(

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 
 from public_keys import public_key
 
+from omega.core.app_version import SUPERVISOR_IMAGE
+
 FIRST, SECOND, LAST = 0, 1, -1
 KEPT = "/root/rpiomega-red"
 CONSUL = "docker exec -e CONSUL_HTTP_TOKEN rpiomega-consul consul"
@@ -24,6 +26,7 @@ ZRAM = "/etc/systemd/zram-generator.conf"
 UPDATES, LATER = "/etc/apt/apt.conf.d/60rpiomega-upgrades", "/etc/apt/apt.conf.d/99rpiomega-red"
 PERIODIC = "APT::Periodic::Unattended-Upgrade"
 DROP_IN = "/etc/systemd/system/docker.service.d"
+IMAGE_UNITS = "rpiomega-supervisor-image.timer rpiomega-supervisor-image.service"
 GIVEN = {"b2": {"credentials": {"*": "one"}}}
 SAVED = {"backup": {"bucket": "omega-backup"}}
 OWNERS_ACCOUNT = (
@@ -216,6 +219,11 @@ BREAKS = {
     ),
     "replication that was not applied": Break(
         ["the_pool_is_mounted_and_its_units_run"], site={"replication": {"size": "1G"}}, seen=FIRST
+    ),
+    "a pruned image that nothing rebuilds": Break(
+        ["the_supervisors_image_exists_and_is_rebuilt_after_a_prune"],
+        f"systemctl stop {IMAGE_UNITS} && docker image rm --force {SUPERVISOR_IMAGE}",
+        f"systemctl start {IMAGE_UNITS}",
     ),
     "no time for reboots": Break(
         ["reboots_happen_only_in_the_nodes_time_slot"], site={"upgrades": {"security": True, "reboot": True}}

@@ -7,6 +7,7 @@ import pytest
 
 from omega.core import app_runtime, app_updates, layout, local_names, mounts
 from omega.core.app_version import DEFINITION_LABEL, SERVICE_LABEL, AppVersion
+from omega.core.errors import Failure
 from rpiomega.actions.deploy.app import best_node
 from rpiomega.errors import Refused
 from rpiomega.node.steps.apps import NodeFit
@@ -100,6 +101,39 @@ def test_an_app_waits_for_its_disk_its_data_and_its_device(app, tmp_path, monkey
     assert "ttyUSB0" in app.obstacle(needy).message
     (tmp_path / "ttyUSB0").touch()
     assert app.obstacle(needy) is None
+
+
+def test_a_boot_restores_a_directory_of_the_system_but_waits_for_a_socket(app, tmp_path, monkeypatch):
+    monkeypatch.setattr(app_runtime.service_data, "is_system_path", lambda path: True)
+    cache = tmp_path / "cache"
+    bus = tmp_path / "bus"
+    usual = version(volumes=[{"type": "bind", "source": str(path), "target": str(path)} for path in (cache, bus)])
+    bus.touch()
+    app.open_gate(usual)
+
+    cache.rmdir()
+    bus.unlink()
+    with pytest.raises(Failure, match=str(bus)):
+        app.open_gate(usual)
+    bus.touch(exist_ok=False)
+    app.open_gate(usual)
+    assert cache.is_dir()
+
+
+def test_a_directory_in_place_of_the_time_zone_is_replaced(app, tmp_path):
+    stand_in = tmp_path / "APP_RUNTIME/shop/timezone"
+    stand_in.mkdir()
+    app.open_gate(version())
+    assert stand_in.is_file()
+
+
+@pytest.mark.parametrize("image", [None, {"Id": "1"}])
+def test_a_stopped_service_reports_a_pruned_image(app, monkeypatch, image):
+    app.remember(stopped=["a"])
+    monkeypatch.setattr(app, "containers", list)
+    monkeypatch.setattr(app_runtime, "image", lambda name: image)
+    state = app.state(version()).services["a"]
+    assert (state.state, bool(state.error)) == (app_runtime.STOPPED, image is None)
 
 
 def test_a_container_cannot_lead_a_mount_out_of_the_apps_folder(app, tmp_path):

@@ -101,6 +101,17 @@ def test_the_data_of_an_app_is_in_its_folder(project, mount, path, policy):
     assert not any(mount["bind"]["create_host_path"] for mount in binds)
 
 
+@pytest.mark.parametrize("source", ["/etc/timezone", "/etc/localtime", "/run/dbus", "/dev/ttyUSB0", "/tmp/transcode"])
+def test_docker_may_create_no_source_of_a_mount_not_even_through_volumes_from(project, source):
+    loaded = project(f"volumes: ['{source}:/d']")
+    loaded.model["services"]["sidecar"] = {"image": "nginx", "volumes_from": ["web:ro"]}
+    services = version(loaded).services
+    for service in services.values():
+        creates = {mount["target"]: mount["bind"]["create_host_path"] for mount in service["volumes"]}
+        assert creates == {"/d": False, "/.rpiomega": False}
+    assert all(mount["read_only"] for mount in services["sidecar"]["volumes"])
+
+
 def test_a_volume_that_only_the_image_declares_is_kept(project):
     converted = version(project("volumes: ['./a:/a'], tmpfs: [/run]"), nginx=["/a/", "/run", "/var/cache"])
     assert sorted(converted.paths()) == [f"{DATA}/project/a", f"{DATA}/volumes/web_var-cache"]

@@ -43,6 +43,7 @@ from omega.core.polling import NotYet, until
 
 ENGINE_TIMEOUT = 120.0  # seconds
 OUTDATED = "/run/rpiomega/outdated-images.json"  # written by omega.core.app_updates
+IMAGE_BUILDER = "/usr/local/lib/rpiomega/supervisor-image"  # installed by salt/apps/image.sls
 STATE_FILE = ".rpiomega.json"  # in the app's folder
 # A container that exits within so many seconds before or after the start of a stop did not end by itself. At a shutdown
 # the supervisor may get its SIGTERM last.
@@ -53,7 +54,11 @@ FAILING = (UNHEALTHY, RESTARTING, DOWN)
 
 
 class AppError(ClassifiedFailure):
-    """An app cannot be started. `kind`: engine, pull, compose, busy, or unhealthy (a dependency is, which may pass)."""
+    """
+    An app cannot be started.
+
+    `kind`: engine, pull, mount, compose, busy, or unhealthy (a dependency is, which may pass).
+    """
 
 
 @dataclass(frozen=True)
@@ -62,7 +67,7 @@ class ServiceState:
     A service of an app.
 
     :param state: RUNNING, STARTING, FINISHED (a job), STOPPED (by the owner), or one of FAILING
-    :param error: why it is failing, with the Unix time `since`, if that is known
+    :param error: why it is failing, with the Unix time `since`, if that is known; or why it may not start again
     :param ports: the published ports, as [ADDRESS:]PORT/PROTOCOL
     """
 
@@ -145,6 +150,19 @@ def image(name: str) -> Any:
     return engine("GET", f"/images/{quote(name)}/json")
 
 
+def lacks_supervisor_image() -> bool:
+    """Return whether this node is set up for apps, but Swarm could not start a supervisor on it."""
+    return os.path.exists(IMAGE_BUILDER) and not image(app_version.SUPERVISOR_IMAGE)
+
+
+def restore_supervisor_image() -> None:
+    """Build the supervisor's image if it was pruned, without waiting for the node's timer. Raise AppError."""
+    if lacks_supervisor_image():
+        result = process.run([IMAGE_BUILDER, app_version.SUPERVISOR_IMAGE], ENGINE_TIMEOUT)
+        if result.returncode:
+            raise AppError("engine", f"cannot build the supervisor's image: {result.error}", "rpiomega doctor")
+
+
 def supervisors(app: str) -> list[dict[str, Any]]:
     """Return the containers of an app's supervisor, the newest first. An image can set its label, but no mount."""
     found = containers(f"{SUPERVISOR_LABEL}={app}")
@@ -176,9 +194,13 @@ def registry_digest(name: str, logins: dict[str, Any]) -> str:
 def _login_header(name: str, logins: dict[str, Any]) -> dict[str, str]:
     """Return the Engine API's header with the login for an image's registry. `logins`: besides `own_logins`."""
     login = {**own_logins(), **logins}.get(app_version.registry_of(name), {})
+    return {"X-Registry-Auth": base64.urlsafe_b64encode(json.dumps(auth_config(login)).encode()).decode()}
+
+
+def auth_config(login: dict[str, Any]) -> dict[str, str]:
+    """Convert an entry of `auths` in Docker's config.json to the Engine API's AuthConfig."""
     user, _, password = base64.b64decode(login.get("auth", "")).decode().partition(":")
-    credentials = {"username": user, "password": password, "identitytoken": login.get("identitytoken", "")}
-    return {"X-Registry-Auth": base64.urlsafe_b64encode(json.dumps(credentials).encode()).decode()}
+    return {"username": user, "password": password, "identitytoken": login.get("identitytoken", "")}
 
 
 def outdated_images() -> list[str]:
@@ -206,7 +228,7 @@ class App:
     ) -> None:
         self.name, self.folder, self.runtime = name, app_version.folder_of(name), f"{layout.APP_RUNTIME}/{name}"
         self.version_file = f"{layout.APP_VERSIONS}/{name}/compose.json"
-        self.error_file = f"{self.runtime}/error"  # why the supervisor's last start failed
+        self.error_file = f"{self.runtime}/error"  # why the supervisor's last start failed; on a second line, a hint
         # The Unix times at which containers were stopped, one on each line. The supervisor's script writes it too.
         self._stops_file = f"{layout.APP_VERSIONS}/{name}/stops"
         self.report, self._sleep = report, sleep
@@ -249,9 +271,17 @@ class App:
         Return what the app's folder records.
 
         :return: version (the ID of the data's last writer), sent ({path: digest} of the project's files), finished
-            ({job: its definition}), stopped (the services that the owner has stopped), deployed (a Unix time)
+            ({job: its definition}), stopped (the services that the owner has stopped), deployed (a Unix time),
+            system_files (the `AppVersion.system_paths` that were a file, socket or device at the last start)
         """
-        empty: dict[str, Any] = {"version": "", "sent": {}, "finished": {}, "stopped": [], "deployed": 0.0}
+        empty: dict[str, Any] = {
+            "version": "",
+            "sent": {},
+            "finished": {},
+            "stopped": [],
+            "deployed": 0.0,
+            "system_files": [],
+        }
         try:
             saved = json.loads(files.read(f"{self.folder}/{STATE_FILE}") or "{}")
             return {key: saved[key] if type(saved.get(key)) is type(value) else value for key, value in empty.items()}
@@ -307,6 +337,10 @@ class App:
         for device in version.devices():
             if not os.path.exists(device):
                 return Failure(f"waits for the device {device}", "connect it")
+        for path in version.system_paths():
+            # A directory in its place would keep udev or a daemon from creating it.
+            if not os.path.exists(path) and path in self.memory()["system_files"]:
+                return Failure(f"waits for {path}", "connect that device, or start the program that creates it")
         for volume in version.external("volumes"):
             if not engine("GET", f"/volumes/{quote(volume)}"):
                 return Failure(f"waits for the external volume {volume}", f"rpiomega restore volume {volume}")
@@ -341,17 +375,31 @@ class App:
         """Let the app's containers start. Raise the `obstacle` if there is one."""
         if obstacle := self.obstacle(version):
             raise obstacle
-        for path, use in version.paths().items():
-            if use == service_data.DISPOSABLE and not os.path.lexists(path):
-                os.makedirs(path)
+        try:
+            self._create_mount_sources(version)
+        except OSError as error:
+            hint = "check the app's `volumes:`, and the node with `rpiomega doctor`"
+            raise AppError("mount", f"cannot prepare its mounts: {error}", hint) from None
         for network in version.external("networks"):
             if not engine("GET", f"/networks/{quote(network)}"):
                 engine("POST", "/networks/create", {"Name": network, "CheckDuplicate": True})
-        zone = os.path.realpath("/etc/localtime").partition("/zoneinfo/")[2] or "Etc/UTC"
         os.makedirs(app_version.gate_of(self.name), exist_ok=True)
-        files.write(app_version.timezone_of(self.name), f"{zone}\n")
         local_names.write_certificates(self.name)
         files.write(app_version.running_file_of(self.name), _compose_file(version), 0o600)
+
+    def _create_mount_sources(self, version: AppVersion) -> None:
+        """Create the mounted paths that hold no data. Those in /tmp and /run are gone after each boot."""
+        disposable = [path for path, use in version.paths().items() if use == service_data.DISPOSABLE]
+        for path in (*disposable, *version.system_paths()):
+            if not os.path.lexists(path):
+                os.makedirs(path, exist_ok=True)
+        self.remember(system_files=[path for path in version.system_paths() if not os.path.isdir(path)])
+
+        timezone_file = app_version.timezone_of(self.name)
+        if os.path.isdir(timezone_file):  # dockerd has created it, for a container without `create_host_path: false`
+            files.remove_tree(timezone_file)
+        zone = os.path.realpath("/etc/localtime").partition("/zoneinfo/")[2] or "Etc/UTC"
+        files.write(timezone_file, f"{zone}\n")
 
     def stop(self, version: AppVersion, only: Collection[str] = ()) -> None:
         """Stop these services; by default all, and then nothing starts them before `open_gate`."""
@@ -447,6 +495,8 @@ class App:
             state = min(own, key=lambda item: item.state not in FAILING, default=ServiceState(DOWN, "not started"))
             if state.state == DOWN and name in (*finished, *stopped):
                 state = ServiceState(FINISHED if name in finished else STOPPED)
+            if state.state == STOPPED and not own and not image(version.services[name]["image"]):
+                state = ServiceState(STOPPED, "its image was removed from the node")
             services[name] = state
         result = AppState(
             version.id,
@@ -462,7 +512,8 @@ class App:
             return result
         if obstacle := self.obstacle(version):
             return replace(result, problem=obstacle.message, hint=obstacle.hint)
-        return replace(result, problem=files.read(self.error_file) or "")
+        problem, _, hint = (files.read(self.error_file) or "").partition("\n")
+        return replace(result, problem=problem, hint=hint)
 
 
 def own_logins() -> dict[str, Any]:

@@ -19,6 +19,7 @@ SUPERVISOR_LABEL = "rpiomega.supervisor"  # on the service that supervises an ap
 SERVICES_LABEL = "rpiomega.services"  # on that service: the app's services, separated by commas
 DEFINITION_LABEL = "rpiomega.definition"  # on an app's container: a digest of its settings and files
 SERVICE_LABEL = "com.docker.compose.service"
+SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
 EXTENSION = "x-rpiomega"
 GATE = "/.rpiomega"  # where the containers mount `gate_of`
 FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
@@ -171,6 +172,13 @@ class AppVersion:
                 exemption = service_data.exemption(service["labels"], source, mount["target"])
                 uses[path] = "read-only" if mount.get("read_only") else exemption or "data"
         return uses
+
+    def system_paths(self) -> list[str]:
+        """Return the mounted paths of the node's system, such as /run/dbus or /tmp/cache, without rpiomega's own."""
+        mounts = [mount for service in self.services.values() for mount in service["volumes"]]
+        sources = {mount["source"] for mount in mounts if mount["type"] == "bind"}
+        paths = filter(service_data.is_system_path, sources)
+        return sorted(path for path in paths if not service_data.within(path, layout.APP_RUNTIME))
 
     def host_data(self) -> list[str]:
         """Return the paths outside the app's folder that hold its data, except those below another."""

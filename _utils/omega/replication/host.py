@@ -36,6 +36,10 @@ def _obstacles(app: App, version: AppVersion) -> Iterator[str]:
         if not (within(path, app.folder) or os.path.exists(path)):
             yield f"it does not have {path}"
     yield from app_runtime.port_conflicts(version)
+    try:
+        app_runtime.restore_supervisor_image()
+    except AppError as error:
+        yield error.message
     architecture = engine("GET", "/version")["Arch"]
     for service in version.services.values():
         try:

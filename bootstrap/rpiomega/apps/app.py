@@ -65,6 +65,8 @@ class _Converter:
                 self.compose[section][key] = self._config(f"{section[:-1]} {key}", definition)
         for name, service in self.compose["services"].items():
             self.compose["services"][name] = self._service(name, service)
+        for name in self.compose["services"]:
+            _inherit_system_mounts(self.compose["services"], name)
         return self.result
 
     def _service(self, name: str, service: dict[str, Any]) -> dict[str, Any]:
@@ -90,9 +92,10 @@ class _Converter:
             if problem := mount_problem(mount):
                 self.result.problems.append(f"service {name}: {problem}")
             if mount["type"] == "bind":
-                source = mount["source"] = self._on_node(mount["source"], bool(mount.get("read_only")))
-                # Docker would create a missing source, so a container could start without its data.
-                mount.setdefault("bind", {})["create_host_path"] = service_data.is_system_path(source)
+                mount["source"] = self._on_node(mount["source"], bool(mount.get("read_only")))
+                # Docker would create a directory in place of missing data, or at boot in place of a file that does
+                # not exist yet. `App.open_gate` creates the sources that may be empty.
+                mount.setdefault("bind", {})["create_host_path"] = False
             elif mount["type"] == "volume" and not mount.get("source"):
                 mount["source"] = _new_volume(self.compose, name, mount["target"])
         gate = {"type": "bind", "source": app_version.gate_of(self.project.name), "target": app_version.GATE}
@@ -103,7 +106,8 @@ class _Converter:
         """Return the path on the node for the source of a bind mount."""
         path = self.project.local_path(source)
         if not path:
-            return app_version.timezone_of(self.project.name) if source == "/etc/timezone" else os.path.normpath(source)
+            source = os.path.normpath(source)
+            return app_version.timezone_of(self.project.name) if source == "/etc/timezone" else source
         outer = [other for other in self.written if path.is_relative_to(other)]
         is_written = outer or any(other.is_relative_to(path) for other in self.written)
         if read_only and not is_written and os.path.exists(path):
@@ -219,6 +223,25 @@ def write_archive(sources: Mapping[str, Path | bytes], target: IO[bytes]) -> Non
                 member = tarfile.TarInfo(app_version.staged_name(path))
                 member.size, member.mode = len(source), 0o444
                 archive.addfile(member, io.BytesIO(source))
+
+
+def _inherit_system_mounts(services: dict[str, Any], name: str) -> None:
+    """List the system paths of a service's `volumes_from` as its own mounts. Compose has rejected cycles.
+
+    dockerd forgets `create_host_path: false` when it copies a mount (moby, daemon/volumes.go: registerMountPoints).
+    """
+    own = services[name]["volumes"]
+    taken = {mount["target"] for mount in own}
+    for entry in reversed(services[name].get("volumes_from", [])):  # the last one wins
+        other, _, mode = entry.partition(":")
+        if other not in services:  # container:NAME
+            continue
+        _inherit_system_mounts(services, other)
+        for mount in services[other]["volumes"]:
+            is_system = mount["type"] == "bind" and service_data.is_system_path(mount["source"])
+            if is_system and mount["target"] not in taken:
+                own.append({**mount, "read_only": mode == "ro" or mount.get("read_only", False)})
+            taken.add(mount["target"])
 
 
 def _keep_in_folder(compose: dict[str, Any], key: str) -> None:

@@ -15,7 +15,6 @@ from rpiomega.apps.compose import Project, all_labels
 from rpiomega.apps.stack import FORMAT, escaped
 
 SUPERVISOR = "supervisor"  # the service in an app's stack
-SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
 # The task counts as running once the app has started. The second probe never ends: each one writes to the card.
 HEALTH_CHECK = "until [ -e /started ]; do sleep 1; done; mkdir /reported || exec sleep infinity"
 _ROUTER = re.compile(r"traefik\.(http|tcp)\.routers\.([^.]+)\.(.+)", re.IGNORECASE)
@@ -146,7 +145,7 @@ def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "")
     app = version.name
     targets = [(app_version.endpoint(version, forward.service), forward.port) for forward in version.forwards]
     service: dict[str, Any] = {
-        "image": SUPERVISOR_IMAGE,
+        "image": app_version.SUPERVISOR_IMAGE,
         "entrypoint": ["/bin/sh", "/usr/local/lib/rpiomega/supervisor.sh", app],
         "environment": {"FORWARDS": app_version.digest(targets)},  # a change replaces the task
         "volumes": [

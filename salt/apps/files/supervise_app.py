@@ -70,7 +70,7 @@ def start(app):
         except Failure as error:
             if str(error) != last:
                 log(last := str(error))
-                files.write(app.error_file, error.message, 0o600)
+                files.write(app.error_file, f"{error.message}\n{error.hint}", 0o600)
             is_waiting = not isinstance(error, AppError) or error.kind == "unhealthy"
             interval = POLL_INTERVAL if is_waiting else min(2 * interval, MAX_RETRY_INTERVAL)
         # A deployment that repairs the app deletes the file.

@@ -185,6 +185,7 @@ class PullImages(Action[dict[str, ImageFacts]]):
     def run(self) -> dict[str, ImageFacts]:
         version, facts = AppVersion.from_text(self.version), {}
         app = _app(self, version.name)
+        app_runtime.restore_supervisor_image()
         if not all(app_runtime.image(service["image"]) for service in version.services.values()):
             app.compose(version, "config", "--quiet")
         for service in version.services.values():
