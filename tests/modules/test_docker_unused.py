@@ -26,7 +26,7 @@ class Api:
     def images(self):
         return [{**one, "RepoDigests": self.digests} for one in self.real.images(self.tag)]
 
-    def inspect_distribution(self, name):
+    def inspect_distribution(self, name, auth_config):
         self.asked.append(name)
         if not self.offers:
             raise docker.errors.NotFound("manifest unknown")

@@ -2,19 +2,21 @@
 Remove images that have been unused for days. Each update of a service leaves its old image on the SD card.
 
 The engine does not record when an image was last used, so RECORD does. Only images that are still in their registry are
-removed: an image that was built or loaded on the node has no other copy. The images of `rpiomega deploy` are an
-exception, because the cluster's registry deletes old versions.
+removed: an image that was built or loaded on the node has no other copy. There are two exceptions: the images that
+`rpiomega deploy` has built, because the cluster's registry deletes old versions, and the private images that a
+deployment has pulled with a login that this node does not keep.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import re
 import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from omega.core import app_runtime, built_images, clock, files, replicas
+from omega.core import app_runtime, app_version, built_images, clock, files, replicas
 from omega.core.app_version import AppVersion
 from omega.docker import engine
 
@@ -23,6 +25,8 @@ if TYPE_CHECKING:
 
 RECORD = "/var/lib/rpiomega/docker-unused.json"
 DAY = 24 * 3600
+# The engine passes a registry's refusal on with the status 401, 403 or 500, depending on its kind of authentication.
+_NEEDS_LOGIN = re.compile("unauthorized|denied|no basic auth credentials", re.IGNORECASE)
 
 
 def unused_since(unused: Iterable[str], previous: dict[str, float], now: float) -> dict[str, float]:
@@ -39,6 +43,9 @@ def prune(client: DockerClient, days: float, test: bool = False, record: str = R
     """
     Remove the images that no container has used for `days` days and that can be pulled again.
 
+    The images of an app's installed version and of a standby's copy are in use, even without a container. So a
+    replaced version, which a failed deployment returns to, keeps its images for `days` days.
+
     :param days: 0 removes all images that are unused now
     :param test: only report what would be removed
     :return: ``{"removed": [names], "mb": their size, "kept": {name: reason}, "unused": number of unused images that are
@@ -47,11 +54,9 @@ def prune(client: DockerClient, days: float, test: bool = False, record: str = R
     """
     if clock.synchronised() is False:
         return {"removed": [], "mb": 0, "kept": {}, "unused": 0, "comment": "the clock is not synchronised yet"}
+    versions = [*app_runtime.versions(), *map(AppVersion.from_text, replicas.versions())]
     with engine.api_errors("images cannot be listed"):
-        used = {item["ImageID"] for item in client.api.containers(all=True)}
-        for version in map(AppVersion.from_text, replicas.versions()):  # a standby has no containers
-            found = (app_runtime.image(service["image"]) for service in version.services.values())
-            used |= {image["Id"] for image in found if image}
+        used = _used(client, versions)
         images = {item["Id"]: item for item in client.api.images() if item["Id"] not in used}
     now = time.time()
     first_unused = unused_since(images, _read(record), now)
@@ -59,7 +64,7 @@ def prune(client: DockerClient, days: float, test: bool = False, record: str = R
     removed, kept = [], {}
     for image in expired:
         name = _names(images[image])[0]
-        reason = _not_pullable(client, images[image]) or ("" if test else _remove(client, images[image]))
+        reason = _not_pullable(client, images[image], versions) or ("" if test else _remove(client, images[image]))
         if reason:
             kept[name] = reason
         else:
@@ -74,6 +79,16 @@ def prune(client: DockerClient, days: float, test: bool = False, record: str = R
     }
 
 
+def _used(client: DockerClient, versions: list[AppVersion]) -> set[str]:
+    """Return the IDs of the images of all containers, of these versions, and of the supervisor."""
+    used = {item["ImageID"] for item in client.api.containers(all=True)}
+    names = {service["image"] for version in versions for service in version.services.values()}
+    for name in (*names, app_version.SUPERVISOR_IMAGE):
+        if image := app_runtime.image(name):
+            used.add(image["Id"])
+    return used
+
+
 def _read(record: str) -> dict[str, float]:
     with contextlib.suppress(ValueError, AttributeError):
         return {image: float(first) for image, first in json.loads(files.read(record) or "{}").items()}
@@ -86,16 +101,32 @@ def _names(image: dict[str, Any]) -> list[str]:
     return [name for name in names if "<none>" not in name] or [image["Id"]]
 
 
-def _not_pullable(client: DockerClient, image: dict[str, Any]) -> str:
+def _not_pullable(client: DockerClient, image: dict[str, Any], versions: list[AppVersion]) -> str:
     """Return why an image could not be pulled again, "" if it could."""
     if built_images.LABEL in (image.get("Labels") or {}):
         return ""
     digests = [name for name in image["RepoDigests"] or [] if "<none>" not in name]
     if not digests:
         return "built or loaded on this node"
+    registry = app_version.registry_of(digests[0])
+    known = [app_runtime.own_logins(), *(version.logins for version in versions)]
+    logins = [auths[registry] for auths in known if registry in auths]
+    if logins:
+        errors = [_registry_error(client, digests[0], login) for login in logins]
+        return errors[0] if all(errors) else ""
+    error = _registry_error(client, digests[0], {})
+    # Swarm keeps a stack's login to itself, and a removed app's login is gone. Both pull by digest, without a tag.
+    # A local image has a tag; containerd's store gives it a digest too, and Docker Hub denies access to unknown names.
+    was_pulled = all("@" in name for name in _names(image))
+    return "" if was_pulled and _NEEDS_LOGIN.search(error) else error
+
+
+def _registry_error(client: DockerClient, name: str, login: dict[str, Any]) -> str:
+    """Return why an image's registry does not offer it, "" if it does. `login`: an entry of Docker's `auths`."""
+    auth_config = app_runtime.auth_config(login) if login else None
     try:
         with engine.api_errors("not available from its registry"):
-            client.api.inspect_distribution(digests[0])
+            client.api.inspect_distribution(name, auth_config)
     except engine.EngineError as error:
         return str(error)
     return ""
