@@ -203,6 +203,12 @@ def test_logs_passes_its_options_and_escapes_the_output(manager):
     assert (result.exit_code, result.stdout.splitlines()) == (0, [command, "red\\x1b[2J", "last"])
 
 
+def test_the_log_of_an_apps_supervisor_comes_from_the_swarm(listed, manager):
+    web = listed.services["blog_web"]
+    listed.services["wiki"] = dataclasses.replace(web, state=dataclasses.replace(web.state, app_services=["app"]))
+    assert invoke("logs", "wiki_supervisor").stdout.strip() == "192.168.1.10 service logs wiki_supervisor"
+
+
 def test_only_colours_reach_a_terminal():
     line = "\x1b[1;31mä\x1b]0;title\x07\x9b\u202e\x1b[>4m\rb\r".encode() + b"\xff\r"
     expected = "\x1b[1;31m" + r"ä\x1b]0;title\x07\x9b\u202e\x1b[>4m\rb\r\xff" + "\x1b[0m"

@@ -815,3 +815,65 @@ def test_the_masters_formula_is_compared_with_the_workstations(site, facts, vers
     cluster, _ = evaluate_facts(site, facts)
     cluster.own_formula = "own"
     assert [finding.check for finding in evaluate.evaluate(cluster)] == checks
+
+
+CRASHED = {"running": 0, "nodes": [], "error": "task: non-zero exit (1)"}
+RESTARTING = {"shop_db": {"services": {"web": {"state": "restarting"}}}}
+
+
+@pytest.mark.parametrize("pins", [[PIN], []])
+@pytest.mark.parametrize(
+    ("on_node", "cause", "hint"),
+    [
+        ({"crashes": {"supervisors": {"shop_db": "haproxy: not found"}}}, "haproxy", "logs shop_db_supervisor"),
+        ({"lacks_supervisor_image": True}, "image", "rpiomega apply w"),
+        ({"apps": {"shop_db": {"problem": "cannot pull", "hint": "check DNS"}}}, "cannot pull", "check DNS"),
+        ({"apps": {"shop_db": {"is_busy": True}}}, "starting", "rpiomega ps"),
+        ({}, "exit (1)", "rpiomega doctor w"),
+    ],
+)
+def test_an_app_that_has_not_started_shows_the_error_of_its_supervisor(site, facts, pins, on_node, cause, hint):
+    with_database(facts, app_services=["web"], pins=pins, **CRASHED)
+    facts["w"].update(on_node)
+    finding = evaluate_facts(site, facts)[1]["w", "service"]
+    assert cause in finding.message
+    assert hint in finding.hint
+
+
+def test_a_node_without_apps_needs_the_supervisors_image_too(site, facts):
+    facts["b"]["lacks_supervisor_image"] = True
+    assert evaluate_facts(site, facts)[1]["b", "supervisor-image"].severity == "error"
+
+
+@pytest.mark.parametrize(
+    ("service", "apps", "crashed"),
+    [
+        (CRASHED, {}, "shop_db"),
+        ({"crash_looping": True, "error": CRASHED["error"]}, {}, "shop_db"),
+        ({"app_services": ["web"]}, RESTARTING, "shop_db_web"),
+        ({"app_services": ["web"], **CRASHED}, {"shop_db": {"problem": "dependency failed"}}, "shop_db_web"),
+    ],
+)
+def test_a_crash_over_the_page_size_names_the_other_kernel(site, facts, service, apps, crashed):
+    with_database(facts, **service)
+    facts["w"].update(apps=apps, crashes={"page_size": [crashed]})
+    assert "kernel=kernel8.img" in evaluate_facts(site, facts)[1]["w", "service"].hint
+
+
+@pytest.mark.parametrize("state", ["pending", "error", ""])
+def test_the_first_manager_after_a_power_cut_needs_another_one_and_no_apply(site, facts, state):
+    unreachable = take_offline(facts, "m", "a")
+    facts["b"]["nodes"] = []
+    facts["b"]["swarm"].update(state=state, manager=False, cluster_id="")
+    facts["b"]["consul"] = {"error": "connection refused"}
+    findings = evaluate_facts(site, facts, unreachable)[1]
+    assert "switch another manager on" in findings["b", "swarm"].hint
+    assert not any("rpiomega apply" in finding.hint for finding in findings.values())
+
+
+@pytest.mark.parametrize(("kind", "first_word"), [("unreachable", "switch"), ("auth", "rpiomega")])
+def test_an_apply_needs_the_master_to_be_on(site, facts, kind, first_word):
+    take_offline(facts, "m")
+    facts["w"]["swarm"]["state"] = "inactive"
+    findings = evaluate_facts(site, facts, {"m": SshError(kind, "no answer", "check it")})[1]
+    assert findings["w", "swarm"].hint.split()[0] == first_word

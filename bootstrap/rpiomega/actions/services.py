@@ -16,6 +16,7 @@ from omega.core.app_runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, U
 from omega.core.replicas import PoolState
 from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.managers import connect, query_manager
+from rpiomega.apps.ingress import SUPERVISOR
 from rpiomega.errors import BadInput, Refused, about_node
 from rpiomega.node.step import Step
 from rpiomega.node.steps.apps import ControlApp, ReadApps, ReadPool
@@ -108,6 +109,13 @@ class Swarm:
     def node_names(self, node_ids: Iterable[str]) -> list[str]:
         """Return `node_name` of each NodeID, sorted and without duplicates."""
         return sorted({self.node_name(node_id) for node_id in node_ids})
+
+    def supervised_by(self, name: str) -> str:
+        """Return the app for the name APP_supervisor, unless one of its own services has that name; otherwise ""."""
+        app, _, service = name.rpartition("_")
+        if service == SUPERVISOR and app in self.apps and service not in self.apps[app].app_services:
+            return app
+        return ""
 
     def resolve(self, name: str) -> tuple[str, str]:
         """Find a service by its name, with or without the prefix of its app or stack.
@@ -246,23 +254,26 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
 
     Closing the generator ends the command on the node.
 
+    :param name: as for `Swarm.resolve`, or APP_supervisor
     :param options: of ``docker service logs`` and ``docker compose logs``
     :raises Refused: ``incomplete_logs``
     """
     swarm, options = read_swarm(session), [*options, *["--follow"] * follow]
-    key, app_service = swarm.resolve(name)
+    supervised = swarm.supervised_by(name)
+    key, app_service = swarm.resolve(supervised or name)
     service, remote = swarm.services[key], swarm.manager
-    if key in swarm.apps:
+    if key in swarm.apps and not supervised:
         remote, down = session.node(swarm.holder(key)[0] or swarm.app_node(key)).remote, []
         name, nodes = name if app_service else key, [remote.name]
         command = [*_compose(key), "logs", *options, *filter(None, [app_service])]
     else:
         node_ids = {task.node_id for task in service.tasks}
-        name, nodes = key, swarm.node_names(node_ids)
+        name = name if supervised else key
+        nodes = swarm.node_names(node_ids)
         down = swarm.node_names(each for each in node_ids if each in swarm.nodes and swarm.nodes[each].down)
         session.warn(*(f"warning: {node} is down: the logs of its tasks are missing" for node in down))
         # With a terminal, Docker refuses any other format.
-        command = ["docker", "service", "logs", *options, *["--raw"] * service.tty, key]
+        command = ["docker", "service", "logs", *options, *["--raw"] * service.tty, name]
     timeout = LOG_TIMEOUT_NODE_DOWN if down else LOG_TIMEOUT
 
     process = remote.start(remote.as_root(LOG_SCRIPT.format(command=shell(*command))), read_only=True)

@@ -92,6 +92,7 @@ def logs(session: Session, service: str, follow: bool, tail: int | None, since: 
     """Print the logs of an app or a service.
 
     Both output streams of the containers go to standard output. Control characters other than colours are escaped.
+    APP_supervisor is the log of the program that starts an app.
     """
     given = {"tail": tail, "since": since, "timestamps": "true" if timestamps else None}
     arguments = [f"--{option}={value}" for option, value in given.items() if value is not None]

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 
 # Severity -> its style, the most severe first.
 SEVERITIES = {"error": "bold red", "warning": "yellow", "note": "dim"}
-# The checks whose hint is an alternative to that of their cause.
-OWN_HINT = ("replica-down",)
+# The checks whose errors have a hint that is an alternative to that of their cause.
+OWN_HINT = ("replica-down", "swarm-quorum")
 _NODE_LIST = re.compile(r"\b(apply|bootstrap|doctor|drill|now|on|status) NODE")  # where a hint can name several nodes
 
 
@@ -58,11 +58,7 @@ def grouped(findings: Iterable[Finding]) -> list[tuple[Finding, list[str]]]:
         groups.setdefault(finding if is_cause else replace(finding, node="", hint=hint), []).append(finding)
     result = []
     for template, (first, *others) in groups.items():
-        lines = [
-            f"{finding.message} ({finding.hint})" if finding.check in OWN_HINT else finding.message
-            for finding in findings
-            if finding.cause == first.node
-        ]
+        lines = [_as_consequence(finding) for finding in findings if finding.cause == first.node]
         findings = [finding for finding in findings if finding.cause != first.node]
         names = [first.node, *(finding.node for finding in others if finding.node != first.node)]
         if len(names) > 1:
@@ -70,6 +66,12 @@ def grouped(findings: Iterable[Finding]) -> list[tuple[Finding, list[str]]]:
             first = replace(first, node=", ".join(names), hint=hint)
         result.append((first, list(dict.fromkeys(lines))))
     return result
+
+
+def _as_consequence(finding: Finding) -> str:
+    if finding.check in OWN_HINT and finding.severity == "error":
+        return f"{finding.message} ({finding.hint})"
+    return finding.message
 
 
 def apply_hint(*nodes: str) -> str:

@@ -13,6 +13,7 @@ from omega.core.app_version import AppVersion
 from omega.core.stack_record import StackRecord
 from rpiomega.actions.managers import connect_manager
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
+from rpiomega.node import crashes
 from rpiomega.node.steps.deployed_stack import SaveStack
 from rpiomega.remote.node import Event, Node
 from rpiomega.remote.session import Session
@@ -96,8 +97,11 @@ def deploy_stack(session: Session, name: str, record: StackRecord, wait: bool = 
 
 def failure(session: Session, cause: str, outcome: str, logs: dict[str, list[str]]) -> Refused:
     """Print the last log lines of the failing services, and return the error of a deployment."""
+    hint = ""
     for service, lines in logs.items():
+        if any(map(crashes.PAGE_SIZE_ERROR.search, lines)):
+            hint = crashes.page_size_hint(f"the node of {service}")
         session.warn(f"last log lines of {service}:", *(f"  {line}" for line in lines))
-    error = Refused("not_deployed", cause)
+    error = Refused("not_deployed", cause, hint)
     error.add_note(outcome)
     return error

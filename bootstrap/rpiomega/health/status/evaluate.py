@@ -7,6 +7,7 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
+from omega.core.quorum import majority
 from rpiomega import __version__, revision
 from rpiomega.health.doctor import backup, storage
 from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
@@ -18,6 +19,7 @@ from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
 # Checks that are expected to fail on a node that is switched off or rebooting.
 OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master", "monitoring", "pool")
 OUTAGES = ("unreachable", "busy", "node", "link")  # the checks that report an offline node
+NEED_QUORUM = ("swarm-quorum", "consul-quorum", "swarm", "consul")  # the checks that fail while most managers are off
 
 
 def evaluate(cluster: ClusterView) -> list[Finding]:
@@ -42,9 +44,33 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
     explained = remote.explained(about_remote)
     findings = [finding for finding in findings if (finding.node, finding.check) not in explained] + about_remote
     findings = [finding for finding in findings if not _caused_by_maintenance(cluster, finding)]
+    findings = [_with_feasible_hint(cluster, finding) for finding in findings]
     findings = _with_causes(ordered([*findings, *_maintenance(cluster)]), cluster.unreachable)
     # An offline node comes first, because it causes most of the other errors.
     return sorted(findings, key=lambda finding: finding.check != "unreachable")
+
+
+def _with_feasible_hint(cluster: ClusterView, finding: Finding) -> Finding:
+    """Replace a hint that cannot work while the master or most managers are off, as after a power cut."""
+    if finding.check in NEED_QUORUM and (hint := _switch_on_hint(cluster)):
+        return replace(finding, hint=hint)
+    master = cluster.site.master.name
+    if master in cluster.switched_off and finding.node != master and apply_hint() in finding.hint:
+        return replace(finding, hint=f"switch the master {master} on; if this remains: {finding.hint}")
+    return finding
+
+
+def _switch_on_hint(cluster: ClusterView) -> str:
+    """Return which managers to switch on for a quorum; "" if enough of them are on."""
+    managers = [node.name for node in cluster.site.managers]
+    off = [name for name in managers if name in cluster.switched_off]
+    missing = majority(len(managers)) - (len(managers) - len(off))
+    if cluster.swarm_leader or not off or missing <= 0:
+        return ""
+    if len(off) == missing:
+        return f"switch {' and '.join(off)} on; the apps then start by themselves"
+    number = "another manager" if missing == 1 else f"{missing} managers"
+    return f"switch {number} on: {' or '.join(off)}; the apps then start by themselves"
 
 
 def _with_causes(findings: list[Finding], offline: Collection[str]) -> list[Finding]:

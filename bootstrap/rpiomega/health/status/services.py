@@ -7,15 +7,18 @@ from collections.abc import Iterator
 from typing import Any
 
 from omega.core import service_data
-from omega.core.app_runtime import FAILING, RUNNING, STOPPED, AppState, ServiceState
+from omega.core.app_runtime import FAILING, RUNNING, STOPPED, ServiceState
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.health.status import replication
 from rpiomega.health.status.view import ClusterView, NodeEntry
+from rpiomega.node import crashes
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.services import ENDED, Service
 
 NO_NODE = "no suitable node"  # the beginning of the scheduler's error
+CRASHED = "non-zero exit"  # in the error of a task
+NO_SUPERVISOR_IMAGE = "the supervisor's image is missing"
 
 
 def check(cluster: ClusterView) -> Iterator[Finding]:
@@ -28,6 +31,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
             yield from _app_services(cluster, name, service)
             yield from _silent(cluster, name, service)
         yield from _unpinned_data(cluster, name, service)
+    yield from _supervisor_images(cluster)
     yield from _volume_copies(cluster)
     yield from _not_backed_up(cluster)
     yield from _anonymous_volumes(cluster)
@@ -43,8 +47,8 @@ def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Iterato
     running = cluster.running_tasks(service)
     if running >= service.desired:
         if running and service.crash_looping:
-            message = f"{name} keeps restarting: {service.error}"
-            yield Finding(cluster.reporting_manager, "service", "warning", message, f"rpiomega logs {name}")
+            node, cause, hint = _diagnose_tasks(cluster, name, service)
+            yield Finding(node, "service", "warning", f"{name} keeps restarting: {cause}", hint)
         return
     node, cause, hint = _diagnose(cluster, name, service)
     message = f"{name} is degraded ({running} of {service.desired} tasks)" if running > 0 else f"{name} is down"
@@ -79,8 +83,14 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
             state = app.services.get(key, ServiceState(RUNNING))
             if state.state in FAILING:
                 hint = app.hint or f"rpiomega logs {name}_{key}, then rpiomega restart {name} {key}"
-                message = f"{name}_{key} is {state.state}: {app.problem or state.error}"
-                yield Finding(node.name, "service", "error", message, hint)
+                cause = app.problem or state.error
+                if f"{name}_{key}" in cluster.facts[node.name].crashes.page_size:
+                    cause = crashes.PAGE_SIZE_CAUSE
+                    hint = crashes.page_size_hint(node.name)
+                yield Finding(node.name, "service", "error", f"{name}_{key} is {state.state}: {cause}", hint)
+            elif state.state == STOPPED and state.error:
+                hint = f"`rpiomega start {name}` pulls it; if no registry has it, load it on {node.name} again"
+                yield Finding(node.name, "app-image", "warning", f"{name}_{key} is stopped, and {state.error}", hint)
             elif state.state == STOPPED:
                 yield Finding(node.name, "stopped", "note", f"{name}_{key} is stopped", f"rpiomega start {name}")
 
@@ -106,10 +116,8 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
             hint = f"rpiomega restore app {name}; or to start empty: rpiomega rm {name} --volumes" if is_app else hint
             return node, f"its {data} is missing on {node}", hint
         facts = cluster.facts.get(node, ClusterStatus())
-        if is_app and (app := facts.apps.get(name, AppState())).problem:
-            return node, app.problem, app.hint or f"rpiomega logs {name}"
-        if is_app and not service.error:
-            return node, "pulling its images" if app.pulling else "starting", f"rpiomega ps {name}"
+        if is_app and (cluster.app_on(node, name).problem or not service.error):
+            return node, *_diagnose_app(cluster, node, name, service)
         for disk in [disk for disk in facts.absent_disks if service_data.within(data.path, disk)]:
             return (
                 node,
@@ -117,7 +125,7 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
                 f"connect it, then on {node}: sudo mount --mkdir {shlex.quote(disk)}",
             )
         if is_app and not service.error.startswith((NO_NODE, ENDED)):
-            return node, service.error, f"rpiomega logs {name}"
+            return node, *_diagnose_app(cluster, node, name, service)
     remote = [other for other, entry in cluster.site.all_nodes.items() if entry.is_remote]
     if (
         service.needs_remote
@@ -125,10 +133,68 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
         and not any(n.name in remote and n.state == "ready" for n in cluster.swarm_nodes)
     ):
         return remote[0], "it runs only on remote nodes, and none is ready", "see `rpiomega help cloud`"
-    if service.error == ENDED:
+    if service.error == ENDED and not is_app:
         cause = f"{service.error}, and its restart_policy does not restart it"
         return manager, cause, f"on {manager}: sudo docker service update --detach --force {name}"
+    return _diagnose_tasks(cluster, name, service)
+
+
+def _diagnose_tasks(cluster: ClusterView, name: str, service: Service) -> tuple[str, str, str]:
+    """Like `_diagnose`, from the last error of the service's tasks, and from what their nodes know about it."""
+    manager = cluster.reporting_manager
+    if service.app_services:
+        node = _app_node(cluster, name, service)
+        if node and not service.error.startswith(NO_NODE):
+            return node, *_diagnose_app(cluster, node, name, service)
+        return manager, service.error, f"on {manager}: sudo docker node ls; the app's node must be ready and active"
+    for node, facts in cluster.facts.items():
+        if CRASHED in service.error and name in facts.crashes.page_size:
+            return node, crashes.PAGE_SIZE_CAUSE, crashes.page_size_hint(node)
     return manager, service.error, f"rpiomega logs {name}"
+
+
+def _app_node(cluster: ClusterView, name: str, service: Service) -> str:
+    """Return the node that has an app's label, or else its version, as a remote node does; "" if none is known."""
+    for data in service.data:
+        if holder := _holder(cluster, data):
+            return holder.name
+    return next((node for node, facts in cluster.facts.items() if name in facts.apps), "")
+
+
+def _diagnose_app(cluster: ClusterView, node: str, name: str, supervisor: Service) -> tuple[str, str]:
+    """Return the cause and the hint for an app whose supervisor does not run, or has not started the app yet."""
+    facts = cluster.facts.get(node, ClusterStatus())
+    app = cluster.app_on(node, name)
+    if facts.lacks_supervisor_image:
+        return NO_SUPERVISOR_IMAGE, _supervisor_image_hint(node)
+    if app.problem and app.hint:
+        return app.problem, app.hint
+    if app.problem:  # an error of Compose
+        for key in supervisor.app_services:
+            if f"{name}_{key}" in facts.crashes.page_size:
+                return f"service {key}: {crashes.PAGE_SIZE_CAUSE}", crashes.page_size_hint(node)
+        return app.problem, f"fix that, then rpiomega restart {name}; if a service has failed: rpiomega logs {name}"
+    if app.pulling:
+        return "pulling its images", f"rpiomega ps {name}"
+    if CRASHED in supervisor.error and name in facts.crashes.supervisors:
+        hint = f"`{apply_hint(node)}` reinstalls it; for the whole error: rpiomega logs {name}_supervisor"
+        return f"its supervisor fails: {facts.crashes.supervisors[name]}", hint
+    # Swarm keeps the error of an earlier task, as after a power cut, while the next one holds the app's lock.
+    if app.is_busy or supervisor.error in ("", ENDED):
+        return "starting", f"rpiomega ps {name}"
+    hint = f"wait a minute, because Swarm tries again; then: rpiomega doctor {node}, and {apply_hint(node)}"
+    return f"its supervisor does not run: {supervisor.error}", hint
+
+
+def _supervisor_images(cluster: ClusterView) -> Iterator[Finding]:
+    for node, facts in cluster.facts.items():
+        if facts.lacks_supervisor_image:
+            message = f"no app can start on this node: {NO_SUPERVISOR_IMAGE}"
+            yield Finding(node, "supervisor-image", "error", message, _supervisor_image_hint(node))
+
+
+def _supervisor_image_hint(node: str) -> str:
+    return f"the node builds it again within a minute; if it does not: {apply_hint(node)}"
 
 
 def _other_copy_hint(cluster: ClusterView, data: Data, holder: str) -> str:

@@ -94,6 +94,11 @@ class ClusterView:
         return [name for name, error in self.unreachable.items() if is_busy(error)]
 
     @property
+    def switched_off(self) -> list[str]:
+        """Return those of `unreachable` that do not answer at all, unlike a node that refuses the login."""
+        return [name for name, error in self.unreachable.items() if error.kind in ("unreachable", "silent")]
+
+    @property
     def managers_known(self) -> bool:
         """Return whether a manager has responded, or else all managers that were queried seem to be offline."""
         names = [node.name for node in self.site.managers]

@@ -15,8 +15,9 @@ from omega.core import app_runtime, dockerd, events, layout, mounts, remote_plac
 from omega.core.app_runtime import AppState
 from omega.core.app_version import APP_LABEL
 from omega.core.schema import Keys, Name
-from rpiomega.node import api, formula_tree, mark, saved, usage
+from rpiomega.node import api, crashes, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
+from rpiomega.node.crashes import Crashes
 from rpiomega.node.doctor import storage
 from rpiomega.node.step import Step
 from rpiomega.node.steps import services
@@ -111,6 +112,7 @@ class ClusterStatus:
     :param volumes: the names of its non-empty volumes
     :param anonymous: service -> container paths of its non-empty anonymous volumes
     :param apps: the apps on this node
+    :param lacks_supervisor_image: so no app can start on this node
     :param pool: its status of replication
     :param absent_disks: the mount points of /etc/fstab that are not mounted
     :param memory: app, stack or single service -> the bytes that its containers use on this node
@@ -135,6 +137,8 @@ class ClusterStatus:
     volumes: list[str] = field(default_factory=list)
     anonymous: dict[str, list[str]] = field(default_factory=dict)
     apps: dict[Name, AppState] = field(default_factory=dict)
+    lacks_supervisor_image: bool = False
+    crashes: Crashes = field(default_factory=Crashes)
     pool: Optional[replicas.PoolState] = None
     absent_disks: list[str] = field(default_factory=list)
     memory: dict[str, int] = field(default_factory=dict)
@@ -251,8 +255,13 @@ def _volumes(board: Board) -> dict[str, Any]:
 
 
 def _apps() -> dict[str, Any]:
-    """Return `apps` and `absent_disks` of ClusterStatus."""
-    return {"apps": app_runtime.states(), "absent_disks": sorted({*mounts.expected()} - mounts.known().keys())}
+    """Return `apps`, `lacks_supervisor_image`, `crashes` and `absent_disks` of ClusterStatus."""
+    return {
+        "apps": app_runtime.states(),
+        "lacks_supervisor_image": app_runtime.lacks_supervisor_image(),
+        "crashes": crashes.read(),
+        "absent_disks": sorted({*mounts.expected()} - mounts.known().keys()),
+    }
 
 
 def _b2(command: str) -> str:
