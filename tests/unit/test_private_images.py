@@ -25,7 +25,7 @@ def is_removed(monkeypatch, tmp_path):
 
     def prune(installed=(), copies=(), tags=(), refusal="unauthorized", days=0):
         def inspect_distribution(name, auth_config):
-            if auth_config != {"username": "me", "password": "right"}:
+            if not auth_config or auth_config["password"] != "right":
                 raise docker.errors.DockerException(refusal)
 
         monkeypatch.setattr(clock, "synchronised", lambda: True)
