@@ -2,8 +2,8 @@
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set modules = [
     'app_runtime', 'app_updates', 'app_version', 'constraints', 'consul_agent', 'dockerd', 'errors', 'events', 'files',
-    'job', 'layout', 'lease', 'local_api', 'local_names', 'mounts', 'polling', 'process', 'prometheus', 'quorum',
-    'replicas', 'rfc3339', 'routes', 'schema', 'service_data', 'silence', 'stack_record', 'timer', 'urls'] %}
+    'image_pull', 'job', 'layout', 'lease', 'local_api', 'local_names', 'mounts', 'polling', 'process', 'prometheus',
+    'quorum', 'replicas', 'rfc3339', 'routes', 'schema', 'service_data', 'silence', 'stack_record', 'timer', 'urls'] %}
 
 rpiomega.library:
   file.recurse:
