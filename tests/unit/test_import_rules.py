@@ -1,6 +1,7 @@
 """The rules that list what code may import or call; import-linter (setup.cfg) has the others. `make lint` runs both."""
 
 import ast
+import re
 import sys
 from pathlib import Path
 
@@ -52,6 +53,15 @@ def test_board_code_uses_only_the_standard_library():
         if name.partition(".")[0] not in {"omega", "rpiomega", *sys.stdlib_module_names}
     }
     assert found == EXCEPTIONS
+
+
+def test_the_library_on_the_nodes_has_every_module_that_it_imports():
+    listing = re.search(r"set modules = (\[.*?\])", (ROOT / "salt/rpiomega/library.sls").read_text(), re.DOTALL)
+    installed = set(ast.literal_eval(listing[1]))
+    files = [ROOT / f"_utils/omega/core/{module}.py" for module in installed]
+    files += [*ROOT.glob("_utils/omega/replication/*.py"), *ROOT.glob("salt/*/files/*.py")]
+    needed = {name.split(".")[2] for file in files for name in imported(file) if name.startswith("omega.core.")}
+    assert needed - installed == set()
 
 
 def test_states_and_modules_import_neither_each_other_nor_the_workstation():
