@@ -214,6 +214,7 @@ def test_another_clusters_repository_is_reported_and_untouched(present, site):
 
 
 def test_a_deleted_repository_is_recreated_only_on_request(present, site):
+    restic_repository.make(site / "store/pi1", SECRETS["pi1"], SECRETS["recovery"])  # opens faster than a real one
     present()
     shutil.rmtree(site / "store/pi2")
     for test in (True, False):
