@@ -75,5 +75,5 @@ def add_program(client: docker.DockerClient, lab: Lab, program: str, binary: Pat
         if not container.exec_run(["test", "-e", marker]).exit_code:
             return
         container.put_archive("/lab", image.archive({program: binary.read_bytes()}))
-    engine.run(container, ["python3", "/lab/registry_program.py", program, *names], timeout=PUSH_TIMEOUT)
+    engine.run(container, ["python3", "/lab/registry_program.py", program, *names], True, PUSH_TIMEOUT)
     engine.run(container, ["mkdir", "-p", marker])
