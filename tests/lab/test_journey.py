@@ -382,7 +382,8 @@ def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
     check_programs(cluster)
 
 
-@needs_backups_and_alerts
+@needs_shop
+@needs_programs
 def test_the_internet_reaches_only_the_public_app(cluster):
     """tests/modules/test_ingress_access.py has labels, port 80 and IPv6."""
     private = [household.HOST_NAME, "household-api.local", "miniflux.local", f"{cluster.lab.name}.local"]
@@ -392,6 +393,7 @@ def test_the_internet_reaches_only_the_public_app(cluster):
     assert [name for row in rows for name in row["public"]] == ["shop.local"]
 
 
+@needs_backups_and_alerts
 def test_back_up_and_restore_an_app(cluster):
     cluster.must("backup", "now")
     cluster.must("backup", "drill")
