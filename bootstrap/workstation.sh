@@ -150,8 +150,8 @@ unpack_alert_programs() {
 unpack_compose() {
     if [ -x "$1/bin/docker-compose" ] || docker compose version >/dev/null 2>&1; then return 0; fi
     if have micromamba; then
-        say "installing docker-compose from conda-forge"
-        micromamba create --yes --quiet --no-deps --channel conda-forge --prefix "$PWD/$1/packages/compose" docker-compose
+        quietly "installing docker-compose from conda-forge" micromamba create --yes --no-deps --channel conda-forge \
+            --prefix "$PWD/$1/packages/compose" docker-compose
         ln -sf ../packages/compose/bin/docker-compose "$1/bin/"
         return 0
     fi

@@ -43,3 +43,16 @@ jobs:
         with:
           target: ${{ matrix.target }}
           tests: ${{ matrix.tests }}
+
+  debian:
+    name: The demo with Debian's Compose on the nodes
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/make
+        with:
+          target: demo
+          conda: "false"

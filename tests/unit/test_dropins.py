@@ -12,6 +12,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.step import Diff
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import CONF, Minion
 from rpiomega.node.steps.sources import Sources
@@ -123,6 +124,24 @@ def test_later_master_directories_and_other_settings_are_accepted(board, started
     monkeypatch.setattr(step, "_create_secrets_folder", owners.append)
     step.apply()
     assert (started, owners) == (["salt-master.service"], ["salt"])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="changes the owner of files")
+@pytest.mark.parametrize("name", ["monitoring/ntfy-url", "b2/photos", "dashboard.password"])
+def test_a_secret_that_was_written_with_sudo_is_given_to_the_masters_user(board, started, monkeypatch, name):
+    monkeypatch.setattr(salt_config, "check_effective", lambda *_: {"user": "nobody", "fileserver_backend": ["roots"]})
+    monkeypatch.setattr(service, "check", lambda *_: Diff())
+    monkeypatch.setattr(service, "check_program", lambda *_: None)
+    step = Master(kind="onedir").on(board)
+    step.apply()
+    assert not step.check()
+
+    secret = f"{layout.SECRETS}/{name}"
+    put(board, secret, "secret")
+    assert step.check()
+    step.apply()
+    assert Path(board.path(secret)).owner() == "nobody"
+    assert not step.check()
 
 
 @pytest.mark.parametrize("step", [Minion(**MINION), Master(kind="onedir")], ids=["minion", "master"])

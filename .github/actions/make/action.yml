@@ -9,10 +9,18 @@ inputs:
     description: The Makefile's TESTS, if not all
   story:
     description: The Makefile's STORY
+  conda:
+    description: Whether the nodes get conda-forge's Compose and buildx; otherwise Debian's
+    default: "true"
 
 runs:
   using: composite
   steps:
+    - if: inputs.conda == 'true'
+      uses: mamba-org/setup-micromamba@v2
+      with:
+        micromamba-binary-path: /usr/local/bin/micromamba
+        init-shell: none
     - shell: bash
       env:
         TARGET: ${{ inputs.target }}
