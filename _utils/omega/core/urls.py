@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import socket
 import ssl
+import time
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -14,6 +15,7 @@ from urllib.parse import urlsplit
 from omega.core import routes
 
 TIMEOUT = 10  # seconds
+DRAIN_TIMEOUT = 0.5  # seconds; a response may be an endless stream
 
 
 def request(url: str, ingress: str = "") -> tuple[bool, str]:
@@ -29,12 +31,23 @@ def request(url: str, ingress: str = "") -> tuple[bool, str]:
         connection.sock = socket.create_connection((ingress or host, parts.port or (443 if is_https else 80)), TIMEOUT)
         if is_https:  # `rpiomega verify` checks the certificates
             connection.sock = ssl._create_unverified_context().wrap_socket(connection.sock, server_hostname=host)
-        connection.request("GET", parts.path or "/")
-        response = connection.getresponse()
+        channel = connection.sock
+        connection.request("GET", parts.path or "/", headers={"Connection": "close"})
+        with connection.getresponse() as response:
+            _drain(channel)
     if ingress and response.status == http.client.NOT_FOUND and not response.getheader(routes.ROUTED_HEADER):
         return False, "the ingress has no route for it"
     is_error = response.status >= http.client.INTERNAL_SERVER_ERROR and response.status != 501
     return not is_error, f"status {response.status}" if is_error or response.status == 404 else ""
+
+
+def _drain(channel: socket.socket) -> None:
+    """Read until the server closes. Closing with unread data resets the connection, which Traefik logs to the card."""
+    deadline = time.monotonic() + DRAIN_TIMEOUT
+    with contextlib.suppress(OSError):
+        channel.settimeout(DRAIN_TIMEOUT)
+        while channel.recv(65536) and time.monotonic() < deadline:
+            pass
 
 
 def probe(specs: Mapping[str, dict[str, Any]], ingress: str) -> dict[str, str]:
