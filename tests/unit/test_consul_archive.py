@@ -83,3 +83,14 @@ def test_a_new_workstation_gets_all_archives_from_the_backup(tmp_path):
     restored = site_files.restore(text, tmp_path, lambda key, name: name.encode(), False, print)
     paths = yaml.safe_load(restored)["rpiomega"]["consul"]["archive"].values()
     assert [(tmp_path / path).read_text() for path in paths] == ["amd64.tar", "arm64.tar"]
+
+
+@pytest.mark.parametrize("saved", [b"", b"saved copy"])
+@pytest.mark.parametrize("value", ["~/private", "../private"])
+def test_a_restored_site_file_cannot_have_a_file_of_the_workstation_uploaded(tmp_path, monkeypatch, value, saved):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / "private").write_text("the owner's")
+    folder = tmp_path / "site"
+    folder.mkdir()
+    restored = site_files.restore(site_text(value), folder, lambda key, name: saved, False, print)
+    assert yaml.safe_load(restored)["rpiomega"]["consul"]["archive"] == "restored/private"

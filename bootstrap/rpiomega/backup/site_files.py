@@ -30,15 +30,16 @@ def restore(text: str, folder: Path, read_copy: ReadCopy, trusted: bool, say: Ca
     """
     for key, value in named_files(text).items():
         path = folder / os.path.expanduser(value)
+        # Also if the file exists: the bootstrap would send it to the master.
+        if not trusted and (os.path.isabs(value) or any(part.startswith((".", "~")) for part in Path(value).parts)):
+            path = folder / RESTORED / path.name
+            text = with_values(text, {key: f"{RESTORED}/{path.name}"})
         if os.path.exists(path):
             continue
         data = read_copy(key, path.name)
         if not data:
-            say(f"{key}: there is no saved copy of {value}: provide the file, or change the site file")
+            say(f"{key}: there is no saved copy of {value}: provide {path}, or change the site file")
             continue
-        if not trusted and (os.path.isabs(value) or any(part.startswith((".", "~")) for part in Path(value).parts)):
-            path = folder / RESTORED / path.name
-            text = with_values(text, {key: f"{RESTORED}/{path.name}"})
         write_private(path, data)
         if key == WIFI_SECRET and path.resolve().is_relative_to(folder.resolve()):
             selection.ignore_in_git(folder, (f"/{path.resolve().relative_to(folder.resolve())}",))
