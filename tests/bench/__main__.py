@@ -57,7 +57,7 @@ def run_section(name: str, nodes: int | None) -> dict:
         lab = state.existing(existing)
     else:
         lab = state.Lab(
-            f"bench{name}", nodes=nodes or default_nodes, ingress=name in ("apps", "compose", "replication")
+            f"bench{name}", nodes=nodes or default_nodes, salt="pip", ingress=name in ("apps", "compose", "replication")
         )
     section = Section(
         date=time.strftime("%Y-%m-%d"),

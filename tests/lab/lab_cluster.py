@@ -154,8 +154,9 @@ class Cluster:
             pi.wait_login(self.lab, node)
 
     def set_alert_url(self, name, url):
-        """Write a receiver's URL to the master's file of that name."""
-        self.on(self.master, f"echo {url} | install -D -m 600 /dev/stdin /etc/rpiomega/secrets/monitoring/{name}")
+        """Write a receiver's URL to the master's file of that name. As with sudoedit, a file keeps its owner."""
+        path = f"/etc/rpiomega/secrets/monitoring/{name}"
+        self.on(self.master, f"test -e {path} || install -D -m 600 /dev/null {path}; echo {url} > {path}")
 
     def forget_host_keys(self, *nodes):
         """Run `ssh-keygen -R` for the addresses of nodes, as the docs say after a new card."""

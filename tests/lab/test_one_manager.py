@@ -38,7 +38,7 @@ def assert_same_cluster(cluster, manager, worker):
 @pytest.fixture(scope="module")
 def cluster(make_lab):
     """The master is the only manager."""
-    return saved_cluster(make_lab("onemanager", 2, b2=True), "rpiomega-master")
+    return saved_cluster(make_lab("onemanager", 2, b2=True, salt="pip"), "rpiomega-master")
 
 
 def test_the_card_burns_of_a_master_that_is_the_only_manager(cluster):
@@ -51,7 +51,7 @@ def test_the_card_burns_of_a_master_that_is_the_only_manager(cluster):
 
 def test_all_cards_burn_of_a_cluster_whose_master_is_a_worker(make_lab):
     """The swarm comes from another board's backup than Consul. This lab takes the place of the first."""
-    cluster = saved_cluster(make_lab("onemanager", 2, b2=True), "rpiomega-2")
+    cluster = saved_cluster(make_lab("onemanager", 2, b2=True, salt="pip"), "rpiomega-2")
     cluster.new_cards(*cluster.names)
     cluster.forget_host_keys(*cluster.names)
     cluster.lab.site_file.unlink()
