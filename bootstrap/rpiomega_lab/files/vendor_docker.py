@@ -83,7 +83,8 @@ def main(release: str, root: pathlib.Path) -> None:
         for package, (name, path) in CLIENTS.items():
             number = copy_client(name, work, work / package / path)
             programs.append(f"{name} {number}")
-            for version in versions if package == "docker-ce-cli" else [f"{number}-1{vendor}"]:
+            releases = versions if package == "docker-ce-cli" else [f"{number}-1{vendor}"]
+            for version in releases:
                 build(work / package, package, version)
     apt.publish(linux, release, "stable", linux / "gpg", {"versions": versions, "programs": ", ".join(programs)})
 
