@@ -95,7 +95,7 @@ def _read_site_file(session: Session, master: Remote) -> str:
         master.connect(0)
     except SshError as error:
         if error.kind == "auth":
-            error.hint = "check USER@ and --identity; an admin must add your key first: `rpiomega help admins`"
+            error.hint = "check USER@ and --identity; to add your key, or after losing one: `rpiomega help admins`"
         raise
     session.say(f"{master.at} has the host key {', '.join(sorted(known_hosts.fingerprints(master)))}")
     membership = preflight.membership(master)

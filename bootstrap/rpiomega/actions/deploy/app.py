@@ -107,7 +107,8 @@ class AppDeployment:
             Node(self.swarm.manager).step(LabelData(app_version.label_of(self.name), self.swarm.node_id(node)))
         self._upload(node, sources)
         session.say(*(changes := list(self._changes(node, version))))
-        is_unchanged = fit.installed == version.id and not (sources or changes)
+        has_same_routes = self.previous is not None and self.previous.compose == supervisor
+        is_unchanged = fit.installed == version.id and has_same_routes and not (sources or changes)
         lines = release(session, self.swarm, record, self.previous)
         outcome = "is up to date" if is_unchanged else f"was deployed in {time.monotonic() - self.started:.0f} s"
         session.say(f"app {self.name} {outcome} on {node}", *lines)

@@ -63,6 +63,8 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
         )
     pins = {} if request.pull or not previous else previous.images
     wanted = permissions.wanted(project, session.site, kind == STACK, {*swarm.apps, *swarm.stacks})
+    if not domain and any(permission.startswith(permissions.PUBLIC) for permission in wanted):
+        session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
     options = request.timeout, request.with_registry_auth
     record = StackRecord(time.time(), *options, {}, {}, [], source, pins, ingress_name, permissions=wanted)
     permit = functools.partial(
