@@ -7,7 +7,7 @@ from typing import Literal
 from pydantic import Field
 
 from omega.core import wireguard
-from rpiomega.site.values import InstanceType, Lifetime, Region, Section, Subnet, Zone
+from rpiomega.site.values import InstanceType, Lifetime, OptionalSubnet, Region, Section, Zone
 
 SECONDS = {"m": 60, "h": 3600, "d": 86400}
 
@@ -37,9 +37,9 @@ class Cloud(Section):
 class Wireguard(Section):
     """The tunnel to the remote nodes. It exists only while the cluster has one."""
 
-    network: Subnet = Field(
+    network: OptionalSubnet = Field(
         "",
-        description="Range for the remote nodes' addresses; unset: [outside the LAN](states.md#address-ranges). Set it "
+        description="Range for the remote nodes' addresses; empty: [outside the LAN](states.md#address-ranges). Set it "
         "before the first joins.",
     )
     mtu: int = Field(

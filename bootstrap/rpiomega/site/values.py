@@ -219,7 +219,9 @@ Region = _string(r"|[a-z]+(-[a-z]+)+-\d+", "an AWS region", "example: eu-central
 Zone = _string(r"|[a-z]+-[a-z]+\d+-[a-z0-9]+", "a Google Cloud zone", "add a letter to the region: europe-west3-a")
 InstanceType = _string(r"[a-z][a-z0-9.-]{1,62}", "an instance type", "examples: t4g.small, c4a-standard-1")
 Lifetime = _string(r"forever|[1-9]\d{0,4}[mhd]", "a lifetime", "examples: 90m, 8h, 7d, forever")
-Subnet = _string(rf"({_BYTE}\.){{3}}{_BYTE}/([89]|1\d|2\d)", "a subnet in CIDR notation", "example: 10.20.0.0/16")
+_SUBNET = rf"({_BYTE}\.){{3}}{_BYTE}/([89]|1\d|2\d)"
+Subnet = _string(_SUBNET, "a subnet in CIDR notation", "example: 10.20.0.0/16")
+OptionalSubnet = _string(f"|{_SUBNET}", "a subnet in CIDR notation", "example: 10.20.0.0/16")
 SourceNetwork = _string(
     rf"({_BYTE}\.){{3}}{_BYTE}(/(3[0-2]|[12]?\d))?|[0-9A-Fa-f]*:[0-9A-Fa-f:]+(/(12[0-8]|1[01]\d|[1-9]?\d))?",
     "an IP address or a network in CIDR notation",
