@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from rpiomega_lab import diary, engine, everywhere, household, ingress, pi, remote, sitefile, smoke
+from rpiomega_lab import diary, engine, everywhere, household, ingress, pi, remote, sitefile, smoke, vendor
 from rpiomega_lab.cloud import apis
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
@@ -141,6 +141,8 @@ def _start(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
         lab = bring_up()
         for feature, effect in sorted(lab.limits.items()):
             phases.write(f"limitation of this host: {feature}: {effect}")
+    for line in vendor.describe(engine.connect(), lab):
+        click.echo(f"  {line}")
     return lab
 
 

@@ -136,7 +136,7 @@ def bring_up(
 def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str, list[archives.Archive]]:
     """Create images, archives, network and service containers. Return the node image and the image archives."""
     _check_ownership(client, lab)
-    vendor.select_salt(lab, report)
+    vendor.select_salt(lab)
     with ThreadPoolExecutor() as pool, image.builders_removed_on_error(client):
         image.ensure_base(client, lab.release, report)
         builders = (image.ensure_cache, archives.consul, archives.smoke)
@@ -154,8 +154,8 @@ def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str
     cache.ensure(client, lab, helper_image)
     if vendors:
         vendor.ensure(client, lab, vendors.result())
-        for part, served in vendor.repositories(client, lab).items():
-            report(f"stand-in for {part.title()}'s packages: {served['programs']}")
+    for line in vendor.describe(client, lab):
+        report(line)
     if registry_image:
         report(f"no image registry is reachable: stand-in for Docker Hub at {registry.url(lab)}")
         registry.ensure(client, lab, registry_image.result())

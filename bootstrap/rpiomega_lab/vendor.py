@@ -7,7 +7,6 @@ really exercised. files/vendor_docker.py and files/vendor_salt.py build them. On
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from typing import Any
 
 import docker
@@ -31,15 +30,22 @@ def container_name(lab: Lab) -> str:
     return f"{lab.network}-vendor"
 
 
-def select_salt(lab: Lab, report: Callable[[str], None]) -> None:
+def select_salt(lab: Lab) -> None:
     """Add the stand-in for Salt's repository to `lab.vendor` if the lab needs the packages, and cannot reach them."""
     if lab.salt == "pip" or "salt" in lab.vendor:
         return
     problem = salt_onedir.reachable(SaltRepository().uri)
     if problem:
         lab.vendor = f"{lab.vendor} salt".strip()
-    else:
-        report("Salt's packages are the vendor's own")
+
+
+def describe(client: docker.DockerClient, lab: Lab) -> list[str]:
+    """Return a line each for the Salt and the Docker that a lab's nodes get."""
+    sources = {"salt": "by pip" if lab.salt == "pip" else "the vendor's packages", "docker": "Debian's packages"}
+    if lab.vendor:
+        for part, served in repositories(client, lab).items():
+            sources[part] = f"stand-in packages with {served['programs']}"
+    return [f"{part.title()}: {source}" for part, source in sources.items()]
 
 
 def ensure(client: docker.DockerClient, lab: Lab, image: str) -> None:

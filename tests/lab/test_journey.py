@@ -35,7 +35,7 @@ from public_keys import public_key
 
 from rpiomega import site as sites
 from rpiomega.site.ingress import Ingress
-from rpiomega_lab import demo, engine, everywhere, household, ingress, registry, remote, state
+from rpiomega_lab import demo, engine, everywhere, household, ingress, registry, remote, state, vendor
 
 pytestmark = [pytest.mark.cluster, pytest.mark.step]
 needs_backups_and_alerts = pytest.mark.needs("test_an_edit_enables_backups_and_alerts")
@@ -141,9 +141,11 @@ def outside_the_checkout(tmp_path, monkeypatch):
 
 
 @pytest.mark.set_up
-def test_init(cluster):
+def test_init(cluster, capsys):
     """The lab has written a site file too. Its settings for the stand-ins and for SSH are added to the new one."""
     lab = cluster.lab
+    with capsys.disabled():
+        print("", *vendor.describe(engine.connect(), lab), sep="\n")
     expected = yaml.safe_load(lab.site_file.read_text())["rpiomega"]
     lab.site_file.unlink()
     options = [f"--host={lab.leased_address(name)}" for name in cluster.names]

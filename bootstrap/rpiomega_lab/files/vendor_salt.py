@@ -84,6 +84,9 @@ def install_salt(source: Path) -> Path:
     lock.write_text(re.sub(r"(?m)^([\w.-]+)==", r"\1<=", lock.read_text()))
     apt.run(*PIP, "install", "--no-compile", "--no-deps", "--requirement", str(lock), source.name.replace("-", "=="))
     shutil.copytree(source / "pkg/common/onedir", site_packages, dirs_exist_ok=True)
+    # This file finds the libraries of `salt-pip` from the path of site.py, which a virtual environment does not have.
+    extras = site_packages / "_salt_onedir_extras.pth"
+    extras.write_text(extras.read_text().replace("__file__", f"'{site_packages.parent}/site.py'"))
     for command in [*HOME.glob("bin/salt*"), HOME / "bin/spm"]:
         command.rename(HOME / command.name)
     unused = ["include", "share", "man", "conda-meta", "compiler_compat", "lib/t[ck]*", "lib/**/__pycache__"]
