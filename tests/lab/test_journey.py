@@ -24,9 +24,9 @@ import browser
 import commands
 import dashboard_data
 import installed
+import internet_client
 import port_scan
 import pytest
-import stranger
 import thief
 import yaml
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
@@ -390,7 +390,7 @@ def test_the_internet_reaches_only_the_public_app(cluster):
     """tests/modules/test_ingress_access.py has labels, port 80 and IPv6."""
     private = [household.HOST_NAME, "household-api.local", "miniflux.local", f"{cluster.lab.name}.local"]
     expected = dict.fromkeys(private, 403) | {"shop.local": 200}
-    assert stranger.statuses(cluster.lab, expected) == expected
+    assert internet_client.statuses(cluster.lab, expected) == expected
     rows = commands.parsed(cluster.rpiomega("ps", "--json"))
     assert [name for row in rows for name in row["public"]] == ["shop.local"]
 

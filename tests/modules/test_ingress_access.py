@@ -31,8 +31,8 @@ NODE = "192.168.1.10"
 NODE_IPV6 = "2001:db8:0:1::10"
 HOME = "192.168.1.50"
 HOME_IPV6 = "2001:db8:0:1::50"
-STRANGER = "198.18.1.50"
-STRANGER_IPV6 = "2001:db8:0:2::50"
+INTERNET = "198.18.1.50"
+INTERNET_IPV6 = "2001:db8:0:2::50"
 DOCKER_BRIDGE = "172.18.0.1"
 PRIVATE = [HOME, DOCKER_BRIDGE, "10.8.0.2", "100.64.0.2", "fd00:8::2"]
 SITE = {
@@ -103,7 +103,7 @@ def ip(arguments):
 @pytest.fixture(scope="module")
 def network():
     network = Network()
-    addresses = {network.node: [NODE, NODE_IPV6], network.clients: [*PRIVATE, HOME_IPV6, STRANGER, STRANGER_IPV6]}
+    addresses = {network.node: [NODE, NODE_IPV6], network.clients: [*PRIVATE, HOME_IPV6, INTERNET, INTERNET_IPV6]}
     with contextlib.ExitStack() as cleanup:
         for name in addresses:
             ip(f"netns add {name}")
@@ -214,11 +214,11 @@ def traefik(network, render, tmp_path_factory):
 
 @pytest.mark.parametrize("name", ["vault", "sensor", "blog", "manual", "stream", "home", "down"])
 def test_a_route_answers_only_private_clients(traefik, name):
-    expected = dict.fromkeys(PRIVATE, 503 if name == "down" else 200) | {STRANGER: 403, STRANGER_IPV6: 403}
+    expected = dict.fromkeys(PRIVATE, 503 if name == "down" else 200) | {INTERNET: 403, INTERNET_IPV6: 403}
     assert {client: traefik.status(client, f"https://{name}.local") for client in expected} == expected
 
 
-@pytest.mark.parametrize("client", [HOME, STRANGER])
+@pytest.mark.parametrize("client", [HOME, INTERNET])
 def test_a_public_route_answers_everyone_and_gets_the_real_address(traefik, client):
     for url in ("https://photos.local", "https://blog.local/shared"):
         assert traefik.get(client, url, "-H", "X-Forwarded-For: 10.0.0.1") == (200, f"{client} https 443")
@@ -230,7 +230,7 @@ def test_a_public_route_answers_everyone_and_gets_the_real_address(traefik, clie
 @pytest.mark.parametrize("url", ["http://sensor.local", f"http://{NODE}/ping"])
 def test_port_80_is_private_too(traefik, url):
     assert traefik.status(HOME, url) == 200
-    assert traefik.status(STRANGER, url, "--location") == 403
+    assert traefik.status(INTERNET, url, "--location") == 403
 
 
 @pytest.mark.parametrize(
@@ -242,12 +242,12 @@ def test_port_80_is_private_too(traefik, url):
         ["https://blog.local/shared/../admin", "--path-as-is"],
     ],
 )
-def test_a_stranger_cannot_pass_for_a_private_client(traefik, trick):
-    assert traefik.status(STRANGER, *trick) == 403
+def test_an_outsider_cannot_pass_for_a_private_client(traefik, trick):
+    assert traefik.status(INTERNET, *trick) == 403
 
 
 def test_a_client_cannot_state_its_address_with_the_proxy_protocol(traefik):
-    assert traefik.status(STRANGER, "http://feed.local", "--haproxy-protocol") == 400
+    assert traefik.status(INTERNET, "http://feed.local", "--haproxy-protocol") == 400
 
 
 @pytest.mark.skipif(not shutil.which("nft"), reason="nftables is not installed")
@@ -261,7 +261,7 @@ def test_only_private_clients_reach_docker_proxy(traefik, render):
     try:
         for url in ("http://feed.local", "https://feed.local"):
             assert {traefik.status(client, url) for client in [*PRIVATE, HOME_IPV6]} == {200}
-            for client in (STRANGER, STRANGER_IPV6):
+            for client in (INTERNET, INTERNET_IPV6):
                 assert traefik.status(client, url, "--connect-timeout", "0.5") == NO_RESPONSE
     finally:
         subprocess.run(traefik.on_node("nft", "flush", "ruleset"), check=True)
