@@ -661,7 +661,10 @@ def test_rm_keeps_the_data_until_volumes_is_given(cluster):
     """A daily step that comes last, because the stories use the shop."""
     node = node_of_app(cluster, "shop")
     cluster.must("rm", "shop", "--yes")
-    assert "shop" not in cluster.on(MASTER, "docker service ls") + cluster.on(node, "docker ps -a")
+    assert "shop" not in cluster.on(MASTER, "docker service ls") + cluster.on(node, "docker ps")
+    assert cluster.on(node, "docker ps -aq --filter label=rpiomega.app=shop") == ""
+    # Swarm deletes the container of a removed task in the background.
+    cluster.wait("the stopped supervisor to go", lambda: "shop" not in cluster.on(node, "docker ps -a"))
     assert "version 2" in cluster.on(node, "cat /srv/rpiomega-data/shop/volumes/data/index.html")
     cluster.must("rm", "shop", "--volumes", "--yes")
     cluster.on(node, "test ! -e /srv/rpiomega-data/shop")
