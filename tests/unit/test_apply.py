@@ -9,6 +9,7 @@ import pytest
 import yaml
 from click.testing import CliRunner
 from fake_node import FakeNode
+from public_keys import public_key
 
 from rpiomega.actions import apply, states
 from rpiomega.commands import cli
@@ -19,7 +20,7 @@ from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
 from rpiomega.node.steps.keys import WaitForMinions
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.membership import Membership, ReadMembership, provided_secrets
-from rpiomega.provision import formula
+from rpiomega.provision import admins, formula
 from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome
 from rpiomega.remote.phases import Phase
@@ -103,6 +104,20 @@ def test_an_overlapping_address_pool_is_reported_until_the_swarm_exists(cluster,
     cluster.edit(swarm={"default_addr_pool": ["10.0.0.0/8"]})
     cluster.apply()
     assert ("swarm.default_addr_pool" in capsys.readouterr().err) is not has_swarm
+
+
+@pytest.mark.parametrize(
+    ("names", "is_new", "expected"),
+    [(["pi1"], True, {"pi2", "pi3"}), ([], True, set()), (["pi1"], False, set())],
+)
+def test_the_nodes_that_miss_a_new_revocation_are_named(cluster, capsys, monkeypatch, names, is_new, expected):
+    monkeypatch.setattr(admins, "require_login_not_revoked", lambda site, master: None)
+    cluster.edit(users={"authorized_keys": [public_key("new")], "revoked_keys": [public_key("lost-laptop")]})
+    if not is_new:
+        cluster.served = cluster.site_file.read_text()
+    cluster.apply(*names)
+    warnings = [line for line in capsys.readouterr().err.splitlines() if "lost-laptop" in line]
+    assert set(re.findall(r"pi[23]", " ".join(warnings))) == expected
 
 
 def test_a_second_apply_does_not_reattach_to_the_first(cluster):

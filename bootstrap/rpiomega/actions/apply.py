@@ -12,7 +12,7 @@ from rpiomega.errors import Refused, about_node
 from rpiomega.health.finding import up_hint
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.membership import Membership
-from rpiomega.provision import keys, secrets, upload
+from rpiomega.provision import admins, keys, secrets, upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.preflight import Preflight, require_not_evicted, warn_about_pool
@@ -139,6 +139,7 @@ class Apply:
         self.results: dict[str, states.StateRun] = {}
         self._preflight = Preflight(self.site, session.pool, session.wait)
         self._served: dict[str, Any] = {}  # the master's site file before this run
+        self._revocations: list[str] = []  # the labels of the keys that this run revokes
         self._unsent_formula = False
 
     def phases(self) -> list[Phase]:
@@ -166,6 +167,7 @@ class Apply:
         secrets.require_present(self.session, self.names, membership)
         warn_about_pool(self.session, membership)
         self._served = settings(membership.site)
+        self._revocations = admins.new_revocations(self.site, membership.site)
         for name in self.site.cloud_nodes:
             if name in membership.accepted and name not in self.site.nodes:
                 self.session.say(f"{name}: skipped, because it has no instance; clear it: rpiomega cloud down {name}")
@@ -196,6 +198,16 @@ class Apply:
     def apply(self) -> None:
         """Apply the highstate, and set `results`. Call `check` first."""
         self.results = states.apply_highstate(self.session, self.names, self._connect)
+        self._warn_about_revocations()
+
+    def _warn_about_revocations(self) -> None:
+        """Name the nodes that this run leaves out. After a lost key, only Salt reaches them."""
+        others = ", ".join(name for name in self.site.nodes if name not in self.names)
+        if not others:
+            return
+        hint = f"on {self.site.master.name}: sudo salt '*' state.apply admins"
+        for key in self._revocations:
+            self.session.warn(f"warning: the revoked key {key} can still log in to {others}; {hint}")
 
     def _predict(self) -> None:
         """Run the highstate in test mode, with the edited site file merged over the master's pillar."""

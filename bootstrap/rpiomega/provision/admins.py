@@ -75,6 +75,11 @@ def conflicts(site: Site, cluster_site: str) -> Iterator[tuple[str, str]]:
         yield cause, f"{outdated}; to revoke the key, add it to users.revoked_keys: {key}"
 
 
+def new_revocations(site: Site, cluster_site: str) -> list[str]:
+    """Return the labels of the keys that the site revokes, and the text of the master's site file does not yet."""
+    return [label(key) for key in difference(site.users.revoked_keys, _listed(cluster_site, "revoked_keys"))]
+
+
 def _listed(text: str, name: str) -> list[str]:
     """Return a list of keys from a site file's text. An invalid file must not block its own replacement."""
     users = settings(text).get("users")
