@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from typing import Any
 
 import yaml
@@ -97,7 +98,8 @@ def update(lab: Lab, settings: dict[str, Any], previous: dict[str, Any] | None =
     merged = _merge(previous or {}, settings, current)
     if merged != current:
         header = f"# Site file of lab `{lab.name}`. `rpiomega lab up` keeps your changes.\n"
-        lab.site_file.write_text(header + yaml.safe_dump({"rpiomega": merged}, sort_keys=False))
+        # The default width folds an SSH key, and the guides say to move its line.
+        lab.site_file.write_text(header + yaml.safe_dump({"rpiomega": merged}, sort_keys=False, width=sys.maxsize))
 
 
 def _merge(base: Any, ours: Any, theirs: Any) -> Any:

@@ -138,7 +138,7 @@ def _permit(session: Session, name: str, wanted: dict[str, str], allowed: set[st
     new = [] if permissions.ALL in allowed else [key for key in wanted if key not in allowed]
     if not new:
         return True
-    statement = f"you have not allowed {name}: {', '.join(new)}"
+    statement = f"{name} needs your permission for {', '.join(new)}"
     hint = f"if you trust the project, add {shlex.join(f'--allow={key}' for key in new)}"
     if session.yes and not session.dry_run:  # a script's --yes cannot cover what a later version wants
         raise BadInput(statement, hint)
