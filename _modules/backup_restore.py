@@ -174,7 +174,9 @@ def _optional_engine(timeout=300):
     """Yield (Docker client, ""), or (None, cause) if Docker does not respond."""
     with contextlib.ExitStack() as stack:
         try:
-            client, problem = stack.enter_context(_engine(timeout)), ""
+            client = stack.enter_context(_engine(timeout))
+            problem = ""
         except engine.EngineError as error:
-            client, problem = None, error.message
+            client = None
+            problem = error.message
         yield client, problem

@@ -87,7 +87,8 @@ def elect(key, name=None, ttl=60, lock_delay=15, consul_url=None, token=None):
 
         salt '*' consul.elect service/leader
     """
-    client, name = _client(consul_url, token), name or __opts__["id"]
+    client = _client(consul_url, token)
+    name = name or __opts__["id"]
     lease = consul_lock.renew(client, key, name)
     if lease is None and consul_lock.holder(client, key) is None:
         lease = _acquire(client, key, name, ttl, lock_delay, wait=0)
@@ -175,7 +176,8 @@ def lock(key, name=None, ttl=60, lock_delay=15, wait=0, consul_url=None, token=N
 
         salt pi1 consul.lock jobs/backup ttl=600
     """
-    client, name = _client(consul_url, token), name or __opts__["id"]
+    client = _client(consul_url, token)
+    name = name or __opts__["id"]
     lease = _acquire(client, key, name, ttl, lock_delay, wait)
     if lease:
         return success(f"{name} holds {key}.", **lease._asdict())
@@ -300,7 +302,8 @@ def session_info(consul_url=None, token=None, session=None, dc=None):
         salt pi1 consul.session_info session=c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
     """
     require(session=session)
-    client, params = _client(consul_url, token), read_query(dc, stale=False)
+    client = _client(consul_url, token)
+    params = read_query(dc, stale=False)
     _, sessions = client.request("get", f"/v1/session/info/{session}", params, action="reading the session")
     return result(sessions) if sessions else failure("not_found", f"Session {session} does not exist.")
 
@@ -350,7 +353,8 @@ def get(consul_url=None, key=None, token=None, recurse=False, decode=False, raw=
         salt '*' consul.get key=rpiomega/swarm/record decode=True
     """
     require(key=key)
-    client, params = _client(consul_url, token), read_query(dc, stale, recurse=recurse)
+    client = _client(consul_url, token)
+    params = read_query(dc, stale, recurse=recurse)
     status, items = client.request("get", f"/v1/kv/{key}", params, action=f"reading key {key}", accept=(200, 404))
     if status == 404:
         return failure("not_found", f"Key {key} does not exist.", data="Key not found.")
@@ -380,7 +384,8 @@ def list_(consul_url=None, token=None, key=None, recurse=False, separator=None, 
 
         salt '*' consul.list key=rpiomega/
     """
-    client, params = _client(consul_url, token), read_query(dc, stale, separator=separator, keys=True)
+    client = _client(consul_url, token)
+    params = read_query(dc, stale, separator=separator, keys=True)
     action = f"listing {key or 'all keys'}"
     status, keys = client.request("get", f"/v1/kv/{key or ''}", params, action=action, accept=(200, 404))
     if status == 404:
@@ -411,7 +416,8 @@ def put(consul_url=None, token=None, key=None, value=None, flags=None, cas=None,
     require(key=key)
     if sum(option is not None for option in (cas, acquire, release)) > 1:
         return failure("bad_request", "consul.put: cas, acquire and release are mutually exclusive")
-    client, value = _client(consul_url, token), "" if value is None else value
+    client = _client(consul_url, token)
+    value = "" if value is None else value
     flags = None if flags is None else as_int("flags", flags)
     if cas is None:
         written = client.put(key, value, flags, acquire, release)
@@ -441,7 +447,8 @@ def delete(consul_url=None, token=None, key=None, recurse=False, cas=None):
         salt pi1 consul.delete key=web/colour
     """
     require(key=key)
-    client, cas = _client(consul_url, token), None if cas is None else as_int("cas", cas)
+    client = _client(consul_url, token)
+    cas = None if cas is None else as_int("cas", cas)
     if client.delete(key, recurse=recurse, index=cas):
         return success(f"Deleted key {key}.")
     return failure("conflict", f"Unable to delete key {key}: {_conflict_cause(client, key, cas)}.")

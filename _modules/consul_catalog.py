@@ -392,7 +392,8 @@ def event_fire(consul_url=None, token=None, name=None, payload=None, dc=None, no
         salt pi1 consul.event_fire name=deploy
     """
     require(name=name)
-    client, params = _client(consul_url, token), query(dc=dc, node=node, service=service, tag=tag)
+    client = _client(consul_url, token)
+    params = query(dc=dc, node=node, service=service, tag=tag)
     body = b"" if payload is None else str(payload).encode()
     _, event = client.request("put", f"/v1/event/fire/{name}", params, body, f"firing event {name}")
     return success(f"Event {name} fired.", data=event)

@@ -148,7 +148,8 @@ def rotate_node_token(node, secrets=layout.SECRETS):
 
         salt rpiomega-master consul.rotate_node_token rpiomega-4
     """
-    node, site = str(node), salt_pillar.site(__pillar__)
+    node = str(node)
+    site = salt_pillar.site(__pillar__)
     if not salt_pillar.management_token(__pillar__):
         hint = f"run this on the master, {site_nodes.master(site)}"
         return failure("bad_request", f"{__opts__['id']} has no management token: {hint}")
@@ -183,7 +184,8 @@ def recover_peers(confirm=None, container=consul_agent.CONTAINER, timeout=60):
 
         salt-call --local consul.recover_peers confirm=rpiomega-2
     """
-    node, timeout = __opts__["id"], as_seconds(timeout)
+    node = __opts__["id"]
+    timeout = as_seconds(timeout)
     client = consul_client.from_salt(__opts__, __pillar__)
     try:
         agent = containers.container(engine.connect(), container)

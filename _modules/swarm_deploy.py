@@ -43,7 +43,9 @@ def deploy_stack(name, record, test=False, wait=True):
 
         rpiomega deploy compose.yaml
     """
-    engine, store, site = _engine(), _store(), salt_pillar.site(__pillar__)
+    engine = _engine()
+    store = _store()
+    site = salt_pillar.site(__pillar__)
 
     def placement():
         return pinning.Pinning(engine, store, pinning.Peers.of_minion(globals()), site)

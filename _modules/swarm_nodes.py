@@ -217,7 +217,8 @@ def _reconcile():
     if not _engine().local().control:
         return {"result": True, **done, "changes": {}}
     site = _newest_site()
-    engine, store = _engine(), _store()
+    engine = _engine()
+    store = _store()
     confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals()))
     runs = [
         tokens.WorkerTokenPublisher(engine, store, site),
@@ -225,7 +226,8 @@ def _reconcile():
         # Every join calls this function, and a rotation would lock out the nodes that are still joining.
         tokens.JoinTokenRotator(engine, store, site, defer_while_joining=True),
     ]
-    changes, comments = {}, []
+    changes = {}
+    comments = []
     for run in runs:
         result, comment = run.run()
         changes.update(run.changes)
@@ -279,7 +281,8 @@ def bootstrap_takeover(node):
 
         salt rpiomega-2 swarm.bootstrap_takeover rpiomega-master
     """
-    node, site = str(node), salt_pillar.site(__pillar__)
+    node = str(node)
+    site = salt_pillar.site(__pillar__)
     address = site_nodes.address(site, node) if node in site_nodes.nodes(site) else None
     before, after = recover.take_over(_store(), node, address)
     return {"old": before.value(), "new": after.value()}
@@ -311,7 +314,8 @@ def force_new_cluster(confirm):
         salt rpiomega-2 swarm.force_new_cluster 3r2dgmckb8y29xdxrmqveo21n
     """
     spec = member_run.member_spec(salt_pillar.site(__pillar__), __opts__["id"])
-    engine, consul = _engine(), functools.partial(client.from_salt, __opts__, __pillar__)
+    engine = _engine()
+    consul = functools.partial(client.from_salt, __opts__, __pillar__)
     restart = functools.partial(engine_lock.restart_unhealthy, __opts__["id"], consul, engine.base_url)
     pin = functools.partial(pinning.pin_in_place, engine)
     return recover.QuorumRecovery(engine, _store(), spec.others, restart=restart, pin=pin).run(confirm)

@@ -152,7 +152,8 @@ def end_maintenance():
 
         salt rpiomega-master swarm.end_maintenance
     """
-    engine, store = _engine(), _store()
+    engine = _engine()
+    store = _store()
     try:
         if _needs_reconciling(engine, store):
             __salt__["swarm.reconcile_nodes"]()
@@ -170,7 +171,9 @@ def _needs_reconciling(engine, store):
     """Return whether this is a manager, and the node list or a service must be changed before the next apply."""
     if not engine.local().control:
         return False
-    published, site, nodes = store.snapshot().published, salt_pillar.site(__pillar__), engine.nodes()
+    published = store.snapshot().published
+    site = salt_pillar.site(__pillar__)
+    nodes = engine.nodes()
     names = site_nodes.nodes(site)
     active = [node for node in nodes if node.availability == ACTIVE]
     if any((node.ready and MEMBER not in node.labels) or owner.impersonated(published, node, names) for node in active):

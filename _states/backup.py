@@ -142,7 +142,9 @@ def repositories_present(name=FOLDER, program="restic"):
             comment = "would create missing repositories once restic and its settings are installed"
             return _pending(ret, f"{comment} ({error})")
         return _failed(ret, error)
-    problems, existing, recorded = [], [], repositories.recorded_urls(name)
+    problems = []
+    existing = []
+    recorded = repositories.recorded_urls(name)
     for node, repository in configured_repositories.items():
         try:
             status = repositories.probe(repository, recovery)

@@ -30,12 +30,15 @@ def cluster_tokens(name, marker, config_dir, timeout=120, container=consul_agent
     :return: a state result; ``changes`` maps node names to the changed parts and never contains a token
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": ""}
-    site, secrets = salt_pillar.site(__pillar__), salt_pillar.secrets(__pillar__)
-    management, tokens = secrets.get("management_token"), secrets.get("node_tokens")
+    site = salt_pillar.site(__pillar__)
+    secrets = salt_pillar.secrets(__pillar__)
+    management = secrets.get("management_token")
+    tokens = secrets.get("node_tokens")
     if not management or not tokens:
         ret["comment"] = f"{__opts__['id']} has no management token: only the master manages the ACLs"
         return {**ret, "result": False}
-    test, bootstrap_file = __opts__["test"], os.path.join(config_dir, agent.BOOTSTRAP)
+    test = __opts__["test"]
+    bootstrap_file = os.path.join(config_dir, agent.BOOTSTRAP)
     try:
         client = consul_client.from_salt(__opts__, __pillar__, token=management)
         client.wait_ready(0 if test else timeout, acl=True)

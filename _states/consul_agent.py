@@ -51,7 +51,8 @@ def upgradable(name, image, allow=False):
     except docker_engine.EngineError as error:
         return containers.no_engine(name, error, {}, __opts__["test"])
     try:
-        container, pulled = containers.container(engine, name), containers.image(engine, image)
+        container = containers.container(engine, name)
+        pulled = containers.image(engine, image)
     except docker_engine.EngineError as error:
         return {**ret, "result": False, "comment": str(error)}
     if container is None or containers.LABEL not in container.labels:
@@ -101,7 +102,9 @@ def configured(name, image, marker, raft_multiplier=5):
             - marker: /etc/rpiomega/secrets/consul/bootstrapped
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": f"{name} is up to date"}
-    node, site, secrets = __opts__["id"], salt_pillar.site(__pillar__), salt_pillar.secrets(__pillar__)
+    node = __opts__["id"]
+    site = salt_pillar.site(__pillar__)
+    secrets = salt_pillar.secrets(__pillar__)
     test = __opts__["test"]
 
     def fail(problem):

@@ -240,7 +240,8 @@ def nodes_managed(name, gather_timeout=20, timeout=manager.TIMEOUT):
     """
 
     def create():
-        engine, store = _engine(), _store()
+        engine = _engine()
+        store = _store()
         confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals()))
         return nodes_run.Reconciler(engine, store, salt_pillar.site(__pillar__), gather_timeout, timeout, confirm)
 

@@ -71,7 +71,9 @@ def stack(
     options.update(env=env, wait=wait, timeout=timeout, docker=docker, home=home)
 
     def create_operation():
-        engine, store, site = _engine(), _store(), salt_pillar.site(__pillar__)
+        engine = _engine()
+        store = _store()
+        site = salt_pillar.site(__pillar__)
         placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals()), site)
         record = salt_pillar.stack_records(__pillar__).get(name)
         if compose is None and record:

@@ -61,7 +61,8 @@ def consul(client: docker.DockerClient, release: str, report: image.Report, arch
 
     :param arch: a foreign architecture; by default this machine's
     """
-    default, overridden = Consul().image, bool(os.environ.get("RPIOMEGA_CONSUL"))
+    default = Consul().image
+    overridden = bool(os.environ.get("RPIOMEGA_CONSUL"))
     path = path_of(default, arch)
     if path.exists() and not overridden:
         return Archive(default, path)

@@ -240,7 +240,8 @@ def link(name: str, action: str) -> None:
 
     down drops all packets; slow adds 150 ms and 2 % loss to UDP; up ends both; renumber changes the public address.
     """
-    client, current = engine.connect(), state.existing(name)
+    client = engine.connect()
+    current = state.existing(name)
     if action == "renumber":
         click.echo(f"public address: {internet.renumber(client, current)}")
     else:

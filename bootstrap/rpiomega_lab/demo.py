@@ -28,7 +28,8 @@ INSTANCE_TYPES = {"amd64": ("t3.small", "e2-small"), "arm64": ("t4g.small", "c4a
 
 def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     """Run the demo on the lab that `bring_up` returns. Raise LabError at the first failure."""
-    lab, log = _start(bring_up, phases), phases.log
+    lab = _start(bring_up, phases)
+    log = phases.log
     sitefile.update(lab, {"monitoring": {}})
     with phases.phase("rpiomega bootstrap"):
         bootstrap(lab, log)
@@ -83,7 +84,8 @@ def run_failover(lab: Lab, phases: Phases) -> None:
     board = pi.find(engine.connect(), lab, node)
     with phases.phase(f"Cut the power of {node}, and wait for the app"):
         pi.kill(board)
-        successor, missing = client.await_write(lab.timeout(300)).node, client.missing()
+        successor = client.await_write(lab.timeout(300)).node
+        missing = client.missing()
     client.stop()
     click.echo(f"{diary.APP} runs on {successor}. Its last {len(missing)} writes are only on the card of {node}.")
     with phases.phase(f"Switch {node} on"):
@@ -96,7 +98,8 @@ def run_failover(lab: Lab, phases: Phases) -> None:
 
 def run_cloud(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     """Run the demo of cloud nodes on the lab that `bring_up` returns. Raise LabError at the first failure."""
-    lab, log = _start(bring_up, phases), phases.log
+    lab = _start(bring_up, phases)
+    log = phases.log
     with phases.phase("rpiomega up (the nodes at home)"):
         _rpiomega(lab, "up", log)
     with phases.phase("rpiomega cloud up (AWS and Google Cloud stand-ins)"):

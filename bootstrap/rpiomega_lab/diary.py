@@ -57,7 +57,9 @@ class Client:
     """Writes to the app's port on all nodes at once, so that two running copies would both get writes."""
 
     def __init__(self, lab: Lab) -> None:
-        self.lab, self.writes, self._stop = lab, list[Write](), threading.Event()
+        self.lab = lab
+        self.writes = list[Write]()
+        self._stop = threading.Event()
         self._threads = [threading.Thread(target=self._write, args=[node], daemon=True) for node in lab.node_names()]
         for thread in self._threads:
             thread.start()
@@ -85,7 +87,8 @@ class Client:
 
     def missing(self) -> list[Write]:
         """Return the acknowledged writes that the running app does not have. Reading SQLite checks its integrity."""
-        node, writes = self.await_write().node, list(self.writes)
+        node = self.await_write().node
+        writes = list(self.writes)
         entries = {store: household.request("GET", self._url(node, store))["entries"] for store in STORES}
         return [write for write in writes if entries[write.store].get(write.key) != write.key]
 

@@ -60,7 +60,8 @@ def cache_lock(
 
 def share_salt_builds(name: str) -> None:
     """Let the cluster of a lab use the builds of all labs on this machine. Real clusters each have their own."""
-    link, shared = salt_builds.folder(name), salt_builds.folder(SHARED_BUILDS)
+    link = salt_builds.folder(name)
+    shared = salt_builds.folder(SHARED_BUILDS)
     shared.mkdir(parents=True, exist_ok=True)
     with contextlib.suppress(FileExistsError):
         link.symlink_to(SHARED_BUILDS)

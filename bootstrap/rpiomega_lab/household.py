@@ -102,7 +102,8 @@ def check(lab: Lab, timeout: float = 120) -> str:
         failure=lambda error: LabError(error.message),
     )
     for store in STORES:
-        key, value = f"entry{len(ledger[store]) + 1}_{secrets.token_hex(2)}", secrets.token_hex(8)
+        key = f"entry{len(ledger[store]) + 1}_{secrets.token_hex(2)}"
+        value = secrets.token_hex(8)
         request("POST", f"{url}/{store}/{key}/{value}", request_timeout)
         ledger[store][key] = value
         path.write_text(json.dumps(ledger, indent=1))

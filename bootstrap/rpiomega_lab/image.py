@@ -101,7 +101,8 @@ def ensure_card(client: docker.DockerClient, release: str, report: Report, stack
 
 def ensure_machine(client: docker.DockerClient, release: str, report: Report, stack: str, arch: str) -> str:
     """Return the tag of a machine's image: QEMU, and the files of the card in /card."""
-    qemu, card = ensure_qemu(client, release, report), ensure_card(client, release, report, stack, arch)
+    qemu = ensure_qemu(client, release, report)
+    card = ensure_card(client, release, report, stack, arch)
     payload = {name: (FILES / name).read_bytes() for name in ("provision-machine.sh", "machine-init")}
     digest = hashlib.sha256(b"".join([qemu.encode(), card.encode(), *payload.values()]))
     prefix = f"{REPOSITORY}:machine-{arch}-{stack}-{release}-"
@@ -314,8 +315,12 @@ def archive(files: Mapping[str, bytes | None], mode: int = 0o755, owner: int = 0
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, data in files.items():
             member = tarfile.TarInfo(name)
-            member.size, member.mode, member.uid, member.gid = len(data or b""), mode, owner, owner
+            member.size = len(data or b"")
+            member.mode = mode
+            member.uid = owner
+            member.gid = owner
             if data is None:
-                member.type, member.mode = tarfile.DIRTYPE, mode | 0o100
+                member.type = tarfile.DIRTYPE
+                member.mode = mode | 0o100
             tar.addfile(member, io.BytesIO(data or b""))
     return buffer.getvalue()

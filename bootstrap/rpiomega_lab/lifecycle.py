@@ -125,7 +125,8 @@ def bring_up(
     lab.salt = salt or lab.salt
     lab.vendor = " ".join(sorted(served))
     lab.b2 = lab.b2 if b2 is None else b2
-    lab.cloud, lab.vps = lab.cloud or cloud, lab.vps or vps
+    lab.cloud = lab.cloud or cloud
+    lab.vps = lab.vps or vps
     lab.ingress = lab.ingress or ingress
     lab.cpus = lab.cpus if cpus is None else cpus
     client = engine.connect()

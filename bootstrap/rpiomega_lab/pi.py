@@ -206,7 +206,8 @@ def _remove_volumes(client: docker.DockerClient, name: str) -> None:
 
 
 def _create(client: docker.DockerClient, lab: Lab, node: str, image: str) -> Container:
-    name, address = container_name(lab, node), lab.leased_address(node)
+    name = container_name(lab, node)
+    address = lab.leased_address(node)
     # If a container was removed by hand, its volumes still have that cluster's data; a new board has an empty card.
     _remove_volumes(client, name)
     modern = docker.utils.version_gte(client.api.api_version, "1.44")
@@ -214,9 +215,11 @@ def _create(client: docker.DockerClient, lab: Lab, node: str, image: str) -> Con
         ipv4_address=address, **({"mac_address": network.mac(address)} if modern else {})
     )
     if node in lab.machines:
-        root, settings = machine.CARD, machine.settings(client, lab.machines[node])
+        root = machine.CARD
+        settings = machine.settings(client, lab.machines[node])
     else:
-        root, settings = "", container_settings(client, lab, node)
+        root = ""
+        settings = container_settings(client, lab, node)
     settings["host_config"] |= {"LogConfig": CONSOLE_LOG, "NetworkMode": lab.network}
     created = client.api.create_container(
         image,

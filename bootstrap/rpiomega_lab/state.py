@@ -191,9 +191,11 @@ def ensure_key(lab: Lab) -> None:
 
 def write_ssh(lab: Lab, host_keys: dict[str, list[str]]) -> None:
     """Write ssh_config and known_hosts; `host_keys` maps a node's name to its public host keys."""
-    lines, known = [], []
+    lines = []
+    known = []
     for name in lab.node_names():
-        static, leased = lab.node_address(name), lab.leased_address(name)
+        static = lab.node_address(name)
+        leased = lab.leased_address(name)
         # After the bootstrap a node has its static address. HostKeyAlias checks the same key at both addresses.
         lines += [f"Host {name}", f"    HostName {leased}", f"    HostKeyAlias {name}", "    ProxyUseFdpass yes"]
         lines += [f'    ProxyCommand "{sys.executable}" -I "{_DIAL}" {static} {leased}']

@@ -61,7 +61,8 @@ def repositories(client: docker.DockerClient, lab: Lab) -> dict[str, dict[str, A
     build = engine.run(container, ["ls", "/srv/www"])
     result = {}
     for part in lab.vendor.split():
-        paths, base_url = PATHS[part], f"http://{lab.address(HOST)}/{build}"
+        paths = PATHS[part]
+        base_url = f"http://{lab.address(HOST)}/{build}"
         try:
             metadata = json.loads(engine.run(container, ["cat", f"/srv/www/{build}/{paths['root']}/about.json"]))
         except ValueError as err:

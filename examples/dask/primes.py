@@ -17,7 +17,8 @@ def count_primes(start, stop):
 
 def run(client, workers, limit):
     """Return (the number of primes below `limit`, the seconds that these workers needed)."""
-    started, edges = time.monotonic(), [limit * number // TASKS for number in range(TASKS + 1)]
+    started = time.monotonic()
+    edges = [limit * number // TASKS for number in range(TASKS + 1)]
     # pure=False: otherwise Dask would return the results of the first run.
     futures = client.map(count_primes, edges[:-1], edges[1:], workers=workers, pure=False)
     return sum(client.gather(futures)), time.monotonic() - started

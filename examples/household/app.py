@@ -55,7 +55,8 @@ class Postgres:
     pause = 0.5
 
     def __init__(self, host):
-        self.host, self.stream = host, None
+        self.host = host
+        self.stream = None
 
     def query(self, sql):
         """Run one statement and return its rows; after an error the next call connects again."""
@@ -79,7 +80,8 @@ class Postgres:
         fields = dict(field.split("=", 1) for field in challenge.split(","))
         password = Path("/run/secrets/db_password").read_bytes().strip()
         salted = hashlib.pbkdf2_hmac("sha256", password, base64.b64decode(fields["s"]), int(fields["i"]))
-        key, final = hmac.digest(salted, b"Client Key", "sha256"), f"c=biws,r={fields['r']}"
+        key = hmac.digest(salted, b"Client Key", "sha256")
+        final = f"c=biws,r={fields['r']}"
         signature = hmac.digest(hashlib.sha256(key).digest(), f"{first},{challenge},{final}".encode(), "sha256")
         self._send(b"p", f"{final},p=".encode() + base64.b64encode(bytes(a ^ b for a, b in zip(key, signature))))
         self._receive(b"Z")
@@ -99,10 +101,12 @@ class Postgres:
 
     @staticmethod
     def _row(body):
-        row, rest = [], body[2:]
+        row = []
+        rest = body[2:]
         while rest:
             end = 4 + int.from_bytes(rest[:4], "big")
-            row, rest = [*row, rest[4:end].decode()], rest[end:]
+            row = [*row, rest[4:end].decode()]
+            rest = rest[end:]
         return row
 
 
@@ -110,7 +114,8 @@ class Store:
     """Entries and a busy writer in one database."""
 
     def __init__(self, database):
-        self.database, self.lock = database, threading.Lock()
+        self.database = database
+        self.lock = threading.Lock()
         threading.Thread(target=self._write, daemon=True).start()
 
     def answer(self, method, path):
@@ -168,7 +173,8 @@ class Web:
     """The API reaches the stores by their names. The front end reaches the API's port on one of NODES."""
 
     def __init__(self, stores):
-        self.stores, self.nodes = stores, os.environ.get("NODES", "").split()
+        self.stores = stores
+        self.nodes = os.environ.get("NODES", "").split()
 
     def answer(self, method, path):
         """Return the answer to a request."""
@@ -197,9 +203,11 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         """Answer a request."""
         try:
-            status, body = 200, json.dumps(self.server.app.answer(self.command, self.path))
+            status = 200
+            body = json.dumps(self.server.app.answer(self.command, self.path))
         except Exception as error:  # noqa: BLE001 - whatever it is, the client shall see it
-            status, body = 503, str(error)
+            status = 503
+            body = str(error)
         self.send_response(status)
         self.end_headers()
         self.wfile.write(body.encode() + b"\n")

@@ -76,7 +76,8 @@ def run_as(user: str, call: str, credentials: dict[str, str]) -> Any:
     :param credentials: from `account`
     :raises B2Error: the call failed
     """
-    python, subject = _python(), f"B2 account of {user}"
+    python = _python()
+    subject = f"B2 account of {user}"
     worker = os.path.join(os.path.dirname(os.path.abspath(__file__)), "worker.py")
     request = {"account": credentials, "call": call, "user": user}
     result = process.run([python, "-I", worker], TIMEOUT, json.dumps(request), env=_environment(), cwd="/")

@@ -81,7 +81,9 @@ def _dispatch(sdk: ModuleType, request: dict[str, Any]) -> Any:
     # At level DEBUG, b2sdk logs the secret of each key that it creates.
     logging.getLogger("b2sdk").setLevel(logging.CRITICAL)
     logging.getLogger().addHandler(logging.NullHandler())
-    call, arguments, account = request["call"], request.get("arguments") or {}, request["account"]
+    call = request["call"]
+    arguments = request.get("arguments") or {}
+    account = request["account"]
     if call in ACCOUNT_FILE_CALLS:
         return ACCOUNT_FILE_CALLS[call](sdk, account)
     api = _login(sdk, sdk.InMemoryAccountInfo(), account)

@@ -31,7 +31,9 @@ def describe(client: DockerClient, container_id: str) -> dict[str, Any]:
     """
     with api_errors(f"cannot inspect container {container_id[:12]}", "see `docker ps`"):
         info = client.api.inspect_container(container_id)
-        config, host, pid = info["Config"], info["HostConfig"], pid_of(info)
+        config = info["Config"]
+        host = info["HostConfig"]
+        pid = pid_of(info)
         requested = {mount["Target"]: mount for mount in host.get("Mounts") or ()}
         return {
             "name": info["Name"].lstrip("/"),
@@ -77,7 +79,8 @@ def _ownership(status: os.stat_result) -> dict[str, int]:
 def _read_secrets(pid: int) -> Iterator[dict[str, Any]]:
     """Yield a task's secrets and configs. Docker does not list them as mounts; they are single files on a tmpfs."""
     for line in (files.read(f"/proc/{pid}/mountinfo") or "").splitlines():
-        fields, kind = line.split(), line.partition(" - ")[2].split()[0]
+        fields = line.split()
+        kind = line.partition(" - ")[2].split()[0]
         target = mounts.plain(fields[4])
         if kind != "tmpfs" or target.startswith(("/proc/", "/sys/", "/dev/")):
             continue

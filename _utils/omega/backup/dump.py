@@ -90,7 +90,10 @@ def write(
 
 
 def _write(client: DockerClient, container: Container, command: str, path: str, timeout: float) -> dict[str, Any]:
-    digest, size, output, deadline = hashlib.sha256(), 0, b"", time.monotonic() + timeout
+    digest = hashlib.sha256()
+    size = 0
+    output = b""
+    deadline = time.monotonic() + timeout
     head = tail = b""
     hint = f"run it manually: `docker exec {container.name} ...`"
     with api_errors(f"cannot run the dump command of container {container.name}", "see `docker ps`"):
@@ -104,7 +107,8 @@ def _write(client: DockerClient, container: Container, command: str, path: str, 
                     file.write(out)
                     digest.update(out)
                     size += len(out)
-                    head, tail = (head + out)[:_MARKER_WINDOW], (tail + out[-_MARKER_WINDOW:])[-_MARKER_WINDOW:]
+                    head = (head + out)[:_MARKER_WINDOW]
+                    tail = (tail + out[-_MARKER_WINDOW:])[-_MARKER_WINDOW:]
                 if time.monotonic() > deadline:
                     raise ResticError("dump_failed", f"dump of {container.name} timed out after {timeout:g} s", hint)
         code = client.api.exec_inspect(execution["Id"])["ExitCode"]

@@ -152,7 +152,9 @@ class RetryLimit:
         match = re.match(r"(.+?) returned error, retrying after ([\d.hmsµnu]+): (.*)", line)
         if not match:
             return None
-        request, delay, reason = match[1], _parse_duration(match[2]), _clean(match[3])
+        request = match[1]
+        delay = _parse_duration(match[2])
+        reason = _clean(match[3])
         since, until = self._since.get(request, (now, now))
         since = since if now <= until else now  # otherwise a retry succeeded in between; restic may not say so
         self._since[request] = (since, now + delay + _ATTEMPT_TIMEOUT)

@@ -122,7 +122,8 @@ def gather(
     """
     volumes: tuple[Volume, ...] = ()
     containers: tuple[Container, ...] = ()
-    root, manager = "", False
+    root = ""
+    manager = False
     fstab = read_fstab()
     # The folder of a replicated app is no disk of its own: a new card gets it as a plain directory.
     replicated = {os.path.realpath(app_version.folder_of(app)) for app in replicas.primaries()}
@@ -130,7 +131,8 @@ def gather(
     if client is not None:
         with engine.api_errors("cannot list Docker's volumes and containers"):
             info = client.info()
-            root, manager = info["DockerRootDir"], bool((info.get("Swarm") or {}).get("ControlAvailable"))
+            root = info["DockerRootDir"]
+            manager = bool((info.get("Swarm") or {}).get("ControlAvailable"))
             volumes = tuple(map(_parse_volume, client.api.volumes()["Volumes"] or []))
             # Only managers can read services; a worker sees only container labels.
             specs = {item["ID"]: item["Spec"] for item in client.api.services()} if manager else {}

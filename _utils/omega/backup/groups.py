@@ -96,7 +96,9 @@ class PlanDraft:
 
         :param separate: paths below the directory that are already excluded
         """
-        points, mounts, excluded = [], self.facts.mounts, manifest.exclude_matcher(self.settings.exclude)
+        points = []
+        mounts = self.facts.mounts
+        excluded = manifest.exclude_matcher(self.settings.exclude)
         for point in paths_below(folder, mounts):
             reason = unsupported_reason(mounts[point])
             if reason and not any(within(point, path) for path in (self.facts.docker_root, *separate)):

@@ -22,7 +22,8 @@ def snapshots(repository: Repository) -> list[dict[str, Any]]:
 
     :raises ResticError: see `restic.run`
     """
-    listed, errors = [], []
+    listed = []
+    errors = []
     for generation in _readable_generations(repository):
         try:
             listed.append([{**item, "source": generation} for item in restic.snapshots(generation, [catalog.TAG])])

@@ -64,7 +64,8 @@ def scan(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()) 
 
 def rehash(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Hash the sampled files again, up to MAX_SAMPLE_BYTES. Call this while the writers are quiesced."""
-    result, remaining = [], MAX_SAMPLE_BYTES
+    result = []
+    remaining = MAX_SAMPLE_BYTES
     for entry in sample:
         with contextlib.suppress(OSError):
             if os.lstat(entry["path"]).st_size <= remaining and (updated := _sample_entry(entry["path"])):

@@ -71,7 +71,8 @@ def plan(
 
 def _plan_files(draft: PlanDraft) -> None:
     """Add the group `files`, without the paths that volume groups save."""
-    facts, settings = draft.facts, draft.settings
+    facts = draft.facts
+    settings = draft.settings
     requested = [path for path in settings.paths if path not in MASTER_PATHS or not settings.master]
     config_dir = "/etc/rpiomega"  # written by the states, so it is included by default
     if not any(within(config_dir, path) for path in requested) and facts.path_info(config_dir).kind == "folder":

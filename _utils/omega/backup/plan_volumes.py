@@ -43,13 +43,15 @@ _Users = dict[str, tuple[Container, ...]]  # {volume name: the containers that m
 
 def plan_volumes(draft: PlanDraft) -> None:
     """Add each volume and bind mount to the draft: in a group, as skipped or as failed."""
-    facts, settings = draft.facts, draft.settings
+    facts = draft.facts
+    settings = draft.settings
     users = {
         volume.name: tuple(item for item in facts.containers if volume.name in item.volumes) for volume in facts.volumes
     }
     ready: list[tuple[Volume, str, tuple[str, ...]]] = []
     for volume in sorted(facts.volumes, key=lambda item: item.name):
-        path, containers = volume_path(volume), users[volume.name]
+        path = volume_path(volume)
+        containers = users[volume.name]
         if is_bind(volume.name) and not _is_service_data(volume, containers, facts, draft):
             draft.binds.pop(volume.name, None)
             continue
@@ -76,7 +78,8 @@ def plan_volumes(draft: PlanDraft) -> None:
 
 def _location_warnings(volume: Volume, draft: PlanDraft) -> list[str]:
     """Warn now about data that the restore of a node would refuse; see `destinations`."""
-    path, named = volume_path(volume), (*draft.settings.volumes, *draft.settings.paths)
+    path = volume_path(volume)
+    named = (*draft.settings.volumes, *draft.settings.paths)
     if not (is_bind(volume.name) or bound_folder(volume.options)) or not is_system_location(path):
         return []
     if any(within(path, other) for other in named if other != "/etc"):
@@ -104,7 +107,8 @@ def _is_service_data(bind: Volume, users: tuple[Container, ...], facts: BackupFa
 
 def _skip_non_local(volume: Volume, users: tuple[Container, ...], facts: BackupFacts) -> SkippedItem | None:
     """Return a SkippedItem if a volume's data is not on this node's disks, otherwise None."""
-    name, kind = _group_name(volume), volume.options.get("type", "")
+    name = _group_name(volume)
+    kind = volume.options.get("type", "")
     hint = f'if it is backed up elsewhere or not needed, set `backup.volumes` to {{{volume.name}: "no"}}'
     if volume.driver != "local":
         return SkippedItem(name, f"uses the volume driver {volume.driver}, so its data is not on this node", hint)
@@ -126,7 +130,8 @@ def _skip_non_local(volume: Volume, users: tuple[Container, ...], facts: BackupF
 def _volume_problem(volume: Volume, mode: str, facts: BackupFacts, draft: PlanDraft) -> tuple[str, str] | None:
     """Return (cause, hint) if a volume cannot be backed up, otherwise None."""
     path = volume_path(volume)
-    info, disk = facts.path_info(path), draft.binds.get(volume.name, "")
+    info = facts.path_info(path)
+    disk = draft.binds.get(volume.name, "")
     if disk and disk not in facts.mounts and (info.empty or info.kind == "missing"):
         hint = f'{mount_hint(disk)}; if the data no longer exists, set `backup.volumes` to {{{volume.name}: "no"}}'
         return f"its disk is not mounted at {disk}", hint
@@ -193,10 +198,12 @@ def _connected_volumes(volumes: list[Volume], users: _Users) -> list[list[Volume
     groups: list[tuple[set[str], list[Volume]]] = []
     for volume in volumes:
         outer = {path for path in map(volume_path, volumes) if within(volume_path(volume), path)}
-        keys, members = {item.id for item in users.get(volume.name, ())} | outer, [volume]
+        keys = {item.id for item in users.get(volume.name, ())} | outer
+        members = [volume]
         for other in [group for group in groups if group[0] & keys]:
             groups.remove(other)
-            keys, members = keys | other[0], [*other[1], *members]
+            keys = keys | other[0]
+            members = [*other[1], *members]
         groups.append((keys, members))
     # The first volume names the group. Anonymous volumes sort last because their names change with each deployment.
     return [

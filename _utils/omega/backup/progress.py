@@ -39,7 +39,9 @@ class Progress:
         self._write()
 
     def _write(self, force: bool = False) -> None:
-        what, group, percent = self.content["what"], self.content["group"], self.content["percent"]
+        what = self.content["what"]
+        group = self.content["group"]
+        percent = self.content["percent"]
         if (what, group, percent) != self._reported:
             self._reported = what, group, percent
             job.progress(what, group=ascii(group)[1:-1], percent=percent)  # a path may have bytes that are no text

@@ -77,7 +77,9 @@ def release(client: DockerClient, journal: str) -> tuple[list[str], list[str]]:
     :param journal: path of the pause journal; removed once it is empty
     """
     entries = _read_journal(journal)
-    unpaused, problems, remaining = [], [], []
+    unpaused = []
+    problems = []
+    remaining = []
     for item in entries:
         try:
             if _unpause(client, item["id"]):

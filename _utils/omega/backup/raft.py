@@ -21,7 +21,8 @@ def prepare(client: DockerClient) -> dict[str, Any]:
     try:
         _flush_commit_index(client)
         services = client.api.services()
-        secrets, configs = client.api.secrets(), client.api.configs()
+        secrets = client.api.secrets()
+        configs = client.api.configs()
     except (docker.errors.DockerException, OSError):
         return {}
     images = {item["Spec"]["Name"]: _image(item["Spec"]) for item in services}

@@ -135,7 +135,8 @@ def add_recovery_key_to_retired(folder: str, recovery: str, program: str = "rest
     """
     if not os.path.isdir(os.path.join(folder, MAINTENANCE, "retired")):
         return []
-    digest, warnings = hashlib.sha256(restic.read_config(recovery).encode()).hexdigest()[:16], []
+    digest = hashlib.sha256(restic.read_config(recovery).encode()).hexdigest()[:16]
+    warnings = []
     for repository in all_repositories(folder, program, "retired").values():
         entry = f"{repository.url}#{digest}"
         if entry in recorded_urls(folder):

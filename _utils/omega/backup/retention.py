@@ -42,7 +42,8 @@ def plan(
     if future:
         newest = max(future, key=catalog.time_of)
         clock = catalog.format_time(now)
-        name, more = str(newest["id"])[:8], f", with {len(future) - 1} more" if len(future) > 1 else ""
+        name = str(newest["id"])[:8]
+        more = f", with {len(future) - 1} more" if len(future) > 1 else ""
         cause = (
             f"snapshot {name} of {newest.get('hostname', 'unknown')} is dated {str(newest['time'])[:16]}{more}, "
             f"but the master's time is {clock}: nothing was deleted, because all other snapshots would count as expired"

@@ -147,7 +147,8 @@ def _save_groups(
     synchronised: Callable[[], bool | None],
     clock_timeout: float,
 ) -> None:
-    dirs, settings = context.dirs, context.settings
+    dirs = context.dirs
+    settings = context.settings
     _unpause(dirs, settings)
     context.progress.at("clock")
     _wait_for_clock(synchronised, clock_timeout)

@@ -97,12 +97,14 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
         _write_manifest(context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra)
         problem = _exclude_problem(context, item, paths, scan["counts"])
         return _report_entry(item, _backup(context, item, paths, parent, scan["counts"]["bytes"]), problem)
-    precopy, started = None, time.time()
+    precopy = None
+    started = time.time()
     if scan["changed"] > PRECOPY_THRESHOLD and item.containers:
         context.progress.at("prepare", item.name, scan["counts"]["bytes"])
         precopy = _precopy(context, item, paths, parent)
     _force_reread(item, started if precopy else catalog.time_of(parent) if parent else None)
-    journal, volumes = context.dirs.pause_journal, [volume.name for volume in item.volumes]
+    journal = context.dirs.pause_journal
+    volumes = [volume.name for volume in item.volumes]
     for attempts_left in reversed(range(LOCK_ATTEMPTS)):
         try:
             with quiesce.paused(context.client, item.containers, journal, context.run, volumes) as paused:

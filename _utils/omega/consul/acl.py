@@ -178,7 +178,8 @@ def _token_path(accessor: str) -> str:
 
 def _by_accessor(client: Client, accessor: str) -> dict[str, Any] | None:
     """Return a token with its secret, or None if it does not exist. A missing permission is an error."""
-    action, accept = f"reading token {accessor}", (200, *NOT_FOUND_CODES)
+    action = f"reading token {accessor}"
+    accept = (200, *NOT_FOUND_CODES)
     code, response = client.request("get", _token_path(accessor), CONSISTENT, action=action, accept=accept)
     if code == 200:
         return response

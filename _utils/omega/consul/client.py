@@ -224,9 +224,12 @@ def _parse_url(url: str) -> tuple[str, str, int]:
     """Return (scheme, host, port); an IPv6 host is in brackets."""
     try:
         parts = urlsplit(url if "//" in url else f"http://{url}")
-        scheme, host, port = parts.scheme, parts.hostname, parts.port or 8500
+        scheme = parts.scheme
+        host = parts.hostname
+        port = parts.port or 8500
     except ValueError:  # invalid port, or a missing bracket
-        scheme, host = "", None
+        scheme = ""
+        host = None
     if scheme not in ("http", "https") or not host:
         raise ConsulError("bad_request", f"Consul URL {url!r}: expected http://HOST:PORT")
     return scheme, f"[{host}]" if ":" in host else host, port
@@ -264,11 +267,13 @@ class Client:
 
         scheme, host, port = _parse_url(url)
         self.url = f"{scheme}://{host}:{port}"
-        self.timeout, self._token = _parse_timeout(timeout), token
+        self.timeout = _parse_timeout(timeout)
+        self._token = token
         self.slow = False  # whether writes use SLOW_WRITE_TIMEOUT
         # Whether a timeout sets `slow`. A held lock disables this, because its TTL was computed from the timeouts.
         self.adaptive = True
-        self._requests, self._errors = requests, importlib.import_module("consul.exceptions")
+        self._requests = requests
+        self._errors = importlib.import_module("consul.exceptions")
         self.api = library.Consul(host, port, None, scheme)
         self.api.token = token
         self._install_session(self.timeout)
@@ -279,7 +284,8 @@ class Client:
     def clone(self, timeout: float | None = None, token: str | None = None) -> Client:
         """Return a copy with its own connection and, optionally, another timeout (seconds) or token."""
         copy = Client(self.url, token or self._token, timeout or self.timeout)
-        copy.slow, copy.adaptive = self.slow, self.adaptive
+        copy.slow = self.slow
+        copy.adaptive = self.adaptive
         return copy
 
     def _install_session(self, timeout: float) -> None:
@@ -356,14 +362,17 @@ class Client:
         params = list(params.items()) if isinstance(params, dict) else list(params)
         if not isinstance(data, bytes):
             data = jsonlib.dumps(data).encode()
-        headers, http = self.api.prepare_headers(), self.api.http
+        headers = self.api.prepare_headers()
+        http = self.api.http
         if raw:  # py-consul before 1.8 decodes every body as text
             response = self.call(action, http.session.get, http.uri(path, params), headers=headers)
-            code, body = response.status_code, response.content
+            code = response.status_code
+            body = response.content
         else:
             kwargs = {"params": params, "headers": headers} | ({"data": data} if method in ("put", "post") else {})
             response = self.call(action, getattr(http, method), lambda unparsed: unparsed, path, **kwargs)
-            code, body = response.code, response.body
+            code = response.code
+            body = response.body
         if code not in accept:
             raise self.failure(action, code, body.decode("utf-8", "replace") if raw else body)
         if raw or not body:

@@ -33,7 +33,8 @@ def last_error(name: str, engine: DockerClient | None = None) -> str:
             lines = container.logs(tail=LOG_TAIL).decode(errors="replace").splitlines()
     except docker_engine.EngineError as error:
         return str(error)
-    restarts, exited = container.attrs.get("RestartCount"), container.status != "running"
+    restarts = container.attrs.get("RestartCount")
+    exited = container.status != "running"
     # A container in a restart loop is briefly "running" after each start.
     error_line = most_relevant_line(lines, exited or bool(restarts))
     if exited:

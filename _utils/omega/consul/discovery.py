@@ -71,7 +71,8 @@ def revocation(config_dir: str, secrets: Mapping[str, Any]) -> str:
     :return: GOSSIP_KEY; CLUSTER if all secrets are new, and the agent must discard its data; or ""
     """
     gossip_key = _gossip_key(config_dir)
-    digest, revoked = hashlib.sha256(gossip_key.encode()).hexdigest(), secrets.get("revoked") or {}
+    digest = hashlib.sha256(gossip_key.encode()).hexdigest()
+    revoked = secrets.get("revoked") or {}
     if digest not in revoked or gossip_key == secrets["gossip_key"]:
         return ""
     return CLUSTER if revoked[digest] else GOSSIP_KEY
@@ -91,7 +92,8 @@ def cluster_mismatch(config_dir: str, secrets: Mapping[str, Any]) -> str:
     """
     if revocation(config_dir, secrets):
         return ""
-    ca, gossip_key = files.read(os.path.join(config_dir, agent.CA)), _gossip_key(config_dir)
+    ca = files.read(os.path.join(config_dir, agent.CA))
+    gossip_key = _gossip_key(config_dir)
     different = []
     if ca and ca != secrets["ca"] and not _same_authority(ca, secrets["ca"]):  # its certificate may have been renewed
         different.append("certificate authority")
@@ -158,7 +160,8 @@ def _query_peers(address: str, port: int, context: ssl.SSLContext) -> list[str]:
 
 
 def _read_response(connection: ssl.SSLSocket) -> list[Any]:
-    unpacker, parts = msgpack.Unpacker(raw=False), list[Any]()
+    unpacker = msgpack.Unpacker(raw=False)
+    parts = list[Any]()
     while len(parts) < 2:
         data = connection.recv(65536)
         if not data:

@@ -88,10 +88,14 @@ class Lock:
     ) -> None:
         if ttl < MIN_TTL:
             raise ConsulError("bad_request", f"Consul lock {key}: ttl is {ttl:g} s, must be at least {MIN_TTL}")
-        self.client, self.key, self.node = client.clone(), key, node
+        self.client = client.clone()
+        self.key = key
+        self.node = node
         self.session: str | None = None
         self.fence: int | None = None
-        self._min_ttl, self._renew_interval, self._checks = ttl, renew, checks
+        self._min_ttl = ttl
+        self._renew_interval = renew
+        self._checks = checks
         self._requested_delay = lock_delay
         self._compute_timing()
         self._renewed_at = _now()
@@ -105,9 +109,11 @@ class Lock:
         """Set the TTL, `fence_after` and lock-delay so that a renewal may take a full request timeout."""
         if self.client.slow:
             # Each write may take SLOW_WRITE_TIMEOUT, and `_verify` sends a transaction after each renewal.
-            request_timeout, requests = max(SLOW_WRITE_TIMEOUT, self.client.timeout), 4
+            request_timeout = max(SLOW_WRITE_TIMEOUT, self.client.timeout)
+            requests = 4
         else:
-            request_timeout, requests = self.client.timeout, 2
+            request_timeout = self.client.timeout
+            requests = 2
         self._ttl = max(self._min_ttl, self._renew_interval + requests * request_timeout + RETRY_INTERVAL)
         self.fence_after = self._ttl - request_timeout
         default_delay = min(max(LOCK_DELAY, self.fence_after), MAX_LOCK_DELAY)
@@ -227,7 +233,8 @@ class Lock:
             {"verb": "get", "key": self.key},
         ]
         # No deadline applies before the lock is held, and with slow SD cards this write needs the long timeout.
-        slow, self.client.slow = self.client.slow, True
+        slow = self.client.slow
+        self.client.slow = True
         try:
             entries = self.client.txn(operations)
         finally:
@@ -243,9 +250,13 @@ class Lock:
         options: dict[str, Any] = {"ttl": self._ttl, "lock_delay": self._lock_delay, "checks": self._checks}
         session = self.client.session_create(_session_name(self.key, self.node), **options)
         self.client.adaptive = False
-        self._renewed_at, self._lost_message, self._denied_message, self.session = start, None, None, session
+        self._renewed_at = start
+        self._lost_message = None
+        self._denied_message = None
+        self.session = session
         if self._thread is None:
-            client, name = self.client.clone(), f"renew {self.key}"
+            client = self.client.clone()
+            name = f"renew {self.key}"
             self._thread = threading.Thread(target=self._renew_loop, args=(client,), name=name, daemon=True)
             self._thread.start()
 
@@ -286,13 +297,16 @@ class Lock:
         start = _now()
         client.session_renew(session)
         if session == self.session:
-            self._renewed_at, self._denied_message = start, None
+            self._renewed_at = start
+            self._denied_message = None
 
     def _renew_loop(self, client: Client) -> None:
         """Renew the session until `release`, and record failures for `check`."""
         interval = self._renew_interval
         while not self._stop.wait(interval):
-            session, interval, client.slow = self.session, self._renew_interval, self.client.slow
+            session = self.session
+            interval = self._renew_interval
+            client.slow = self.client.slow
             if session is None or self._lost_message:
                 continue
             try:

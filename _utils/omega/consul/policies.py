@@ -59,7 +59,8 @@ def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
     ]
     if name not in site_nodes.nodes(site):
         lines.append(f'key "{WORKER_TOKEN}" {{ policy = "deny" }}')
-    manager, server = "manager" in site_nodes.roles(site, name), peer or name in site_nodes.consul_servers(site)
+    manager = "manager" in site_nodes.roles(site, name)
+    server = peer or name in site_nodes.consul_servers(site)
     if manager:
         lines += [f'key_prefix "{prefix}" {{ policy = "write" }}' for prefix in (SWARM, REPLICAS)]
     if server:

@@ -50,7 +50,8 @@ def data_dir_and_address(container: Mapping[str, Any]) -> tuple[str, str]:
     :raises ConsulError: the container is not an agent that rpiomega manages
     """
     mounts = {mount.get("Destination"): mount.get("Source") for mount in container.get("Mounts") or []}
-    data_dir, config_dir = mounts.get(agent.DATA_DIR), mounts.get(agent.CONFIG_DIR)
+    data_dir = mounts.get(agent.DATA_DIR)
+    config_dir = mounts.get(agent.CONFIG_DIR)
     config = config_dir and files.read(os.path.join(config_dir, "consul.json"))
     if not data_dir or not config:
         raise ConsulError("bad_request", f"container {container.get('Name')} is not an agent that rpiomega manages")

@@ -114,7 +114,8 @@ def _wait_safe_to_stop(client: Client, node: str, timeout: float) -> list[Server
             raise NotYet("; ".join(map(str, unhealthy)))
         return servers
 
-    cause, hint = f"{node} was not restarted: Consul would lose its quorum", "bring that server back and apply again"
+    cause = f"{node} was not restarted: Consul would lose its quorum"
+    hint = "bring that server back and apply again"
     return until(probe, timeout, failure=ConsulError("conflict", cause, hint))
 
 

@@ -51,7 +51,8 @@ def command(node: str) -> str:
 
 def surplus(site: dict[str, Any], servers: Sequence[Server]) -> list[str]:
     """Return the Raft peers that the site file defines as clients, in the order in which they leave."""
-    peers, desired = {server.name for server in servers}, site_nodes.consul_servers(site)
+    peers = {server.name for server in servers}
+    desired = site_nodes.consul_servers(site)
     return [name for name in reversed(list(site_nodes.nodes(site))) if name in peers and name not in desired]
 
 

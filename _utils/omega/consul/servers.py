@@ -42,14 +42,16 @@ def read(client: Client) -> list[Server]:
     """
     raft_peers = _raft_peers(client)
     # Autopilot answers 429, with the same body, if a server is unhealthy.
-    path, action = "/v1/operator/autopilot/health", "reading the health of the servers"
+    path = "/v1/operator/autopilot/health"
+    action = "reading the health of the servers"
     _, report = client.request("get", path, action=action, accept=(200, 429))
     health_by_id = {server["ID"]: server for server in report.get("Servers") or []}
     servers = []
     for peer in raft_peers:
         health = health_by_id.get(peer["ID"], {})
         name = health.get("Name") or peer["Node"]
-        healthy, index = bool(health.get("Healthy")), health.get("LastIndex", 0)
+        healthy = bool(health.get("Healthy"))
+        index = health.get("LastIndex", 0)
         servers.append(Server(name, peer["Address"], peer["Voter"], peer["Leader"], healthy, index))
     return servers
 

@@ -133,7 +133,8 @@ def port_conflicts(version: AppVersion) -> Iterator[str]:
     own = containers(f"{APP_LABEL}={version.name}")
     held = {(port.get("PublicPort"), port["Type"]) for item in own for port in item["Ports"] or []}
     for port in [port for service in version.services.values() for port in service.get("ports", [])]:
-        number, protocol = str(port.get("published", "")), port.get("protocol", "tcp")
+        number = str(port.get("published", ""))
+        protocol = port.get("protocol", "tcp")
         if number.isdigit() and (int(number), protocol) not in held:
             address = port.get("host_ip", "")
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
@@ -226,12 +227,15 @@ class App:
     def __init__(
         self, name: str, report: Callable[[str], object] = print, sleep: Callable[[float], object] = time.sleep
     ) -> None:
-        self.name, self.folder, self.runtime = name, app_version.folder_of(name), f"{layout.APP_RUNTIME}/{name}"
+        self.name = name
+        self.folder = app_version.folder_of(name)
+        self.runtime = f"{layout.APP_RUNTIME}/{name}"
         self.version_file = f"{layout.APP_VERSIONS}/{name}/compose.json"
         self.error_file = f"{self.runtime}/error"  # why the supervisor's last start failed; on a second line, a hint
         # The Unix times at which containers were stopped, one on each line. The supervisor's script writes it too.
         self._stops_file = f"{layout.APP_VERSIONS}/{name}/stops"
-        self.report, self._sleep = report, sleep
+        self.report = report
+        self._sleep = sleep
 
     def installed(self) -> AppVersion | None:
         """Return the version that the supervisor starts."""
@@ -305,13 +309,16 @@ class App:
         return names
 
     def _finished(self, version: AppVersion, found: list[dict[str, Any]]) -> tuple[list[str], dict[str, str]]:
-        definitions, services = self.memory()["finished"], version.services
+        definitions = self.memory()["finished"]
+        services = version.services
         for container in found:
-            name, definition = container["Labels"][SERVICE_LABEL], container["Labels"].get(DEFINITION_LABEL)
+            name = container["Labels"][SERVICE_LABEL]
+            definition = container["Labels"].get(DEFINITION_LABEL)
             is_new = name in services and definitions.get(name) != definition
             if is_new and container["Status"].startswith("Exited (0)") and _may_be_job(version, name):
                 state = engine("GET", f"/containers/{container['Id']}/json")["State"]
-                started, ended = rfc3339.seconds(state["StartedAt"]), rfc3339.seconds(state["FinishedAt"])
+                started = rfc3339.seconds(state["StartedAt"])
+                ended = rfc3339.seconds(state["FinishedAt"])
                 stops = map(float, re.findall(r"[\d.]{10,}", files.read(self._stops_file) or ""))
                 if not any(max(started, ended - STOP_TIME) < stop < ended + SHUTDOWN_SKEW for stop in stops):
                     definitions[name] = definition
@@ -488,8 +495,11 @@ class App:
 
     def state(self, version: AppVersion) -> AppState:
         """Return the state of the app and its services. Changes nothing."""
-        found, memory = self.containers(), self.memory()
-        finished, stopped, services = self._finished(version, found)[0], memory["stopped"], {}
+        found = self.containers()
+        memory = self.memory()
+        finished = self._finished(version, found)[0]
+        stopped = memory["stopped"]
+        services = {}
         for name in version.services:
             own = [_service_state(item) for item in found if item["Labels"][SERVICE_LABEL] == name]
             state = min(own, key=lambda item: item.state not in FAILING, default=ServiceState(DOWN, "not started"))

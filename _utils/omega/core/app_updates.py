@@ -14,7 +14,8 @@ from omega.core import app_runtime, files
 
 def check() -> None:
     """Write `app_runtime.OUTDATED`. An image whose registry does not answer keeps its last result."""
-    before, outdated = app_runtime.outdated_images(), set()
+    before = app_runtime.outdated_images()
+    outdated = set()
     for version in app_runtime.versions():
         for pinned in {service["image"] for service in version.services.values()}:
             name, _, digest = pinned.partition("@")

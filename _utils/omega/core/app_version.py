@@ -152,7 +152,8 @@ class AppVersion:
 
     def paths(self) -> dict[str, str]:
         """Return {mounted path: data, read-only, or an exemption of `service_data`}, without the system's paths."""
-        order, uses = ["read-only", service_data.DISPOSABLE, service_data.SHARED, "data"], dict[str, str]()
+        order = ["read-only", service_data.DISPOSABLE, service_data.SHARED, "data"]
+        uses = dict[str, str]()
         for name in self.services:
             for path, use in self.mounted_by(name).items():
                 uses[path] = max(use, uses.get(path, use), key=order.index)
@@ -160,14 +161,16 @@ class AppVersion:
 
     def mounted_by(self, name: str) -> dict[str, str]:
         """Return the `paths` of one service."""
-        service, uses = self.services[name], dict[str, str]()
+        service = self.services[name]
+        uses = dict[str, str]()
         for section in ("configs", "secrets"):
             uses |= {self.compose[section][entry["source"]]["file"]: "read-only" for entry in service.get(section, [])}
         for mount in service["volumes"]:
             path = source = mount.get("source", "")
             if mount["type"] == "volume":
                 volume = self.compose["volumes"][source]
-                path, source = service_data.bound_folder(volume.get("driver_opts", {})), volume["name"]
+                path = service_data.bound_folder(volume.get("driver_opts", {}))
+                source = volume["name"]
             if path.startswith("/") and not service_data.is_system_path(path):
                 exemption = service_data.exemption(service["labels"], source, mount["target"])
                 uses[path] = "read-only" if mount.get("read_only") else exemption or "data"

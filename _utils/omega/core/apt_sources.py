@@ -100,13 +100,18 @@ def _unquote(word: str) -> str:
 
 
 def _stanzas(text: str) -> list[Entry]:
-    result, fields, name, first = list[Entry](), dict[str, str](), "", 0
+    result = list[Entry]()
+    fields = dict[str, str]()
+    name = ""
+    first = 0
     lines = text.splitlines(keepends=True)
     for number, line in enumerate([*lines, "\n"]):
         if not line.strip("\r\n"):
             if fields:
                 result.append(_stanza(first, number, fields))
-            fields, name, first = {}, "", number + 1
+            fields = {}
+            name = ""
+            first = number + 1
         elif not line.startswith("#"):
             match = _FIELD.match(line)
             if line[0] in " \t" and name:
@@ -192,7 +197,8 @@ def _edit(
 ) -> None:
     """Remove from one file the entries that `same_repository` matches, and those whose key file is `own_key`."""
     lines: list[str | None] = [*text.splitlines(keepends=True)]
-    changed, foreign = False, []
+    changed = False
+    foreign = []
     for entry in entries(name, text):
         ours = own_key is not None and entry.fields.get("signed-by") == own_key
         # apt itself reports a conflict with a stanza that also has the URIs of other repositories.
@@ -211,7 +217,8 @@ def _edit(
     if foreign:
         # apt silently ignores *.save (`apt-config dump Dir::Ignore-Files-Silently`).
         copy = files.free_name(f"{name}{files.BACKUP_SUFFIX}", ".save", exists)
-        change.files[copy], change.copies[copy] = text, name
+        change.files[copy] = text
+        change.copies[copy] = name
         for entry in foreign:
             source = mask.masked(f"{' '.join(entry.uris)} {' '.join(entry.suites)}".strip())
             change.remarks.append(f"the entry for {source} is removed from {name}, and the old file is kept as {copy}")

@@ -21,7 +21,8 @@ UNSPECIFIED = "0.0.0.0"
 def packet(operation: int, sender: bytes, sender_ip: str, target_ip: str, target: bytes = bytes(6)) -> bytes:
     """Return a broadcast Ethernet frame that contains an ARP packet."""
     header = b"\xff" * 6 + sender + struct.pack("!H", ETHERTYPE)
-    own, other = socket.inet_aton(sender_ip), socket.inet_aton(target_ip)
+    own = socket.inet_aton(sender_ip)
+    other = socket.inet_aton(target_ip)
     return header + _ARP.pack(1, 0x0800, 6, 4, operation, sender, own, target, other)
 
 

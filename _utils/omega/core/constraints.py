@@ -14,7 +14,8 @@ _IDENTITY = ("node.id", "node.hostname", "node.ip")
 def _value(key: str, node: Mapping[str, Any]) -> str:
     """Return a node's value for the key of a constraint."""
     description = node.get("Description") or {}
-    spec, platform = node.get("Spec") or {}, description.get("Platform") or {}
+    spec = node.get("Spec") or {}
+    platform = description.get("Platform") or {}
     folded = key.casefold()
     for prefix, labels in (
         ("node.labels.", spec.get("Labels")),

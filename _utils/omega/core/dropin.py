@@ -73,7 +73,8 @@ def _read(root: str, path: str) -> str:
 
 def settings(text: str) -> list[tuple[str, str]]:
     """Return ("Section.Key", value) of each assignment in order, by systemd.syntax(7)."""
-    assignments, section = [], ""
+    assignments = []
+    section = ""
     for line in re.sub(r"\\\n[ \t]*(?:[#;][^\n]*\n[ \t]*)*", " ", text).splitlines():
         line = line.strip()
         if line.startswith("[") and line.endswith("]"):
@@ -111,7 +112,8 @@ def _systemd(path: str, target: str, root: str, result: tuple[int, str]) -> list
 
 def _check_setting(path: str, key: str, value: str, parsed: list[tuple[str, list[tuple[str, str]]]]) -> list[Override]:
     name = key.partition(".")[2]
-    effective, set_by = list[str](), ""
+    effective = list[str]()
+    set_by = ""
     for file, assigned in parsed:
         for other, new in assigned:
             if other != key:
@@ -137,7 +139,8 @@ def _apt(path: str, match: re.Match[str], run: Run, root: str) -> list[Override]
     def of_file(file: str) -> list[tuple[str, str]]:
         return [item for item in _apt_dump(run, _NO_FILES, _in_root(root, file)) if item not in empty and item[1]]
 
-    expected, result = of_file(path), []
+    expected = of_file(path)
+    result = []
     for key, value in expected:
         if (key, value) not in effective:
             other_files = [file for file in _apt_files(root) if file != path]

@@ -40,7 +40,9 @@ class Failure(Exception):
 
     def __init__(self, message: str, hint: str = "", subject: str = "") -> None:
         # BaseException.__new__ keeps the arguments: copies and pickles of a subclass are made with the subclass's own.
-        self.message, self.hint, self.subject = message, hint, subject
+        self.message = message
+        self.hint = hint
+        self.subject = subject
 
     def __str__(self) -> str:
         return line(self.message, self.hint, self.subject)

@@ -126,7 +126,8 @@ def sha256(path: str) -> str:
 
 def free_name(path: str, end: str = "", exists: Callable[[str], bool] = os.path.lexists) -> str:
     """Return the first of ``path``, ``path-2``, ``path-3``... that does not exist, each with the suffix `end`."""
-    name, number = f"{path}{end}", 1
+    name = f"{path}{end}"
+    number = 1
     while exists(name):
         number += 1
         name = f"{path}-{number}{end}"

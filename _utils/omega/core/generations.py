@@ -97,7 +97,8 @@ class GenerationRecord:
 
     def save(self, folder: str) -> None:
         """Write the record if it has changed."""
-        path, text = os.path.join(folder, FILE), json.dumps(asdict(self), indent=1, sort_keys=True) + "\n"
+        path = os.path.join(folder, FILE)
+        text = json.dumps(asdict(self), indent=1, sort_keys=True) + "\n"
         if files.read(path) != text:
             files.write(path, text, 0o600, folder)
 

@@ -41,7 +41,8 @@ def added_to(version: AppVersion, driver_of: Callable[[str], str]) -> AppVersion
     def is_bridge(network: dict[str, Any]) -> bool:
         return (driver_of(network["name"]) if network.get("external") else network.get("driver", "bridge")) == "bridge"
 
-    environment, services = {name: f"{app_version.GATE}/{file}" for name, file in VARIABLES.items()}, {}
+    environment = {name: f"{app_version.GATE}/{file}" for name, file in VARIABLES.items()}
+    services = {}
     for name, service in version.services.items():
         # A VPN client and a container on a macvlan do not send their queries through the node.
         uses_node = "NET_ADMIN" not in {capability.removeprefix("CAP_") for capability in service.get("cap_add", [])}

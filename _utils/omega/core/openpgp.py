@@ -135,7 +135,8 @@ def _binary(data: bytes) -> bytes:
     # Parse line by line: the data is untrusted, and a regular expression over all of it could backtrack for hours.
     lines = [line.strip() for line in data.strip().splitlines()]
     empty = lines.index(b"") if b"" in lines else 0  # headers go up to the first empty line
-    headers, body = lines[1:empty], [line for line in lines[empty + 1 : -1] if line]
+    headers = lines[1:empty]
+    body = [line for line in lines[empty + 1 : -1] if line]
     if body and re.fullmatch(rb"=[A-Za-z0-9+/]{4}", body[-1]):
         del body[-1]  # the optional checksum is ignored (RFC 9580, section 6.1)
     well_formed = (
@@ -173,7 +174,8 @@ def _legacy(data: bytes, offset: int) -> tuple[int, int, int]:
 
 
 def _current(data: bytes, offset: int) -> tuple[int, int, int]:
-    tag, octets = data[offset] & 0x3F, data[offset + 1 : offset + 6]
+    tag = data[offset] & 0x3F
+    octets = data[offset + 1 : offset + 6]
     first = octets[0] if octets else 0
     length_octets = 1 if first < 192 else 2 if first < 224 else 5 if first == 255 else 0
     if not length_octets:

@@ -65,7 +65,8 @@ def new_local_ca(cluster: str) -> tuple[bytes, bytes, bytes]:
 
     :return: ``(root certificate, intermediate certificate, the intermediate's key)`` as PEM bytes
     """
-    root_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
+    root_key = ec.generate_private_key(ec.SECP256R1())
+    key = ec.generate_private_key(ec.SECP256R1())
     # 64 is the limit of a common name.
     root, issuer = (_name(f"rpiomega .local {kind} {cluster}"[:64]) for kind in ("CA", "issuer"))
     return (
@@ -123,7 +124,8 @@ def _authority(
     path_length: int = 0,
     signer: tuple[x509.Name, ec.EllipticCurvePrivateKey] | None = None,
 ) -> bytes:
-    now, (issuer, issuer_key) = _utcnow(), signer or (subject, key)
+    now = _utcnow()
+    (issuer, issuer_key) = signer or (subject, key)
     usage = x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=True,

@@ -18,7 +18,8 @@ def jinja(text: str) -> int | None:
 
     Comments are ignored only if the file starts with `#!yaml`; otherwise Salt renders Jinja in comments too.
     """
-    plain, lines = text.startswith("#!yaml"), enumerate(text.splitlines(), 1)
+    plain = text.startswith("#!yaml")
+    lines = enumerate(text.splitlines(), 1)
     return next(
         (number for number, line in lines if not (plain and line.lstrip()[:1] == "#") and JINJA.search(line)), None
     )
@@ -54,7 +55,8 @@ def shared(node: Any) -> list[str]:
 
 def _merged(node: Any) -> list[str]:
     """Return the keys that `<<` adds to a mapping, each once for every merged mapping that has it."""
-    own, merged = {key.value for key, _ in node.value}, list[str]()
+    own = {key.value for key, _ in node.value}
+    merged = list[str]()
     for value in (value for key, value in node.value if key.tag == MERGE):
         for mapping in value.value if value.id == "sequence" else [value]:
             if mapping.id == "mapping":

@@ -41,7 +41,10 @@ class TimedOut(Failure):
     ) -> None:
         seconds = max(round(timeout, 1), 0)
         super().__init__(f"waited {seconds:g} s for {description}; last seen: {seen or 'nothing'}", hint)
-        self.description, self.timeout, self.seen, self.error = description, timeout, seen, error
+        self.description = description
+        self.timeout = timeout
+        self.seen = seen
+        self.error = error
 
 
 def transient(error: BaseException) -> bool:
@@ -82,7 +85,9 @@ def until(
     """
     sleep = sleep or time.sleep
     total = since_progress = Timer(extend, clock)
-    limit, reported, reported_at = timeout, "", 0.0
+    limit = timeout
+    reported = ""
+    reported_at = 0.0
     while True:
         seen: str = ""
         error: Exception | None = None
@@ -98,7 +103,8 @@ def until(
             if not (isinstance(raised, retry_on) if isinstance(retry_on, (type, tuple)) else retry_on(raised)):
                 raise
             message = line(raised.message, subject=raised.subject) if isinstance(raised, Failure) else str(raised)
-            seen, error = message or type(raised).__name__, raised
+            seen = message or type(raised).__name__
+            error = raised
         remaining = min(since_progress.remaining(timeout), MAX_EXTENSION * timeout - total.elapsed())
         if remaining <= 0:
             timed_out = TimedOut(description, limit, seen, error)
@@ -112,7 +118,8 @@ def until(
         status = f"waiting for {description}: {seen}" if seen else f"waiting for {description}"
         if status != reported and total.elapsed() - reported_at >= REPORT_INTERVAL:
             report(status)
-            reported, reported_at = status, total.elapsed()
+            reported = status
+            reported_at = total.elapsed()
         sleep(min(pause, remaining))
 
 

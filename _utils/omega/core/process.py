@@ -63,7 +63,8 @@ def run(command: Sequence[str], timeout: float, stdin: str = "", **options: Any)
 
 
 def _communicate(process: subprocess.Popen[str], stdin: str | None, timeout: float) -> Result:
-    timer, remaining = Timer(), timeout
+    timer = Timer()
+    remaining = timeout
     while True:
         try:
             stdout, stderr = process.communicate(stdin, remaining)

@@ -135,7 +135,8 @@ def tip(remote: str, rev: str) -> tuple[str, str]:
 
     :raises FormulaError: the remote is unreachable, or `rev` is missing or ambiguous
     """
-    branch, tag = f"refs/heads/{rev}", f"refs/tags/{rev}"
+    branch = f"refs/heads/{rev}"
+    tag = f"refs/tags/{rev}"
     try:
         output = git.run("/", "ls-remote", "--", remote, branch, tag, f"{tag}^{{}}")
     except GitFailed as error:

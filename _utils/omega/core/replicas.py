@@ -126,7 +126,8 @@ def settings() -> dict[str, Any]:
 def tls_context(protocol: Any) -> ssl.SSLContext:
     """Return the context of a client or server. Each connection gets its own, because an eviction replaces the CA."""
     context = ssl.SSLContext(protocol)
-    context.minimum_version, context.verify_mode = ssl.TLSVersion.TLSv1_3, ssl.CERT_REQUIRED
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.verify_mode = ssl.CERT_REQUIRED
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # `call` would take one for the response
     context.load_verify_locations(f"{CERTIFICATES}/ca.pem")
@@ -153,7 +154,8 @@ def call(
     :raises ReplicationError: the method has failed, or the daemon is unreachable
     """
     site = settings()
-    node, source = node or site["node"], (site["managers"][site["node"]], 0)
+    node = node or site["node"]
+    source = (site["managers"][site["node"]], 0)
     if node not in site["managers"]:
         raise ReplicationError("refused", f"{node} is not a manager", "replicated apps run only on managers")
     try:

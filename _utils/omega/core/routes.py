@@ -63,7 +63,8 @@ def problem(entry: Any) -> str:
     """Return what is wrong with one of `entries`, or ""."""
     if not isinstance(entry, dict) or set(entry) - {"scheme", "tls", "public"} != {"name", "port"}:
         return "needs the keys name and port, and allows only scheme, tls and public besides"
-    name, port = entry["name"], str(entry["port"])
+    name = entry["name"]
+    port = str(entry["port"])
     if not (isinstance(name, str) and re.fullmatch(_DNS_LABEL, name)):
         return "needs a name of lowercase letters, digits and -, without .local"
     if not (re.fullmatch("[1-9][0-9]*", port) and int(port) <= 65535):

@@ -34,7 +34,8 @@ class Keys:
     """
 
     def __init__(self, required: dict[str, Any], /, **optional: Any):
-        self._required, self._optional = required, optional
+        self._required = required
+        self._optional = optional
 
     def __call__(self, value: dict[str, Any], path: str) -> None:
         """Raise ValueError if a key is missing or has another type."""
@@ -66,7 +67,8 @@ def decode(kind: Any, value: Any, path: str) -> Any:
     :param path: the name of the value, for error messages
     :raises ValueError: the value has another type, or a field is missing or unknown
     """
-    origin, parameters = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    parameters = get_args(kind)
     if kind is Any:
         return value
     if origin is Annotated:

@@ -99,9 +99,12 @@ def local_mounts(spec: Mapping[str, Any]) -> list[Data]:
     Network volumes, tmpfs, system paths, and mounts labelled as disposable or shared are excluded.
     """
     container = (spec.get("TaskTemplate") or {}).get("ContainerSpec") or {}
-    labels, mounts = owner_labels(spec), []
+    labels = owner_labels(spec)
+    mounts = []
     for mount in container.get("Mounts") or []:
-        source, target, read_only = mount.get("Source") or "", mount.get("Target") or "", bool(mount.get("ReadOnly"))
+        source = mount.get("Source") or ""
+        target = mount.get("Target") or ""
+        read_only = bool(mount.get("ReadOnly"))
         if exemption(labels, source, target):
             continue
         if mount.get("Type") == "bind" and not is_system_path(source):

@@ -26,7 +26,8 @@ def request(url: str, ingress: str = "") -> tuple[bool, str]:
     :raises OSError: there was no response; also http.client.HTTPException
     """
     parts = urlsplit(url)
-    host, is_https = parts.hostname or "", parts.scheme == "https"
+    host = parts.hostname or ""
+    is_https = parts.scheme == "https"
     with contextlib.closing(http.client.HTTPConnection(parts.netloc)) as connection:
         connection.sock = socket.create_connection((ingress or host, parts.port or (443 if is_https else 80)), TIMEOUT)
         if is_https:  # `rpiomega verify` checks the certificates
@@ -58,7 +59,8 @@ def probe(specs: Mapping[str, dict[str, Any]], ingress: str) -> dict[str, str]:
             try:
                 works, detail = request(url, ingress)
             except (OSError, http.client.HTTPException) as error:
-                works, detail = False, str(error)
+                works = False
+                detail = str(error)
             if not works:
                 return f"{url}: {detail}"
         return ""

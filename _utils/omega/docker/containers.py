@@ -106,7 +106,8 @@ def _running(
     around: Around | None,
 ) -> dict[str, Any]:
     name = ret["name"]
-    local_image, existing = image(client, spec["image"]), container(client, name)
+    local_image = image(client, spec["image"])
+    existing = container(client, name)
     if existing is not None and LABEL not in existing.labels:
         hint = f"remove or rename it (`docker rename {name} {name}-old`), then apply again"
         cause = "a container of that name exists and is not managed by rpiomega"

@@ -122,7 +122,9 @@ def plan(
     :param runtime: the runtime's packages, such as containerd.io
     :raises AptError: the version is not offered, or would be a downgrade
     """
-    installed, engine, changeset = state["installed"], packages[0], PackagePlan()
+    installed = state["installed"]
+    engine = packages[0]
+    changeset = PackagePlan()
     changeset.remove = [name for name in conflicting if name in installed]
     version = choose_version(requested, state["offered"].get(engine, []), installed.get(engine)) if requested else ""
     versioned = [name for name in packages if version and version in state["offered"].get(name, [])]
@@ -138,7 +140,8 @@ def plan(
         if newer:
             changeset.install[name] = newer
     _refuse_downgrade(changeset, engine, state, allow_downgrade)
-    already_held, to_hold = set(state["held"]), set(packages) if requested else set()
+    already_held = set(state["held"])
+    to_hold = set(packages) if requested else set()
     # Installing a held package may release its hold, so set it again.
     changeset.hold = sorted(to_hold - already_held | (to_hold & set(changeset.install)))
     changeset.unhold = sorted((set(own_holds) & already_held) - to_hold - set(changeset.remove))

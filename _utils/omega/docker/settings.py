@@ -45,17 +45,21 @@ class Settings:
     """
 
     def __init__(self, path: str, site: dict[str, Any], service: Service, defaults: dict[str, Any]) -> None:
-        self.path, self.service, self.defaults = path, service, defaults
+        self.path = path
+        self.service = service
+        self.defaults = defaults
         self.program, self.flags = service.program()
         self.current = config.parse(path, files.read(path))
         record = config.parse(layout.DOCKER_RECORD, files.read(layout.DOCKER_RECORD))
-        self.previous, self.pending = record.get("managed") or {}, record.get("pending", "")
+        self.previous = record.get("managed") or {}
+        self.pending = record.get("pending", "")
         self.unmanaged = choice.unmanaged(self.current, self.previous)
         self.managed, self.desired = choice.resolve(self.current, site, defaults, self.previous)
         self._difference = config.difference(self.current, self.desired)
         self.changes = mask.masked(self._difference)
         self.new_files: dict[str, str | None] = {}  # None removes the file
-        self.action, self.backup_path = "", ""
+        self.action = ""
+        self.backup_path = ""
 
     def check(self, swarm: bool | None) -> bool:
         """
@@ -193,7 +197,8 @@ class Settings:
             expected = [str(item) for item in (value if isinstance(value, list) else [value])]
             expected = [item.rstrip("/") for item in expected] if key == "registry-mirrors" else expected
             if key in self.changes and {*reported_in(info)} != {*expected}:  # the engine drops duplicates
-                actual, expected = mask.masked(reported_in(info)), mask.masked(expected)
+                actual = mask.masked(reported_in(info))
+                expected = mask.masked(expected)
                 return f"{key} is {actual} after a reload, not {expected}; see `journalctl -u docker`"
         return None
 

@@ -60,7 +60,8 @@ def with_root(text: str | None, folder: str) -> str:
     :param text: the present content, or None if there is no file
     :raises DataError: containerd rejects the file, or an imported file overrides the root
     """
-    lines, end = (text or "version = 2\n").splitlines(keepends=True), 0
+    lines = (text or "version = 2\n").splitlines(keepends=True)
+    end = 0
     while end < len(lines) and not re.match(r"\s*\[", lines[end]):
         end += 1
     kept = [line for line in lines[:end] if not re.match(r"""\s*["']?root["']?\s*=""", line)]

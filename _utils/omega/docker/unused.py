@@ -61,7 +61,8 @@ def prune(client: DockerClient, days: float, test: bool = False, record: str = R
     now = time.time()
     first_unused = unused_since(images, _read(record), now)
     expired = [image for image, first in first_unused.items() if now - first >= days * DAY]
-    removed, kept = [], {}
+    removed = []
+    kept = {}
     for image in expired:
         name = _names(images[image])[0]
         reason = _not_pullable(client, images[image], versions) or ("" if test else _remove(client, images[image]))

@@ -22,7 +22,8 @@ SYNC_TIMEOUT = 60
 
 def main(master_config: str, service: str) -> None:
     """Wait until two consecutive polls find no running job, sync the minions, then restart `service`."""
-    deadline, idle_polls = time.monotonic() + IDLE_TIMEOUT, 0
+    deadline = time.monotonic() + IDLE_TIMEOUT
+    idle_polls = 0
     while idle_polls < 2:
         running = active_jobs(master_config)
         idle_polls = 0 if running else idle_polls + 1

@@ -34,7 +34,8 @@ def main() -> None:
     request = json.load(sys.stdin)
     logging.disable(logging.CRITICAL)
     os.nice(10)
-    out, sys.stdout = sys.stdout, sys.stderr
+    out = sys.stdout
+    sys.stdout = sys.stderr
     errors = problems(request["tree"], request["candidate"], request["master_config"])
     json.dump(errors, out)
 

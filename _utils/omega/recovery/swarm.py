@@ -50,8 +50,13 @@ class SwarmRestore:
         dirs: BackupDirs,
         service: Service | None = None,
     ):
-        self.repository, self.engine, self.store, self.managers = repository, engine, store, managers
-        self.options, self.dirs, self.service = options, dirs, service or Service()
+        self.repository = repository
+        self.engine = engine
+        self.store = store
+        self.managers = managers
+        self.options = options
+        self.dirs = dirs
+        self.service = service or Service()
 
     def run(self) -> dict[str, Any]:
         """Restore the swarm, or complete an interrupted restore. Return a report, see `source.new_report`.
@@ -61,7 +66,8 @@ class SwarmRestore:
         :raises SwarmError: another manager is running, or a Docker request failed
         :raises ResticError, ConsulError: the repository or Consul cannot be read
         """
-        cluster_id, local = self._recorded_cluster_id(), self.engine.local()
+        cluster_id = self._recorded_cluster_id()
+        local = self.engine.local()
         if local.cluster_id == cluster_id and local.state == "active" and not local.leaderless:
             report = source.new_report("swarm", self.options)
             report["actions"].append("swarm: already restored")
@@ -189,7 +195,8 @@ def discard(
     :raises ResticError, ConsulError: the repository or Consul cannot be read
     """
     report = source.new_report("swarm", options)
-    local, record = engine.local(), store.record()
+    local = engine.local()
+    record = store.record()
     if record is None:
         report["actions"].append("skip: Consul has no record of a swarm")
         return report

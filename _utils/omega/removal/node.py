@@ -122,7 +122,8 @@ def forget(client: Client, name: str, secrets: str = layout.SECRETS) -> list[str
     :raises ConsulError: "conflict" if the node is alive or the quorum needs it; "bad_request" for an invalid name
     """
     name = _validated(name)
-    done, state = [], member_state(client, name)
+    done = []
+    state = member_state(client, name)
     if state in ("alive", "leaving"):
         raise ConsulError(
             "conflict", f"Consul reports {name} as {state}", "let it leave first, or switch the board off"
@@ -132,7 +133,8 @@ def forget(client: Client, name: str, secrets: str = layout.SECRETS) -> list[str
         raise ConsulError("conflict", problem)
     if state != "absent":
         # Consul responds only after the broadcast, which takes seconds on a busy board.
-        slow_client, path = client.clone(timeout=30), f"/v1/agent/force-leave/{name}"
+        slow_client = client.clone(timeout=30)
+        path = f"/v1/agent/force-leave/{name}"
         slow_client.request("put", path, [("prune", "1")], action=f"removing {name} from Consul")
         done.append(f"removed from Consul (state: {state})")
     _wait_for_raft_removal(client, name)

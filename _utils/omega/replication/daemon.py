@@ -36,7 +36,8 @@ class Daemon:
     """All replicated apps of this manager."""
 
     def __init__(self, node: str, timing: Timing) -> None:
-        self.node, self.timing = node, timing
+        self.node = node
+        self.timing = timing
         self._replicas: dict[str, Replica] = {}
         self._lock = threading.Lock()
 
@@ -96,7 +97,8 @@ class Daemon:
 
     def _read(self) -> None:
         with Member.consul:
-            asked, found = lease.now(), records.read()
+            asked = lease.now()
+            found = records.read()
             for name, record in found.items():
                 if record.primary or os.path.isdir(f"{layout.POOL}/{name}"):
                     self.replica(name)

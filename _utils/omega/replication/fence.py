@@ -80,7 +80,8 @@ def main() -> None:
     """Watch the leases forever. SIGHUP loads the program again without touching an app."""
     signal.signal(signal.SIGTERM, _stop)
     signal.signal(signal.SIGHUP, lambda *_: os.execv(sys.executable, [sys.executable, "-IB", *sys.argv]))
-    systemd, fenced = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM), set[str]()
+    systemd = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    fenced = set[str]()
     while True:
         expired = {app for app in _leased_apps() if not lease.is_held(app)}
         for app in filter(_is_open, expired):

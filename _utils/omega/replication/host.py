@@ -61,7 +61,8 @@ def is_pinned_here(app: str) -> bool | None:
 
 def take_label(app: str) -> None:
     """Pin an app to this node, so that Swarm moves its supervisor here. Raise AppError."""
-    own, key = _own_node()["ID"], app_version.label_of(app)
+    own = _own_node()["ID"]
+    key = app_version.label_of(app)
     for node in sorted(engine("GET", "/nodes"), key=lambda node: node["ID"] == own):
         current = node["Spec"].get("Labels") or {}
         labels = {name: value for name, value in current.items() if name != key} | (

@@ -26,9 +26,15 @@ class Member:
     consul = threading.RLock()
 
     def __init__(self, app: str, node: str, timing: Timing, is_healthy: Callable[[], bool]) -> None:
-        self.app, self.node, self.timing, self.is_healthy = app, node, timing, is_healthy
-        self.view, self.changed, self.is_shutting_down = View(node), threading.Event(), False
-        self._lock, self._deadline = threading.Lock(), 0.0
+        self.app = app
+        self.node = node
+        self.timing = timing
+        self.is_healthy = is_healthy
+        self.view = View(node)
+        self.changed = threading.Event()
+        self.is_shutting_down = False
+        self._lock = threading.Lock()
+        self._deadline = 0.0
 
     @property
     def record(self) -> Record:
@@ -38,7 +44,8 @@ class Member:
     def observe(self, record: Record, asked: float) -> None:
         """Take the result of a read that was sent at `asked`. The caller holds `consul`."""
         with self._lock:
-            before, self.view = self.view, protocol.observe(self.view, record, lease.now())
+            before = self.view
+            self.view = protocol.observe(self.view, record, lease.now())
         if before.record != record:
             self.changed.set()
         self._renew(record.token, asked)
@@ -74,7 +81,8 @@ class Member:
 
     def ping(self) -> None:
         """As a healthy primary, tell the standby so, and renew the lease by its answer."""
-        view, asked = self.view, lease.now()
+        view = self.view
+        asked = lease.now()
         if view.record and view.record.primary == self.node and view.record.standby and self.is_healthy():
             arguments = {"token": view.record.token, "is_shutting_down": self.is_shutting_down}
             with contextlib.suppress(ReplicationError):

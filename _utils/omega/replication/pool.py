@@ -93,7 +93,8 @@ class AppPool:
     """The directory of one app. The methods that run btrfs raise ReplicationError."""
 
     def __init__(self, app: str) -> None:
-        self.app, self.folder = app, f"{layout.POOL}/{app}"
+        self.app = app
+        self.folder = f"{layout.POOL}/{app}"
         self._did_not_fit = (-math.inf, 0.0)  # when a stream was aborted, and the `spare_bytes` before it
 
     def path(self, name: str) -> str:
@@ -134,7 +135,8 @@ class AppPool:
         if not os.path.isdir(self.path(snapshot)):
             return False
         self.sync()
-        live, taken = _show(self.live), _show(self.path(snapshot))
+        live = _show(self.live)
+        taken = _show(self.path(snapshot))
         # Whether a snapshot itself raises the generation of its source depends on the kernel.
         return live["UUID"] == taken["Parent UUID"] and int(live["Generation"]) <= int(taken["Gen at creation"])
 

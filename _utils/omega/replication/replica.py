@@ -36,12 +36,16 @@ class Replica:
     """
 
     def __init__(self, name: str, node: str, timing: Timing) -> None:
-        self.name, self.node, self.timing = name, node, timing
-        self.app, self.pool = App(name, log.info), AppPool(name)
+        self.name = name
+        self.node = node
+        self.timing = timing
+        self.app = App(name, log.info)
+        self.pool = AppPool(name)
         self.member = Member(name, node, timing, self._is_healthy)
         self.volume = Volume(self.app, self.member, self.pool)
         self._transfer = threading.RLock()  # held to send, receive or delete snapshots
-        self._problem, self._is_forced = "", False
+        self._problem = ""
+        self._is_forced = False
         self._labelled = (0, -math.inf)  # the epoch in which this node has last checked the label, and when
         # Values of `lease.now`: when the standby's copy was last complete, since when copies fail, and the last use.
         self._copied: float | None = None
@@ -68,20 +72,23 @@ class Replica:
     def follow(self) -> None:
         """Make the app's folder and its node label follow the record."""
         self.volume.follow()
-        epoch, (checked_epoch, checked) = self.member.record.epoch, self._labelled
+        epoch = self.member.record.epoch
+        (checked_epoch, checked) = self._labelled
         if self.app.is_leased() and (epoch != checked_epoch or lease.now() - checked > self.timing.copy):
             host.take_label(self.name)
             self._labelled = epoch, lease.now()
 
     def maintain(self) -> None:
         """Once in each `Timing.copy`: copy as the primary, pull as the standby, or delete what is no longer needed."""
-        record, now = self.member.record, lease.now()
+        record = self.member.record
+        now = lease.now()
         if files.locked(f"{self.app.runtime}/lock"):
             self._deployed = now
         if record.primary == self.node and self.pool.live_epoch != record.epoch:
             return
         if record.epoch != self._next_copy[0]:
-            self._problem, self._failing_since = "", None
+            self._problem = ""
+            self._failing_since = None
         elif now < self._next_copy[1]:
             return
         self._next_copy = record.epoch, now + self.timing.copy
@@ -119,7 +126,8 @@ class Replica:
 
     def state(self) -> ReplicaState:
         """Return the app's part of this node's status."""
-        record, age = self.member.record, self._copy_age()
+        record = self.member.record
+        age = self._copy_age()
         if age is None and record.standby == self.node and (newest := self.pool.newest):
             with contextlib.suppress(ReplicationError):
                 age = time.time() - self.pool.created(newest)
@@ -159,7 +167,8 @@ class Replica:
                 self._problem = self._problem if error.kind == "busy" else error.message
                 raise
             nested = [f"{path!a} is a subvolume, which is not copied" for path in self.pool.nested()]
-            self._problem, self._failing_since = "; ".join(nested[:3]), None
+            self._problem = "; ".join(nested[:3])
+            self._failing_since = None
             return standby
 
     def move(self, target: str = "", avoid: Sequence[str] = ()) -> str:
@@ -237,11 +246,13 @@ class Replica:
         :param is_locked: the caller holds the app's lock
         :param must_run: after the copy, raise ReplicationError if that manager could not run the app
         """
-        theirs, started = call(node, "offer", self.name), lease.now()
+        theirs = call(node, "offer", self.name)
+        started = lease.now()
         # During a deployment, the data may already belong to a version that is not installed yet.
         with contextlib.nullcontext() if is_locked else self.app.locked(wait=False), self.volume.lock:
             self._require_primary()
-            version, parent = self._version(), max({*theirs} & {*self.pool.names()}, default="")
+            version = self._version()
+            parent = max({*theirs} & {*self.pool.names()}, default="")
             is_current = parent.endswith(app_version.digest(version)) and self.pool.is_current(parent)
             name = parent if is_current else self.pool.begin_snapshot(self.pool.live, version)
         try:
@@ -294,7 +305,8 @@ class Replica:
                 # If the response is lost, the primary has only the parent.
                 self.pool.commit(name, keep=[parent])
                 self.pool.sync()
-            self._copied, self._offered = started, lease.now()
+            self._copied = started
+            self._offered = lease.now()
         return self._problem
 
     def _require_sender(self, sender: str) -> None:

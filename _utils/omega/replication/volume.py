@@ -30,7 +30,9 @@ class Volume:
     """The writable data of an app. All methods raise Failure, and hold `lock` while they change it."""
 
     def __init__(self, app: App, member: Member, own_pool: AppPool) -> None:
-        self.app, self.member, self.pool = app, member, own_pool
+        self.app = app
+        self.member = member
+        self.pool = own_pool
         self.lock = threading.RLock()
 
     def has_data(self) -> bool:
@@ -41,7 +43,8 @@ class Volume:
     def follow(self) -> None:
         """Take the next steps towards the role that the record gives this node."""
         with self.lock:
-            record, name = self.member.view.record, self.app.name
+            record = self.member.view.record
+            name = self.app.name
             if not record or host.problem():
                 return
             is_primary = record.primary == self.member.node
@@ -79,7 +82,8 @@ class Volume:
         with self.lock:
             if not self.app.is_leased():
                 raise ReplicationError("refused", f"this node has no lease for {self.app.name}", "rpiomega status")
-            staging, live = f"{self.app.folder}.new", self.pool.live
+            staging = f"{self.app.folder}.new"
+            live = self.pool.live
             try:
                 pool.copy_tree(live, staging, shutil.disk_usage(layout.APP_DATA).free, self.stop)
                 fence.unmount(self.app.name)

@@ -26,7 +26,9 @@ def with_manifest(manifest: dict[str, Any], root: str, paths: Sequence[str], com
     :param paths: the group's original paths
     :param complete: the entire group was restored, so also compare the file count and total size
     """
-    problems, matching, sample = [], 0, manifest["sample"]
+    problems = []
+    matching = 0
+    sample = manifest["sample"]
     for entry in sample:
         location = _restored_path(root, entry["path"])
         if not location:

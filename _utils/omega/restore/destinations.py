@@ -88,7 +88,8 @@ class Destinations:
         actions = []
         for name in names:
             entry = _first_non_directory(restored, name)
-            saved, current = os.path.join(restored, entry), os.path.join(target, entry)
+            saved = os.path.join(restored, entry)
+            current = os.path.join(target, entry)
             if os.path.lexists(saved) and not swap.identical(saved, current):
                 files.remove_tree(saved + INACTIVE_SUFFIX)
                 os.rename(saved, saved + INACTIVE_SUFFIX)

@@ -78,11 +78,15 @@ class Drill:
     def _check(self, name: str, action: Callable[[], str | None]) -> None:
         """Run one check, which may return a note, and record its result. A failure does not stop the drill."""
         Progress(self.dirs.progress).at("drill", name)
-        started, note, cause, hint = time.monotonic(), "", "", ""
+        started = time.monotonic()
+        note = ""
+        cause = ""
+        hint = ""
         try:
             note = action() or ""
         except Failure as error:
-            cause, hint = line(error.message, subject=error.subject if error.subject != name else ""), error.hint
+            cause = line(error.message, subject=error.subject if error.subject != name else "")
+            hint = error.hint
         except OSError as error:
             cause = f"{error.strerror or error} {error.filename or ''}".strip()
         seconds = round(time.monotonic() - started, 1)

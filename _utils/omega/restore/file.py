@@ -49,7 +49,9 @@ def restore_file(
         target would replace a directory with SSH keys; also not_found, no_space, mounted, busy, bad_request
     :raises ResticError: see `restic.run`
     """
-    start, at, dirs = time.monotonic(), catalog.parse_time(options.at), dirs or BackupDirs()
+    start = time.monotonic()
+    at = catalog.parse_time(options.at)
+    dirs = dirs or BackupDirs()
     path = catalog.normalize_path(path)
     snapshot, path, size = _find_path(repository, path, at)
     repository = history.source(snapshot)
@@ -87,7 +89,8 @@ def restore_file(
             notes += [f"skip {item}: excluded from this snapshot" for item in preserved]
             if destinations:
                 renamed, reserved = destinations.protect(target, restored_path)
-                notes, preserved = notes + renamed, preserved + reserved
+                notes = notes + renamed
+                preserved = preserved + reserved
             notes += [] if to else ssh_keys.merge(target, restored_path)
             if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
                 # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
@@ -95,7 +98,8 @@ def restore_file(
                 report.kept = report.kept if os.path.lexists(report.kept) else ""
                 report.actions += notes
             elif report.kept and swap.identical(restored_path, target):
-                report.kept, report.actions = "", [f"skip {target}: matches the backup"]
+                report.kept = ""
+                report.actions = [f"skip {target}: matches the backup"]
             else:
                 swap.into_place(restored_path, target, report.kept or None)
                 report.actions += notes
@@ -112,7 +116,8 @@ def _refuse_in_use(client: DockerClient, target: str, preserved: list[str]) -> N
 
     :param preserved: paths below `target` that the restore does not touch
     """
-    real, untouched = os.path.realpath(target), [os.path.realpath(item) for item in preserved]
+    real = os.path.realpath(target)
+    untouched = [os.path.realpath(item) for item in preserved]
     with api_errors("cannot list containers"):
         containers = client.api.containers()
     for container in containers:

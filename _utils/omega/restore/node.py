@@ -54,7 +54,8 @@ def select_run(
     """
     runs: dict[str, dict[str, dict[str, Any]]] = {}
     for snapshot in sorted(snapshots, key=catalog.time_of):
-        name, group = catalog.tag(snapshot, "run"), catalog.group_of(snapshot)
+        name = catalog.tag(snapshot, "run")
+        group = catalog.group_of(snapshot)
         if name and group:
             runs.setdefault(name, {})[group] = snapshot
     if not runs:
@@ -115,9 +116,16 @@ class NodeRestore:
         only: Iterable[str] = (),
         app: str = "",
     ):
-        self.repository, self.client, self.node, self.options = repository, client, settings.node, options
-        self.settings, self._destinations = settings, Destinations(named_paths(settings))
-        self.dirs, self.problem, self.only, self.app = dirs, problem, set(only), app
+        self.repository = repository
+        self.client = client
+        self.node = settings.node
+        self.options = options
+        self.settings = settings
+        self._destinations = Destinations(named_paths(settings))
+        self.dirs = dirs
+        self.problem = problem
+        self.only = set(only)
+        self.app = app
         self.report: dict[str, Any] = {}
         self._matched: set[str] = set()  # the names in `only` that the run contains
         self._read_error: Failure | None = None  # from a part of the run that may contain the unmatched names
@@ -137,7 +145,8 @@ class NodeRestore:
         snapshots = history.snapshots(self.repository)
         first = state.read(self.dirs.state_file).get("first")
         if self.app:
-            snapshots, first = _runs_with_app(snapshots, self.app), None
+            snapshots = _runs_with_app(snapshots, self.app)
+            first = None
         try:
             name, groups = select_run(snapshots, catalog.parse_time(self.options.at), first)
         except RestoreError as error:
@@ -380,7 +389,8 @@ def matches_snapshot(
     if os.path.islink(target):
         return False
     excluded = [os.path.join(target, other) for other in catalog.excluded_below(snapshot, source)]
-    top, flags = target, ["--overwrite", "always", "--dry-run", "--verbose=2", "--target"]
+    top = target
+    flags = ["--overwrite", "always", "--dry-run", "--verbose=2", "--target"]
     command = ["restore", f"{snapshot['id']}:{source}", *flags, target, "--delete"]
     if not os.path.isdir(target):
         top = os.path.dirname(target)
@@ -392,7 +402,8 @@ def matches_snapshot(
             return False  # the snapshot has a file or symlink here
         raise
     for event in events:
-        item, action = str(event.get("item", "")), event.get("action")
+        item = str(event.get("item", ""))
+        action = event.get("action")
         path = item if item.startswith(f"{top}/") else os.path.join(top, item.lstrip("/"))
         if event.get("message_type") != "verbose_status" or action == "unchanged" or path[len(top) + 1 :] in ignore:
             continue

@@ -48,7 +48,8 @@ def lockout_risk(current: str, restored: str) -> str:
         return ""
     target = _link_target(current, restored)
     users = [name for name in sorted(os.listdir(current)) if os.path.isfile(os.path.join(current, name, FOLDER, KEYS))]
-    keys_file, linked = os.path.join(current, *_keys_location(current)), f"the backup contains a symlink to {target}"
+    keys_file = os.path.join(current, *_keys_location(current))
+    linked = f"the backup contains a symlink to {target}"
     if not os.path.isdir(target):
         return f"{linked}, which does not exist on this node" if users or os.path.isfile(keys_file) else ""
     missing = [name for name in users if not os.path.isdir(os.path.join(target, name))]
@@ -71,12 +72,14 @@ def _action(count: int, path: str) -> str:
 
 def _merge_file(current: str, restored: str, names: tuple[str, ...]) -> int:
     """Add the missing lines to one key file below `restored`, and return how many were added."""
-    old, new = os.path.join(current, *names), os.path.join(restored, *names)
+    old = os.path.join(current, *names)
+    new = os.path.join(restored, *names)
     # A symlink could point to a file that the user is not allowed to read or write.
     prefixes = [(top, *names[:depth]) for top in (current, restored) for depth in range(1, len(names) + 1)]
     if not os.path.isfile(old) or any(os.path.islink(os.path.join(*prefix)) for prefix in prefixes):
         return 0
-    before, saved = files.read(old) or "", files.read(new) or ""
+    before = files.read(old) or ""
+    saved = files.read(new) or ""
     missing = [line for line in before.splitlines() if line.strip() and line not in saved.splitlines()]
     if missing:
         folder = os.path.dirname(new)

@@ -92,7 +92,8 @@ def _wait_until_ready(client: DockerClient, container: str, description: Mapping
 
     def problem() -> str:
         info = client.api.inspect_container(container)
-        state, pid = info["State"], pid_of(info)
+        state = info["State"]
+        pid = pid_of(info)
         if not state["Running"]:
             detail = dump.error_suffix(client.api.logs(container, tail=5))
             raise StartError("not_restored", f"{description['image']} exited with code {state['ExitCode']}{detail}")

@@ -161,7 +161,8 @@ def identical(first: str, second: str) -> bool:
 
 
 def _identical(first: str, second: str) -> bool:
-    first_stat, second_stat = os.lstat(first), os.lstat(second)
+    first_stat = os.lstat(first)
+    second_stat = os.lstat(second)
     if any(getattr(first_stat, key) != getattr(second_stat, key) for key in ("st_mode", "st_uid", "st_gid", "st_rdev")):
         return False
     if _attributes(first) != _attributes(second):

@@ -68,7 +68,9 @@ def restore_volume(
     :raises ResticError: see `restic.run`
     :raises omega.docker.engine.EngineError: a Docker request failed
     """
-    start, at, dirs = time.monotonic(), catalog.parse_time(options.at), dirs or BackupDirs()
+    start = time.monotonic()
+    at = catalog.parse_time(options.at)
+    dirs = dirs or BackupDirs()
     name = catalog.normalize_path(name) if is_bind(name) else name
     with contextlib.ExitStack() as stack:
         recovery = ""
@@ -120,7 +122,8 @@ def _mount_overlaps(mount: dict[str, Any], name: str) -> bool:
     source = mount_name(mount)
     if not (is_bind(name) and is_bind(source)):
         return source == name
-    source, path = os.path.realpath(source), os.path.realpath(name)
+    source = os.path.realpath(source)
+    path = os.path.realpath(name)
     return within(source, path) or (within(path, source) and bool(mount.get("RW")) and source != "/")
 
 
@@ -138,7 +141,10 @@ def finish(client: DockerClient, name: str, dirs: BackupDirs) -> str:
         return f"roll back the interrupted restore of {entry['begun']}: volume {name} is unchanged"
     swap.apply_renames(entry.get("moves") or ())
     quiesce.release(client, dirs.pause_journal)
-    data, kept, restored_path, inode = entry["data"], entry["kept"], entry["made"], entry["inode"]
+    data = entry["data"]
+    kept = entry["kept"]
+    restored_path = entry["made"]
+    inode = entry["inode"]
     if not os.path.lexists(data) and _inode(restored_path) == inode:
         os.rename(restored_path, data)  # killed between two renames, or after creating the volume
     if _inode(data) == inode or "moves" in entry:
@@ -197,7 +203,8 @@ def _check_destination(saved: Volume, existing: Volume | None, destinations: Des
 
     :param saved: the volume as the manifest describes it
     """
-    subject, volume = f"volume {saved.name}", existing or saved
+    subject = f"volume {saved.name}"
+    volume = existing or saved
     device = bound_folder(volume.options)
     if is_bind(volume.name):
         destinations.require(os.path.realpath(volume.name), subject)
@@ -219,7 +226,8 @@ def _plan_report(
     options: RestoreOptions,
     dirs: BackupDirs,
 ) -> RestoreReport:
-    snapshot, when = backup.snapshot, catalog.format_time(catalog.time_of(backup.snapshot))
+    snapshot = backup.snapshot
+    when = catalog.format_time(catalog.time_of(backup.snapshot))
     report = RestoreReport(f"volume {name}", snapshot["id"], catalog.time_of(snapshot), backup.data, options.dry_run)
     report.in_use = [container.name for container in users]
     if users:
@@ -227,9 +235,11 @@ def _plan_report(
     if _is_dump(backup):
         container = dump_restore.running_container(users)
         command = dump_restore.restore_command(backup.manifest, container)
-        report.files, report.bytes = 1, int(backup.manifest["dump"]["size"])
+        report.files = 1
+        report.bytes = int(backup.manifest["dump"]["size"])
         if container:
-            report.target, report.kept = f"container {container.name}", dump_restore.safety_dump_path(dirs, name)
+            report.target = f"container {container.name}"
+            report.kept = dump_restore.safety_dump_path(dirs, name)
             report.hint = f"use --force to dump the running database and replace it with the dump from {when}"
             report.actions = [
                 f"dump the current database of container {container.name} to {report.kept}",
@@ -239,7 +249,8 @@ def _plan_report(
         action = f"load the dump from {when} in a temporary container of {backup.manifest['container']['image']}"
     else:
         size = fetch.measure(repository, snapshot, backup.source)
-        report.files, report.bytes = size["files"], size["bytes"]
+        report.files = size["files"]
+        report.bytes = size["bytes"]
         totals = f"{report.files} entries, {report.bytes} bytes"
         action = f"restore the data ({totals}) from the snapshot of {when} and verify it"
     if not backup.data:
@@ -320,18 +331,21 @@ def _restore_dump(
         current = {
             volume.name: volume_path(existing) for volume in volumes if (existing := inspect(client, volume.name))
         }
-        folders, targets = {}, {}
+        folders = {}
+        targets = {}
         for number, volume in enumerate(volumes):
             _refuse_mounts(volume.name, target := current.get(volume.name) or _future_data_path(client, volume))
             staging = f"{swap.staging_dir(target)}-{number}"
             files.remove_tree(staging)
             os.makedirs(staging, mode=0o700)
-            folders[volume.name], targets[volume.name] = os.path.join(staging, "data"), target
+            folders[volume.name] = os.path.join(staging, "data")
+            targets[volume.name] = target
         with _staged(client, volumes[0].name, [*map(os.path.dirname, folders.values())], dirs):
             dump_restore.load_into_directories(client, backup.manifest, path, folders, dirs, backup.destinations)
             preserved = {name: _sanitize(backup, targets[name], folders[name], report) for name in folders}
     for volume in volumes:
-        data, requested = current.get(volume.name), volume.name == (backup.volume and backup.volume.name)
+        data = current.get(volume.name)
+        requested = volume.name == (backup.volume and backup.volume.name)
         kept = report.kept if requested else swap.kept_path(data, catalog.file_timestamp(time.time())) if data else ""
         data = _install(client, volume, folders[volume.name], kept, dirs, preserved[volume.name])
         report.target = data if requested else report.target
@@ -381,7 +395,8 @@ def _install(
 
     :param preserved: paths below the volume's data that are not replaced
     """
-    name, existing = volume.name, inspect(client, volume.name)
+    name = volume.name
+    existing = inspect(client, volume.name)
     data = volume_path(existing) if existing else _create_volume(client, volume)
     if not kept and os.path.lexists(data):
         try:

@@ -37,7 +37,8 @@ def _read_file(directory: pathlib.Path, name: str, receiver: str, pattern: str, 
     subject = f"the {receiver} secret {path} on the master"
     hint = f"write {expected} to it, with mode 0600 (`rpiomega help monitoring`)"
     try:
-        mode, secret = path.stat().st_mode, path.read_text(encoding="utf-8", errors="replace").strip()
+        mode = path.stat().st_mode
+        secret = path.read_text(encoding="utf-8", errors="replace").strip()
     except PermissionError:
         hint = f"run `rpiomega apply`, or there: sudo chown -R --reference={directory.parent} {directory}"
         raise Failure(f"cannot read {subject}: it does not belong to the Salt master's user", hint) from None

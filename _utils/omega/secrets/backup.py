@@ -42,7 +42,8 @@ def read(root: str | pathlib.Path, site: dict[str, Any], name: str) -> dict[str,
     folder = pathlib.Path(root) / "backup"
     bucket = _bucket(folder / "bucket.json", site)
     account = _key(folder / generations.key_path(name))
-    phrase, names = _recovery(folder / "recovery"), site_nodes.backed_up(site)
+    phrase = _recovery(folder / "recovery")
+    names = site_nodes.backed_up(site)
     record = generations.GenerationRecord.load(str(folder))
     record.set_roles({node: site_nodes.roles(site, node) for node in names}, phrase)
     record.save(str(folder))

@@ -295,7 +295,8 @@ class Store:
 
     def _pair(self, public: str, private: str, generate: Callable[[], tuple[bytes, bytes]]) -> tuple[bytes, bytes]:
         """Read a certificate and its key; generate both if either is missing. The key is written first."""
-        public_path, private_path = self.root / public, self.root / private
+        public_path = self.root / public
+        private_path = self.root / private
         if not (public_path.exists() and private_path.exists()):
             certificate, key = generate()
             _write(private_path, key)

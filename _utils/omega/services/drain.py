@@ -48,8 +48,12 @@ class Drain:
     def __init__(
         self, engine: Engine, store: Store, name: str, details: dict[str, str], timeout: float = 600, stop: bool = False
     ) -> None:
-        self.engine, self.store, self.name, self.details = engine, store, name, details
-        self.timeout, self.stop = timeout, stop
+        self.engine = engine
+        self.store = store
+        self.name = name
+        self.details = details
+        self.timeout = timeout
+        self.stop = stop
         self._updating: dict[str, str] = {}  # {ID of a service that is moving: start time of its previous update}
         self._replicated: dict[str, str] = {}  # {supervisor on the node: its app}
 
@@ -81,7 +85,8 @@ class Drain:
 
     def _preflight(self) -> tuple[Node, Maintenance | None, DrainPlan]:
         """Return the node, its maintenance record and the plan. Raise SwarmError if the node cannot be drained."""
-        records, published = maintenance.records(self.store.client), self.store.snapshot().published
+        records = maintenance.records(self.store.client)
+        published = self.store.snapshot().published
         node = maintenance.find(self.engine, published, self.name)
         if node is None:
             raise SwarmError("not_found", f"the swarm has no node {self.name}", "`rpiomega status` lists the nodes")
@@ -113,7 +118,8 @@ class Drain:
             if previous.state == ENDING:
                 details["state"] = DRAINING
             return maintenance.write(lock, previous, **details)
-        index, held = previous.index if previous else 0, node.labels.get(HELD, "")
+        index = previous.index if previous else 0
+        held = node.labels.get(HELD, "")
         record = Maintenance(self.name, node.id, node.availability, held=held, index=index)
         return maintenance.write(lock, record, since=maintenance.format_time(maintenance.now()), **details)
 

@@ -49,7 +49,8 @@ def plan_drain(view: SwarmView, node_id: str, stop: bool = False) -> DrainPlan:
 
     :param stop: stop the services that no other node can run, instead of listing them as `refused`
     """
-    plan, loads = DrainPlan(), view.loads()
+    plan = DrainPlan()
+    loads = view.loads()
     for service in view.sorted_services():
         if service.tasks_on(node_id):
             plan.ids[service.name] = service.id
@@ -61,11 +62,14 @@ def _classify(
     service: Service, view: SwarmView, node_id: str, plan: DrainPlan, loads: dict[str, NodeLoad], stop: bool
 ) -> None:
     """Add a service to the plan, and its relocated tasks to `loads`."""
-    name, total, local = service.name, len(service.desired_tasks), len(service.tasks_on(node_id))
+    name = service.name
+    total = len(service.desired_tasks)
+    local = len(service.tasks_on(node_id))
     if service.mode.startswith("global"):
         plan.pauses[name] = "global service: its task on this node is stopped until the node is back"
         return
-    data, only_here = ", ".join(map(str, service.data)), local == total
+    data = ", ".join(map(str, service.data))
+    only_here = local == total
     if loss := _data_loss(service, only_here):
         (plan.pauses if stop else plan.refused)[name] = loss
         return
@@ -133,7 +137,8 @@ def consul_quorum_problem(servers: Iterable[Server], name: str, drained: Iterabl
 
     :param drained: names of the other nodes in maintenance
     """
-    servers, drained = list(servers), set(drained)
+    servers = list(servers)
+    drained = set(drained)
     if len(servers) < 3 or name not in [server.name for server in servers]:
         return ""
     remaining = [server for server in servers if server.healthy_voter and server.name not in drained | {name}]

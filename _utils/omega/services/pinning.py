@@ -52,7 +52,9 @@ class Peers:
 
         :param module: the globals() of a Salt module, with `__opts__`, `__pillar__` and `__salt__`
         """
-        opts, pillar, functions = module["__opts__"], module["__pillar__"], module["__salt__"]
+        opts = module["__opts__"]
+        pillar = module["__pillar__"]
+        functions = module["__salt__"]
 
         def call(names: list[str], function: str, items: list[dict[str, str]]) -> Mapping[str, Any]:
             others = [name for name in names if name != opts["id"]]
@@ -77,7 +79,10 @@ class Pinning:
     """
 
     def __init__(self, engine: Engine, store: Store, peers: Peers, site: dict[str, Any]) -> None:
-        self.engine, self.store, self.peers, self.site = engine, store, peers, site
+        self.engine = engine
+        self.store = store
+        self.peers = peers
+        self.site = site
         self.warnings: list[str] = []
         self._view: SwarmView  # set by `plan`
         self._unplaced: list[ServiceGroup] = []
@@ -92,7 +97,8 @@ class Pinning:
         :param specs: the services' specs, as the Docker CLI sends them
         :raises SwarmError: "refused" for an invalid label or constraint
         """
-        view, specs = read_view(self.engine), [self._confined(placement.with_named_volumes(spec)) for spec in specs]
+        view = read_view(self.engine)
+        specs = [self._confined(placement.with_named_volumes(spec)) for spec in specs]
         for spec in specs:
             placement.check_label(spec)
             placement.check_constraints(spec, view)
@@ -107,8 +113,10 @@ class Pinning:
         ]
         self.warnings += filter(None, remote_warnings)
         self._pins = {name: data for group in groups for name, data in group.pins.items()}
-        self._labels, self._to_create = {}, {}
-        self._view, self._unplaced = view, [group for group in groups if not placement.is_placed(group, view)]
+        self._labels = {}
+        self._to_create = {}
+        self._view = view
+        self._unplaced = [group for group in groups if not placement.is_placed(group, view)]
 
     def locate(self) -> dict[str, dict[str, Any]]:
         """
@@ -196,7 +204,8 @@ class Pinning:
         """Record the labels and directories that a group's node needs; return the changes."""
         node = view.nodes[node_id]
         name = names.get(node_id) or node.hostname
-        labels, changes = placement.label_values(group, node_id, view, survey), {}
+        labels = placement.label_values(group, node_id, view, survey)
+        changes = {}
         for data in group.data:
             if labels[data.label] == MISSING:
                 self.warnings.append(_missing_warning(data, name))
@@ -223,7 +232,9 @@ def confirm(engine: Engine, store: Store, peers: Peers) -> tuple[dict[str, Any],
     """
     if not any(node.ready and MISSING in node.labels.values() for node in engine.nodes()):
         return {}, []
-    view, changes, warnings = read_view(engine), {}, []
+    view = read_view(engine)
+    changes = {}
+    warnings = []
     for name, node_id in _node_ids(view, store).items():
         node = view.nodes[node_id]
         missing = [data for data in _mounted_data(view) if node.ready and node.labels.get(data.label) == MISSING]
@@ -247,7 +258,8 @@ def pin_in_place(engine: Engine) -> list[str]:
 
     A swarm that is restored or has lost managers would otherwise start them on the remaining nodes, without their data.
     """
-    view, pinned = read_view(engine), []
+    view = read_view(engine)
+    pinned = []
     for service in view.services.values():
         data = [item for item in service.data if item.kind != ANONYMOUS]
         nodes = {node_id for item in data for node_id in placement.last_nodes(service, item) if node_id in view.nodes}
@@ -267,7 +279,8 @@ def pin_in_place(engine: Engine) -> list[str]:
 
 def withhold_missing(engine: Engine) -> None:
     """After a restore, change this manager's HERE labels to MISSING for the data that the node does not have."""
-    view, node_id = read_view(engine), engine.local().node_id
+    view = read_view(engine)
+    node_id = engine.local().node_id
     expected = [data for data in _mounted_data(view) if view.nodes[node_id].labels.get(data.label) == HERE]
     with contextlib.closing(connect(engine.base_url)) as client:
         found = local_data.find(client, [placement.query_item(data) for data in expected])["found"]

@@ -128,7 +128,9 @@ def check_remote(spec: Spec, site: dict[str, Any]) -> str:
     :param site: the pillar's `rpiomega`; nothing is checked if it has no remote node
     :raises SwarmError: "refused" for an unknown label value, or if Swarm would choose a remote node for local data
     """
-    remote, label, subject = site_nodes.remote(site), remote_placement.LABEL, f"service {spec['Name']}"
+    remote = site_nodes.remote(site)
+    label = remote_placement.LABEL
+    subject = f"service {spec['Name']}"
     if not remote:
         return ""
     value = service_data.owner_labels(spec).get(label)
@@ -271,7 +273,8 @@ def choose(group: ServiceGroup, view: SwarmView, survey: Survey, assigned: Seque
     for other, node_id in assigned:
         for service in _services(other, view):
             loads[node_id].add(service)
-    services, rejections = _services(group, view), {}
+    services = _services(group, view)
+    rejections = {}
     for node_id, node in view.nodes.items():
         reasons = (scheduler.rejection(service, node, view.raw_nodes[node_id], loads[node_id]) for service in services)
         rejections[node_id] = next(filter(None, reasons), "")
@@ -297,7 +300,8 @@ def choose(group: ServiceGroup, view: SwarmView, survey: Survey, assigned: Seque
 
 def label_values(group: ServiceGroup, node_id: str, view: SwarmView, survey: Survey) -> dict[str, str]:
     """Return the data labels for a group's node. A label stays MISSING until the node has the data."""
-    current, found = view.nodes[node_id].labels, survey.found.get(node_id, {})
+    current = view.nodes[node_id].labels
+    found = survey.found.get(node_id, {})
     labels = {}
     for item in group.data:
         missing = current.get(item.label) == MISSING and item.label not in found and _pinned_services(item, view)

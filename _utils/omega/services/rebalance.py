@@ -37,7 +37,9 @@ def plan_rebalance(view: SwarmView, all_services: bool = False) -> tuple[dict[st
 
     :param all_services: include services that are not start-first, although they briefly run an extra task
     """
-    loads, moves, stays = view.loads(), {}, {}
+    loads = view.loads()
+    moves = {}
+    stays = {}
     for service in view.sorted_services():
         before = {node_id: load.tasks[service.id] for node_id, load in loads.items()}
         count = 0
@@ -93,7 +95,9 @@ class Rebalance:
     """
 
     def __init__(self, engine: Engine, store: Store, all_services: bool = False, timeout: float = 600) -> None:
-        self.engine, self.store, self.all_services = engine, store, all_services
+        self.engine = engine
+        self.store = store
+        self.all_services = all_services
         self.timeout = timeout
 
     def run(self, test: bool = False) -> dict[str, Any]:
@@ -163,7 +167,8 @@ class Rebalance:
 
 def scale_up(spec: dict[str, Any]) -> dict[str, Any]:
     """Return a spec with one more replica, and the original number in a label. Idempotent."""
-    replicas, labels = dockerd.replicas(spec), spec.get("Labels") or {}
+    replicas = dockerd.replicas(spec)
+    labels = spec.get("Labels") or {}
     if REPLICAS_LABEL in labels:
         return spec
     return _with_replicas({**spec, "Labels": {**labels, REPLICAS_LABEL: str(replicas)}}, replicas + 1)

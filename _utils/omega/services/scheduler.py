@@ -52,7 +52,8 @@ def schedule(service: Service, view: SwarmView, loads: dict[str, NodeLoad], excl
     :param exclude: NodeID of a node that must not be chosen
     :return: (NodeID of the chosen node, or "" if no node is suitable; the `rejection` of each unsuitable node)
     """
-    rejections, suitable = [], []
+    rejections = []
+    suitable = []
     for node_id, node in view.nodes.items():
         if node_id == exclude:
             continue

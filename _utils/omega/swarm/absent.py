@@ -27,8 +27,10 @@ class LeaveRun:
     """
 
     def __init__(self, engine: Engine, store: Store, drain_timeout: float = 120, demote_timeout: float = 60) -> None:
-        self.engine, self.store = engine, store
-        self.drain_timeout, self.demote_timeout = drain_timeout, demote_timeout
+        self.engine = engine
+        self.store = store
+        self.drain_timeout = drain_timeout
+        self.demote_timeout = demote_timeout
         self.changes: dict[str, dict[str, Any]] = {}
         self.warnings: list[str] = []
 

@@ -59,7 +59,8 @@ class Engine:
     """
 
     def __init__(self, base_url: str | None = None, timeout: float = INFO_TIMEOUT) -> None:
-        self.base_url, self.timeout = base_url or SOCKET, timeout
+        self.base_url = base_url or SOCKET
+        self.timeout = timeout
         self._connected: DockerClient | None = None
 
     def close(self) -> None:
@@ -315,7 +316,8 @@ class Engine:
 
         def update() -> tuple[dict[str, Any], dict[str, Any]]:
             attrs = self.inspect_service(service_id)
-            before, after = attrs["Spec"], change(copy.deepcopy(attrs["Spec"]))
+            before = attrs["Spec"]
+            after = change(copy.deepcopy(attrs["Spec"]))
             if after == before:
                 return before, before
 
@@ -345,7 +347,8 @@ class Engine:
 
         def update() -> tuple[dict[str, Any], dict[str, Any]]:
             attrs = self._call("reading the swarm", self.api.inspect_swarm)
-            before, after = attrs["Spec"], change(copy.deepcopy(attrs["Spec"]))
+            before = attrs["Spec"]
+            after = change(copy.deepcopy(attrs["Spec"]))
             if after == before and not rotate:
                 return before, before
             params = {"version": attrs["Version"]["Index"], **dict.fromkeys(rotate, "true")}

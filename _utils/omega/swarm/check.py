@@ -134,7 +134,8 @@ def host_problems(local: LocalNode, min_free_mb: int = 0, root: str = "/") -> tu
     :param min_free_mb: MiB that must be free in the engine's data directory
     :param root: directory that contains etc, run, sys and lib/modules
     """
-    problems, warnings = [], []
+    problems = []
+    warnings = []
     settings = _settings(root)
     for key, why, hint in engine_fit.problems(settings, local.engine):
         where = f"{key} in {layout.DOCKER_CONFIG}" if key in settings else f"{key} of the engine (`docker info`)"

@@ -47,7 +47,8 @@ def problem(facts: MemberFacts, synchronised: bool | None) -> str:
     """
     if synchronised:
         return ""
-    evidence, reading = evidence_of_lag(facts), f"the local time is {facts.now:%Y-%m-%d %H:%M:%S} UTC"
+    evidence = evidence_of_lag(facts)
+    reading = f"the local time is {facts.now:%Y-%m-%d %H:%M:%S} UTC"
     if evidence:
         return f"{reading}, but {evidence}"
     return f"{reading}, not confirmed by a time server" if synchronised is False else ""

@@ -49,7 +49,8 @@ def confined(spec: dict[str, Any], remote: Collection[str]) -> dict[str, Any]:
 def read_plan(engine: Engine, nodes: Sequence[Node], remote: Collection[str]) -> ConfinementPlan:
     """Return the plan for the services of a manager's engine. `remote`: the names of the site's remote nodes."""
     services = [item for item in engine.services() if remote_placement.missing_constraint(item["Spec"], remote)]
-    tasks, by_id = engine.listed("tasks") if services else [], {node.id: node for node in nodes}
+    tasks = engine.listed("tasks") if services else []
+    by_id = {node.id: node for node in nodes}
     return plan(
         [Service(item, [task for task in tasks if task["ServiceID"] == item["ID"]], by_id) for item in services],
         remote,

@@ -422,7 +422,8 @@ def end_due(engine: Engine, store: Store) -> list[str]:
     known = records(store.client)
     if not known or not engine.local().control:
         return []
-    published, done = store.snapshot().published, []
+    published = store.snapshot().published
+    done = []
     for name, record in known.items():
         if is_due(record, find(engine, published, name), now()) and try_end(engine, store, name):
             done.append(name)

@@ -20,7 +20,8 @@ class Skipped(Exception):
 
     def __init__(self, result: bool, reason: str, warn: bool = False) -> None:
         super().__init__(reason)
-        self.result, self.warn = result, warn
+        self.result = result
+        self.warn = warn
 
 
 class ManagerRun(abc.ABC):
@@ -32,7 +33,10 @@ class ManagerRun(abc.ABC):
     """
 
     def __init__(self, engine: Engine, store: Store, site: dict[str, Any], timeout: float = TIMEOUT) -> None:
-        self.engine, self.store, self.site, self.timeout = engine, store, site, timeout
+        self.engine = engine
+        self.store = store
+        self.site = site
+        self.timeout = timeout
         self.changes: dict[str, Any] = {}
         self.warnings: list[str] = []
         self._entries: dict[str, Entry] = {}  # the swarm's keys in Consul, as last read

@@ -93,7 +93,8 @@ class Node:
     @classmethod
     def of(cls, attrs: dict[str, Any]) -> Node:
         """Create a Node from the engine's decoded description."""
-        spec, manager = attrs.get("Spec") or {}, attrs.get("ManagerStatus") or {}
+        spec = attrs.get("Spec") or {}
+        manager = attrs.get("ManagerStatus") or {}
         state = (attrs.get("Status") or {}).get("State", "")
         # A manager that force-new-cluster removed from Raft keeps its role in the spec, and cannot be demoted.
         evicted = state == "down" and not manager

@@ -30,7 +30,8 @@ def probe_node(
     :return: {"task": its ID, or "" if the site file pauses or drains the node; "seconds": the duration of this call}
     :raises SwarmError: "not_found" if the site has no such node; "refused" if the node is not active, or the task fails
     """
-    started, entry = time.monotonic(), site_nodes.nodes(site).get(name)
+    started = time.monotonic()
+    entry = site_nodes.nodes(site).get(name)
     if entry is None:
         raise SwarmError("not_found", f"{name} is not in the site file, or is not connected", "see `rpiomega status`")
     if entry.get("availability") in (labels.PAUSE, labels.DRAIN):

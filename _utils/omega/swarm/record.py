@@ -165,8 +165,13 @@ def _matching(pattern: re.Pattern[str], value: Any) -> str:
 
 def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> StoreSnapshot:
     """Parse Consul's entries below PREFIX. Raise ConsulError if the record is invalid."""
-    record, holder, token_cluster, token = None, "", "", ""
-    published, unlisted, demoted = {}, {}, {}
+    record = None
+    holder = ""
+    token_cluster = ""
+    token = ""
+    published = {}
+    unlisted = {}
+    demoted = {}
     for entry in entries:
         if entry.key == RECORD:
             record = _record(entry)
@@ -174,7 +179,8 @@ def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> StoreSnapshot:
             holder = str(entry.document().get("node") or f"session {entry.session}")
         elif entry.key == TOKEN:
             data = entry.document()
-            token_cluster, token = data.get("cluster_id") or "", data.get("token") or ""
+            token_cluster = data.get("cluster_id") or ""
+            token = data.get("token") or ""
         elif entry.key.startswith(NODES) and entry.key != NODES:
             published[entry.key[len(NODES) :]] = _published(entry)
         elif entry.key.startswith(UNLISTED) and entry.key != UNLISTED:
@@ -197,7 +203,8 @@ class Store:
     """Access to the swarm's keys in Consul on behalf of `node`."""
 
     def __init__(self, client: Client, node: str) -> None:
-        self.client, self.node = client, node
+        self.client = client
+        self.node = node
         self._session: str | None = None
         self._stop_renewing = threading.Event()
 
@@ -287,7 +294,8 @@ class Store:
 
     def publish(self, published: Membership) -> None:
         """Write this node's membership. After `show_presence`, also acquire the key with the run's session."""
-        key, value = f"{NODES}{self.node}", published.value()
+        key = f"{NODES}{self.node}"
+        value = published.value()
         try:
             held = self._session and self._acquire(key, value)
         except ConsulError as error:
@@ -316,7 +324,8 @@ class Store:
         """Release this node's key and destroy the session. The key's value stays."""
         self._stop_renewing.set()
         if self._session:
-            session, self._session = self._session, None
+            session = self._session
+            self._session = None
             entry = self.client.get(f"{NODES}{self.node}")
             if entry and entry.session == session:
                 self.client.put(entry.key, entry.value, release=session)

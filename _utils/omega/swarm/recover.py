@@ -98,8 +98,12 @@ class QuorumRecovery:
         restart: Restart = lambda: "no restart function is configured",
         pin: Callable[[], object] = lambda: None,
     ) -> None:
-        self.engine, self.store, self.managers, self.timeout = engine, store, managers, timeout
-        self.restart, self.pin = restart, pin
+        self.engine = engine
+        self.store = store
+        self.managers = managers
+        self.timeout = timeout
+        self.restart = restart
+        self.pin = pin
 
     def run(self, confirm: str) -> dict[str, Any]:
         """

@@ -50,9 +50,11 @@ def inspect(engine: Engine, store: Store, name: str) -> dict[str, Any]:
 
 def _data(engine: Engine, entries: list[Node]) -> dict[str, str]:
     """Return {service: description of its data} for services that are pinned to these entries or run only there."""
-    found, tasks = {}, engine.listed("tasks", {"desired-state": "running"})
+    found = {}
+    tasks = engine.listed("tasks", {"desired-state": "running"})
     for service in engine.services():
-        spec, data = service["Spec"], service_data.of_service(service["Spec"])
+        spec = service["Spec"]
+        data = service_data.of_service(service["Spec"])
         at = {task.get("NodeID") for task in tasks if task["ServiceID"] == service["ID"]}
         pinned = any(label in node.labels for node in entries for label in service_data.pinned_labels(spec))
         if data and not service_data.is_global(spec) and (pinned or at and at <= {node.id for node in entries}):
@@ -104,7 +106,8 @@ def _untrusted(engine: Engine, store: Store, site: Mapping[str, str]) -> tuple[l
     its own: the address is the source of the engine's connection (swarmkit: dispatcher.go, nodeIPFromContext). But
     another device can take an address, so such an entry is not trusted either.
     """
-    published, nodes = store.snapshot().published, retried(engine.nodes, engine)
+    published = store.snapshot().published
+    nodes = retried(engine.nodes, engine)
     entries = untrusted_entries(nodes, published, site)
     if engine.local().node_id in [node.id for node in entries]:
         cause = f"Consul lacks the NodeID of {store.node}, so the site's nodes cannot be told from others"
@@ -140,7 +143,8 @@ def exposure(engine: Engine, store: Store, site: Mapping[str, str], manager: boo
     node_ids = {node.id for node in entries}
     tasks = [task for task in engine.listed("tasks") if task.get("NodeID") in node_ids]
     service_ids = {task["ServiceID"] for task in tasks}
-    existing, seen = set(), set()
+    existing = set()
+    seen = set()
     for kind in ("Secret", "Config"):
         existing |= {f"{kind.lower()} {item['Spec']['Name']}" for item in engine.listed(f"{kind.lower()}s")}
         for task in tasks:
@@ -166,7 +170,8 @@ def restore_labels(engine: Engine, store: Store, name: str, labels: Collection[s
 
     :raises SwarmError: "not_found" if the node has not joined
     """
-    published, nodes = store.snapshot().published, engine.nodes()
+    published = store.snapshot().published
+    nodes = engine.nodes()
     entry = next((node for node in nodes if owner.current(published, node) == name), None)
     if entry is None:
         raise SwarmError("not_found", f"{name} has not joined the swarm", f"rpiomega apply {name}")

@@ -84,7 +84,8 @@ class SettingsRun(ManagerRun):
         address_pool: Collection[str] = (),
     ) -> None:
         super().__init__(engine, store, site)
-        self.desired, self.address_pool = desired, address_pool
+        self.desired = desired
+        self.address_pool = address_pool
 
     def _check_worker(self, local: LocalNode) -> None:
         """Do not mistake a locked, broken or starting manager for a worker."""
@@ -95,7 +96,8 @@ class SettingsRun(ManagerRun):
         cluster_id, _ = self._preflight()
         swarm = self.engine.cluster()
         if test:
-            before, after = swarm["Spec"], merged(swarm["Spec"], self.desired)
+            before = swarm["Spec"]
+            after = merged(swarm["Spec"], self.desired)
         else:
             before, after = self.engine.update_swarm(lambda spec: merged(spec, self.desired))
         self.changes = differences(before, after)

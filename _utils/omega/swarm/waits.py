@@ -32,7 +32,8 @@ class Retries:
     """The retries of a state's control loop on `node`. The engine and Consul each have their own timeout."""
 
     def __init__(self, engine: Engine, node: str) -> None:
-        self.engine, self.node = engine, node
+        self.engine = engine
+        self.node = node
         # {"engine" or "consul": (a timer started at the first failure, the seconds that this attempt took)}
         self.failing_since: dict[str, tuple[Timer, float]] = {}
 

@@ -40,7 +40,8 @@ def summarize(result: Any) -> StateSummary:
         return StateSummary(failures=[_single_line(message) for message in messages])
     summary = StateSummary()
     for key, state in sorted(result.items(), key=lambda item: item[1].get("__run_num__", 0)):
-        changes, state_id = state.get("changes") or {}, state.get("__id__", key)
+        changes = state.get("changes") or {}
+        state_id = state.get("__id__", key)
         if state["result"] is False:
             comment = _single_line(state["comment"])
             if "requisite failed" not in comment:  # the failed requisite has the cause
@@ -81,7 +82,8 @@ def _describe(change: Any) -> str:
         old, new = (_short_version(change[key]) or "none" for key in ("old", "new"))
         image = new.rpartition(":")[0]
         if image and image == old.rpartition(":")[0]:
-            old, new = old.removeprefix(f"{image}:"), new.removeprefix(f"{image}:")
+            old = old.removeprefix(f"{image}:")
+            new = new.removeprefix(f"{image}:")
         return f"{new} reinstalled" if old == new else f"{old} -> {new}"
     if isinstance(change, str) and len(change) < MAX_CHANGE_LENGTH and "\n" not in change:
         return change

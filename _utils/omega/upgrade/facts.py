@@ -46,9 +46,11 @@ def node(engine: Engine, packages: bool, backups: dict[str, Any] | None) -> dict
     disk = os.statvfs("/var")
     last_backup = backup_state.read(BackupDirs().state_file) if backups else {}
     try:
-        node_id, containers = engine.local().node_id, engine.listed("containers")
+        node_id = engine.local().node_id
+        containers = engine.listed("containers")
     except SwarmError:
-        node_id, containers = "", []
+        node_id = ""
+        containers = []
     standalone = [item for item in containers if dockerd.SERVICE_NAME not in (item.get("Labels") or {})]
     return {
         "packages": pending,
@@ -120,14 +122,16 @@ def swarm_status(engine: Engine, client: Client) -> dict[str, Any]:
         }
         for entry in engine.nodes()
     ]
-    services, socket_services = {}, []
+    services = {}
+    socket_services = []
     traefik_image = ""
     for service in engine.listed("services", status=True):
         if service["Spec"]["Name"] == routing.SERVICE:
             traefik_image = traefik.image_of(service["Spec"])
         if mounts_socket(service["Spec"]["TaskTemplate"].get("ContainerSpec", {}).get("Mounts")):
             socket_services.append(service["Spec"]["Name"])
-        status, mode = service.get("ServiceStatus") or {}, service["Spec"]["Mode"]
+        status = service.get("ServiceStatus") or {}
+        mode = service["Spec"]["Mode"]
         if not any(name.endswith("Job") for name in mode):
             desired = None if "Global" in mode else status.get("DesiredTasks", 0)
             services[service["Spec"]["Name"]] = {"running": status.get("RunningTasks", 0), "desired": desired}

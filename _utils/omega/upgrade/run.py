@@ -100,8 +100,12 @@ class RollingUpgrade:
         report: Callable[[str], None],
         interrupted: Callable[[], bool],
     ):
-        self.site, self.client, self.minions, self.request = site, client, minions, request
-        self.report, self.interrupted = report, interrupted
+        self.site = site
+        self.client = client
+        self.minions = minions
+        self.request = request
+        self.report = report
+        self.interrupted = interrupted
         self.master = site_nodes.master(site)
         self.has_swarm = (site.get("swarm") or {}).get("enabled", True)
         self.names = [name for name in site_nodes.nodes(site) if name not in request.skip]
@@ -120,12 +124,14 @@ class RollingUpgrade:
         members, servers = until(
             self._membership, PREFLIGHT_TIMEOUT, retry_on=_is_transient, pause=2, failure=lambda timeout: timeout.error
         )
-        summaries, facts = self._test_states(), self._gather_facts()
+        summaries = self._test_states()
+        facts = self._gather_facts()
         unfinished = journal.get("nodes") or {}
         nodes: list[NodeState] = []
         problems: list[UpgradeError] = []
         for name in self.names:
-            summary, entry = summaries[name], unfinished.get(name, {})
+            summary = summaries[name]
+            entry = unfinished.get(name, {})
             member = members.get(facts[name]["node_id"], {})
             node = NodeState(
                 name,
@@ -304,7 +310,8 @@ class RollingUpgrade:
 
     def _preflight(self, name: str) -> list[UpgradeError]:
         """Return the reasons why a node cannot be taken down now, and record the baseline of running tasks."""
-        swarm, skip = self._swarm_status(), self.request.skip
+        swarm = self._swarm_status()
+        skip = self.request.skip
         self._baseline = {service: tasks["running"] for service, tasks in swarm["services"].items()}
         members = [preflight.Member(node["name"], _member_problem(node)) for node in swarm["nodes"]]
         managers = [
@@ -357,7 +364,8 @@ class RollingUpgrade:
     def _drain(self, journal: Journal, name: str) -> None:
         journal.update(rebalance=True)
         journal.update_node(name, drained=True)
-        manager, by = self._managers(name)[0], journal.content.get("by", "")
+        manager = self._managers(name)[0]
+        by = journal.content.get("by", "")
         result = self.minions.call(manager, "swarm.drain", name, reason=MAINTENANCE_REASON, by=by, stop=True)
         for service, reason in result["late"].items():
             self.report(f"service {service}, after the drain of {name}: {reason}")

@@ -134,7 +134,9 @@ class Apply:
     """The phases of one apply. `results`: node -> result, after the last phase."""
 
     def __init__(self, session: Session, names: Sequence[str], downgrade: bool = False):
-        self.session, self.site, self.names = session, session.site, list(names)
+        self.session = session
+        self.site = session.site
+        self.names = list(names)
         self._downgrade = downgrade
         self.results: dict[str, states.StateRun] = {}
         self._preflight = Preflight(self.site, session.pool, session.wait)
@@ -182,7 +184,8 @@ class Apply:
         bulk.check()
 
     def _update_master(self, row: Row) -> None:
-        session, master = self.session, self._connect(row)
+        session = self.session
+        master = self._connect(row)
         inventory = master.step(upload.inventory_step(session), dry_run=True)
         formula = upload.formula_step(session, master.remote, row, inventory)
         outcomes = master.steps([formula, upload.master_step(self.site, inventory)], session.dry_run)

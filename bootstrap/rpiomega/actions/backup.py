@@ -37,7 +37,8 @@ def init(session: Session, admin_key: AdminKey, **options: bool) -> list[str] | 
     setup = BackupSetup(site, account, session.master(), session.say, session.dry_run, **options)
     if not setup.run():
         return None
-    written, replaced = setup.secrets.files, setup.secrets.replace
+    written = setup.secrets.files
+    replaced = setup.secrets.replace
     if replaced:
         _deliver_keys(session, [name for name in site.nodes if key_path(name) in replaced or name == site.master.name])
     is_new = any(path not in replaced for path in written)

@@ -81,7 +81,8 @@ class KeyRevocation:
         return self.stolen_master or name not in self.session.site.nodes
 
     def _run(self, resumed: Callable[[str], bool], restored_master: bool) -> None:
-        session, master = self.session, self.session.master()
+        session = self.session
+        master = self.session.master()
         stored = master.step(BackupSecrets(), dry_run=True)
         names = [name for name in self.names if key_path(name) in stored.present]
         names = [name for name in names if name in session.site.nodes or stored.keys.get(key_path(name)) != DELETED]
@@ -145,7 +146,8 @@ def lend_access(session: Session, row: Row, denied: bool) -> Iterator[bool]:
     :param denied: B2 refused the node's own key, as it does if the key was replaced after the master was saved
     :return: yields False if the node can already read all its repositories, so that nothing was lent
     """
-    name, master = row.name, session.master()
+    name = row.name
+    master = session.master()
     stored = master.step(BackupSecrets(), dry_run=True)
     key_is_outdated = denied and key_path(name) in stored.keys  # the board's report alone is not trusted
     if not key_is_outdated and stored.oldest.get(name, 1) == 1:

@@ -42,7 +42,9 @@ class Builds:
     """
 
     def __init__(self, session: Session, project: Project, pull: bool = False):
-        self.session, self.project, self.architecture = session, project, ""
+        self.session = session
+        self.project = project
+        self.architecture = ""
         self.specs: dict[str, context.BuildSpec] = {}
         self.problems: list[str] = []
         self._tags: dict[str, str] = {}
@@ -73,7 +75,8 @@ class Builds:
         if not self.session.dry_run:
             self._prepare_registry()
         builder, node, self.architecture = choose_builder(self.session, target)
-        images, self._host = {}, node if builder == target else None
+        images = {}
+        self._host = node if builder == target else None
         for name, spec in self.specs.items():
             self.session.say(f"{'would build' if self.session.dry_run else 'building'} {name} on {builder}")
             version = NOT_BUILT
@@ -88,13 +91,15 @@ class Builds:
         """Delete the project's old images. Call this after the deployment has become healthy."""
         if self._host:
             # `docker image prune --all` leaves an image in use only one of its names, maybe not the one that runs.
-            remote, names = self._host.remote, [self._repository("push", name) for name in self.specs]
+            remote = self._host.remote
+            names = [self._repository("push", name) for name in self.specs]
             remote.run(remote.as_root(shell("docker", "image", "rm", *names)))
         if self.specs:
             collect_images(self.session, self.project.name, self._tags)
 
     def _prepare_registry(self) -> None:
-        session, master = self.session, self.session.master()
+        session = self.session
+        master = self.session.master()
         if master.step(EnableRegistry()):
             return
         session.say("setting up the registry for built images on the master")
@@ -164,7 +169,8 @@ def stream(session: Session, node: Node, script: str, write: Callable[[IO[bytes]
     :param write: writes the script's standard input
     """
     remote = node.remote
-    ssh, errors = remote.start(remote.as_root(script)), []
+    ssh = remote.start(remote.as_root(script))
+    errors = []
 
     def send() -> None:
         assert ssh.stdin
@@ -178,7 +184,8 @@ def stream(session: Session, node: Node, script: str, write: Callable[[IO[bytes]
 
     sender = threading.Thread(target=send, daemon=True)
     sender.start()
-    output, lines = boundary.Output(ssh, remote.at, JOB_TIMEOUT, boundary.MAX_JOB_BYTES), []
+    output = boundary.Output(ssh, remote.at, JOB_TIMEOUT, boundary.MAX_JOB_BYTES)
+    lines = []
     try:
         for line in output.lines():
             lines.append(line.decode(errors="replace").rstrip())

@@ -31,7 +31,8 @@ class CloudUp:
     """One run of `cloud up`. `instances`: node -> its instance, as far as they exist."""
 
     def __init__(self, session: Session, names: Sequence[str]):
-        self.session, self.names = session, list(names)
+        self.session = session
+        self.names = list(names)
         self.instances: dict[str, Instance] = {}
         self._leftovers: list[Instance] = []  # firewall rules of ended instances
         self._ended: list[str] = []  # nodes that the cluster still knows from an earlier instance
@@ -116,8 +117,10 @@ class CloudUp:
             inventories.connect(self.session, leftover.provider).delete(leftover)
 
     def _create(self, row: Row) -> None:
-        session, name = self.session, row.name
-        cloud, known = session.site.cloud_nodes[name], self.instances.get(name)
+        session = self.session
+        name = row.name
+        cloud = session.site.cloud_nodes[name]
+        known = self.instances.get(name)
         provider, location = (known.provider, known.location) if known else (cloud.provider, cloud.location)
         client = inventories.connect(session, provider)
         if not known:
@@ -202,7 +205,8 @@ def delete_orphans(session: Session, orphans: list[Instance]) -> bool:
 def delete(session: Session, doomed: list[Instance]) -> None:
     """Delete instances, and remove each from the list once it is gone."""
     while doomed:
-        instance, cluster = doomed[0], session.site.cluster
+        instance = doomed[0]
+        cluster = session.site.cluster
         client = inventories.connect(session, instance.provider)
         client.delete(instance)
         if instance.state == "ended":  # or so new that the provider did not list it yet

@@ -60,7 +60,9 @@ class Eviction:
     record: EvictionRecord  # set by the first phase
 
     def __init__(self, session: Session, name: str, force_dead: bool = False):
-        self.session, self.name, self.force_dead = session, name, force_dead
+        self.session = session
+        self.name = name
+        self.force_dead = force_dead
         self.keys = KeyRevocation(session, [name])
         self.problems: list[str] = []
         self._unreachable: set[str] = set()
@@ -75,7 +77,8 @@ class Eviction:
 
     def phases(self) -> list[Phase]:
         """Return the phases, and remove the node from `session.site`, so that no phase can connect to it."""
-        session, phases = self.session, [Phase("Read the master's records", self._preflight, read_only=True)]
+        session = self.session
+        phases = [Phase("Read the master's records", self._preflight, read_only=True)]
         may_be_in_cloud = self.name in session.site.cloud_nodes or self.name not in session.site.all_nodes
         if self.name in session.site.all_nodes:
             self._new_site_text, session.site = self._site_without_node()
@@ -92,7 +95,8 @@ class Eviction:
 
     def rotation_phases(self) -> list[Phase]:
         """Return the phases that follow the revocations. They need `record`."""
-        site, phases = self.session.site, []
+        site = self.session.site
+        phases = []
         if site.swarm.enabled:
             # Before the firewall: the demotion of one of two managers needs that manager's vote.
             title = "Remove the compromised board from the swarm, and revoke the join tokens"
@@ -108,7 +112,8 @@ class Eviction:
 
     def report(self) -> list[str]:
         """Return the lines that list the credentials that only the user can change, and the data that is lost."""
-        site, exposure = self.session.site, self.record.exposure or Exposure()
+        site = self.session.site
+        exposure = self.record.exposure or Exposure()
         exposed = [f"Docker {item}" for item in exposure.seen]
         exposed += [f"possibly Docker {item}: the swarm keeps only recent tasks" for item in exposure.others]
         if exposure.services:
@@ -134,7 +139,8 @@ class Eviction:
 
     def next_steps(self) -> list[str]:
         """Return the commands that the user must run after the eviction, one per line."""
-        site, steps = self.session.site, []
+        site = self.session.site
+        steps = []
         has_backups = site.backup.bucket and not self.record.provider
         if not (self.record.exposure and self.record.exposure.data):
             steps.append("rpiomega up   # removes its name from the other nodes")
@@ -176,7 +182,9 @@ class Eviction:
 
     def _preflight(self) -> None:
         """Set `record`. Only the master's files are read, so that no outage of Consul or the swarm delays the start."""
-        session, name, master = self.session, self.name, self.session.master()
+        session = self.session
+        name = self.name
+        master = self.session.master()
         membership = preflight.check_master(session.site, master.remote, leaving=[name])
         served = parse(membership.site, session.site_file, files=False)
         if name in served.all_nodes:
@@ -208,7 +216,8 @@ class Eviction:
             self._save()
 
     def _delete_instance(self) -> None:
-        session, providers = self.session, [self.record.provider]
+        session = self.session
+        providers = [self.record.provider]
         try:
             inventory = inventories.survey(session, providers)
             inventory.require(providers)

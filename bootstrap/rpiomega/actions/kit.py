@@ -24,7 +24,8 @@ from rpiomega.remote.session import Session
 def render(session: Session) -> tuple[str, str]:
     """Return the kit's page, and its QR code as SVG."""
     session.require_backups()
-    fields, formula = kits.read_from_master(session.master().remote, session.site.master.name), session.site.formula
+    fields = kits.read_from_master(session.master().remote, session.site.master.name)
+    formula = session.site.formula
     install = kits.install_instructions(formula.remote, formula.branch)
     return kits.render_page(fields, time.time(), install), kits.render_qr_code(fields)
 
@@ -52,7 +53,8 @@ def check(session: Session, kit: dict[str, Any]) -> None:
     :raises ChecksFailed: a repository did not open
     :raises Refused: ``stale``: the master has a newer key, phrase or list of nodes
     """
-    repositories, failed = Repositories(kit, restic_program.path(session.say)), False
+    repositories = Repositories(kit, restic_program.path(session.say))
+    failed = False
     session.say(f"opening {len(kit['nodes'])} repositories with {repositories.restic}")
     for node in kit["nodes"]:
         try:
@@ -90,7 +92,8 @@ def download_repository(
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", node):
         raise BadInput(f"{node} is not a valid node name")
     kit = kit or kits.read_from_master(session.master().remote, session.site.master.name)
-    account, bucket = kit_account(kit), kit["bucket"]
+    account = kit_account(kit)
+    bucket = kit["bucket"]
     marker = _start_download(folder, {"bucket": bucket, "node": node, "at": at})
     result = account.call(
         "fetch_at", f"bucket {bucket}", name=bucket, prefix=generations.prefix(node), at=at, folder=str(folder)
@@ -105,7 +108,8 @@ def _start_download(folder: Path, request: dict[str, Any]) -> Path:
     """Create the folder; return the path of a marker beside it that exists until the download is complete."""
     if not folder.name:
         raise NodeError("cannot download into /", "name a new folder with --into")
-    marker, text = folder.with_name(f"{folder.name}.partial"), json.dumps(request)
+    marker = folder.with_name(f"{folder.name}.partial")
+    text = json.dumps(request)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if any(folder.iterdir()) and not (marker.is_file() and marker.read_text() == text):
         raise NodeError(f"{folder} is not empty", "name a new folder with --into")

@@ -44,7 +44,8 @@ def query_manager(session: Session, step: Step[Result], avoid: str = "") -> tupl
     site = session.site
     names = sorted((node.name for node in site.managers), key=lambda name: (name == avoid, name != site.master.name))
 
-    problems, hint = [], ""
+    problems = []
+    hint = ""
     notes: list[str] = []
     for name in names:
         try:

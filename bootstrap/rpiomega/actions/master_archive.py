@@ -108,7 +108,8 @@ def _require_replaceable(existing: EncryptedArchive, passphrase: str, archive: M
 
 
 def _require_matching_archive(site: Site, archive: MasterArchive, name: str) -> None:
-    cluster, master = archive.site.cluster, archive.site.master.name
+    cluster = archive.site.cluster
+    master = archive.site.master.name
     if cluster != site.cluster:
         cause = f"{name} is for cluster {cluster}, but the site file is for cluster {site.cluster}"
         raise Refused("other_cluster", cause, OTHER_CLUSTER_HINT)
@@ -131,7 +132,8 @@ def _require_matching_kit(site: Site, kit: Kit) -> None:
 
 
 def _restore_site_files(session: Session, archive: MasterArchive, read_copy: site_files.ReadCopy) -> None:
-    path, saved = session.site_file, archive.read(content.SITE_FILE).decode(errors="replace")
+    path = session.site_file
+    saved = archive.read(content.SITE_FILE).decode(errors="replace")
     if path.exists():
         current = path.read_text(encoding="utf-8")
         for cause, hint in admins.conflicts(load_site(path, files=False), saved):

@@ -74,7 +74,8 @@ class Recovery:
         """
         if not any(item.path == f"{layout.SECRETS}/{built_images.ENABLED}" for item in files):
             return []
-        master, states = self.session.site.master.name, ["docker", *build.STATES]
+        master = self.session.site.master.name
+        states = ["docker", *build.STATES]
         return [NodePhase("Start the registry for built images", [master], lambda row: self.apply(row, states))]
 
     def wait_for_services(self, manager: Callable[[], str]) -> Phase:

@@ -160,8 +160,10 @@ class Removal:
     _manager: Node
 
     def __init__(self, session: Session, request: RemovalRequest):
-        self.session, self.site = session, session.site
-        self.request, self.name = request, request.name
+        self.session = session
+        self.site = session.site
+        self.request = request
+        self.name = request.name
         self._keeps_entry = request.reset or request.name in self.site.cloud_nodes
         self._node: Node | None = None  # set by `preflight` if the node can leave gracefully
         self._replicated: list[str] = []  # set by `gather`: the node's apps that have a copy elsewhere
@@ -194,7 +196,8 @@ class Removal:
 
     def gather(self) -> RemovalFacts:
         """Query the master, Consul and a manager about the node; set and return `facts`. Changes nothing."""
-        name, self._master = self.name, self.session.master()
+        name = self.name
+        self._master = self.session.master()
         has_key = bool(self._master.step(ReadKeys({name: ""}), dry_run=True)[name])
         consul = self._master.call("rpiomega.removal", node=name)
         responds = False
@@ -264,7 +267,8 @@ class Removal:
 
     def _connect(self) -> Node | None:
         """Connect to the node. Return None if its address is unknown: then it has never joined Consul or the swarm."""
-        session, name = self.session, self.name
+        session = self.session
+        name = self.name
         if name in self.site.nodes:
             return session.node(name)
         endpoint = self.facts.consul.get("endpoint", "")

@@ -101,7 +101,8 @@ def first_copy(session: Session, node: str, version: AppVersion) -> None:
 def loss(found: Replicas, app: str) -> str:
     """Describe what an app loses if its standby takes over now."""
     # The query of a dead primary times out long after the standby has answered.
-    state, taken = found.apps[app], found.asked - (found.standby_copy(app) or 0.0)
+    state = found.apps[app]
+    taken = found.asked - (found.standby_copy(app) or 0.0)
     when = f"{time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(taken))} ({report.short_age(time.time() - taken)} ago)"
     return (
         f"{app} starts on {state.standby} with its data as of {when}; "

@@ -88,7 +88,9 @@ class Reset:
     """One reset. Its first phase finds the boards that still have their mark; the others skip all other boards."""
 
     def __init__(self, session: Session, request: ResetRequest):
-        self.session, self.site, self.request = session, session.site, request
+        self.session = session
+        self.site = session.site
+        self.request = request
         self.whole_cluster = set(request.names) == set(self.site.nodes)
         self.marked: dict[str, Membership] = {}
         self.unreachable: list[str] = []
@@ -97,7 +99,8 @@ class Reset:
 
     def phases(self) -> list[AnyPhase]:
         """Return the phases. The master is removed last, so its secrets exist as long as another board is not done."""
-        names, master = self.request.names, self.site.master.name
+        names = self.request.names
+        master = self.site.master.name
         phases: list[AnyPhase] = [Phase("Check the boards", self._preflight, read_only=True)]
         if not (self.whole_cluster or self.request.force):
             phases += self._leave_gracefully(names[0])
@@ -114,7 +117,8 @@ class Reset:
 
     def next_steps(self) -> list[str]:
         """Return what the user must do after the reset of a single node, one line each."""
-        name, steps = self.request.names[0], []
+        name = self.request.names[0]
+        steps = []
         if name in load(self.session.site_file).nodes:  # not if it was named with --at
             steps.append(f"delete its entry at {site_entry(self.site, self.session.site_file, name)}")
         if self.request.force:
@@ -133,7 +137,8 @@ class Reset:
 
     def _preflight(self) -> None:
         """Check the marks, and say what will be lost."""
-        session, request = self.session, self.request
+        session = self.session
+        request = self.request
         session.run(request.names, self._check_board, quiet=True, all_at_once=True).check()
         for name in request.names:
             if name in self.unreachable:

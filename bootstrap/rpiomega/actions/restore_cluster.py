@@ -121,8 +121,10 @@ def phases(
     recovery: Recovery, keys: KeyRevocation, files: list[MasterFile], new_swarm: bool, force: bool
 ) -> list[AnyPhase]:
     """Return the phases. `files`: those of the lost master; for the others see `ClusterRestoreRequest`."""
-    session, site = recovery.session, recovery.session.site
-    nodes, salt_master = session.select(), site.master.name
+    session = recovery.session
+    site = recovery.session.site
+    nodes = session.select()
+    salt_master = site.master.name
     manager = _swarm_source(site)
 
     resumed: set[str] = set()  # the nodes whose new board an earlier run has bootstrapped

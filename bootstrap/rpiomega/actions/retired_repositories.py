@@ -43,7 +43,8 @@ def delete(session: Session, name: str, admin_key: Callable[[], AdminKey], force
     if not total:
         cause = f"{name} has no retired repository, and a current repository cannot be deleted"
         raise Refused("not_retired", cause, "`rpiomega backup list` ends with the retired repositories")
-    current, bucket = stored.generations[name], stored.bucket["bucket"]
+    current = stored.generations[name]
+    bucket = stored.bucket["bucket"]
     if not force:
         _require_newer_backup(session, name, generations.url(stored.bucket, name, current))
     retired = ", ".join(generations.prefix(name, number) for number in range(1, current))
@@ -63,7 +64,8 @@ def _require_newer_backup(session: Session, name: str, url: str) -> None:
     """Raise Refused (``last_backup``) unless a node has all its data, and has backed it up to the repository `url`."""
     hint = f"rpiomega backup now {name}"
     if name not in session.site.backed_up:
-        reason, hint = "it has left the cluster", f"restore its data with `rpiomega replace {name}`"
+        reason = "it has left the cluster"
+        hint = f"restore its data with `rpiomega replace {name}`"
     else:
         try:
             state = session.node(name).step(ReadBackupState(), dry_run=True).state
@@ -72,7 +74,8 @@ def _require_newer_backup(session: Session, name: str, url: str) -> None:
                 "last_backup", f"cannot ask {name} for its last backup: {error.message}", error.hint
             ) from None
         if failed := (state.get("restored") or {}).get("failed"):
-            reason, hint = f"its restore left out {', '.join(failed)}", f"rpiomega restore node {name}"
+            reason = f"its restore left out {', '.join(failed)}"
+            hint = f"rpiomega restore node {name}"
         elif state.get("repository") == url and any(run["ok"] for run in state.get("history") or ()):
             return
         else:
@@ -83,5 +86,6 @@ def _require_newer_backup(session: Session, name: str, url: str) -> None:
 
 def _call(account: Account, operation: str, bucket: str, node: str, current: int) -> int:
     """Call an operation on all generations before `current`. The current generation is a folder inside them."""
-    prefix, exclude = generations.prefix(node), generations.prefix(node, current)
+    prefix = generations.prefix(node)
+    exclude = generations.prefix(node, current)
     return int(account.call(operation, f"bucket {bucket}", name=bucket, prefix=prefix, exclude=exclude))

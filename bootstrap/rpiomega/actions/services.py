@@ -176,7 +176,8 @@ def rows(session: Session, swarm: Swarm, name: str | None = None) -> list[dict[s
 
 
 def _row(swarm: Swarm, name: str) -> dict[str, Any]:
-    service, now = swarm.services[name], time.time()
+    service = swarm.services[name]
+    now = time.time()
     state = service.state
     is_history = state.running >= state.desired and not state.crash_looping and now - state.error_time > ERROR_LIFETIME
     status = "" if is_history or not state.error else f"{report.age(now - state.error_time)} ago: {state.error}"
@@ -199,7 +200,9 @@ def _row(swarm: Swarm, name: str) -> dict[str, Any]:
 
 def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | None) -> dict[str, Any]:
     """Return the row of an app. `on_node`: the apps of its node; None if that does not respond."""
-    app, supervisor, now = (on_node or {}).get(name, AppState()), swarm.apps[name], time.time()
+    app = (on_node or {}).get(name, AppState())
+    supervisor = swarm.apps[name]
+    now = time.time()
     services = {key: app.services.get(key, ServiceState(DOWN)) for key in supervisor.app_services}
     status = [
         f"{key}: {state.state}"
@@ -241,10 +244,12 @@ def _published_ports(swarm: Swarm, service: ServiceDetails) -> Iterator[str]:
 
 def _data_location(swarm: Swarm, service: Service, data: Data) -> dict[str, Any]:
     """Return where a mount's data is: on the node with its label, or if it is not pinned, where the tasks run."""
-    node_ids, missing = service.nodes, False
+    node_ids = service.nodes
+    missing = False
     if data.kind != ANONYMOUS and data.label in service.pins:
         labels = {node_id: node.data[data.label] for node_id, node in swarm.nodes.items() if data.label in node.data}
-        node_ids, missing = list(labels), all(value == MISSING for value in labels.values())
+        node_ids = list(labels)
+        missing = all(value == MISSING for value in labels.values())
     nodes = swarm.node_names(node_ids)
     return {"kind": data.kind, "source": data.source, "target": data.target, "nodes": nodes, "missing": missing}
 
@@ -258,13 +263,17 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
     :param options: of ``docker service logs`` and ``docker compose logs``
     :raises Refused: ``incomplete_logs``
     """
-    swarm, options = read_swarm(session), [*options, *["--follow"] * follow]
+    swarm = read_swarm(session)
+    options = [*options, *["--follow"] * follow]
     supervised = swarm.supervised_by(name)
     key, app_service = swarm.resolve(supervised or name)
-    service, remote = swarm.services[key], swarm.manager
+    service = swarm.services[key]
+    remote = swarm.manager
     if key in swarm.apps and not supervised:
-        remote, down = session.node(swarm.holder(key)[0] or swarm.app_node(key)).remote, []
-        name, nodes = name if app_service else key, [remote.name]
+        remote = session.node(swarm.holder(key)[0] or swarm.app_node(key)).remote
+        down = []
+        name = name if app_service else key
+        nodes = [remote.name]
         command = [*_compose(key), "logs", *options, *filter(None, [app_service])]
     else:
         node_ids = {task.node_id for task in service.tasks}
@@ -327,7 +336,8 @@ def choose_task(swarm: Swarm, name: str, node: str | None = None) -> tuple[str, 
     :param node: consider only this node
     :raises Refused: ``no_task``
     """
-    service, nodes = swarm.services[name], swarm.site.nodes
+    service = swarm.services[name]
+    nodes = swarm.site.nodes
     running = [task for task in service.tasks if task.running and task.node_id in service.state.nodes]
     if not running:
         cause = f": {service.state.error}" if service.state.error else ""
@@ -350,10 +360,12 @@ def execute(
     :param user: USER[:GROUP] in the container; default: that of the service
     :param terminal: allocate a pseudo-terminal
     """
-    swarm, options = read_swarm(session), [f"--user={user}"] if user else []
+    swarm = read_swarm(session)
+    options = [f"--user={user}"] if user else []
     key, app_service = swarm.resolve(name)
     if key in swarm.apps:
-        node, app_service = swarm.app_node(key), _app_service(swarm, key, app_service)
+        node = swarm.app_node(key)
+        app_service = _app_service(swarm, key, app_service)
         docker = [*_compose(key), "exec", *["-T"] * (not terminal), *options, app_service]
     else:
         node, task = choose_task(swarm, key, node)
@@ -365,7 +377,8 @@ def execute(
 
 def run(session: Session, app: str, service: str, command: Sequence[str], user: str | None, terminal: bool) -> int:
     """Run a command in a new container of an app's service, like `execute`. It starts no other service."""
-    swarm, options = read_swarm(session), [*["-T"] * (not terminal), *([f"--user={user}"] if user else [])]
+    swarm = read_swarm(session)
+    options = [*["-T"] * (not terminal), *([f"--user={user}"] if user else [])]
     remote = session.node(swarm.app_node(app)).remote
     compose = _compose(app, app_version.running_file_of(app))
     docker = [*compose, "run", "--rm", "--no-deps", *options, _app_service(swarm, app, service)]

@@ -59,7 +59,8 @@ def parse(returned: Any) -> StateRun:
     boundary.decode(dict[str, StateResult], returned, "state.apply")
     run = StateRun(total=len(returned))
     for key, state in sorted(returned.items(), key=lambda item: item[1].get("__run_num__") or 0):
-        name, comment = str(state.get("__id__") or key), _text(state.get("comment", ""))
+        name = str(state.get("__id__") or key)
+        comment = _text(state.get("comment", ""))
         result = state.get("result", False)  # None: the state would make changes
         run.warnings += [Entry(name, _text(warning)) for warning in state.get("warnings") or ()]
         if result is False and comment.startswith(REQUISITE_FAILED):

@@ -81,7 +81,8 @@ class ClusterUpgrade:
     """The phases of an upgrade of Docker, Consul, Traefik, b2 or the system packages."""
 
     def __init__(self, session: Session, options: UpgradeOptions):
-        self._session, self._options = session, options
+        self._session = session
+        self._options = options
         self._master = session.site.master.name
 
     def phases(self) -> list[Phase]:

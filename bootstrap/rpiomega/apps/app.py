@@ -43,7 +43,8 @@ def convert(project: Project) -> Conversion:
 
 class _Converter:
     def __init__(self, project: Project) -> None:
-        self.project, self.folder = project, app_version.folder_of(project.name)
+        self.project = project
+        self.folder = app_version.folder_of(project.name)
         self.compose = copy.deepcopy(project.model)
         self.result = Conversion(AppVersion(self.compose))
         sources = [source for source, is_writable in project.bind_mounts if is_writable]
@@ -134,7 +135,8 @@ class _Converter:
         return {"file": self._send(f"files/{subject.replace(' ', '-')}", content, ALWAYS)}
 
     def _send(self, relative: str, source: Path | bytes, policy: str) -> str:
-        target, checksum = f"{self.folder}/{relative}", ""
+        target = f"{self.folder}/{relative}"
+        checksum = ""
         try:
             if isinstance(source, bytes):
                 checksum = hashlib.sha256(source).hexdigest()
@@ -221,7 +223,8 @@ def write_archive(sources: Mapping[str, Path | bytes], target: IO[bytes]) -> Non
                 archive.add(os.path.realpath(source), app_version.staged_name(path))
             else:
                 member = tarfile.TarInfo(app_version.staged_name(path))
-                member.size, member.mode = len(source), 0o444
+                member.size = len(source)
+                member.mode = 0o444
                 archive.addfile(member, io.BytesIO(source))
 
 
@@ -245,7 +248,8 @@ def _inherit_system_mounts(services: dict[str, Any], name: str) -> None:
 
 
 def _keep_in_folder(compose: dict[str, Any], key: str) -> None:
-    volume, device = compose["volumes"][key], f"{app_version.folder_of(compose['name'])}/volumes/{key}"
+    volume = compose["volumes"][key]
+    device = f"{app_version.folder_of(compose['name'])}/volumes/{key}"
     volume.update(driver="local", driver_opts={"type": "none", "o": "bind", "device": device})
     volume.setdefault("labels", {})[APP_LABEL] = compose["name"]
 

@@ -114,10 +114,12 @@ def load(
     files = list(files or found)
     options = [f"--file={path}" for path in files] + [f"--env-file={path}" for path in env_files]
     options += [f"--profile={profile}" for profile in profiles] + ([f"--project-name={name}"] if name else [])
-    source, home = ", ".join(map(str, files)), environment.get("HOME") or str(Path.home())
+    source = ", ".join(map(str, files))
+    home = environment.get("HOME") or str(Path.home())
     folder = Path(os.path.abspath(files[0])).parent
     implicit = [path.absolute() for path in found[1:]] + [folder / ".env"] * (not env_files)
-    read, command = implicit + inputs.referenced_files(files, folder), [*_program(), *options, "config"]
+    read = implicit + inputs.referenced_files(files, folder)
+    command = [*_program(), *options, "config"]
     private = [key for key in environment if not PLAIN_VARIABLES.fullmatch(key)]
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
         # Under this other name, `~` stays recognisable after Compose has expanded it.

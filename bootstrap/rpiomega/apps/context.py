@@ -60,7 +60,8 @@ def parse(build: dict[str, Any], subject: str, pull: bool = False) -> BuildSpec:
 
     context = Path(build["context"]).resolve()
     path = (context / build.get("dockerfile", "Dockerfile")).resolve()
-    dockerfile, external = EXTERNAL_DOCKERFILE, None
+    dockerfile = EXTERNAL_DOCKERFILE
+    external = None
     if "dockerfile_inline" in build:
         external = str(build["dockerfile_inline"]).encode()
     elif not path.is_file():

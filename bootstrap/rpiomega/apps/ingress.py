@@ -30,7 +30,8 @@ def web_ports(service: dict[str, Any]) -> list[dict[str, Any]]:
 
 def with_name(project: Project, name: str) -> Project:
     """Return a project with routes in place of its `web_ports`. Further services get NAME-SERVICE."""
-    model, notes = copy.deepcopy(project.model), list(project.notes)
+    model = copy.deepcopy(project.model)
+    notes = list(project.notes)
     services = [(key, service, ports) for key, service in model["services"].items() if (ports := web_ports(service))]
     for number, (key, service, ports) in enumerate(sorted(services, key=lambda item: item[2][0]["published"] != "80")):
         route = {"name": f"{name}-{host_name(key)}" if number else name, "port": ports[0]["target"]}

@@ -19,7 +19,8 @@ def needed(candidates: list[str], suffices: Callable[[list[str]], bool], kept: S
         return []
     if len(candidates) == 1:
         return candidates
-    first, second = candidates[::2], candidates[1::2]
+    first = candidates[::2]
+    second = candidates[1::2]
     of_first = needed(first, suffices, [*kept, *second])
     return of_first + needed(second, suffices, [*kept, *of_first])
 
@@ -49,7 +50,10 @@ def referenced_files(files: Iterable[Path], folder: Path) -> list[Path]:
 
     :raises BadInput: a file is not YAML, or includes something that cannot be checked here
     """
-    names, bases, read, pending = set[tuple[str, bool]](), {folder}, set[Path](), {*map(Path.absolute, files)}
+    names = set[tuple[str, bool]]()
+    bases = {folder}
+    read = set[Path]()
+    pending = {*map(Path.absolute, files)}
     while True:
         for file in pending:
             bases.add(file.parent)
@@ -74,7 +78,8 @@ def referenced_files(files: Iterable[Path], folder: Path) -> list[Path]:
 def _references(document: Any, file: Path) -> Iterator[tuple[str, bool]]:
     """Yield (path, whether it is a Compose file) for the keys that name a file or directory."""
     sections = [section for section in _values([document], "services") if isinstance(section, dict)]
-    services, includes = [entry for section in sections for entry in section.values()], _values([document], "include")
+    services = [entry for section in sections for entry in section.values()]
+    includes = _values([document], "include")
     yaml_files = _texts(includes + _values(includes, "path") + _values(_values(services, "extends"), "file"))
     directories = _texts(_values(includes, "project_directory"))
     for name in (*yaml_files, *directories):

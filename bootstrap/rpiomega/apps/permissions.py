@@ -147,7 +147,8 @@ def _shown(project: Project, path: Path) -> str:
 
 def _is_own(project: Project, path: Path) -> bool:
     """Return whether a path is in the project's folder. A file that was saved in the home directory has no folder."""
-    real, folder = os.path.realpath(path), os.path.realpath(project.folder)
+    real = os.path.realpath(path)
+    folder = os.path.realpath(project.folder)
     is_env_file = real == f"{folder}/.env"
     return within(real, folder) and (is_env_file or not within(os.path.realpath(Path.home()), folder))
 

@@ -129,7 +129,8 @@ def _service(service: dict[str, Any], volumes: dict[str, Any]) -> dict[str, Any]
 
 def _file(project: Project, stack: Stack, section: str, key: str) -> dict[str, Any]:
     """Add a config or secret to the stack; return its definition. Both are immutable, so each content gets a name."""
-    definition, subject = without_extensions(project.model[section][key]), f"{section[:-1]} {key}"
+    definition = without_extensions(project.model[section][key])
+    subject = f"{section[:-1]} {key}"
     if definition.get("external"):
         return definition
     try:

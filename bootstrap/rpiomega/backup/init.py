@@ -215,7 +215,8 @@ class BackupSetup:
         others: list[ApplicationKey],
     ) -> list[ApplicationKey]:
         """Create a key unless the master has a valid key; return the keys of `same_name` to delete."""
-        stored_id, rotate = stored.present.get(spec.file), self.rotate or self.rotate_all
+        stored_id = stored.present.get(spec.file)
+        rotate = self.rotate or self.rotate_all
         exposed = stored.keys.get(spec.file) == EXPOSED
         valid = [key for key in same_name if key["key_id"] == stored_id and spec.matches(key)]
         if valid and not (rotate or exposed):

@@ -85,7 +85,8 @@ def read_from_master(remote: Remote, master: str) -> Kit:
         raise Refused("unreadable", cause, backup_kit.INIT)
     try:
         bucket_text, reader_text, recovery, key_paths = process.stdout.decode().split("\0")
-        bucket, key = json.loads(bucket_text), backup_kit.key_file(reader_text)
+        bucket = json.loads(bucket_text)
+        key = backup_kit.key_file(reader_text)
         kit = {name: bucket[name] for name in ("cluster", "bucket", "endpoint", "region")}
         kit |= {"key_id": key["key_id"], "key": key["key"], "recovery": phrase.parse(recovery)}
     except (ValueError, KeyError, TypeError):  # a traceback could quote a secret
@@ -123,7 +124,8 @@ def install_instructions(remote: str = "", branch: str = "", checkout: Path = pa
     def git(*arguments: str) -> str:
         return query(str(checkout), *arguments) if has_git else ""
 
-    commit, names = git("rev-parse", "HEAD"), git("remote").split()
+    commit = git("rev-parse", "HEAD")
+    names = git("remote").split()
     url = remote or (git("remote", "get-url", "origin" if "origin" in names else names[0]) if names else "")
     url = _without_credentials(url)
     version = f"version {__version__}, commit {commit or 'unknown'}"

@@ -26,7 +26,8 @@ def parse(text: str) -> str:
 
     :raises Refused: ``unknown_word``, ``word_count``, ``phrase_checksum``
     """
-    mnemonic, words = Mnemonic("english"), text.lower().split()
+    mnemonic = Mnemonic("english")
+    words = text.lower().split()
     for position, word in enumerate(words, 1):
         if word not in mnemonic.wordlist:
             similar = difflib.get_close_matches(word, mnemonic.wordlist, 1)

@@ -82,7 +82,8 @@ def summary(job: str, result: dict[str, Any]) -> str:
     groups = result.get("groups") or []
     if not groups and not result.get("ok"):
         return "nothing was saved"
-    added, total = size(_total(groups, "bytes_added")), size(_total(groups, "bytes_total"))
+    added = size(_total(groups, "bytes_added"))
+    total = size(_total(groups, "bytes_total"))
     paused = max((group.get("paused_seconds") or 0 for group in groups), default=0)
     pause = f", longest pause {paused:.1f} s" if paused else ""
     return f"saved in {seconds:.0f} s: {_describe_count(groups, 'group')}, {added} added of {total}{pause}"
@@ -93,7 +94,9 @@ def _node_status(backup: BackupState | None) -> dict[str, Any]:
     if not backup:
         return {"known": False, "error": "the node was not reached"}
     state = backup.state
-    last, success, proven = state.get("last") or {}, state.get("success"), state.get("proven")
+    last = state.get("last") or {}
+    success = state.get("success")
+    proven = state.get("proven")
     groups = last.get("groups") or []
     return {
         "known": True,
@@ -119,7 +122,8 @@ def _table(*columns: str) -> Table:
 def _describe_group(group: dict[str, Any]) -> str:
     paused = group.get("paused_seconds") or 0
     pause = f", paused {paused:.1f} s" if paused else ""
-    added, total = size(group.get("bytes_added") or 0), size(group.get("bytes_total") or 0)
+    added = size(group.get("bytes_added") or 0)
+    total = size(group.get("bytes_total") or 0)
     files = count(group.get("files") or 0, "file")
     name = ", ".join([group["name"], *(group.get("volumes") or ())[1:]])  # a group is named after its first volume
     return f"{name} ({group.get('mode', '')}): {added} added, {total} in {files}{pause}"
@@ -127,7 +131,8 @@ def _describe_group(group: dict[str, Any]) -> str:
 
 def _describe_count(items: list[dict[str, Any]], noun: str) -> str:
     """Return ``3 groups`` if all items succeeded, otherwise ``2 of 3 groups``."""
-    succeeded, total = _count_ok(items), count(len(items), noun)
+    succeeded = _count_ok(items)
+    total = count(len(items), noun)
     return total if succeeded == len(items) else f"{succeeded} of {total}"
 
 

@@ -55,7 +55,8 @@ class Repositories:
 
         They come from all generations of the node's repository. The other methods take the IDs of these snapshots.
         """
-        tags, newest = ["rpiomega", f"group={group}"] if group else ["rpiomega"], self._newest_generation(node)
+        tags = ["rpiomega", f"group={group}"] if group else ["rpiomega"]
+        newest = self._newest_generation(node)
         listed: list[list[dict[str, Any]]] = []
         for generation in range(1, newest + 1):
             try:

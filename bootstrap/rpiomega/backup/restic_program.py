@@ -46,7 +46,8 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
         if program and _is_recent(program):
             return program
     say(f"this machine has no {REQUIREMENT}: downloading it to {cached}")
-    causes, is_macos = [], platform.system() == "Darwin"
+    causes = []
+    is_macos = platform.system() == "Darwin"
     for source in (_from_vendor,) if is_macos else (_from_vendor, _from_debian):
         try:
             cached.parent.mkdir(parents=True, exist_ok=True)
@@ -66,7 +67,8 @@ def _is_recent(program: str) -> bool:
 
 
 def _from_vendor(folder: Path) -> str:
-    system, architecture = platform.system().lower(), _ARCHITECTURES.get(platform.machine(), "")
+    system = platform.system().lower()
+    architecture = _ARCHITECTURES.get(platform.machine(), "")
     pins = {"linux": restic_release.SHA256[NEWEST_TESTED], "darwin": restic_release.DARWIN_SHA256}.get(system, {})
     if architecture not in pins:
         raise Failure(f"no release is pinned for {platform.system()} on {platform.machine()}")

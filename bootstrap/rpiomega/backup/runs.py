@@ -34,7 +34,8 @@ def run(session: Session, row: Row, job: str, results: dict[str, dict[str, Any]]
 
 
 def _check_outcome(name: str, job: str, outcome: BackupFollowResult) -> None:
-    result, unit = outcome.result, f"{UNITS[job]}.service"
+    result = outcome.result
+    unit = f"{UNITS[job]}.service"
     journal_hint = f"on {name}: sudo journalctl -u {unit} -n 50"
     if result is None:
         unit_result = outcome.unit.get("result") or "unknown"

@@ -98,7 +98,9 @@ class Ec2Driver:
     """A cluster's instances in one AWS account. `Driver` documents the methods."""
 
     def __init__(self, session: Any, cluster: str, sleep: Callable[[float], object]) -> None:
-        self._session, self._cluster, self._sleep = session, cluster, sleep
+        self._session = session
+        self._cluster = cluster
+        self._sleep = sleep
         self._clients: dict[str, Any] = {}
         self._lock = threading.Lock()  # clients are thread-safe, but sessions are not
 
@@ -112,7 +114,8 @@ class Ec2Driver:
         with self._translate_errors(region):
             if self._is_alive(region, spec.node):
                 return
-            image, vpc = self._image(spec.cloud), self._default_vpc(region)
+            image = self._image(spec.cloud)
+            vpc = self._default_vpc(region)
             group = common.wait(lambda: self._ensure_group(spec, vpc["VpcId"]), "the security group", self._sleep)
         try:
             with self._translate_errors(region):

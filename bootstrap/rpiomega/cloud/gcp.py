@@ -96,7 +96,9 @@ class GceDriver:
     def __init__(self, credentials: Any, project: str, cluster: str, sleep: Callable[[float], object]) -> None:
         import google.cloud.compute_v1 as compute_v1  # takes seconds, so only after credentials were found
 
-        self._project, self._cluster, self._sleep = project, cluster, sleep
+        self._project = project
+        self._cluster = cluster
+        self._sleep = sleep
         endpoint = os.environ.get(ENDPOINT_VARIABLE, "").partition("/compute/v1")[0].rstrip("/")
         options = {"credentials": credentials, "client_options": {"api_endpoint": endpoint or None}}
         self._instances = compute_v1.InstancesClient(**options)
@@ -187,7 +189,8 @@ class GceDriver:
     def _resource(self, spec: InstanceSpec, image: str) -> dict[str, Any]:
         """Return the body of instances.insert. It names no service account, so the instance gets none."""
         cloud = spec.cloud
-        name, labels = self._name(spec.node, cloud.zone), common.tags(self._cluster, spec)
+        name = self._name(spec.node, cloud.zone)
+        labels = common.tags(self._cluster, spec)
         disk = {"source_image": image, "disk_size_gb": cloud.disk_gb, "labels": labels}
         # The default for the first two generations is a hard disk. Newer series default to a disk and NIC they support.
         if re.match(r"[a-z][12][a-z]?-", cloud.type):

@@ -92,7 +92,8 @@ def _locations(site: Site) -> list[tuple[str, str, str]]:
 
 def _query(session: Session, places: set[tuple[str, str]]) -> Inventory:
     """List the instances at each (provider, location); an empty location stands for all."""
-    site, inventory = session.site, Inventory()
+    site = session.site
+    inventory = Inventory()
     cached = instances.read(site.cluster)
 
     def list_provider(provider: str) -> list[Instance]:

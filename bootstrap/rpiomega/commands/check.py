@@ -18,5 +18,6 @@ def check(session: Session) -> None:
     site = session.site
     for warning in checks.warnings(site):
         session.warn(f"{session.site_file}: note: {warning}")
-    nodes, managers = report.count(len(site.all_nodes), "node"), report.count(len(site.managers), "manager")
+    nodes = report.count(len(site.all_nodes), "node")
+    managers = report.count(len(site.managers), "manager")
     session.say(f"{session.site_file}: cluster {site.cluster}: {nodes}, {managers}, master {site.master.name}")

@@ -101,7 +101,8 @@ def down(session: Session, name: str, orphans: bool, force: bool) -> None:
 
 def _survey(session: Session) -> inventories.Inventory:
     """Query all providers, not only those in the site file: an orphan's entry has been deleted from it."""
-    in_use, inventory = inventories.providers_in_use(session.site), inventories.survey(session)
+    in_use = inventories.providers_in_use(session.site)
+    inventory = inventories.survey(session)
     skipped = [name for name, error in inventory.errors.items() if error.kind in inventories.NOT_SET_UP]
     if len(skipped) < len(PROVIDERS):
         for provider in set(skipped) - in_use:

@@ -45,7 +45,8 @@ class _Page(Markdown):
 
 
 def _complete(context: click.Context, parameter: click.Parameter, typed: str) -> list[str]:
-    topic, names = context.params.get("topic"), list(manual.topics())
+    topic = context.params.get("topic")
+    names = list(manual.topics())
     if parameter.name == "section":
         names = list(manual.sections(topic)) if topic in names else []
     return [name for name in names if name.startswith(typed)]

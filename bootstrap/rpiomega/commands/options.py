@@ -73,10 +73,12 @@ EXISTING_FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
 def _select_site(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     session = context.ensure_object(Session)
     if value is not None:
-        session.site_file, session.site_option = selection.named(value), f" --site {shlex.quote(value)}"
+        session.site_file = selection.named(value)
+        session.site_option = f" --site {shlex.quote(value)}"
     elif parameter.name == "site":  # not for `new_site`
         file, note = selection.default()
-        session.site_file, session.no_site = file or session.site_file, not file
+        session.site_file = file or session.site_file
+        session.no_site = not file
         if note and not context.resilient_parsing:
             session.warn(note)
 

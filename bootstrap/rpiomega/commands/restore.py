@@ -152,7 +152,8 @@ def cluster(session: Session, **request: Any) -> None:
     problems, keys = restore_cluster(session, ClusterRestoreRequest(**request))
     if session.dry_run:
         return
-    site, option = session.site, session.site_option
+    site = session.site
+    option = session.site_option
     session.say(*(f"lost: {line}" for line in problems))
     outcome = "restored" if site.backup.bucket else "set up WITHOUT their data"
     nodes = report.count(len(site.nodes), "node")

@@ -40,7 +40,8 @@ def move(session: Session, names: tuple[str, ...], target: str, source: str, pau
     for name in names:
         if not VOLUME_NAME.fullmatch(name):
             raise click.UsageError(f"{name!r} is not a valid volume name")
-    target, source = session.select_one(target), source and session.select_one(source)
+    target = session.select_one(target)
+    source = source and session.select_one(source)
     if source == target:
         raise click.UsageError(f"--from and --to are both {target}")
     with on_interrupt("The services keep running. Run the same command again to resume."):

@@ -51,7 +51,8 @@ def grouped(findings: Iterable[Finding]) -> list[tuple[Finding, list[str]]]:
 
     Findings that differ only in their node become one, whose `node` lists all of them.
     """
-    findings, groups = list(findings), dict[Finding, list[Finding]]()
+    findings = list(findings)
+    groups = dict[Finding, list[Finding]]()
     for finding in [finding for finding in findings if not finding.cause]:
         hint = re.sub(rf"(?<![\w-]){re.escape(finding.node)}(?![\w-])", "NODE", finding.hint)
         is_cause = any(other.cause == finding.node for other in findings)

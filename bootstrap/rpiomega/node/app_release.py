@@ -56,7 +56,10 @@ def activate(app: App, version: AppVersion, timeout: float, revert: bool, with_d
     :param revert: put back the files that the last activation has replaced, instead of installing uploaded files
     :param with_data: for a replicated app: a rollback, or a later `revert`, also returns to the data from before
     """
-    previous, memory, rewind, note = app.installed(), app.memory(), False, ""
+    previous = app.installed()
+    memory = app.memory()
+    rewind = False
+    note = ""
     try:
         if with_data and revert:
             note = _rewind(app, previous or version)
@@ -70,7 +73,8 @@ def activate(app: App, version: AppVersion, timeout: float, revert: bool, with_d
         result = Activation(outcome=note, states=states)
     except (Failure, Cancelled) as error:
         cause = "the deployment was interrupted" if isinstance(error, Cancelled) else str(error)
-        is_slow, logs = isinstance(error, TimedOut), _logs(app, version)
+        is_slow = isinstance(error, TimedOut)
+        logs = _logs(app, version)
         if previous or not is_slow:
             patient = App(app.name, app.report)  # a rollback goes on after Ctrl-C
             outcome = _roll_back(patient, version, previous, memory["stopped"], timeout, rewind)
@@ -119,13 +123,17 @@ class Readiness:
     """Decides whether services are ready: healthy, and listening on the ports of their routes."""
 
     def __init__(self, app: App, version: AppVersion, names: Collection[str]) -> None:
-        self._app, self._version, self._names = app, version, names
+        self._app = app
+        self._version = version
+        self._names = names
         self._restarts: dict[str, int] = {}
         self._others_starting = -math.inf  # when a service that does not restart was last seen starting
 
     def probe(self) -> bool:
         """Return True if all are ready. Raise NotYet, or StepError if a service has failed for good."""
-        states, problems, crashing = self._app.state(self._version).services, {}, []
+        states = self._app.state(self._version).services
+        problems = {}
+        crashing = []
         details = {
             item["Names"][0][1:]: engine("GET", f"/containers/{item['Id']}/json") for item in self._app.containers()
         }
@@ -229,7 +237,9 @@ def _switch(app: App, old: AppVersion | None, new: AppVersion, replaced: Collect
 
 
 def _install_files(app: App, version: AppVersion) -> list[str]:
-    incoming, previous, sent = f"{app.folder}/{INCOMING}", f"{app.folder}/{PREVIOUS}", app.memory()["sent"]
+    incoming = f"{app.folder}/{INCOMING}"
+    previous = f"{app.folder}/{PREVIOUS}"
+    sent = app.memory()["sent"]
     os.makedirs(app.folder, 0o700, exist_ok=True)
     os.chmod(app.folder, 0o700)  # it has the project's secrets
     files.remove_tree(previous)
@@ -284,7 +294,8 @@ def _logs(app: App, version: AppVersion) -> dict[str, list[str]]:
     """Return the last log lines of the failing services; if none is failing, of all that are not finished."""
     states = app.state(version).services
     names = [name for name, state in states.items() if state.state in FAILING and state.error != "not started"]
-    names, logs = names or [name for name, state in states.items() if state.state != FINISHED], {}
+    names = names or [name for name, state in states.items() if state.state != FINISHED]
+    logs = {}
     for container in app.containers():
         if (name := container["Labels"][SERVICE_LABEL]) in names:
             result = process.run(["docker", "logs", f"--tail={LOG_LINES}", container["Id"]], 15)

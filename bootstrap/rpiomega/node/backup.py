@@ -78,7 +78,8 @@ def read(board: Board) -> BackupState:
     problem = problem or other
     wrong = invalid_keys(state)
     if wrong:
-        state, problem = {}, problem or f"{STATE} is damaged: `{wrong[0]}` has another type"
+        state = {}
+        problem = problem or f"{STATE} is damaged: `{wrong[0]}` has another type"
     units = {f"{unit}.{kind}": show(board, f"{unit}.{kind}") for unit in UNITS.values() for kind in KINDS}
     keys = document(board, f"{backup_kit.FOLDER}/{generations.FILE}")[0].get("keys") or {}
     return BackupState(
@@ -123,7 +124,8 @@ def unit(values: dict[str, str]) -> dict[str, Any]:
     (``auto-restart``) is not busy, though its state is ``activating``. ``next``: when a timer elapses (seconds since
     1970), 0 if it does not say.
     """
-    active, sub = values.get("ActiveState", ""), values.get("SubState", "")
+    active = values.get("ActiveState", "")
+    sub = values.get("SubState", "")
     works = active in ("activating", "active", "deactivating", "reloading") or bool(values.get("Job"))
     return {
         "load": values.get("LoadState", ""),

@@ -89,7 +89,8 @@ class File:
 
     def diff(self, board: Board) -> Diff:
         """Return how the board's file differs."""
-        diff, path = Diff(), board.path(self.path)
+        diff = Diff()
+        path = board.path(self.path)
         old = read_file(path)
         if self.text is None:
             if old is not None:

@@ -54,7 +54,8 @@ def main() -> int:
     # A login script may have printed text without an end of line.
     sys.stdout.write("\n")
     emit("ready")  # only now the workstation sends the job, which has its time
-    line, received = sys.stdin.readline(), time.monotonic()
+    line = sys.stdin.readline()
+    received = time.monotonic()
     try:
         job = json.loads(line)
     except ValueError:
@@ -70,7 +71,8 @@ def main() -> int:
     board.shared["workstation_epoch"] = job.get("now", time.time()) - received
     emit("facts", **board.facts())
     try:
-        steps, dry_run = [Step.from_json(item).on(board) for item in job["steps"]], job.get("dry_run", False)
+        steps = [Step.from_json(item).on(board) for item in job["steps"]]
+        dry_run = job.get("dry_run", False)
         locks = board.live and not dry_run and any(step.locks for step in steps)
         with _locked(board) if locks else contextlib.nullcontext():
             return _run(board, steps, dry_run)

@@ -47,7 +47,8 @@ def add(line: str, flags: tuple[str, ...] = FLAGS) -> str:
     """
     pairs, tail = _pairs(line)
     end = _end([word for _, word in pairs])
-    kernel, init = [], pairs[end:]
+    kernel = []
+    init = pairs[end:]
     for gap, word in pairs[:end]:
         left = _enabled(word)
         if left:
@@ -67,7 +68,8 @@ def replace(line: str, unwanted: Callable[[str], bool], new: str = "") -> str:
     """
     pairs, tail = _pairs(line)
     end = _end([word for _, word in pairs])
-    kept, place = [], None
+    kept = []
+    place = None
     for gap, word in pairs[:end]:
         if not unwanted(word):
             kept.append((gap, word))
@@ -94,12 +96,16 @@ def _join(old: list[tuple[str, str]], new: list[tuple[str, str]], tail: str) -> 
 
 def _pairs(line: str) -> tuple[list[tuple[str, str]], str]:
     """Return ([(space before, word)], space at the end)."""
-    found, gap, word, quoted = [], "", "", False
+    found = []
+    gap = ""
+    word = ""
+    quoted = False
     for letter in line:
         if letter in _SPACE and not quoted:
             if word:
                 found.append((gap, word))
-                gap, word = "", ""
+                gap = ""
+                word = ""
             gap += letter
             continue
         word += letter

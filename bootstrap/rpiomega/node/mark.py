@@ -43,8 +43,10 @@ def parse(text: str) -> Mark:
         except (ValueError, RecursionError):
             continue
         if isinstance(found, dict) and isinstance(found.get("node"), str) and isinstance(found.get("cluster"), str):
-            node, cluster = found["node"], found["cluster"]
-    identity, master = _ID.search(text), _MASTER.search(text)
+            node = found["node"]
+            cluster = found["cluster"]
+    identity = _ID.search(text)
+    master = _MASTER.search(text)
     return Mark(node or (identity[1] if identity else ""), cluster, master[1] if master else "")
 
 

@@ -89,7 +89,8 @@ class Onedir:
     def __init__(self, board: Board, version: str, master: bool, repository: Repository, lock: str = ""):
         self.board = board
         self.lock = lock
-        self.uri, self.key_url = repository.uri, repository.key_url
+        self.uri = repository.uri
+        self.key_url = repository.key_url
         self.fingerprint = repository.fingerprint.upper()
         self.version = version
         self.notes: list[str] = []

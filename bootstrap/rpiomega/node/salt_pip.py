@@ -76,7 +76,8 @@ class Pip:
 
     def check(self) -> Diff:
         """Return what is missing."""
-        diff, found = Diff(), installed(self.board)
+        diff = Diff()
+        found = installed(self.board)
         current = found.get("salt", "")
         if current and current != self.version:
             diff.add(f"salt {current} -> {self.version}")

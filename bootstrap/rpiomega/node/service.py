@@ -26,7 +26,9 @@ _SUMMARY = re.compile(r"^(Starting|Failed to start) |\.service: (Main process ex
 
 def check(board: Board, unit: str) -> Diff:
     """Return what a unit still needs: to be enabled, started, or restarted because its files have changed."""
-    diff, enabled, active = Diff(), False, False
+    diff = Diff()
+    enabled = False
+    active = False
     if board.has("systemctl"):
         values = board.shell.run(["systemctl", "show", "-p", "UnitFileState,ActiveState", unit]).values
         enabled = values.get("UnitFileState") == "enabled"

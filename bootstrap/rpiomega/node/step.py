@@ -61,7 +61,9 @@ class Step(Generic[Result]):
 
     def on(self: Self, board: Board) -> Self:
         """Bind the step to the board that it runs on; return the step."""
-        self.board, self.notes, self.reboot = board, [], ""
+        self.board = board
+        self.notes = []
+        self.reboot = ""
         return self
 
     def check(self) -> Diff:

@@ -17,7 +17,8 @@ def accept(session: Session, bulk: Bulk) -> list[minion_keys.Key]:
     A node's row fails if the node is unreachable, if its key is missing or differs from the master's copy, or if its
     minion does not respond afterwards (kind ``unresponsive``), because `salt '*'` would skip the node.
     """
-    site, pool = session.site, session.pool
+    site = session.site
+    pool = session.pool
     fingerprints: dict[str, str] = {}
 
     def read_fingerprint(row: Row) -> None:

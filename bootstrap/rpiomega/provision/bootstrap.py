@@ -121,7 +121,8 @@ class Bootstrap:
             revision.refuse_downgrade(master.formula_version)
         if node.cloud and not (self.options.new_instances or (membership and membership.node)):
             raise NodeError("the set-up of this instance was interrupted", f"rpiomega cloud up {node.name}")
-        is_master, static = node is self.site.master, self.site.network.manage and not node.is_remote
+        is_master = node is self.site.master
+        static = self.site.network.manage and not node.is_remote
         if membership:
             warn_about_memory(self.session, row.name, membership)
         if is_master and membership:
@@ -171,7 +172,8 @@ class Bootstrap:
 
         Return why the board needs a reboot, or "".
         """
-        reason, duplicates = "", self.identities.claim(name, prepare.proven(node.remote, identity))
+        reason = ""
+        duplicates = self.identities.claim(name, prepare.proven(node.remote, identity))
         if duplicates or not identity.machine_id or not identity.host_keys:
             reason = prepare.renew(node, duplicates, self.options.renew_identity, self.session.dry_run).reboot
         if self.site.system.ssh_passwords == "off":

@@ -18,7 +18,8 @@ from rpiomega.site import Site
 
 def conflicts(site: Site, name: str, board: Membership) -> Iterator[tuple[str, str]]:
     """Yield (cause, hint) if the site's firewall would block the workstation's SSH connection, or the node `name`."""
-    firewall, address = site.firewall, site.nodes[name].address
+    firewall = site.firewall
+    address = site.nodes[name].address
     nodes = {node.address for node in site.nodes.values()}
     # With a jump host or NAT, the board sees that machine's address.
     client, port = (_valid(board.ssh[0]), f"{board.ssh[-1]}/tcp") if board.ssh else ("", "")
@@ -61,7 +62,8 @@ class OtherNodes:
     def admit_nodes(self) -> list[str]:
         """Admit the site's addresses on the pending nodes; return a note for each failure. Thread-safe."""
         with self._lock:
-            names, self.pending = self.pending, []
+            names = self.pending
+            self.pending = []
         if self.session.dry_run or not self.session.site.firewall.enabled:
             return []
         with ThreadPoolExecutor() as pool:

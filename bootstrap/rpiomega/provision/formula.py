@@ -33,7 +33,8 @@ class Formula:
 
     def bundle(self, folder: Path, branch: str) -> Path:
         """Write the commit as `branch` into a git bundle in `folder`; return its path. `root` is only read."""
-        bare, target = _scratch_repository(self.root, folder), folder / "formula.bundle"
+        bare = _scratch_repository(self.root, folder)
+        target = folder / "formula.bundle"
         commit = _snapshot(self.root, bare) if self.snapshot else self.commit
         _git(bare, "update-ref", f"refs/heads/{branch}", commit)
         _git(bare, "bundle", "create", "--quiet", str(target), f"refs/heads/{branch}")
@@ -76,7 +77,9 @@ def _snapshot(root: Path, bare: Path) -> str:
         commit, tree, seconds = _git(root, "log", "-1", "--no-show-signature", "--format=%H %T %ct").split()
         message = f"Formula as of {commit}"
     else:
-        tree, seconds, message = _write_tree(root, bare), "0", f"Formula of rpiomega {rpiomega.__version__}"
+        tree = _write_tree(root, bare)
+        seconds = "0"
+        message = f"Formula of rpiomega {rpiomega.__version__}"
     who = {"NAME": "rpiomega", "EMAIL": SNAPSHOT_AUTHOR, "DATE": f"@{seconds} +0000"}
     names = {f"GIT_{role}_{key}": value for role in ("AUTHOR", "COMMITTER") for key, value in who.items()}
     return _git(bare, "commit-tree", tree, "-m", message, environment=_without_settings(bare) | names)

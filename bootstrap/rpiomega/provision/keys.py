@@ -71,7 +71,8 @@ def fail_unusable(bulk: Bulk, keys: list[Key], master: SiteNode, timeout: float)
 def fail(row: Row, error: NodeError) -> None:
     """Mark a node as failed after its own steps have succeeded."""
     error.step = "keys"
-    row.error, row.state = error, "failed"
+    row.error = error
+    row.state = "failed"
     row.log(f"FAILED keys: {error}")
 
 
@@ -96,7 +97,8 @@ def _key_error(key: Key, master: SiteNode, timeout: float) -> NodeError:
         cause = "this node was evicted as compromised, and the board may still be the same"
         hint = f"switch it off, connect a blank board, and run `rpiomega replace {key.name}`"
     elif key.state == "rejected":
-        cause, hint = "the master has rejected this minion's key", delete
+        cause = "the master has rejected this minion's key"
+        hint = delete
     else:
         held = ", ".join(f"{state} {fingerprint}" for state, fingerprint in key.on_master.items())
         cause = f"the master has a different key for this node ({held}; on the node: {key.fingerprint})"

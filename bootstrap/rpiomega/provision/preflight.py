@@ -44,8 +44,11 @@ class Preflight:
     """Probes all boards of a run in parallel, and checks the site file against the results."""
 
     def __init__(self, site: Site, pool: Pool, wait: float, new_master: bool = False, renew: bool = False):
-        self.site, self.pool, self.wait = site, pool, wait
-        self.new_master, self.renew = new_master, renew
+        self.site = site
+        self.pool = pool
+        self.wait = wait
+        self.new_master = new_master
+        self.renew = renew
         self.memberships: dict[str, Membership] = {}
         self._remotes: dict[str, Remote] = {}
         self._errors: dict[str, BaseException] = {}
@@ -55,7 +58,8 @@ class Preflight:
 
     def open(self, logs: dict[str, Callable[[str], None]]) -> None:
         """Start probing the nodes in `logs`, which maps each node to its log function."""
-        self._expected, self._began = set(logs), time.monotonic()
+        self._expected = set(logs)
+        self._began = time.monotonic()
         for name, log in logs.items():
             threading.Thread(target=self._probe, args=(name, log), daemon=True).start()
 
@@ -74,7 +78,8 @@ class Preflight:
                 self._changed.notify_all()
             return
         with self._changed:
-            self.memberships[name], self._remotes[name] = data, remote
+            self.memberships[name] = data
+            self._remotes[name] = remote
             self._changed.notify_all()
 
     def passed(self, name: str) -> Remote:
@@ -225,7 +230,8 @@ def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: 
     body = settings(data.site) if name == site.master.name else {"cluster": data.cluster or site.cluster}
     if not body:
         return
-    cluster, nodes = str(body.get("cluster", "")), body.get("nodes")
+    cluster = str(body.get("cluster", ""))
+    nodes = body.get("nodes")
     if cluster != site.cluster:
         if not new_master:
             hint = f"set `cluster: {cluster}` again, or create a new cluster from its boards with --new-master"

@@ -48,7 +48,8 @@ def build_step(site: Site, present: SaltKind, is_master: bool) -> Salt:
     if not PLATFORM.fullmatch(present.platform):  # becomes part of a path on the workstation
         raise NodeError(f"invalid platform {present.platform[:100]!r}", "check /etc/os-release on the node", "salt")
     release = version.partition(".")[0]
-    lock, build_lock = locks.read(f"salt-{release}"), locks.read("build")
+    lock = locks.read(f"salt-{release}")
+    build_lock = locks.read("build")
     digest = hashlib.sha256(f"{REVISION}\n{lock}{build_lock}".encode()).hexdigest()
     key = f"salt{release}-{present.platform}-{digest[:12]}"
     return Salt("pip", version, is_master, key=key, lock=lock, build_lock=build_lock)

@@ -59,7 +59,8 @@ def configure(remote: Remote, on_event: Event, job: Network, dry_run: bool = Fal
         if not dry_run:
             known_hosts.remember_address(remote, address)
         return remote, ""
-    before, rollback_at = ", ".join(data.before) or "none", time.monotonic() + min(data.remaining, job.timeout)
+    before = ", ".join(data.before) or "none"
+    rollback_at = time.monotonic() + min(data.remaining, job.timeout)
     try:
         new = _activate(remote, address, data.activate_command, rollback_at - MARGIN)
         Node(new, on_event).step(NetworkConfirm(data.pending))
@@ -90,7 +91,8 @@ def _await_rollback(
     remote: Remote, job: Network, data: NetworkResult, error: NodeError, deadline: float, on_event: Event
 ) -> NodeError:
     """Wait for the board at its old address; return an error that says whether it rolled back."""
-    address, log = job.address, remote.log
+    address = job.address
+    log = remote.log
     remote.end_master()
     at = remote.at
     old = remote.moved(at)
@@ -147,7 +149,8 @@ def _secret_file(base: Path, name: str) -> str:
     if not name:
         raise NodeError(f"no Wi-Fi secret: {SECRET} is empty", "set network.wifi.secret_file", "network")
     try:
-        mode, text = path.stat().st_mode, path.read_text(encoding="utf-8-sig").rstrip("\r\n")
+        mode = path.stat().st_mode
+        text = path.read_text(encoding="utf-8-sig").rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:
         # Do not print the value: the user may have entered the secret instead of a file name.
         cause = f"network.wifi.secret_file cannot be read: {getattr(error, 'strerror', 'it is not UTF-8 text')}"

@@ -25,7 +25,9 @@ class TunnelSetup:
     """
 
     def __init__(self, session: Session, bulk: Bulk):
-        self.session, self.site, self.bulk = session, session.site, bulk
+        self.session = session
+        self.site = session.site
+        self.bulk = bulk
         self._nodes: dict[str, Node] = {}
         self._peers: dict[str, Peer] = {}
         entries = {name: node.model_dump() for name, node in self.site.all_nodes.items()}
@@ -37,7 +39,8 @@ class TunnelSetup:
         :param when_connected: called for each remote node of the run, with its name, once it reaches the master
         :raises NodeError: the master is unreachable
         """
-        rows, master = self.bulk.rows, self.session.master()
+        rows = self.bulk.rows
+        master = self.session.master()
         self._peers = master.step(RecordPeers(), dry_run=True)
         names = [name for name in self.site.nodes if name not in rows or rows[name].state == "done"]
         names = [name for name in self._each(names, self._read_key) if name in self._nodes]
@@ -58,7 +61,8 @@ class TunnelSetup:
         self._each([name for name in names if name in rows and self.site.nodes[name].is_remote], finish)
 
     def _read_key(self, row: Row) -> None:
-        name, is_remote = row.name, self.site.nodes[row.name].is_remote
+        name = row.name
+        is_remote = self.site.nodes[row.name].is_remote
         remote = reach.connected(self.session.pool, self.site, name, 0, row.log)
         if not (remote.machine and remote.machine.mark.node == name):
             return  # not bootstrapped yet
@@ -68,7 +72,8 @@ class TunnelSetup:
         for other, peer in list(self._peers.items()):
             if other != name and peer.public_key == key:
                 raise NodeError(f"{name} has the WireGuard key of {other}", f"delete {wireguard.CONFIG} on {name}")
-        self._nodes[name], self._peers[name] = node, Peer(key, _public_address(remote) if is_remote else "")
+        self._nodes[name] = node
+        self._peers[name] = Peer(key, _public_address(remote) if is_remote else "")
 
     def _node(self, row: Row) -> Node:
         return Node(self._nodes[row.name].remote, row.event)
@@ -79,7 +84,8 @@ class TunnelSetup:
         for name, row in stage.rows.items():
             if main := self.bulk.rows.get(name):
                 main.changed += row.changed
-                main.state, main.error = row.state, row.error
+                main.state = row.state
+                main.error = row.error
             elif row.error:
                 cause = f"the tunnel of {name} was not updated ({row.error.message})"
                 self.session.warn(f"warning: {cause}: later, run `rpiomega bootstrap {name}`")

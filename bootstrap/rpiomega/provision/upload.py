@@ -100,7 +100,8 @@ def formula_step(session: Session, remote: Remote, row: Row, inventory: Inventor
 
     :param inventory: the result of `inventory_step` on the master
     """
-    source, files = session.site.formula, []
+    source = session.site.formula
+    files = []
     for path, file in served_files(session).items():
         if file.name in inventory.files and not session.dry_run:
             row.start(f"sending {file.name}")

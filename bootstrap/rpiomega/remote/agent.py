@@ -80,7 +80,8 @@ def launcher(install: bool) -> str:
 @functools.cache
 def _sources() -> dict[str, bytes]:
     """Return the agent's files by their path in the zipapp."""
-    package, formula = Path(rpiomega.__file__).parent, Path(omega.__file__).parent
+    package = Path(rpiomega.__file__).parent
+    formula = Path(omega.__file__).parent
     paths = {"__main__.py": package / "node" / "__main__.py"}
     for root, folder in ((package, "node"), (formula, "core")):
         paths[f"{root.name}/__init__.py"] = root / "__init__.py"
@@ -140,7 +141,8 @@ def run(
     install = not dry_run and any(step.locks for step in steps)
     process = remote.start(launcher(install), read_only=dry_run or read_only)
     output = boundary.Output(process, remote.at, timeout, boundary.MAX_JOB_BYTES)
-    done, failed = [], None
+    done = []
+    failed = None
     try:
         for event in _events(process, output.lines(), len(steps)):
             kind = event["event"]
@@ -183,9 +185,11 @@ def _events(process: subprocess.Popen[bytes], lines: Iterable[bytes], steps: int
 
 
 def _launch_error(code: int, stderr: str, remote: Remote) -> SshError:
-    user, last = remote.pool.settings.user, last_line(stderr)
+    user = remote.pool.settings.user
+    last = last_line(stderr)
     if code == NO_SUDO:
-        right, file = f"echo '{user} ALL=(ALL) NOPASSWD: ALL'", f"/etc/sudoers.d/{user}"
+        right = f"echo '{user} ALL=(ALL) NOPASSWD: ALL'"
+        file = f"/etc/sudoers.d/{user}"
         # Since April 2026 Raspberry Pi OS asks for a password (pi-gen, release notes; do_sudo_pass 1 in 01-sys-tweaks).
         hint = f"on the board: {right} | sudo tee {file}; or (Raspberry Pi OS): sudo raspi-config nonint do_sudo_pass 1"
         if "not found" in last:

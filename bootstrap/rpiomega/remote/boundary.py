@@ -90,7 +90,9 @@ class Output:
 
     def __init__(self, process: subprocess.Popen[bytes], source: str, timeout: float, max_bytes: int):
         self.stderr = b""
-        self._process, self._timeout, self._max_bytes = process, timeout, max_bytes
+        self._process = process
+        self._timeout = timeout
+        self._max_bytes = max_bytes
         self.reset_timeout()
         self._timed_out = SshError("timeout", f"{source} did not answer within {timeout:.0f} s", "try ssh manually")
 
@@ -100,7 +102,8 @@ class Output:
 
     def chunks(self) -> Iterator[bytes]:
         """Yield standard output as it arrives, and collect the end of standard error in `stderr`."""
-        process, received = self._process, 0
+        process = self._process
+        received = 0
         with selectors.DefaultSelector() as selector:
             for stream in filter(None, (process.stdout, process.stderr)):
                 selector.register(stream, selectors.EVENT_READ)

@@ -108,7 +108,8 @@ class Row:
     def event(self, event: dict[str, Any]) -> None:
         """Log an event of a job on the node, and update the row."""
         self._emit({**event, "node": self.name})
-        kind, step = event["event"], event.get("step", "")
+        kind = event["event"]
+        step = event.get("step", "")
         if kind == "log":
             self.log(event["text"])
         elif kind == "start":
@@ -292,7 +293,8 @@ class Bulk:
         self._print(f"{event['node']}: {event['id']} failed: {message}")
 
     def _run_node(self, work: Callable[[Row], object], row: Row) -> None:
-        row.began, row.state = time.monotonic(), "running"
+        row.began = time.monotonic()
+        row.state = "running"
         row.log(f"=== run of {time.strftime('%Y-%m-%d %H:%M:%S %z')}")
         try:
             work(row)
@@ -301,7 +303,8 @@ class Bulk:
         except NodeError as error:
             error.step = error.step or row.step
             error.message = error.message.removeprefix(f"{row.name}: ")  # the message begins with the name anyway
-            row.error, row.state = error, "failed"
+            row.error = error
+            row.state = "failed"
             row.log(f"FAILED {error.step}: {error}")
             self._line(joined(row.name, error.step, "FAILED"))
         except Stopped:

@@ -61,7 +61,8 @@ def remember_address(remote: Remote, address: str) -> None:
     The caller must have verified that the board has this address.
     """
     config = remote.effective()
-    alias, paths = ssh_config.known_as(config), remote.files(config)
+    alias = ssh_config.known_as(config)
+    paths = remote.files(config)
     name = ssh_config.known_as(remote.effective(address))
     if alias == name or not paths:
         return

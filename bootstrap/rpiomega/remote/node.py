@@ -150,7 +150,8 @@ class Node:
 
     def _reconnecting(self, attempt: Callable[[Callable[[Event], None]], Result], timeout: float) -> Result:
         """Return ``attempt(on_event)``; after a lost connection within `timeout` seconds, reconnect and try again."""
-        reconnects, deadline = 0, time.monotonic() + timeout
+        reconnects = 0
+        deadline = time.monotonic() + timeout
 
         def on_event(event: Event) -> None:
             nonlocal reconnects
@@ -198,7 +199,8 @@ class _Job:
         return self._result
 
     def _handle(self, event: Event, on_event: Callable[[Event], None]) -> None:
-        kind, function = event["event"], self._step.request.function
+        kind = event["event"]
+        function = self._step.request.function
         if kind == "job":
             self._step = replace(self._step, job_id=event["id"], started=True)
             if event.get("attached"):

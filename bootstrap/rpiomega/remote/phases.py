@@ -98,7 +98,8 @@ def _describe(phase: AnyPhase) -> str:
 
 
 def _run(session: Session, phase: AnyPhase, heading: str) -> None:
-    log, started = Log(session.log_folder / LOG_FILE), time.monotonic()
+    log = Log(session.log_folder / LOG_FILE)
+    started = time.monotonic()
     session.say(heading)
     log.write(heading)
     try:

@@ -114,10 +114,12 @@ class Board(Remote):
 
         Skipped if ssh_config has settings for the address itself, or a ProxyCommand with a fixed target.
         """
-        host, address = self.node.host, self.node.address
+        host = self.node.host
+        address = self.node.address
         if not host or host == address or ssh_config.fixed_proxy(self._owner(host)):
             return
-        plain, other = self._owner(address), self._owner("rpiomega.invalid")
+        plain = self._owner(address)
+        other = self._owner("rpiomega.invalid")
         if {**plain, "hostname": [], "host": []} == {**other, "hostname": [], "host": []}:
             self.via = {address: host}
 
@@ -126,7 +128,8 @@ class Board(Remote):
 
         :raises SshError: another machine has its address
         """
-        host, address = self.node.host, self.node.address
+        host = self.node.host
+        address = self.node.address
         if not host or host == address or self.node.is_remote:
             return self._first(self.destinations, timeout, errors)
         if self._same_key(host, address):
@@ -226,9 +229,11 @@ class Board(Remote):
             "KnownHostsCommand": "none",
         }
         try:
-            found, error = parse_machine(self.ask(IDENTIFY, address, timeout, options)), None
+            found = parse_machine(self.ask(IDENTIFY, address, timeout, options))
+            error = None
         except SshError as failure:
-            found, error = None, failure
+            found = None
+            error = failure
         return Probe(known_hosts.fingerprint(file) if file.exists() else "", found, error)
 
     def _proven(self, host: str, address: str, at_address: Probe, at_host: Machine | None, timeout: float) -> bool:
@@ -244,7 +249,9 @@ class Board(Remote):
         return True
 
     def _hint(self, at_host: Machine | None) -> str:
-        name, host, address = self.node.name, self.node.host, self.node.address
+        name = self.node.name
+        host = self.node.host
+        address = self.node.address
         if at_host:
             return f"give {name} an unused address, or free {address} on that machine"
         return (

@@ -56,7 +56,8 @@ def size(number: float) -> str:
     """Format a number of bytes in decimal units: ``12 B``, ``3.4 MB``, ``120 GB``."""
     units = ["B", "kB", "MB", "GB", "TB"]
     while number >= 1000 and len(units) > 1:
-        number, units = number / 1000, units[1:]
+        number = number / 1000
+        units = units[1:]
     return f"{number:.0f} {units[0]}" if units[0] == "B" or number >= 100 else f"{number:.1f} {units[0]}"
 
 

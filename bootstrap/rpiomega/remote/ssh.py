@@ -64,7 +64,9 @@ class Pool:
         self.known_hosts_lock = threading.Lock()
         self._remotes: list[Remote] = []
         self._owners: dict[tuple[str, ...], dict[str, list[str]]] = {}
-        self._warn, self._warned, self._warn_lock = warn, set[str](), threading.Lock()
+        self._warn = warn
+        self._warned = set[str]()
+        self._warn_lock = threading.Lock()
 
     def remote(
         self,
@@ -203,7 +205,8 @@ class Remote:
 
     def _line(self, at: str) -> tuple[list[str], str]:
         """Return the first part of the ssh command line, without the options of `argv`, and the destination."""
-        settings, destination = self.pool.settings, self.via.get(at, at)
+        settings = self.pool.settings
+        destination = self.via.get(at, at)
         line = ["ssh", "-T"]
         line += ["-F", str(settings.config)] if settings.config else []
         line += ["-o", f"IdentityFile={ssh_config.path_value(settings.identity)}"] if settings.identity else []
@@ -233,7 +236,8 @@ class Remote:
 
     def moved(self, *addresses: str) -> Remote:
         """Return a Remote for the same machine at one of these addresses: the same settings, the same host key."""
-        config, destination = self.effective(), self.via.get(self.at, self.at)
+        config = self.effective()
+        destination = self.via.get(self.at, self.at)
         via = {} if ssh_config.fixed_proxy(config) else dict.fromkeys(addresses, destination)
         return self.pool.remote(list(addresses), self.log, alias=ssh_config.known_as(config), via=via)
 
@@ -258,7 +262,8 @@ class Remote:
             self.pool.rest(seconds)
 
         def failure(_late: TimedOut) -> SshError:
-            error, waited = most_relevant(errors), f" (waited {timeout:.0f} s)" if timeout else ""
+            error = most_relevant(errors)
+            waited = f" (waited {timeout:.0f} s)" if timeout else ""
             return SshError(error.kind, error.message + waited, error.hint)
 
         self.at = until(answered, timeout, pause=PAUSE, failure=failure, sleep=rest, extend=False)
@@ -280,7 +285,9 @@ class Remote:
         result = self._login(command, at, timeout, options or {})
         if not result.returncode:
             return result.stdout.decode(errors="replace")
-        stderr, settings, config = result.stderr.decode(errors="replace"), self.pool.settings, self._owner(at)
+        stderr = result.stderr.decode(errors="replace")
+        settings = self.pool.settings
+        config = self._owner(at)
         error = classify(stderr, at, settings, self.alias or ssh_config.known_as(config))
         jump = ssh_config.jump(config)
         if jump and error.kind == "lost":
@@ -342,7 +349,8 @@ class Remote:
     def upload(self, source: Path, target: str, timeout: float = 1800) -> None:
         """Copy a file to a path only root can read."""
         folder = str(Path(target).parent)
-        make, close = shell("mkdir", "-p", "--", folder), shell("chmod", "700", "--", folder)
+        make = shell("mkdir", "-p", "--", folder)
+        close = shell("chmod", "700", "--", folder)
         script = self.as_root(f"(umask 022; {make}) && {close} && cat > {shell(target)}")
         self.log(f"sending {source.name} ({source.stat().st_size // 1_000_000} MB) to {target}")
         with source.open("rb") as stream:

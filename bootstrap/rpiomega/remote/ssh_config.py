@@ -99,7 +99,8 @@ def known_as(settings: dict[str, list[str]]) -> str:
     alias = value(settings, "hostkeyalias")
     if alias and alias != "none":
         return alias
-    host, port = value(settings, "hostname"), value(settings, "port", "22")
+    host = value(settings, "hostname")
+    port = value(settings, "port", "22")
     return host if port == "22" else f"[{host}]:{port}"
 
 

@@ -131,7 +131,8 @@ def _lan(site: Site) -> ipaddress.IPv4Network:
 
 def _time_zone(site: Site) -> Iterator[str]:
     """Warn about an unknown time zone. This is not an error, because the boards may have newer zone data."""
-    name, known = site.system.timezone, zoneinfo.available_timezones()
+    name = site.system.timezone
+    known = zoneinfo.available_timezones()
     if name and known and name not in known:
         close = difflib.get_close_matches(name, known, 1)
         suggestion = f"; did you mean {close[0]}?" if close else ""
@@ -148,7 +149,8 @@ def _managers(site: Site) -> Iterator[str]:
 
 def _replication(site: Site) -> Iterator[Problem]:
     """Two managers only get the warning of `_managers`: the eviction of one of three must leave a valid file."""
-    size, key = site.replication.size, ("replication", "size")
+    size = site.replication.size
+    key = ("replication", "size")
     if size and not (site.swarm.enabled and len(site.managers) > 1):
         yield Problem(
             key, "conflict", "replication needs a swarm with three managers", "add managers, or remove this key"
@@ -338,7 +340,8 @@ def _downloads(site: Site) -> Iterator[Problem]:
 
 
 def _upgrades(site: Site) -> Iterator[Problem]:
-    count, gap = len(site.nodes), site.upgrades.gap
+    count = len(site.nodes)
+    gap = site.upgrades.gap
     if (site.upgrades.security or site.upgrades.reboot) and count * gap > MINUTES_PER_DAY:
         cause = f"{count} nodes at intervals of {gap} minutes take more than a day"
         yield Problem(("upgrades", "gap"), "range", cause, f"use at most {MINUTES_PER_DAY // count}")

@@ -31,7 +31,8 @@ def problems(site: Site, lan: ipaddress.IPv4Network | None) -> Iterator[Problem]
 
 
 def _address(site: Site, lan: ipaddress.IPv4Network) -> Iterator[Problem]:
-    key, address = ("ingress", "address"), ipaddress.IPv4Address(site.ingress.address)
+    key = ("ingress", "address")
+    address = ipaddress.IPv4Address(site.ingress.address)
     owners = dict.fromkeys(site.network.dns, "a name server") | {site.network.gateway or "": "the gateway"}
     for name, node in site.home_nodes.items():
         owners |= {node.host: name, node.address: name}

@@ -42,7 +42,8 @@ def describe(model: type[BaseModel]) -> dict[str, Any]:
 
 
 def _describe_type(annotation: Any) -> dict[str, Any]:
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if origin is Annotated:
         return _describe_type(arguments[0]) | _constraints(arguments[1:])
     if origin in (Union, types.UnionType):

@@ -145,7 +145,8 @@ def _with_line(problem: Problem, document: Document) -> Problem:
 def _translate(detail: dict[str, Any], unquoted: str | None) -> Problem:
     """Convert a pydantic error to a Problem. `unquoted` is the value's source text if it has no quotes."""
     key = tuple(part for part in detail["loc"] if part not in LOCATION_MARKERS)
-    error_type, value = detail["type"], detail["input"]
+    error_type = detail["type"]
+    value = detail["input"]
     context = detail.get("ctx", {})
     if error_type == "extra_forbidden":
         name, _, rest = str(key[-1]).partition(":")

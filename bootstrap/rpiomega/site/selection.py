@@ -68,7 +68,8 @@ class RegisteredSites:
 
 def register(name: str, file: Path, hint: str) -> None:
     """Register a site file under its only name, and make it the current site. Errors: see `require_free`."""
-    registered, file = RegisteredSites.read(), _absolute(file)
+    registered = RegisteredSites.read()
+    file = _absolute(file)
     registered.require_free(name, file, hint)
     others = {other: path for other, path in registered.sites.items() if path != file}
     RegisteredSites(others | {name: file}, name).write()
@@ -91,7 +92,8 @@ def default() -> tuple[Path | None, str]:
     The site in whose folder the command runs comes first, then the current site. The file pillar/site.sls in the
     checkout of the running code counts as a site whose folder is the checkout, and is the last resort.
     """
-    registered, here = RegisteredSites.read(), Path.cwd()
+    registered = RegisteredSites.read()
+    here = Path.cwd()
     current = registered.sites.get(registered.current)
     by_folder = {file.parent: file for file in [*registered.sites.values(), current] if file}
     fallback = by_folder.setdefault(CHECKOUT_SITE.parents[1], CHECKOUT_SITE) if CHECKOUT_SITE.is_file() else None

@@ -82,9 +82,11 @@ def _node(site: NewSite, index: int) -> str:
     if host != address:
         entry["host"] = host
     if index == 0:
-        name, roles = "rpiomega-master", ["master", "manager"]
+        name = "rpiomega-master"
+        roles = ["master", "manager"]
     else:
-        name, roles = f"rpiomega-{index + 1}", ["manager" if index < MANAGERS <= len(site.hosts) else "worker"]
+        name = f"rpiomega-{index + 1}"
+        roles = ["manager" if index < MANAGERS <= len(site.hosts) else "worker"]
     return f"    {name}: {_inline({**entry, 'roles': roles})}"
 
 

@@ -95,7 +95,9 @@ class _Call:
     """One request to a `Server`."""
 
     def __init__(self, server: Service, headers: Message) -> None:
-        self.server, self.simulator, self.headers = server, server.simulator, headers
+        self.server = server
+        self.simulator = server.simulator
+        self.headers = headers
         self.token = headers.get("Authorization", "")
 
     def handle(self, method: str, path: str, body: bytes) -> dict[str, Any] | tuple[dict[str, str], bytes]:
@@ -152,12 +154,15 @@ class _Call:
         return json.loads(text)
 
     def _upload(self, path: str, body: bytes) -> dict[str, Any]:
-        headers, simulator = self.headers, self.simulator
+        headers = self.headers
+        simulator = self.simulator
         url = "https://upload.example.com" + path[len("/upload") :]
         token = headers["Authorization"].replace(f"{self.server.url}/upload", "https://upload.example.com")
         self.server.requests.append("upload")
         self.server.calls["A"] += 1
-        stream, size, sha1 = io.BytesIO(body), len(body), headers["X-Bz-Content-Sha1"]
+        stream = io.BytesIO(body)
+        size = len(body)
+        sha1 = headers["X-Bz-Content-Sha1"]
         if path.startswith("/upload/part/"):
             return simulator.upload_part(url, token, int(headers["X-Bz-Part-Number"]), size, sha1, stream)
         name = urllib.parse.unquote(headers["X-Bz-File-Name"])
@@ -167,7 +172,8 @@ class _Call:
         return simulator.upload_file(url, token, name, size, kind, sha1, {}, stream)
 
     def _download(self, path: str) -> tuple[dict[str, str], bytes]:
-        simulator, key = self.simulator, self._key()
+        simulator = self.simulator
+        key = self._key()
         self.server.calls["B"] += 1
         bucket, file = self._download_target(path)
         simulator.require(key, "readFiles", bucket, file)

@@ -33,7 +33,9 @@ class Reply:
     """`status`, `headers` and `body` of a response."""
 
     def __init__(self, status: int = 200, headers: dict[str, str] | None = None, body: bytes = b"") -> None:
-        self.status, self.headers, self.body = status, headers or {}, body
+        self.status = status
+        self.headers = headers or {}
+        self.body = body
 
 
 class Front:
@@ -102,7 +104,8 @@ class Front:
         return self._list(bucket, query)
 
     def _list(self, bucket: Bucket, query: dict[str, str]) -> Reply:
-        prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
+        prefix = query.get("prefix", "")
+        delimiter = query.get("delimiter", "")
         limit = min(int(query.get("max-keys", 1000)), 1000)
         after = query.get("continuation-token") or query.get("start-after") or query.get("marker", "")
         versions = "versions" in query
@@ -110,7 +113,8 @@ class Front:
         quote = (lambda text: urllib.parse.quote(text, safe="/")) if query.get("encoding-type") == "url" else escape
         entries: list[str] = []
         groups: list[str] = []
-        last, truncated = "", False
+        last = ""
+        truncated = False
         for name in sorted({name for name, _ in bucket.file_name_and_id_to_file if name.startswith(prefix)}):
             head, cut, _ = name[len(prefix) :].partition(delimiter or "\0")
             group = prefix + head + cut if cut else ""
@@ -275,7 +279,8 @@ class Front:
         self, key: KeySimulator, bucket: Bucket, name: str, query: dict[str, str], headers: Message, body: bytes
     ) -> Reply:
         self.account.require(key, "writeFileRetentions", bucket, name)
-        file, document = self._find(bucket, name, query.get("versionId")), ET.fromstring(body)
+        file = self._find(bucket, name, query.get("versionId"))
+        document = ET.fromstring(body)
         fields = {item.tag.rpartition("}")[2]: item.text or "" for item in document}
         setting = FileRetentionSetting(MODES[fields["Mode"]], _millis(fields["RetainUntilDate"]))
         bypass = headers.get("x-amz-bypass-governance-retention") == "true" and "bypassGovernance" in key.capabilities
@@ -348,7 +353,8 @@ def _content(file: FileSimulator, span: str | None) -> Reply:
         "Accept-Ranges": "bytes",
         "x-amz-version-id": file.file_id,
     }
-    data, total = file.data_bytes, len(file.data_bytes)
+    data = file.data_bytes
+    total = len(file.data_bytes)
     if not span or not span.startswith("bytes="):
         return Reply(200, headers, data)
     first, _, last = span[len("bytes=") :].partition("-")

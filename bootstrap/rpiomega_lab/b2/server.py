@@ -47,7 +47,8 @@ class Server(http.server.ThreadingHTTPServer):
             master.application_key_id, master.key = self.key_id, self.key = key_id, key
             self.simulator.key_id_to_key[key_id] = master
         self.url = url or f"http://{address}:{self.server_port}"
-        self.front, self.faults = s3.Front(self.simulator), Faults()
+        self.front = s3.Front(self.simulator)
+        self.faults = Faults()
         self.requests: list[str] = []
         self.s3_requests: list[tuple[str, str, int]] = []
         self.calls: Counter[str] = Counter()
@@ -137,9 +138,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return
         try:
             with self.server.lock:
-                status, result = 200, self.server.control(**json.loads(body))
+                status = 200
+                result = self.server.control(**json.loads(body))
         except (ValueError, KeyError, TypeError) as error:
-            status, result = 400, {"error": str(error)}
+            status = 400
+            result = {"error": str(error)}
         self._send(s3.Reply(status, {"Content-Type": "application/json"}, json.dumps(result).encode()))
 
     def _fault(self, fault: Fault, is_s3: bool) -> None:

@@ -36,7 +36,8 @@ class Clock:
     """The service's clock: this machine's plus `offset` seconds. The check of a request's date does not use it."""
 
     def __init__(self) -> None:
-        self.offset, self._last = 0.0, 0
+        self.offset = 0.0
+        self._last = 0
 
     def now(self) -> float:
         """Return the time in seconds since 1970."""
@@ -71,7 +72,8 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
         """Store a new version of a file; return it."""
         if self.api.capped:
             raise exception.StorageCapExceeded()
-        plain, digest = EncryptionSetting(EncryptionMode.NONE), hashlib.sha1(data).hexdigest()
+        plain = EncryptionSetting(EncryptionMode.NONE)
+        digest = hashlib.sha1(data).hexdigest()
         file = self.FILE_SIMULATOR_CLASS(
             self.account_id, self, self._next_file_id(), "upload", name, content_type, digest, {}, data,
             next(self.upload_timestamp_counter), server_side_encryption=plain, file_retention=retention,
@@ -133,7 +135,8 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
     ) -> dict[str, Any]:
         """Set a version's retention; a compliance retention cannot be removed or shortened."""
         file = self.get_file(file_id, file_name)
-        old, later = file.file_retention, file_retention.retain_until or 0
+        old = file.file_retention
+        later = file_retention.retain_until or 0
         if self.locked(file) and old.mode is RetentionMode.COMPLIANCE:
             if file_retention.mode is not RetentionMode.COMPLIANCE or later < old.retain_until:
                 raise exception.AccessDenied()
@@ -151,8 +154,10 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
         return deleted
 
     def _apply_rule(self, name: str, rule: dict[str, Any], now: float) -> int:
-        hide, delete = rule.get("daysFromUploadingToHiding"), rule.get("daysFromHidingToDeleting")
-        versions, deleted = self.versions(name), 0
+        hide = rule.get("daysFromUploadingToHiding")
+        delete = rule.get("daysFromHidingToDeleting")
+        versions = self.versions(name)
+        deleted = 0
         if hide and versions and versions[0].is_visible() and versions[0].upload_timestamp + hide * DAY * 1000 <= now:
             self.hide_file(self.api.current_token, name)
             versions = self.versions(name)
@@ -176,7 +181,8 @@ class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
 
     def __init__(self) -> None:
         super().__init__()
-        self.clock, self.capped = Clock(), False
+        self.clock = Clock()
+        self.capped = False
         self.file_ids = itertools.count(FIRST_ID, -1)
         self.bucket_id_counter = itertools.count()
         self.taken: set[str] = set()  # names of buckets of other accounts

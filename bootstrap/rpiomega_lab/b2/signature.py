@@ -33,7 +33,8 @@ class Refused(Exception):
 
     def __init__(self, status: int, code: str, message: str) -> None:
         super().__init__(message)
-        self.status, self.code = status, code
+        self.status = status
+        self.code = code
 
 
 def verify(
@@ -126,7 +127,8 @@ def _chunks(body: bytes, chain: tuple[bytes, str, str] | None, previous: str) ->
             length = int(size, 16)
         except ValueError:
             raise Refused(400, "IncompleteBody", "a chunk header cannot be read") from None
-        data, at = body[end + 2 : end + 2 + length], end + length + 4
+        data = body[end + 2 : end + 2 + length]
+        at = end + length + 4
         if chain:
             key, date, scope = chain
             text = "\n".join(["AWS4-HMAC-SHA256-PAYLOAD", date, scope, previous, EMPTY, _hash(data)])

@@ -99,10 +99,12 @@ class Gce(Server):
     def respond(self, request: Request) -> Response:
         """Return the response to a request."""
         try:
-            status, body = 200, self._dispatch(request)
+            status = 200
+            body = self._dispatch(request)
         except ApiError as error:
             details = [{"reason": error.code, "message": error.message, "domain": "global"}]
-            status, body = error.status, {"error": {"code": error.status, "message": error.message, "errors": details}}
+            status = error.status
+            body = {"error": {"code": error.status, "message": error.message, "errors": details}}
         return Response(json.dumps(body), status, mimetype="application/json")
 
     def _dispatch(self, request: Request) -> Json:
@@ -156,7 +158,8 @@ class Gce(Server):
         return self._operation()
 
     def _insert_instance(self, zone: str, resource: Json) -> Json:
-        name, scheduling = resource["name"], resource.get("scheduling", {})
+        name = resource["name"]
+        scheduling = resource.get("scheduling", {})
         _check_name(name, self.instances)
         if not all(re.fullmatch(r"[-_a-z0-9]{0,63}", value) for value in resource.get("labels", {}).values()):
             raise ApiError("invalid", "Invalid value for field 'resource.labels'")

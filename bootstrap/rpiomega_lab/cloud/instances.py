@@ -49,7 +49,9 @@ class VirtualPis:
 
     def __init__(self, client: docker.DockerClient, lab: Lab, pi_image: str) -> None:
         self.network = lab.internet
-        self._client, self._lab, self._image = client, lab, pi_image
+        self._client = client
+        self._lab = lab
+        self._image = pi_image
         self._lock = threading.Lock()
         # As at a provider, a new instance does not get the address of its predecessor.
         self._hosts = {provider: itertools.cycle(hosts) for provider, hosts in HOSTS.items()}

@@ -49,7 +49,8 @@ def ensure(client: docker.DockerClient, lab: Lab, pi_image: str) -> None:
     command = ["python3", "/delay.py", str(_QUEUE), str(SLOW_DELAY), "0", str(SLOW_LOSS), "inf"]
     files = {name: (image.FILES / name).read_bytes() for name in ("delay.py", "nat-router")}
     sysctls = {"net.ipv4.ip_forward": "1", "net.ipv4.conf.all.promote_secondaries": "1"}
-    name, address = f"{lab.network}-nat", lab.address(ROUTER_HOST)
+    name = f"{lab.network}-nat"
+    address = lab.address(ROUTER_HOST)
     network.start_service(client, lab, name, pi_image, command, address, files, cap_add=["NET_ADMIN"], sysctls=sysctls)
     container = router(client, lab)
     if lab.internet_network not in container.attrs["NetworkSettings"]["Networks"]:

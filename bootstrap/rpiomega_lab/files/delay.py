@@ -35,7 +35,8 @@ def message(kind: int, queue: int, *attributes: bytes) -> bytes:
 
 def packet_ids(data: bytes) -> list[int]:
     """IDs of the packets that the kernel announces in one read."""
-    found, at = [], 0
+    found = []
+    at = 0
     while at + 16 <= len(data):
         length, kind = struct.unpack_from("=IH", data, at)
         if length < 16:
@@ -62,7 +63,8 @@ def main(queue: int, mean: float, jitter: float, loss: float, seconds: float) ->
     link.send(message(CONFIG, queue, attribute(CFG_PARAMS, struct.pack("!IB", 0, COPY_META))))
     link.send(message(CONFIG, queue, attribute(CFG_QUEUE_MAXLEN, struct.pack("!I", 20000))))
     held: list[tuple[float, int]] = []
-    counts, end = {"delayed": 0, "lost": 0}, time.monotonic() + seconds
+    counts = {"delayed": 0, "lost": 0}
+    end = time.monotonic() + seconds
     print("ready", flush=True)
     while (now := time.monotonic()) < end:
         while held and held[0][0] <= now:

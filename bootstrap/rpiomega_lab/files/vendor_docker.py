@@ -140,7 +140,8 @@ def copy_client(name: str, work: pathlib.Path, target: pathlib.Path) -> str:
 
 def restart_on_upgrade(script: pathlib.Path) -> None:
     """Let an upgrade restart the engine, as Docker's package does; Debian's leaves the old one running."""
-    text, start = script.read_text(), "deb-systemd-invoke start 'docker.service'"
+    text = script.read_text()
+    start = "deb-systemd-invoke start 'docker.service'"
     if start not in text:
         raise SystemExit(f"{script} starts the engine in another way than known here")
     script.write_text(text.replace(start, "deb-systemd-invoke ${2:+re}start 'docker.service'"))

@@ -58,7 +58,8 @@ def log(text):
 
 def start(app):
     """Start the app's installed version, and return it."""
-    interval, last = POLL_INTERVAL, ""
+    interval = POLL_INTERVAL
+    last = ""
     while True:
         try:
             with app.locked():
@@ -86,7 +87,8 @@ def proxy_configuration(version):
         return ""
     networks = own["NetworkSettings"]["Networks"]
     ingress = networks.get(routes.APPS_NETWORK) or networks[routes.STACK_NETWORK_PREFIX + version.name]
-    text, shared = PROXY, f"{ingress['IPAddress']}/{ingress['IPPrefixLen']}"
+    text = PROXY
+    shared = f"{ingress['IPAddress']}/{ingress['IPPrefixLen']}"
     for port, forward in enumerate(version.forwards, app_version.FIRST_FORWARD_PORT):
         container, network = app_version.endpoint(version, forward.service)
         text += f"listen port-{port}\n    bind :{port}\n"

@@ -107,7 +107,9 @@ def collect_metrics():
 
 def main(config_dir):
     """Probe the units and report their status forever. Log only changes."""
-    config, logged, last_accepted = pathlib.Path(config_dir) / "consul.json", {}, None
+    config = pathlib.Path(config_dir) / "consul.json"
+    logged = {}
+    last_accepted = None
 
     def log_change(name, text):
         if logged.get(name) != text:

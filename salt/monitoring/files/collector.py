@@ -164,10 +164,13 @@ def swarm(settings):
     for node in nodes:
         if (node["Spec"].get("Labels") or {}).get(MAINTENANCE_LABEL) == node["ID"]:
             yield "maintenance", {"maintenance_node": hostname(node)}, 1
-    services, all_tasks = get(dockerd.SOCKET, "/services?status=true"), get(dockerd.SOCKET, "/tasks")
-    running, labels_of = {}, {}
+    services = get(dockerd.SOCKET, "/services?status=true")
+    all_tasks = get(dockerd.SOCKET, "/tasks")
+    running = {}
+    labels_of = {}
     for service in services:
-        name, tasks = app_version.name_of(service), dockerd.tasks_of(service, all_tasks)
+        name = app_version.name_of(service)
+        tasks = dockerd.tasks_of(service, all_tasks)
         labels_of[name] = {"service": name, "pinned_node": pinned_node(service["Spec"], nodes)}
         yield "service_running_tasks", labels_of[name], (number := len(dockerd.running_tasks(tasks, nodes)))
         yield "service_desired_tasks", labels_of[name], dockerd.desired_tasks(service, tasks)
@@ -214,7 +217,8 @@ def collect(settings):
     sources = [power, system, backups, certificates, apps]
     if settings["manager"]:
         sources += [consul, swarm, replication]
-    values, errors = {}, {}
+    values = {}
+    errors = {}
     for source in sources:
         try:
             for name, labels, value in source(settings):
@@ -227,7 +231,8 @@ def collect(settings):
 def run():
     """Rewrite the text file forever, with the settings beside this module. Log only changes."""
     settings = json.loads(Path(__file__).with_name("settings.json").read_text())
-    output, last_errors = Path(settings["output"]), {}
+    output = Path(settings["output"])
+    last_errors = {}
     threading.Thread(target=importlib.import_module("watchdog").run, args=(settings,), daemon=True).start()
     while True:
         text, errors = collect(settings)

@@ -39,7 +39,8 @@ class Repair:
     """Watches the Prometheus of this node, whose history is in the directory `history`."""
 
     def __init__(self, history):
-        self.history, self.since = history, math.inf
+        self.history = history
+        self.since = math.inf
 
     def step(self, now):
         """Check once. `now`: the monotonic time."""
@@ -76,7 +77,8 @@ class Deputy:
     """Watches the monitoring node. `settings`: see salt/monitoring/exporter.sls; `metrics`: the collector's file."""
 
     def __init__(self, settings, metrics):
-        self.settings, self.metrics = settings, Path(metrics)
+        self.settings = settings
+        self.metrics = Path(metrics)
         self.since = {}  # name of an alert -> since when its condition holds
         self.has_worked = self.is_silenced = self.is_in_maintenance = False
 
@@ -107,7 +109,8 @@ class Deputy:
 
     def is_planned(self, node, works):
         """Return whether a node is in maintenance, or was silenced (omega.core.silence) and has not returned."""
-        metrics, silence = files.read(str(self.metrics)) or "", self.metrics.with_name(f"silence-{node}.prom")
+        metrics = files.read(str(self.metrics)) or ""
+        silence = self.metrics.with_name(f"silence-{node}.prom")
         if 'rpiomega_quorum_voters{raft="swarm"}' in metrics:  # without a leader, the last answer holds
             self.is_in_maintenance = f'maintenance_node="{node}"' in metrics
         is_recent = silence.exists() and time.time() - silence.stat().st_mtime < SILENCE
@@ -142,7 +145,8 @@ def run(settings):
         return
     last_error = ""
     while True:
-        started, error = time.monotonic(), ""
+        started = time.monotonic()
+        error = ""
         try:
             watcher.step(started)
         except Exception as failure:  # noqa: BLE001 - nothing may end the thread

@@ -181,14 +181,18 @@ def update_resolver(names, address):
 
 def questions(query):
     """Yield (name, type) for the questions of a DNS query. Raise IndexError, ValueError or struct.error."""
-    offset, (flags, count) = 12, struct.unpack_from("!HH", query, 2)
+    offset = 12
+    (flags, count) = struct.unpack_from("!HH", query, 2)
     for _ in range(0 if flags & 0x8000 else count):  # a response has no questions for us
-        labels, position, end = [], offset, 0
+        labels = []
+        position = offset
+        end = 0
         for _ in range(128):  # RFC 1035, 4.1.4: the pointers of a hostile packet may form a loop
             if not (length := query[position]):
                 break
             if length >= 0xC0:
-                end, position = end or position + 2, (length & 0x3F) << 8 | query[position + 1]
+                end = end or position + 2
+                position = (length & 0x3F) << 8 | query[position + 1]
             else:
                 labels.append(query[position + 1 : position + 1 + length].decode().lower())
                 position += 1 + length
@@ -246,7 +250,8 @@ def update_publishers(names, address, publishers):
         command = ["avahi-publish", "--address", "--no-reverse", "--no-fail", name, address]
         publishers[name] = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
     # Avahi 0.8 never finishes a probe during which an interface disappears (avahi#39), as a container's often does.
-    deadline, stuck = time.monotonic() + PROBE_TIMEOUT, []
+    deadline = time.monotonic() + PROBE_TIMEOUT
+    stuck = []
     for name in new_names:
         messages = publishers[name].stderr
         if select.select([messages], [], [], max(0, deadline - time.monotonic()))[0]:
@@ -266,14 +271,19 @@ def stop(process):
 
 def main(address, authority, directory, own_address, dashboard):
     """Follow the services forever. While Docker or the swarm's quorum is down, the last names stay published."""
-    publishers, names, checked_urls, checked_at, last_problem = {}, set(), None, 0.0, ""
+    publishers = {}
+    names = set()
+    checked_urls = None
+    checked_at = 0.0
+    last_problem = ""
     threading.Thread(target=deny_other_types, args=(names, own_address), daemon=True).start()
     # Without a quorum after a boot, the dashboard is needed most.
     with contextlib.suppress(OSError):
         update_publishers({dashboard}, address, publishers)
     while True:
         try:
-            services, now = list_services(), time.time()
+            services = list_services()
+            now = time.time()
             urls = {url for service in services for url in routes.urls(service["Spec"])}
             public_rules = {url for service in services for url in routes.public_rules(service["Spec"])}
             # Wall time, so that a correction of the clock also triggers the check.

@@ -57,7 +57,8 @@ class Workstation:
         # Compare the timestamps instead of their age: a board's clock can jump.
         heartbeat = job.signal_time("heartbeat")
         if heartbeat != self._heartbeat:
-            self._heartbeat, self._seen_at = heartbeat, time.monotonic()
+            self._heartbeat = heartbeat
+            self._seen_at = time.monotonic()
         if job.disconnected() or time.monotonic() - self._seen_at > HEARTBEAT_TIMEOUT:
             raise Disconnected
 
@@ -93,7 +94,9 @@ class VolumeMove:
     def __init__(
         self, engine: Engine, store: Store, volumes: Iterable[str], source: str, target: str, stacks: Collection[str]
     ) -> None:
-        self.engine, self.store, self.stacks = engine, store, stacks
+        self.engine = engine
+        self.store = store
+        self.stacks = stacks
         self.volumes = tuple(sorted(volumes))
         published = store.snapshot().published
         self.source, self.target = self._find_node(published, source), self._find_node(published, target)

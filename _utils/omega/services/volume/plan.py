@@ -61,8 +61,10 @@ def plan_move(
 
     :param stacks: the names of the stacks that the states deploy
     """
-    plan, loads = MovePlan(labels={name: {} for name in volumes}), view.loads()
-    raw_source, raw_target = view.raw_nodes[source.id], view.raw_nodes[target.id]
+    plan = MovePlan(labels={name: {} for name in volumes})
+    loads = view.loads()
+    raw_source = view.raw_nodes[source.id]
+    raw_target = view.raw_nodes[target.id]
     moved = []
     for service in view.sorted_services():
         used = set(volumes) & set(mount_sources(service.template))

@@ -79,7 +79,9 @@ def _add_repair_facts(run: MemberRun, facts: MemberFacts) -> MemberFacts:
 
 def _add_optional_facts(run: MemberRun, facts: MemberFacts, token: str) -> MemberFacts:
     """Add the facts that only some decisions need."""
-    local, record, consul = facts.local, facts.record, run.store.client
+    local = facts.local
+    record = facts.record
+    consul = run.store.client
     if facts.demoted.get(facts.node, "") == local.node_id != "":
         # After a demotion that preceded this run, the engine has already had time to notice.
         facts = replace(facts, demotion_unnoticed=not run.gathered or run.timed_out("demoted", run.timeouts.notice))

@@ -81,7 +81,8 @@ def node_joined(facts: MemberFacts) -> str:
 
 
 def _member(facts: MemberFacts) -> MemberStep:
-    local, record = facts.local, facts.record
+    local = facts.local
+    record = facts.record
     if record is None or record.state == VACANT:
         if facts.role == MANAGER and local.control:
             return MemberStep("adopt", f"record the existing swarm {local.cluster_id}")
@@ -220,7 +221,8 @@ def _worker(facts: MemberFacts) -> MemberStep:
 
 def outdated(facts: MemberFacts) -> bool:
     """Return whether this node's published membership differs from its engine's state."""
-    own, local = facts.own, facts.local
+    own = facts.own
+    local = facts.local
     published = (own.node_id, own.cluster_id, own.address, own.role_now, own.problem, own.request)
     return published != (local.node_id, local.cluster_id, facts.address, local.role, facts.problem, "")
 
@@ -245,7 +247,8 @@ def waiting(facts: MemberFacts) -> tuple[str, ...]:
     nodes = {node.id: node for node in facts.nodes}
 
     def is_promotable(name: str) -> bool:
-        node, entry = nodes.get(facts.published[name].node_id), facts.published[name]
+        node = nodes.get(facts.published[name].node_id)
+        entry = facts.published[name]
         fit = node and node.hostname == name and node.ready and node.role == WORKER and not node.half_demoted
         return bool(fit) and not entry.problem and name not in facts.blocked
 
@@ -356,7 +359,8 @@ def membership_of(facts: MemberFacts, request: str = "") -> Membership:
     Until the node has rejoined, it keeps its last NodeID. Without one the managers would assume that it has left, and
     remove its old entry together with the labels that the new entry should inherit.
     """
-    local, own = facts.local, facts.own
+    local = facts.local
+    own = facts.own
     node_id = local.node_id or own.node_id
     previous = tuple(former for former in own.previous if former != node_id)  # after an aborted leave
     if own.node_id and own.node_id != node_id:

@@ -92,7 +92,8 @@ def expired(facts: MemberFacts) -> MemberStep:
     """Return the step for a node whose certificate is expired or not valid yet."""
     # `certificate_invalid` has checked that none of the three is None.
     now, begins, expires = cast("tuple[datetime, ...]", (facts.now, facts.local.begins, facts.local.expires))
-    local, clock = facts.local, f"this node's clock says {_time(now)}"
+    local = facts.local
+    clock = f"this node's clock says {_time(now)}"
     if now < begins:
         return MemberStep(
             "refuse",
@@ -116,7 +117,8 @@ def _rejoin_refusal(facts: MemberFacts, text: str) -> MemberStep | None:
 
 
 def _rejoin_problem(facts: MemberFacts) -> str:
-    local, record = facts.local, facts.record
+    local = facts.local
+    record = facts.record
     if record is None or record.state != READY or facts.token_cluster != record.cluster_id:
         return "the node cannot rejoin, because Consul has no swarm record or no worker token"
     if record.cluster_id != local.cluster_id:
@@ -155,7 +157,8 @@ def not_listed(facts: MemberFacts) -> bool:
 
     False for a working manager: the engine never removes a Raft member, so the mark must be outdated.
     """
-    local, record = facts.local, facts.record
+    local = facts.local
+    record = facts.record
     marked = facts.unlisted != "" and facts.unlisted == local.node_id and local.state != "inactive"
     marked = marked or (local.state == "pending" and local.node_id in {*facts.own.previous} - {facts.own.node_id})
     here = record is not None and record.state == READY and record.cluster_id == local.cluster_id
@@ -183,7 +186,8 @@ def removed(facts: MemberFacts) -> MemberStep:
 
 def other_hostname(facts: MemberFacts) -> str:
     """Return a message if the hostname differs from the node's name, which prevents joining and promotion."""
-    name, hostname = facts.node, facts.local.hostname
+    name = facts.node
+    hostname = facts.local.hostname
     if hostname in ("", name):
         return ""
     return f"its hostname is {hostname}, not {name}: run `rpiomega bootstrap {name}`, then apply again"

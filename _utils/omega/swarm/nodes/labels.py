@@ -63,7 +63,9 @@ def inherit(former: Sequence[Node]) -> Change:
 
     def change(spec: Spec) -> Spec:
         spec = release(spec)
-        own, availability, labels = spec["Labels"], spec["Availability"], {}
+        own = spec["Labels"]
+        availability = spec["Availability"]
+        labels = {}
         given = set(own.get(GIVEN, "").split())
         for old in former:
             # The new entry may be a blank board: no service may start there before a manager has found its data.
@@ -125,7 +127,8 @@ def in_maintenance(change: Change) -> Change:
     """Adapt `change` to a node in maintenance, whose availability and maintenance labels must not change."""
 
     def changed(spec: Spec) -> Spec:
-        after, own = change(spec), spec.get("Labels") or {}
+        after = change(spec)
+        own = spec.get("Labels") or {}
         marks = {key: own[key] for key in (HELD, MAINTENANCE) if key in own}
         return {**after, "Availability": spec["Availability"], "Labels": {**after["Labels"], **marks}}
 

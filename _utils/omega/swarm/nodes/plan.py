@@ -164,7 +164,8 @@ def _former_owner(facts: NodeListFacts, node: Node) -> str:
 
 
 def _evaluate(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
-    name, before = _owner(facts, node), _former_owner(facts, node)
+    name = _owner(facts, node)
+    before = _former_owner(facts, node)
     if _is_impostor(facts, node):
         _plan_impostor(facts, node, name, result)
     elif name:
@@ -314,7 +315,8 @@ def _plan_unfinished_join(facts: NodeListFacts, node: Node, result: NodeListPlan
 
 def _plan_rejoins(facts: NodeListFacts, result: NodeListPlan) -> None:
     """Mark the nodes that must rejoin, because their published membership contradicts the node list."""
-    listed, marked = {node.id: node for node in facts.nodes}, {}
+    listed = {node.id: node for node in facts.nodes}
+    marked = {}
     for name, entry in facts.published.items():
         here = entry.node_id and entry.role_now and entry.cluster_id == facts.cluster_id
         if not here or name not in site_nodes.nodes(facts.site):
@@ -333,7 +335,8 @@ def _plan_rejoins(facts: NodeListFacts, result: NodeListPlan) -> None:
 
 
 def _plan_former(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
-    entry, replacement = facts.published[name], member(facts, name)
+    entry = facts.published[name]
+    replacement = member(facts, name)
     if node.state != "down":
         if replacement is not None:
             result.awaited += (f"the old entry {node.id} of {name} to be seen as down",)

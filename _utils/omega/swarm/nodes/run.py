@@ -49,7 +49,8 @@ class Reconciler(ManagerRun):
         confirm_data: Callable[[], tuple[dict[str, Any], list[str]]] = lambda: ({}, []),
     ) -> None:
         super().__init__(engine, store, site, timeout)
-        self.gather, self.confirm_data = gather, confirm_data
+        self.gather = gather
+        self.confirm_data = confirm_data
         self._started = time.monotonic()
         self._reconciled = False
         self._suspected = False
@@ -82,7 +83,8 @@ class Reconciler(ManagerRun):
 
     def _alive_addresses(self) -> dict[str, str]:
         """Return {name: address} of the nodes that are alive in Consul."""
-        names, client = self.store.client.alive(), self.store.client
+        names = self.store.client.alive()
+        client = self.store.client
         what = "listing the nodes of the catalog"
         nodes = client.request("get", "/v1/catalog/nodes", [("consistent", "1")], action=what)[1]
         return {node["Node"]: node["Address"] for node in nodes or [] if node["Node"] in names}
@@ -127,7 +129,8 @@ class Reconciler(ManagerRun):
     def _in_grace(self) -> bool:
         """Return whether the first false hostname is recent. The run's timeouts start again with it, once."""
         if not self._suspected:
-            self._suspected, self._started = True, time.monotonic()
+            self._suspected = True
+            self._started = time.monotonic()
         return time.monotonic() - self._started < HOSTNAME_GRACE
 
     def _confine_services(self, facts: plan.NodeListFacts, test: bool) -> confinement.ConfinementPlan:
@@ -194,7 +197,8 @@ class Reconciler(ManagerRun):
             return
         changed = self.changes.setdefault(plan.label(facts, update.node), {})
         for key in ("Availability", "Labels"):
-            old, new = before.get(key) or {}, after.get(key) or {}
+            old = before.get(key) or {}
+            new = after.get(key) or {}
             if old != new:
                 first = changed.get(key.lower(), {"old": old})["old"]
                 changed[key.lower()] = {"old": first, "new": new}

@@ -23,7 +23,8 @@ _IMAGE = re.compile(rf"(?P<registry>[\d.]+:{PORT})/(?P<repository>[^:]+):(?P<tag
 
 def with_current_registry(compose: dict[str, Any], site: dict[str, Any]) -> dict[str, Any]:
     """Return a Compose file whose built images have the master's current address."""
-    compose, master = copy.deepcopy(compose), site_nodes.master(site)
+    compose = copy.deepcopy(compose)
+    master = site_nodes.master(site)
     for service, image in _images(compose):
         if master:
             service["image"] = image[0].replace(image["registry"], f"{site_nodes.address(site, master)}:{PORT}", 1)

@@ -51,7 +51,8 @@ def _service_problems(body: dict[str, Any], local: dict[str | None, str], files:
 
     :param local: {name: driver} of the node-local networks that the stack creates
     """
-    name, task = body.get("Name") or "?", body.get("TaskTemplate") or {}
+    name = body.get("Name") or "?"
+    task = body.get("TaskTemplate") or {}
     container = task.get("ContainerSpec") or {}
     if not container.get("Image"):
         yield (
@@ -82,7 +83,9 @@ def _display_source(mount: dict[str, Any], files: Files) -> str:
 
 
 def _mount_problems(where: str, mount: dict[str, Any], files: Files) -> Iterator[str]:
-    kind, source, target = mount.get("Type"), mount.get("Source") or "", mount.get("Target") or ""
+    kind = mount.get("Type")
+    source = mount.get("Source") or ""
+    target = mount.get("Target") or ""
     if kind == "bind":
         yield from _host_path_problems(where, source, files)
     options = ((mount.get("VolumeOptions") or {}).get("DriverConfig") or {}).get("Options") or {}
@@ -161,11 +164,13 @@ def _port_conflicts(mutations: list[Mutation], services: list[dict[str, Any]]) -
     # Also by name: a dry run holds no lock, so another manager may since have created a service that it would create.
     after = [item["Spec"] for item in services if item["ID"] not in replaced and item["Spec"]["Name"] not in in_stack]
     after += [item.body for item in mutations if item.kind == "services" and item.verb != "remove"]
-    conflicts, publishers = [], dict[tuple[int, str], list[tuple[str, str]]]()
+    conflicts = []
+    publishers = dict[tuple[int, str], list[tuple[str, str]]]()
     for spec in after:
         for port in _published(spec):
             number, protocol = _key(port)
-            mode, name = port.get("PublishMode") or "ingress", spec.get("Name") or "?"
+            mode = port.get("PublishMode") or "ingress"
+            name = spec.get("Name") or "?"
             for other, others_mode in publishers.get((number, protocol), []):
                 if other == routing.SERVICE and name in in_stack and (mode != "host" or not _avoids_managers(spec)):
                     conflicts.append(

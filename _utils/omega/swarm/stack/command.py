@@ -52,10 +52,13 @@ class Command:
     ) -> None:
         if resolve_image not in RESOLVE:
             raise SwarmError("refused", f"resolve_image {resolve_image!r}: must be one of {', '.join(RESOLVE)}")
-        self.name, self.binary, self.home = name, docker, home
+        self.name = name
+        self.binary = docker
+        self.home = home
         self.files: Files  # set by `prepare_files`
         self.env = {str(key): _env_value(value) for key, value in (env or {}).items()}
-        self._private_values, self._contents = [*self.env.values(), *private_values], contents or {}
+        self._private_values = [*self.env.values(), *private_values]
+        self._contents = contents or {}
         self._options = ["--resolve-image", resolve_image]
         self._options += ["--prune"] if prune else []
         self._options += ["--with-registry-auth"] if with_registry_auth else []

@@ -90,7 +90,8 @@ class RecordDeployment(StackDeployment):
             private_values=record.private_values,
             contents={file: base64.b64decode(content) for file, content in record.files.items()},
         )
-        self.record, self.modified = record, False
+        self.record = record
+        self.modified = False
         self.failing: list[Service] = []
 
     def _skip_reason(self) -> str:
@@ -121,7 +122,8 @@ class RecordDeployment(StackDeployment):
 
     def wait_healthy(self, interruptible: bool) -> None:
         """Wait for the services. Raise SwarmError after the timeout, for a crash loop, or if the caller has left."""
-        convergence, crash_loop = Convergence(self.engine, self.name, bool(self.changes), self.remote), CrashLoop()
+        convergence = Convergence(self.engine, self.name, bool(self.changes), self.remote)
+        crash_loop = CrashLoop()
 
         def unfinished() -> list[str]:
             if interruptible and job.disconnected():
@@ -179,7 +181,8 @@ class Transaction(StackOperation):
         read_records: Callable[[], Mapping[str, str]],
     ) -> None:
         super().__init__(engine, store, name, timeout, site)
-        self._site, self._read_records = site, read_records
+        self._site = site
+        self._read_records = read_records
 
     def deploy(
         self, text: str, previous: str | None, placement: Callable[[], Placement], test: bool, wait: bool = True

@@ -154,7 +154,8 @@ def planned(mutations: list[Mutation], engine: Engine) -> dict[str, dict[str, An
         "configs": {item["ID"]: item for item in engine.listed("configs")},
         "secrets": {item["ID"]: item for item in engine.listed("secrets")},
     }
-    networks, in_maintenance = _networks(mutations, engine), maintenance.node_ids(engine.nodes())
+    networks = _networks(mutations, engine)
+    in_maintenance = maintenance.node_ids(engine.nodes())
     differences: dict[str, dict[str, Any]] = {}
     for item in mutations:
         kind = item.kind[:-1]

@@ -53,12 +53,14 @@ class Files:
         items = compose if isinstance(compose, (list, tuple)) else [compose]
         if not items or not all(items):
             raise SwarmError("refused", "compose: name a compose file, or give its content")
-        self._fetch, self._environment = fetch, ""
+        self._fetch = fetch
+        self._environment = ""
         self._fetched: list[str] = []
         self._requested: set[str] = set()
         self.folder = os.path.realpath(folder)
         # Nest the root deeply, so that `../../x` still resolves inside the directory and can be detected.
-        self.root, self.home = os.path.join(self.folder, *"_____", "files"), os.path.join(self.folder, "home")
+        self.root = os.path.join(self.folder, *"_____", "files")
+        self.home = os.path.join(self.folder, "home")
         os.makedirs(self.root, 0o700)
         os.symlink(home, self.home)
         self.shown = [_shown(item) for item in items]

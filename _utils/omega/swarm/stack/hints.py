@@ -130,7 +130,8 @@ def failure(output: str) -> str:
 
 def unsupported_options(output: str) -> list[str]:
     """Return the compose options that the Docker CLI reports as ignored in its standard error."""
-    names, listed = [], False
+    names = []
+    listed = False
     for line in output.splitlines():
         if line.startswith("Ignoring unsupported options: "):
             names += line.partition(": ")[2].split(", ")

@@ -138,7 +138,9 @@ class _Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
 
     def __init__(self, path: str, engine_path: str, timeout: float, rewrite: Rewrite | None) -> None:
         super().__init__(path, _Handler)
-        self.engine_path, self.upstream_timeout, self.rewrite = engine_path, timeout, rewrite
+        self.engine_path = engine_path
+        self.upstream_timeout = timeout
+        self.rewrite = rewrite
         self.mutations: list[Mutation] = []
         self.unknown: list[str] = []
         self._lock = threading.Lock()
@@ -153,7 +155,9 @@ class _Server(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
     def record(self, method: str, path: str, body: dict[str, Any]) -> dict[str, str] | None:
         """Record a request, and return the response body; None if the request is not recognised."""
         with self._lock:
-            create, update, remove = _CREATE.match(path), _UPDATE.match(path), _REMOVE.match(path)
+            create = _CREATE.match(path)
+            update = _UPDATE.match(path)
+            remove = _REMOVE.match(path)
             if method == "POST" and create:
                 self.mutations.append(Mutation("create", create[1], body=body))
                 identity = f"dryrun{len(self.mutations)}"

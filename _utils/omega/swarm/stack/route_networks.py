@@ -36,7 +36,8 @@ def attach(engine: Engine, name: str, mtu: int) -> None:
         # With this label, the removal of the ingress removes it.
         request = {"Name": name, "Driver": "overlay", "Labels": {STACK_NAME: INGRESS_STACK}}
         engine.create_network(overlay_mtu.with_default(request, mtu))
-    names, specs = _names(engine), [service["Spec"] for service in engine.services()]
+    names = _names(engine)
+    specs = [service["Spec"] for service in engine.services()]
     for unused in names.keys() - _targets(specs):
         if names[unused] != name:
             with contextlib.suppress(SwarmError):  # a task may still be stopping; the next call tries again

@@ -48,8 +48,10 @@ class Routing:
 
     def __init__(self, stack: str, paths: Iterable[str], site: dict[str, Any]) -> None:
         settings = site.get("ingress") or {}
-        self.stack, self.enabled = stack, bool(settings.get("address"))
-        self.network, self._remote = routes.STACK_NETWORK_PREFIX + stack, site_nodes.remote(site)
+        self.stack = stack
+        self.enabled = bool(settings.get("address"))
+        self.network = routes.STACK_NETWORK_PREFIX + stack
+        self._remote = site_nodes.remote(site)
         self._domains = ["local", settings["domain"]] if settings.get("domain") else ["local"]
         self._extensions = {f"{stack}_{name}": routes.entries(value) for name, value in self._read(paths).items()}
         owners = {name: f"node {name}" for name in site.get("nodes") or {}}

@@ -54,8 +54,10 @@ def with_platforms(spec: dict[str, Any], deployed: dict[str, Any]) -> dict[str, 
     The CLI sends an image's platforms only when it queries the registry. Any later deployment would erase them, and
     Swarm could then choose a node whose architecture the image lacks.
     """
-    task, old_task = spec.get("TaskTemplate") or {}, deployed.get("TaskTemplate") or {}
-    placement, platforms = task.get("Placement") or {}, (old_task.get("Placement") or {}).get("Platforms")
+    task = spec.get("TaskTemplate") or {}
+    old_task = deployed.get("TaskTemplate") or {}
+    placement = task.get("Placement") or {}
+    platforms = (old_task.get("Placement") or {}).get("Platforms")
     image, old_image = ((item.get("ContainerSpec") or {}).get("Image") for item in (task, old_task))
     if not platforms or placement.get("Platforms") or image != old_image:
         return spec
@@ -100,8 +102,12 @@ class StackOperation:
         self, engine: Engine, store: Store, name: str, timeout: float = 300, site: dict[str, Any] | None = None
     ) -> None:
         files.check_name(name)
-        self.engine, self.store, self.name, self.timeout = engine, store, name, timeout
-        self.remote, self.tunnel_mtu = site_nodes.remote(site or {}), site_nodes.tunnel_mtu(site or {})
+        self.engine = engine
+        self.store = store
+        self.name = name
+        self.timeout = timeout
+        self.remote = site_nodes.remote(site or {})
+        self.tunnel_mtu = site_nodes.tunnel_mtu(site or {})
         self.changes: dict[str, dict[str, Any]] = {}
         self.warnings: list[str] = []
 
@@ -165,8 +171,11 @@ class StackDeployment(StackOperation):
         self._site = options.pop("site", None) or {}
         super().__init__(engine, store, name, options.pop("timeout", 300), self._site)
         self._routing: routing.Routing  # set by `_spec_changes`
-        self.compose, self.fetch, self.wait = compose, fetch, options.pop("wait", True)
-        self._command, self._placement = Command(name, **options), placement
+        self.compose = compose
+        self.fetch = fetch
+        self.wait = options.pop("wait", True)
+        self._command = Command(name, **options)
+        self._placement = placement
         self._mutations: list[Mutation] = []
         self._deployed_specs: dict[str | None, dict[str, Any]] = {}
         self._idle: list[str] = []
@@ -243,10 +252,12 @@ class StackDeployment(StackOperation):
 
         :raises SwarmError: "refused" if a service waits for a node in maintenance, which may take days
         """
-        blocked, nodes = [], {node.id: node for node in self.engine.nodes()}
+        blocked = []
+        nodes = {node.id: node for node in self.engine.nodes()}
         in_maintenance = maintenance.node_ids(nodes.values())
         for service in self.engine.listed("services", {"label": f"{STACK_NAME}={self.name}"}):
-            name, reason = service["Spec"]["Name"], diff.hold_reason(service["Spec"])
+            name = service["Spec"]["Name"]
+            reason = diff.hold_reason(service["Spec"])
             node_id = maintenance.awaited_node(constraints_of(service["Spec"]), in_maintenance)
             if node_id:
                 node = nodes[node_id].hostname or node_id

@@ -48,7 +48,10 @@ class Convergence:
     """
 
     def __init__(self, engine: Engine, stack: str, deployed: bool, remote: Collection[str] = ()) -> None:
-        self._engine, self._stack, self._deployed, self._remote = engine, stack, deployed, remote
+        self._engine = engine
+        self._stack = stack
+        self._deployed = deployed
+        self._remote = remote
         self._first_seen: dict[str, float] = {}  # {task ID: when it was first seen running}
         self.warnings: list[str] = []
         self.idle: list[str] = []
@@ -61,7 +64,9 @@ class Convergence:
 
         :raises SwarmError: "refused" if the engine stopped an update or rolled it back
         """
-        self.warnings, self.idle, self.pending = [], [], []
+        self.warnings = []
+        self.idle = []
+        self.pending = []
         services = _services(self._engine, self._stack)
         self.pulling = any(service.pulling for service in services)
         return [message for service in services for message in self._check(service)]
@@ -183,7 +188,8 @@ class CrashLoop:
             self._timer = None
             return False
         if self._timer is None:
-            self._timer, self._failures = Timer(), 0
+            self._timer = Timer()
+            self._failures = 0
             return False
         self._failures += len(new)
         abandoned = any(not any(map(_is_live, service.tasks)) for service in pending)  # by its restart policy
@@ -223,7 +229,8 @@ def _forced(spec: dict[str, Any], count: int) -> dict[str, Any]:
 
 def _services(engine: Engine, stack: str) -> list[Service]:
     label = {"label": f"{STACK_NAME}={stack}"}
-    nodes, tasks = {node.id: node for node in engine.nodes()}, engine.listed("tasks", label)
+    nodes = {node.id: node for node in engine.nodes()}
+    tasks = engine.listed("tasks", label)
     return [
         Service(attrs, [task for task in tasks if task["ServiceID"] == attrs["ID"]], nodes)
         for attrs in engine.listed("services", label, status=True)
@@ -234,12 +241,19 @@ class Service:
     """A service and its tasks, as returned by the Engine API. `nodes` is {NodeID: Node} for the whole swarm."""
 
     def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, Node]) -> None:
-        spec, update = attrs["Spec"], attrs.get("UpdateStatus") or {}
-        self.id, self.spec, self.name = attrs["ID"], spec, spec["Name"]
-        self._attrs, self.tasks, self._nodes = attrs, tasks, nodes
-        self.update, self.update_message = update.get("State") or "", update.get("Message")
+        spec = attrs["Spec"]
+        update = attrs.get("UpdateStatus") or {}
+        self.id = attrs["ID"]
+        self.spec = spec
+        self.name = spec["Name"]
+        self._attrs = attrs
+        self.tasks = tasks
+        self._nodes = nodes
+        self.update = update.get("State") or ""
+        self.update_message = update.get("Message")
         mode = next(iter(spec.get("Mode") or {"Replicated": {}}))
-        self.mode, self.detail = mode.lower(), (spec.get("Mode") or {}).get(mode) or {}
+        self.mode = mode.lower()
+        self.detail = (spec.get("Mode") or {}).get(mode) or {}
         self.replicas = dockerd.replicas(spec)
         self.is_job = self.mode.endswith("job")
         self.completed = (attrs.get("ServiceStatus") or {}).get("CompletedTasks") or 0

@@ -51,8 +51,14 @@ class AppDeployment:
     def __init__(
         self, session: Session, swarm: Swarm, project: Project, builds: Builds, previous: StackRecord | None
     ) -> None:
-        self.session, self.swarm, self.project, self.builds, self.previous = session, swarm, project, builds, previous
-        self.name, self.converted, self.started = project.name, apps.convert(project), time.monotonic()
+        self.session = session
+        self.swarm = swarm
+        self.project = project
+        self.builds = builds
+        self.previous = previous
+        self.name = project.name
+        self.converted = apps.convert(project)
+        self.started = time.monotonic()
         self.old = AppVersion.from_text(previous.app) if previous else None
         mode = project.replicate or (self.old.replicate if self.old else "")
         self.converted.version = dataclasses.replace(self.converted.version, replicate="" if mode == OFF else mode)
@@ -64,7 +70,8 @@ class AppDeployment:
         :param problems: of the project, found so far
         :param permit: takes the node, and returns whether the owner lets the app run there
         """
-        session, version = self.session, self.converted.version
+        session = self.session
+        version = self.converted.version
         compose.refuse(
             self.project, [*problems, *self.converted.problems, *replication.problems(session.site, version, self.old)]
         )
@@ -122,9 +129,12 @@ class AppDeployment:
 
     def _choose_node(self, chosen: str) -> tuple[str, NodeFit]:
         """Return the node of the app, and how it fits. Raise Refused (``no_node``)."""
-        session, swarm, name = self.session, self.swarm, self.name
+        session = self.session
+        swarm = self.swarm
+        name = self.name
         node, is_missing = swarm.holder(name)
-        reason, hint = "has its data", f"rpiomega move {name} --to {chosen}"
+        reason = "has its data"
+        hint = f"rpiomega move {name} --to {chosen}"
         if is_missing:
             hint = f"rpiomega restore app {name}; or to start empty: rpiomega rm {name} --volumes"
             raise Refused("no_node", f"the data of {name} is missing on {node}", hint)
@@ -134,7 +144,8 @@ class AppDeployment:
                 entries = AppVersion.from_text(record.app).compose["networks"].values() if record.app else ()
                 if other != name and (shared := networks & {entry["name"] for entry in entries}):
                     node = swarm.holder(other)[0] or record.node
-                    reason, hint = f"runs {other}, on the same network {min(shared)}", "omit --node"
+                    reason = f"runs {other}, on the same network {min(shared)}"
+                    hint = "omit --node"
         if node and chosen not in ("", node):
             raise Refused("no_node", f"{name} belongs on {node}, which {reason}", hint)
         site = session.site
@@ -142,7 +153,8 @@ class AppDeployment:
         candidates = [node or chosen] if node or chosen else list(filter(swarm.node_id, eligible))
         if not candidates or not swarm.node_id(candidates[0]):
             raise Refused("no_node", f"{node or chosen or 'each node'} is down or in maintenance", "rpiomega status")
-        step, fits = InspectApp(apps.without_settings(self.converted.version).to_text()), {}
+        step = InspectApp(apps.without_settings(self.converted.version).to_text())
+        fits = {}
 
         def inspect(row: Row) -> None:
             fits[row.name] = session.node(row.name, row).step(step, dry_run=True)
@@ -171,7 +183,8 @@ class AppDeployment:
         yield from (
             f"note: {path} does not exist on {node}, and starts as an empty directory" for path in fit.new_paths
         )
-        version, folder = self.converted.version, app_version.folder_of(self.name)
+        version = self.converted.version
+        folder = app_version.folder_of(self.name)
         if any(file.policy == ONCE and path not in fit.send for path, file in version.files.items()):
             yield f"note: the writable directories were copied once; the node's copies count: {node}:{folder}"
         for path in sorted({*fit.kept} & version.files.keys()):
@@ -205,7 +218,8 @@ class AppDeployment:
 
         :param version: with the volumes that its images declare
         """
-        old, new = self.old.services if self.old else {}, version.services
+        old = self.old.services if self.old else {}
+        new = version.services
         for path, use in self.old.paths().items() if self.old else ():
             if use == "data" and not any(within(path, other) for other in version.paths()):
                 yield f"warning: no service will see the data in {node}:{path}, which is kept"
@@ -281,8 +295,10 @@ def release(
     :param with_data: a replicated app then returns to its previous data too
     :raises Refused: ``not_deployed``, ``no_answer``
     """
-    version, node = AppVersion.from_text(record.app), connect(session, record.node)
-    name, saved = version.name, previous if version.name in swarm.apps else None
+    version = AppVersion.from_text(record.app)
+    node = connect(session, record.node)
+    name = version.name
+    saved = previous if version.name in swarm.apps else None
     with on_interrupt("Unless the new version was ready, it is rolled back: `rpiomega ps` shows the result."):
         with about_node(record.node):
             result = node.step(ActivateApp(record.app, record.timeout, with_data=with_data))
@@ -322,8 +338,10 @@ def _commit(
 
 def request_urls(session: Session, swarm: Swarm, record: StackRecord) -> tuple[dict[str, list[str]], Refused | None]:
     """Request the URLs of an app; return the result of `Urls.request`."""
-    version, node = AppVersion.from_text(record.app), connect(session, record.node)
-    urls, supervisor = checks.Urls(), record.compose["services"][ingress.SUPERVISOR]
+    version = AppVersion.from_text(record.app)
+    node = connect(session, record.node)
+    urls = checks.Urls()
+    supervisor = record.compose["services"][ingress.SUPERVISOR]
     domains = ["local", *filter(None, [session.site.ingress.domain])]
     for entry in supervisor.get(routes.EXTENSION, []):
         service = version.forwards[entry["port"] - app_version.FIRST_FORWARD_PORT].service

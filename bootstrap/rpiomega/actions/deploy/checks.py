@@ -26,7 +26,8 @@ def pin(node: Node, images: Iterable[str], logins: dict[str, Any]) -> tuple[dict
     An image that only the node has is in both results, without a digest.
     """
     pins = {image: image for image in images}
-    names, errors = [image for image in pins if "@" not in image], {}
+    names = [image for image in pins if "@" not in image]
+    errors = {}
     found = node.step(ResolveImages(names, logins), dry_run=True) if names else {}
     for image in found.keys() & pins.keys():
         if found[image].digest:
@@ -63,8 +64,10 @@ class Urls:
 
         :return: ({service: its URLs, each with a remark unless all is well}, the error if a route or all URLs fail)
         """
-        address, ports = session.site.ingress.address, [url for url in self.ports if not url.startswith("udp:")]
-        routes, answers = list(self.routes) if address else [], dict[str, Answer]()
+        address = session.site.ingress.address
+        ports = [url for url in self.ports if not url.startswith("udp:")]
+        routes = list(self.routes) if address else []
+        answers = dict[str, Answer]()
         if routes:
             answers |= manager.step(RequestUrls(routes, [], address, URL_TIMEOUT), dry_run=True)
         if ports:

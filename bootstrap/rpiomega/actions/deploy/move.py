@@ -43,7 +43,8 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
         if replication.move(session, swarm, replicated, name, target, timeout):
             _report_replicated(session, swarm, name, target)
         return
-    holder, record = swarm.app_node(name), records.read(session, name).get(name)
+    holder = swarm.app_node(name)
+    record = records.read(session, name).get(name)
     if not record:
         raise BadInput(f"the master has no record of {name}", "run `rpiomega deploy` in the project's folder")
     if AppVersion.from_text(record.app).replicate:
@@ -81,13 +82,18 @@ class _Mover(Copier):
         self, session: Session, swarm: Swarm, record: StackRecord, source: str, target: str, timeout: int
     ) -> None:
         super().__init__(session, source, target)
-        self.swarm, self.record, self.timeout, self.version = swarm, record, timeout, AppVersion.from_text(record.app)
+        self.swarm = swarm
+        self.record = record
+        self.timeout = timeout
+        self.version = AppVersion.from_text(record.app)
         self.name = self.version.name
         self.paths = [app_version.folder_of(self.name), *self.version.host_data()]
 
     def preflight(self) -> None:
         """Print what will be moved. Raise Refused with all that stands in the way."""
-        version, source, target = self.version, self.source, self.target
+        version = self.version
+        source = self.source
+        target = self.target
         disks = {path: disk for path, disk in version.disks.items() if not path.startswith(self.paths[0])}
         here = self.step(source, InspectApp(self.record.app))
         there = self.step(target, InspectApp(dataclasses.replace(version, disks=disks).to_text()))

@@ -42,7 +42,8 @@ def read_version(session: Session, name: str, version: str) -> StackRecord | Non
 
 
 def _read(session: Session, pattern: str) -> dict[str, StackRecord]:
-    remote, records = session.master().remote, {}
+    remote = session.master().remote
+    records = {}
     script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ basename "$file" .json && cat "$file" && echo; }}; done'
     lines = _output(remote, script).splitlines()
     for name, text in zip(lines[::2], lines[1::2]):
@@ -53,7 +54,8 @@ def _read(session: Session, pattern: str) -> dict[str, StackRecord]:
 
 def logins(manager: Remote, images: Iterable[str]) -> dict[str, Any]:
     """Return root's logins on a manager for the registries of these images, as `auths` of Docker's config.json."""
-    registries, path = {app_version.registry_of(image) for image in images}, "/root/.docker/config.json"
+    registries = {app_version.registry_of(image) for image in images}
+    path = "/root/.docker/config.json"
     text = _output(manager, f"[ ! -e {path} ] || {shell('cat', path)}") if registries else ""
     return {key: login for key, login in json.loads(text or "{}").get("auths", {}).items() if key in registries}
 

@@ -27,13 +27,16 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
     """
     records.require_own(session, name)
     session.require_confirmable()
-    swarm, manager = read_swarm(session), records.transaction(session, name, None)
+    swarm = read_swarm(session)
+    manager = records.transaction(session, name, None)
     mounts = [data for service in swarm.services.values() if service.state.stack == name for data in service.state.data]
     record = records.read(session, name).get(name)
     defined = record.compose.get("volumes", {}).values() if record else ()
     own = {data.source for data in mounts if data.kind == VOLUME and data.source.startswith(f"{name}_")}
     volumes = sorted(own - {entry["name"] for entry in defined if entry.get("external")})
-    holder, found, arguments = swarm.holder(name)[0], dict[str, dict[str, int]](), {"name": name, "timeout": timeout}
+    holder = swarm.holder(name)[0]
+    found = dict[str, dict[str, int]]()
+    arguments = {"name": name, "timeout": timeout}
 
     def find(row: Row) -> None:
         found[row.name] = session.node(row.name, row).step(FindData(name, volumes), dry_run=True)

@@ -31,12 +31,14 @@ def restore_app(session: Session, name: str, at: float, timeout: int) -> None:
     records.require_own(session, name)
     session.require_confirmable()
     session.require_backups()
-    swarm, current = read_swarm(session), records.read(session, name).get(name)
+    swarm = read_swarm(session)
+    current = records.read(session, name).get(name)
     if not current:
         hint = "deploy it with `--node` set to the node that has its backups (`rpiomega backup list`), then restore it"
         raise BadInput(f"the master has no record of {name}", hint)
     node = swarm.app_node(name)
-    version, connection = AppVersion.from_text(current.app), connect(session, node)
+    version = AppVersion.from_text(current.app)
+    connection = connect(session, node)
     # A volume with a backup mode of its own is not in the snapshot of the app's folder.
     volumes = [volume["name"] for volume in version.compose["volumes"].values()]
     paths = [app_version.folder_of(name), *(path for path, use in version.paths().items() if use == "data")]

@@ -37,8 +37,10 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     """
     name = project.name
     records.require_own(session, name)
-    previous, swarm = records.read(session, name).get(name), read_swarm(session)
-    kind, source = _choose_kind(session, project, swarm, previous, request.kind), os.path.abspath(project.files[0])
+    previous = records.read(session, name).get(name)
+    swarm = read_swarm(session)
+    kind = _choose_kind(session, project, swarm, previous, request.kind)
+    source = os.path.abspath(project.files[0])
     if (previous.source != source if previous else name in swarm.stacks) and not session.yes:
         origin = f"from {previous.source}" if previous else "without `rpiomega deploy`"
         cause = f"{source} would replace {name}, which was deployed {origin}"
@@ -51,7 +53,8 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
         host: key for key, other in swarm.services.items() if other.state.stack != name for host in other.state.hosts
     }
     taken = {host.removesuffix(".local"): owner for host, owner in owners.items()}
-    cluster, domain = session.site.cluster, session.site.ingress.domain
+    cluster = session.site.cluster
+    domain = session.site.ingress.domain
     taken |= dict.fromkeys(session.site.nodes, "a node")
     taken |= dict.fromkeys([cluster, f"{cluster}.{domain}"], "the cluster's dashboard")
     compose.refuse(project, permissions.problems(project))  # before anything reads the files
@@ -85,7 +88,8 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
 
 
 def _choose_kind(session: Session, project: Project, swarm: Swarm, previous: StackRecord | None, chosen: str) -> str:
-    name, features = project.name, compose.swarm_features(project, {*swarm.overlays} - {routes.NETWORK})
+    name = project.name
+    features = compose.swarm_features(project, {*swarm.overlays} - {routes.NETWORK})
     current = APP if (previous and previous.app) or swarm.holder(name)[0] else ""
     current = current or (STACK if previous or name in swarm.stacks else "")
     if current and chosen not in ("", current):
@@ -199,7 +203,10 @@ def release_stack(session: Session, swarm: Swarm, name: str, record: StackRecord
     if session.dry_run:
         session.say(f"stack {name} would be deployed" if result["changes"] else f"stack {name} is up to date")
         return
-    site, manager, urls, states = session.site, Node(swarm.manager), checks.Urls(), {}
+    site = session.site
+    manager = Node(swarm.manager)
+    urls = checks.Urls()
+    states = {}
     for key, service in result["services"].items():
         states[key] = f"on {', '.join(service['nodes'])}" if service["nodes"] else "no running task"
         urls.routes |= {url: key for url in service["routes"] if service["nodes"]}

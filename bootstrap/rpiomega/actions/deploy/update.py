@@ -22,10 +22,12 @@ from rpiomega.remote.session import Session
 def update(session: Session, names: Sequence[str], timeout: int, with_backup: bool) -> None:
     """Update these deployments, or all, one after the other. Raise ChecksFailed if one has failed."""
     session.require_swarm()
-    found, swarm = records.read(session), read_swarm(session)
+    found = records.read(session)
+    swarm = read_swarm(session)
     if unknown := sorted({*names} - found.keys()):
         raise BadInput(f"`rpiomega deploy` has not deployed {unknown[0]}", "`rpiomega ps` lists the apps and stacks")
-    updater, failed = _Updater(session, swarm, with_backup), False
+    updater = _Updater(session, swarm, with_backup)
+    failed = False
     for name in names or found:
         try:
             updater.update(name, dataclasses.replace(found[name], timeout=timeout))
@@ -52,11 +54,14 @@ def installed_state(session: Session, swarm: Swarm, name: str, record: StackReco
 
 class _Updater:
     def __init__(self, session: Session, swarm: Swarm, with_backup: bool) -> None:
-        self.session, self.swarm, self.with_backup = session, swarm, with_backup
+        self.session = session
+        self.swarm = swarm
+        self.with_backup = with_backup
         self._backups: dict[str, float] = {}  # {node: the Unix time after its backup}
 
     def update(self, name: str, old: StackRecord) -> None:
-        session, version = self.session, AppVersion.from_text(old.app) if old.app else None
+        session = self.session
+        version = AppVersion.from_text(old.app) if old.app else None
         node, is_stopped = installed_state(session, self.swarm, name, old) if version else ("", False)
         resolver = session.node(node) if version else Node(self.swarm.manager)
         pins, errors = checks.pin(resolver, old.images, version.logins if version else {})
@@ -80,7 +85,8 @@ class _Updater:
                 service["image"] = newer.get(service["image"], service["image"])
             states = [service.state for service in self.swarm.services.values() if service.state.stack == name]
             nodes = {*self.swarm.node_names(node_id for state in states if state.data for node_id in state.nodes)}
-        backed_up, is_replicated = self._back_up(nodes), bool(version and version.replicate)
+        backed_up = self._back_up(nodes)
+        is_replicated = bool(version and version.replicate)
         try:
             if version:
                 session.say(*app.release(session, self.swarm, record, old, with_data=is_replicated), f"{name}: updated")

@@ -54,7 +54,8 @@ def probe(session: Session, name: str) -> NewBoard:
 
     :raises SshError: nothing responds, or the login is refused
     """
-    site, pool = session.site, session.pool
+    site = session.site
+    pool = session.pool
     file = Path(pool.folder, "new-board")
     with Pool(dataclasses.replace(pool.settings, known_hosts=file)) as untrusted:
         remote = reach.board(untrusted, site, site.nodes[name], any_mark=True)
@@ -131,7 +132,8 @@ def trust(remote: Remote, board: NewBoard) -> None:
 
 def write_marker(remote: Remote, text: str) -> None:
     """Write MARKER on the board."""
-    folder, file = shell(str(Path(MARKER).parent)), shell(MARKER)
+    folder = shell(str(Path(MARKER).parent))
+    file = shell(MARKER)
     _run_as_root(remote, f"(umask 022; mkdir -p {folder}) && cat > {file} && chmod 644 {file}", text)
 
 

@@ -110,7 +110,8 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
 
 
 def _validate(site: Site, request: ReplaceRequest) -> None:
-    name, has_source = request.name, request.source is not None
+    name = request.name
+    has_source = request.source is not None
     require_board(site, name, "remove it and add it again: see `rpiomega help cloud`")
     if problem := unknown_node(site, [name]):
         raise BadInput(problem)
@@ -132,8 +133,11 @@ class Replacement:
     new_board: board.NewBoard  # set by the first phase
 
     def __init__(self, session: Session, request: ReplaceRequest, files: list[MasterFile]):
-        self.session, self.site = session, session.site
-        self.name, self.new_swarm, self.files = request.name, request.new_swarm, files
+        self.session = session
+        self.site = session.site
+        self.name = request.name
+        self.new_swarm = request.new_swarm
+        self.files = files
         self.recovery = Recovery(session, FAILURE_HINT, request.at)
         self.removal = Removal(session, RemovalRequest(self.name, replace=True))
         self.keys = KeyRevocation(session, [self.name], request.admin_key, stolen_master=request.compromised)
@@ -142,7 +146,9 @@ class Replacement:
 
     def phases(self) -> list[AnyPhase]:
         """Return the phases. The node joins the swarm in "Apply the states", so all data is restored before that."""
-        site, recovery, nodes = self.site, self.recovery, [self.name]
+        site = self.site
+        recovery = self.recovery
+        nodes = [self.name]
         is_master = self.name == site.master.name
         trust = Phase("Trust the new board's host key", self._trust)
         bootstrap = bootstrap_phase(self.session, nodes, reboot=True)
@@ -304,7 +310,8 @@ class Replacement:
             self.recovery.restore_state(row, "new_swarm" if self.new_swarm else "swarm")
 
     def _apply(self) -> None:
-        session, site = self.session, self.site
+        session = self.session
+        site = self.site
         targets = list(dict.fromkeys([self.name, site.master.name, *(node.name for node in site.managers)]))
         unresponsive = unresponsive_minions(session.pool, site, targets)
         if self.name in unresponsive:

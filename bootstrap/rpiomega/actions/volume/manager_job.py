@@ -26,7 +26,8 @@ class ManagerJob:
     """
 
     def __init__(self, name: str, remote: Remote, arguments: dict[str, Any]) -> None:
-        self._name, self._remote = name, remote
+        self._name = name
+        self._remote = remote
         self._job_id = self._stage = ""
         self._events: queue.Queue[Event | NodeError | Stopped] = queue.Queue()
         self._ended = threading.Event()
@@ -71,13 +72,15 @@ class ManagerJob:
             error = raised
         finally:
             if isinstance(error, NodeError):
-                error.subject, error.hint = self._name, error.hint or RETRY_HINT
+                error.subject = self._name
+                error.hint = error.hint or RETRY_HINT
             self._ended.set()
             self._events.put(error)
 
     def _on_event(self, event: Event) -> None:
         if event["event"] == "progress":
-            self._job_id, self._stage = event["job"], event["what"]
+            self._job_id = event["job"]
+            self._stage = event["what"]
             self._events.put(event)
 
     def _send_heartbeats(self) -> None:

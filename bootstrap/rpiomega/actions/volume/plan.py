@@ -73,11 +73,13 @@ def check_move(request: MoveRequest, facts: VolumeFacts, plan: Mapping[str, Any]
     :param request: with its `source`
     :param plan: the result of `swarm.volume_plan`
     """
-    source, target = request.source, request.target
+    source = request.source
+    target = request.target
     problems = [("service", f"service {service}: {reason}") for service, reason in plan["refused"].items()]
     needed = RESERVE
     for name in request.volumes:
-        original, copy = facts[source][name], facts[target][name]
+        original = facts[source][name]
+        copy = facts[target][name]
         for node, state in ((source, original), (target, copy)):
             if state.exists and (state.driver != "local" or state.options):
                 cause = f"volume {name} on {node} is not stored in Docker's data directory"

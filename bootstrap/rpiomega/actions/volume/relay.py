@@ -26,7 +26,9 @@ class Peer:
 
     def __init__(self, remote: Remote, node: str, role: str, copy: CopyPass) -> None:
         self.sent = 0  # bytes
-        self._remote, self._node, self._errors = remote, node, b""
+        self._remote = remote
+        self._node = node
+        self._errors = b""
         self._process = agent.pipe(remote, {"pipe": role, "pass": asdict(copy)})
         self._stdin = cast(io.BufferedWriter, self._process.stdin)
         self._stdout = cast(io.BufferedReader, self._process.stdout)

@@ -112,7 +112,9 @@ class Copier:
     """
 
     def __init__(self, session: Session, source: str, target: str) -> None:
-        self.session, self.source, self.target = session, source, target
+        self.session = session
+        self.source = source
+        self.target = target
         self.checksums: dict[str, Checksum] = {}
         self._since: dict[str, int] = {}  # by volume: the start of its previous pass, by the source node's clock
 
@@ -138,7 +140,8 @@ class Copier:
 
     def copy(self, name: str, verify: bool = False, final: bool = False) -> float:
         """Copy the changes since the previous pass; return the duration in seconds. See `CopyPass`."""
-        started_at, since = time.monotonic(), self._since.get(name)
+        started_at = time.monotonic()
+        since = self._since.get(name)
         changes = self.step(self.source, ListChanges(name, since, final))
         self._since[name] = changes.time
         copy = CopyPass(name, None if since is None else changes.files, verify, final)
@@ -171,7 +174,9 @@ class Transfer(Copier):
 
     def __init__(self, session: Session, request: MoveRequest, facts: VolumeFacts, result: dict[str, Any]) -> None:
         super().__init__(session, request.source, request.target)
-        self.request, self.facts, self.result = request, facts, result
+        self.request = request
+        self.facts = facts
+        self.result = result
 
     def run(self, job: ManagerJob, was_on_target: bool) -> None:
         """Move the volumes. `was_on_target`: the plan's ``on_target`` when `facts` was gathered."""

@@ -124,8 +124,12 @@ def to_tar(archive: MasterArchive) -> bytes:
         for item in (manifest, *sorted(archive.files, key=lambda item: item.path)):
             data = base64.b64decode(item.content)
             member = tarfile.TarInfo(item.path.lstrip("/"))
-            member.type, member.linkname, member.size = types[item.kind], item.target, len(data)
-            member.mode, member.uname, member.gname = item.mode, item.user, item.group
+            member.type = types[item.kind]
+            member.linkname = item.target
+            member.size = len(data)
+            member.mode = item.mode
+            member.uname = item.user
+            member.gname = item.group
             member.mtime = int(archive.created)
             tar.addfile(member, io.BytesIO(data))
     return output.getvalue()
@@ -153,7 +157,8 @@ def read_tar(data: bytes, origin: str) -> list[MasterFile]:
 
     :raises Refused: ``damaged``; ``too_large``: the files exceed MAX_SIZE
     """
-    files, remaining = [], MAX_SIZE
+    files = []
+    remaining = MAX_SIZE
     try:
         with tarfile.open(fileobj=io.BytesIO(data), mode="r:") as tar:
             for member in tar:

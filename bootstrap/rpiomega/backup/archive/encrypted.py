@@ -81,7 +81,8 @@ def get_passphrase(file: Path | None, new: bool = False) -> str:
 
 def _read_passphrase(file: Path) -> str:
     with file.open("rb") as stream:
-        mode, line = os.fstat(stream.fileno()).st_mode, stream.readline().rstrip(b"\r\n")
+        mode = os.fstat(stream.fileno()).st_mode
+        line = stream.readline().rstrip(b"\r\n")
     if mode & 0o077 and file.is_file():  # the mode of a pipe, as in `<(pass show ...)`, does not matter
         raise BadInput(f"{file} is accessible to other users (mode {mode & 0o777:04o})", f"chmod 600 {file}")
     if not line:

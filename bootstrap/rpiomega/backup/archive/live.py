@@ -26,7 +26,8 @@ def read(remote: Remote, site: Site) -> MasterArchive:
     :raises Refused: ``incomplete``: the states were never applied; ``other_master``; see also `content.create`
     :raises NodeError: the files cannot be read
     """
-    name, created = site.master.name, time.time()
+    name = site.master.name
+    created = time.time()
     existing = f'set --; for path in {shell(*FOLDERS)}; do [ ! -e "$path" ] || set -- "$@" "$path"; done'
     or_nothing = "[ $# != 0 ] || set -- --files-from=/dev/null"  # tar refuses an empty list
     script = f'{existing}; {or_nothing}; tar --hard-dereference -cf - "$@"'

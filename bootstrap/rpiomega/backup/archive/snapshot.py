@@ -65,7 +65,8 @@ def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
     :raises Refused: ``other_cluster``, ``damaged``, or as `content.create`
     :raises RepositoryError: the repository cannot be read
     """
-    kit, origin = repositories.kit, str(snapshot)
+    kit = repositories.kit
+    origin = str(snapshot)
     manifest_path = next((path for path in snapshot.paths if path.endswith(BACKUP_MANIFEST)), "")
     manifest_text = repositories.dump(snapshot.node, snapshot.id, manifest_path) if manifest_path else b""
     manifest = _parse_json(manifest_text, "the manifest", origin)

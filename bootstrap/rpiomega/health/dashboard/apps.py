@@ -69,7 +69,8 @@ def _tile(cluster: ClusterView, name: str, parts: dict[str, Service]) -> Tile:
     main = max(parts.values(), key=lambda part: (bool(part.urls), bool(part.ports)))
     app = cluster.app_on(nodes[0], name) if main.app_services and nodes else AppState()
     if main.app_services:
-        release, deployed = app.release, app.deployed
+        release = app.release
+        deployed = app.deployed
     else:
         release = main.image.rpartition("/")[2].replace(":", " ")
         deployed = max(part.updated for part in parts.values())
@@ -85,7 +86,8 @@ def _tile(cluster: ClusterView, name: str, parts: dict[str, Service]) -> Tile:
 
 
 def _state(cluster: ClusterView, name: str, service: Service, app: AppState) -> str:
-    running, nodes = cluster.running_tasks(service), [node.name for node in cluster.nodes_of(service)]
+    running = cluster.running_tasks(service)
+    nodes = [node.name for node in cluster.nodes_of(service)]
     if any(services.waits_for_maintenance(service, record) for record in cluster.maintenance.values()):
         return "In maintenance"
     if not service.desired:
@@ -127,7 +129,8 @@ def _backup(cluster: ClusterView, nodes: list[str], data: list[str]) -> str:
         return "not set up"
     ages: dict[str, float] = {}
     for node, backup in cluster.backups.items():  # after a move, the previous node has the last backup
-        last, success = backup.state.get("last") or {}, backup.state.get("success") or 0
+        last = backup.state.get("last") or {}
+        success = backup.state.get("success") or 0
         # A run that failed before it had a plan does not say what the earlier ones have saved.
         saved = services.covered_by(last, "groups") if last.get("groups") else {*data} if node in nodes else set()
         for source in saved & {*data} if success else ():

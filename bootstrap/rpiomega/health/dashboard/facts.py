@@ -82,7 +82,8 @@ def _steps(site: Site, name: str) -> list[Step[Any]]:
 
 def _ask(site: Site, name: str) -> query.Results:
     """Return the validated results of a node. Its history may be a NodeError; any other error is raised."""
-    data, results = _receive(name, site.nodes[name].address), query.Results()
+    data = _receive(name, site.nodes[name].address)
+    results = query.Results()
     try:
         outcomes = schema.decode(dict[str, dict[str, Any]], json.loads(data), "answer")
         for step in _steps(site, name):
@@ -108,7 +109,8 @@ def _receive(name: str, address: str) -> bytes:
         raise Refused("refused", f"{address} is up, but does not report its state", hint) from None
     except OSError:
         raise Refused("unreachable", f"no answer from {address}", "check its power and its cable") from None
-    data, deadline = b"", time.monotonic() + TIMEOUT
+    data = b""
+    deadline = time.monotonic() + TIMEOUT
     with connection:
         try:
             while len(data) <= MAX_BYTES:

@@ -69,7 +69,8 @@ class Plot:
 
 def current(facts: ClusterStatus) -> dict[str, Gauge]:
     """Return a gauge for each of METRICS."""
-    usage, root = facts.usage, facts.file_systems.get("/")
+    usage = facts.usage
+    root = facts.file_systems.get("/")
     cores = max(usage.cores or 1, 1)
     return {
         "Temperature": Gauge(usage.celsius, THROTTLE_CELSIUS),

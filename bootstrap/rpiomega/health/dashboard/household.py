@@ -21,7 +21,8 @@ def main(secrets: Path) -> None:
     """Serve requests until there has been none for IDLE_TIME."""
     password = (secrets / "dashboard.password").read_text(encoding="utf-8").strip()
     session_key = (secrets / "dashboard.key").read_bytes()
-    site, requested = facts.read_site(), [time.monotonic()]
+    site = facts.read_site()
+    requested = [time.monotonic()]
     hosts = [f"{site.cluster}.{domain}" for domain in ("local", site.ingress.domain) if domain]
     is_public = site.ingress.dashboard == "public"
     if not (password or is_public):

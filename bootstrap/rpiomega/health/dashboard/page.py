@@ -34,7 +34,8 @@ def _csp_hash(text: str) -> str:
     return f"'sha256-{base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()}'"
 
 
-STYLE, SCRIPT = _asset("page.css"), _asset("refresh.js")
+STYLE = _asset("page.css")
+SCRIPT = _asset("refresh.js")
 CONTENT_SECURITY_POLICY = (
     f"default-src 'none'; style-src {_csp_hash(STYLE)}; script-src {_csp_hash(SCRIPT)}; connect-src 'self'; "
     "img-src data:; base-uri 'none'; form-action 'self'"
@@ -101,7 +102,8 @@ def render(snapshot: Snapshot, live: bool) -> str:
     :param live: include the script that refreshes the page from its server
     """
     cluster = snapshot.cluster
-    findings, tiles = evaluate(cluster), apps.tiles(cluster)
+    findings = evaluate(cluster)
+    tiles = apps.tiles(cluster)
     nodes = [_node_row(snapshot, name) for name in cluster.site.all_nodes]
     measured = {name for node in nodes for name, gauge in node.current.items() if gauge.value is not None}
     backed_up = cluster.site.backed_up if cluster.site.backup.bucket else []
@@ -175,12 +177,15 @@ def _node_row(snapshot: Snapshot, name: str) -> NodeRow:
         return NodeRow(name, "off", "no instance", address)
     facts = cluster.facts.get(name, ClusterStatus())
     if name in cluster.maintenance:
-        severity, state = "off", "in maintenance"
+        severity = "off"
+        state = "in maintenance"
     elif name in cluster.unreachable:
-        severity, state = "error", "busy" if name in cluster.busy else "offline"
+        severity = "error"
+        state = "busy" if name in cluster.busy else "offline"
     else:
         in_service = facts.swarm.state == "active" or not cluster.site.swarm.enabled
-        severity, state = "ok" if in_service else "warning", cells.swarm_cell(cluster, name)
+        severity = "ok" if in_service else "warning"
+        state = cells.swarm_cell(cluster, name)
     current = gauges.current(facts)
     plots = {
         metric: gauges.plot(snapshot.history.series.get(metric, {}).get(name, []), gauge.limit)

@@ -37,7 +37,8 @@ class LivePage:
     def __init__(self, take: Callable[[], Snapshot]):
         self._take = take
         self._lock = threading.Lock()
-        self._html, self._expires = "", 0.0
+        self._html = ""
+        self._expires = 0.0
 
     def __call__(self) -> str:
         """Return the HTML."""

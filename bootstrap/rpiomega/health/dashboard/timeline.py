@@ -25,7 +25,8 @@ class Entry:
 
 def entries(snapshot: Snapshot) -> list[Entry]:
     """Return the entries of the last DAYS days, the newest first."""
-    now, result = snapshot.cluster.now, list[Entry]()
+    now = snapshot.cluster.now
+    result = list[Entry]()
     recent = [item for item in _events(snapshot) if -SAME_OCCASION < now - item[1].time < DAYS * 86400]
     for node, event in sorted(recent, key=lambda item: -item[1].time):
         same = next((entry for entry in reversed(result) if entry.event.text == event.text), None)

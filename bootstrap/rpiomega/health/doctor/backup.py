@@ -85,14 +85,17 @@ def _timers(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
         if not unit or unit.get("active") == "active":
             continue
         if unit.get("load") == "not-found":
-            state, hint = "not installed", apply_hint(name)
+            state = "not installed"
+            hint = apply_hint(name)
         else:
-            state, hint = unit.get("active", "unknown"), f"on {name}: sudo systemctl enable --now {timer}"
+            state = unit.get("active", "unknown")
+            hint = f"on {name}: sudo systemctl enable --now {timer}"
         yield Finding(name, "backup-timer", "error", f"{timer} is {state}: {TIMERS[timer]}", hint)
 
 
 def _last_backup(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
-    last, succeeded_at = facts.state.get("last") or {}, facts.state.get("success") or 0
+    last = facts.state.get("last") or {}
+    succeeded_at = facts.state.get("success") or 0
     failed = bool(last) and not last.get("ok")
     command = f"rpiomega backup now {name}"
     hint = f"{backup_hint(last)}; then {command}" if failed and backup_hint(last) else command
@@ -139,7 +142,8 @@ def _future_date(name: str, check: str, subject: str, timestamp: float, command:
 
 
 def _last_drill(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
-    drill, passed_at = facts.state.get("drill") or {}, facts.state.get("proven")
+    drill = facts.state.get("drill") or {}
+    passed_at = facts.state.get("proven")
     interval = DRILL_INTERVALS.get(site.backup.drill.every)
     command = f"rpiomega backup drill {name}"
     if drill and not drill.get("ok"):

@@ -15,7 +15,8 @@ from rpiomega.site import Node, Site, checks
 def address(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     """Check that the board has the site file's address, and that the address is static."""
     own = [item for item in facts.addresses if (item["device"] == wireguard.INTERFACE) == node.is_remote]
-    name, assigned = node.name, {item["address"]: item for item in own}
+    name = node.name
+    assigned = {item["address"]: item for item in own}
     if node.address not in assigned:
         message = f"has {', '.join(assigned) or 'no address'}, but the site file says {node.address}"
         hint = f"rpiomega bootstrap {name}, or correct the address in the site file"

@@ -39,7 +39,8 @@ class Connection:
 
 def required_connections(site: Site) -> list[Connection]:
     """Return every connection between two nodes that their roles require."""
-    names, servers = list(site.nodes), site.consul_servers
+    names = list(site.nodes)
+    servers = site.consul_servers
     managers = [node.name for node in site.managers]
     # Sources, targets, protocols, port.
     rules = [
@@ -64,7 +65,8 @@ def plan(site: Site, facts: dict[str, BoardFacts]) -> dict[str, ProbePorts]:
     steps = {}
     for name, board in facts.items():
         # A board that is not bootstrapped yet does not have the site file's address.
-        configured, assigned = site.nodes[name].address, [item["address"] for item in board.addresses]
+        configured = site.nodes[name].address
+        assigned = [item["address"] for item in board.addresses]
         if assigned:
             steps[name] = ProbePorts(configured if configured in assigned else assigned[0], [], [])
 

@@ -25,7 +25,8 @@ def decode(mask: int) -> tuple[list[str], list[str]]:
 
 def check(node: str, facts: PowerFacts) -> Iterator[Finding]:
     """Check for under-voltage, throttling and overheating."""
-    mask, celsius = facts.throttled, facts.celsius
+    mask = facts.throttled
+    celsius = facts.celsius
     active, past = decode(mask)
     for conditions, when, severity in ((active, "now", "error"), (past, "since boot", "warning")):
         if not conditions:

@@ -47,7 +47,8 @@ def _space(node: str, path: str, state: FileSystem) -> Iterator[Finding]:
 
 def latency(node: str, writes: WriteLatency) -> Iterator[Finding]:
     """Yield a finding if synchronous writes fail or are slow."""
-    median, slowest = writes.median_ms, writes.slowest_ms
+    median = writes.median_ms
+    slowest = writes.slowest_ms
     if writes.error:
         message = f"cannot write to /var/tmp: {writes.error}"
         yield Finding(node, "latency", "error", message, "df -h; sudo dmesg | tail")

@@ -59,7 +59,8 @@ def memory(node: Node, total_mb: int, site: Site) -> Iterator[Finding]:
 
 def clock(node: str, facts: BoardFacts) -> Iterator[Finding]:
     """Check that the clock is correct and synchronised. Certificates and tokens depend on it."""
-    offset, synchronised = facts.clock.offset, facts.clock.synchronised
+    offset = facts.clock.offset
+    synchronised = facts.clock.synchronised
     if abs(offset) > CLOCK_OFFSET_WARNING:
         severity = "error" if abs(offset) > CLOCK_OFFSET_ERROR else "warning"
         hint = "check the workstation's clock" if synchronised else f"rpiomega bootstrap {node} (sets the clock)"

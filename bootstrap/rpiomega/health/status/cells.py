@@ -16,7 +16,8 @@ def backup_cells(facts: BackupState | None) -> tuple[str, str]:
 
 
 def _job_cell(facts: BackupState, job: str, success_key: str, result_key: str) -> str:
-    succeeded_at, result = facts.state.get(success_key), facts.state.get(result_key)
+    succeeded_at = facts.state.get(success_key)
+    result = facts.state.get(result_key)
     if not succeeded_at:
         cell = "never"
     elif succeeded_at - facts.now > MAX_CLOCK_SKEW:

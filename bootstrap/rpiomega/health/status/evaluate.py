@@ -242,7 +242,8 @@ def _quorums(cluster: ClusterView) -> Iterator[Finding]:
 
 
 def _quorum(node: str, component: str, quorum: Quorum, leader: str, impact: str) -> Iterator[Finding]:
-    check, voters = f"{component.lower()}-quorum", f"{quorum.up} of {quorum.total} voters up"
+    check = f"{component.lower()}-quorum"
+    voters = f"{quorum.up} of {quorum.total} voters up"
     if not quorum.total:
         return
     if not quorum.is_met:
@@ -369,7 +370,8 @@ def _salt_services(cluster: ClusterView, name: str) -> Iterator[Finding]:
 def _swarm_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
     if not cluster.site.swarm.enabled:
         return
-    swarm, desired = cluster.facts[name].swarm, cluster.site.nodes[name]
+    swarm = cluster.facts[name].swarm
+    desired = cluster.site.nodes[name]
     if cluster.is_unlisted(name):
         if swarm.manager:  # a manager leaves only with --force, which the owner has to type
             hint = f"on {name}: sudo docker swarm leave --force; then here: {apply_hint(name)}"
@@ -404,7 +406,8 @@ def _readdress_hint(cluster: ClusterView, name: str, swarm: Swarm) -> str:
 
 
 def _consul_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
-    error, state = cluster.facts[name].consul.error, cluster.members.get(name, Member()).state
+    error = cluster.facts[name].consul.error
+    state = cluster.members.get(name, Member()).state
     servers = {cluster.site.master.name, *(node.name for node in cluster.site.managers)}
     if error and cluster.consul_stale and servers & cluster.unreachable.keys():
         return  # a consequence of the unreachable server

@@ -33,7 +33,8 @@ def gather(session: Session, patterns: tuple[str, ...] = (), show_progress: bool
     if not bulk.run(ask, session.pool.cancel):
         raise Stopped
     cluster = query.compose(site, results, bulk.errors)
-    cluster.instances, cluster.provider_errors = instances.by_node, instances.errors
+    cluster.instances = instances.by_node
+    cluster.provider_errors = instances.errors
     served = cluster.facts.get(site.master.name, ClusterStatus()).site
     cluster.site_file_differs = bool(served) and not same_settings(
         served, session.site_file.read_text(encoding="utf-8")

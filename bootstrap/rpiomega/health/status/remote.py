@@ -59,7 +59,8 @@ def _link(cluster: ClusterView, name: str) -> Iterator[Finding]:
 
 def _silent_node(cluster: ClusterView, name: str) -> Finding:
     """Return the finding for a remote node that neither the workstation nor the cluster can reach."""
-    cloud, internet = cluster.site.nodes[name].cloud, "check the Internet connection at home"
+    cloud = cluster.site.nodes[name].cloud
+    internet = "check the Internet connection at home"
     error = cluster.provider_errors.get(cloud.provider) if cloud else None
     if error and error.kind == "unreachable":
         return Finding(name, "link", "error", "the link is down: its provider is unreachable, too", internet)

@@ -45,7 +45,8 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
 
 
 def _running(app: str, state: ReplicaState) -> Iterator[Finding]:
-    cause, age = f": {state.problem}" if state.problem else "", state.copy_age
+    cause = f": {state.problem}" if state.problem else ""
+    age = state.copy_age
     if not state.standby:
         yield Finding(state.primary, "replica-standby", "warning", f"{app} has no standby{cause}", GUIDE)
     elif state.problem or (age or 0) > replicas.MAX_LAG:

@@ -97,7 +97,8 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
 
 def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, str, str]:
     """Return the node, the cause and the hint for a service that lacks tasks. Unavailable data takes precedence."""
-    manager, is_app = cluster.reporting_manager, bool(service.app_services)
+    manager = cluster.reporting_manager
+    is_app = bool(service.app_services)
     for data in service.data:
         if data.kind == ANONYMOUS or data.label not in service.pins:
             continue

@@ -101,7 +101,8 @@ def over_ssh(site_file: Path, node: Node, remote: Remote, only: str = "") -> lis
 
 def ssh_config(remote: Remote, name: str) -> str:
     """Return an ssh_config with which testinfra uses the open connection of `remote`."""
-    settings, effective = remote.pool.settings, remote.effective()
+    settings = remote.pool.settings
+    effective = remote.effective()
     lines = [f"Host {name}", f"    HostName {remote.at}", f"    User {settings.user}"]
     lines += [f"    Port {value(effective, 'port', '22')}", f"    HostKeyAlias {known_as(effective)}"]
     lines += [f'    ControlPath "{remote.control_path(remote.at)}"', "    BatchMode yes", "    LogLevel ERROR"]

@@ -45,7 +45,8 @@ def file_systems(board: Board, folders: Sequence[str] = ()) -> dict[str, FileSys
 
     :param folders: paths in addition to FOLDERS, such as Docker's data root
     """
-    by_path, seen = {}, set()
+    by_path = {}
+    seen = set()
     for folder in (*FOLDERS, *folders):
         path = board.path(folder)
         if not os.path.isdir(path):
@@ -67,7 +68,8 @@ def file_systems(board: Board, folders: Sequence[str] = ()) -> dict[str, FileSys
 
 def _options(path: str) -> set[str]:
     """Return the options of the mount that contains a path; empty if they cannot be read."""
-    path, found = os.path.realpath(path), ("", set[str]())
+    path = os.path.realpath(path)
+    found = ("", set[str]())
     try:
         with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as stream:
             table = [line.split() for line in stream]

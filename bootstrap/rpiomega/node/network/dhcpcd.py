@@ -21,7 +21,8 @@ _ADDRESS_SETTING = re.compile(r"static\s+(ip_address|routers|domain_name_servers
 
 
 def _block(interface: str) -> tuple[str, str, re.Pattern[str]]:
-    begin, end = f"# rpiomega: begin {interface} (from the site file)", f"# rpiomega: end {interface}"
+    begin = f"# rpiomega: begin {interface} (from the site file)"
+    end = f"# rpiomega: end {interface}"
     pattern = rf"^\n?# rpiomega: begin {re.escape(interface)} .*?^{re.escape(end)}$\n?"
     return begin, end, re.compile(pattern, re.M | re.S)
 
@@ -40,7 +41,9 @@ def rewrite(text: str, config: InterfaceConfig) -> str:
 
     The interface's address settings, which dhcpcd would merge with ours, are commented out.
     """
-    lines, scope, servers = [], "", list[str]()
+    lines = []
+    scope = ""
+    servers = list[str]()
     for line in _block(config.interface)[2].sub("", text).splitlines(keepends=True):
         original = line.removeprefix(DISABLED_PREFIX)
         setting = " ".join(original.split())

@@ -96,7 +96,8 @@ def run(commands: list[list[str]], stop: bool) -> str:
     """
     failure = ""
     for argv in commands:
-        optional, argv = argv[0].startswith("-"), [argv[0].lstrip("-"), *argv[1:]]
+        optional = argv[0].startswith("-")
+        argv = [argv[0].lstrip("-"), *argv[1:]]
         try:
             done = subprocess.run(
                 argv,
@@ -105,9 +106,11 @@ def run(commands: list[list[str]], stop: bool) -> str:
                 stderr=subprocess.STDOUT,
                 timeout=COMMAND_TIMEOUT,
             )
-            code, output = done.returncode, done.stdout.decode("utf-8", "replace").strip()
+            code = done.returncode
+            output = done.stdout.decode("utf-8", "replace").strip()
         except (OSError, subprocess.TimeoutExpired) as error:
-            code, output = -1, str(error)
+            code = -1
+            output = str(error)
         print("$", " ".join(argv), "->", code, output, flush=True)
         if code and not optional:
             last = output.splitlines()[-1] if output else f"exit code {code}"

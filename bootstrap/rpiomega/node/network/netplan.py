@@ -53,7 +53,8 @@ class Netplan(Stack):
 
     def _definition(self, texts: dict[str, str]) -> tuple[str, str]:
         """Return kind (``ethernets``, ``wifis``) and name of the definition that configures the interface."""
-        generated, kinds = self._generated(), {}
+        generated = self._generated()
+        kinds = {}
         for path, text in texts.items():
             network = netplan_edit.value(netplan_edit.load(text, path), "network")
             for kind, definitions in getattr(network, "value", ()):

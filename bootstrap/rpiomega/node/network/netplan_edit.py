@@ -132,7 +132,9 @@ class Definition:
     """One interface's definition across all files. `texts`: path -> text of the existing files, in name order."""
 
     def __init__(self, texts: dict[str, str], kind: str, name: str):
-        self.kind, self.name, self.texts = kind, name, texts
+        self.kind = kind
+        self.name = name
+        self.texts = texts
         self.roots = {path: load(text, path) for path, text in texts.items()}
         self.nodes = {}
         for path, root in self.roots.items():
@@ -297,7 +299,9 @@ def _set_wifi_key(definition: Definition, wifi: Wifi) -> None:
             found = value(point, *keys)
             if found is not None:
                 if wifi.psk not in (found.value, derive_psk(found.value, wifi.ssid)):
-                    found.value, found.style, found.tag = wifi.psk, '"', "tag:yaml.org,2002:str"
+                    found.value = wifi.psk
+                    found.style = '"'
+                    found.tag = "tag:yaml.org,2002:str"
                 return
         if not _mapping(point):
             raise StepError(f"{path}: access point {wifi.ssid} is not a mapping", "write `{}` for an open network")
@@ -313,7 +317,8 @@ def _own(
     definition: Definition, config: InterfaceConfig, defaults: list[tuple[str, dict[str, str]]], before: Any
 ) -> str:
     """Return the text of our file. It holds only the overrides; netplan merges the rest from the existing files."""
-    kind, name = definition.kind, definition.name
+    kind = definition.kind
+    name = definition.name
     carried = _options(definition, defaults, before)
     route = {"to": "0.0.0.0/0", "via": config.gateway, **carried}  # "default" is not known to netplan before 0.103
     # JSON is valid YAML, so json.dumps does the quoting.
@@ -342,7 +347,8 @@ def _own(
 
 def _wifi(before: Any) -> Wifi:
     """Return the wireless settings in our current file; missing values are empty."""
-    country, points = value(before, "regulatory-domain"), value(before, "access-points")
+    country = value(before, "regulatory-domain")
+    points = value(before, "access-points")
     ssid, point = points.value[0] if _mapping(points) and points.value else (None, None)
     return Wifi(ssid.value if ssid else "", _entry(point).get("password", ""), country.value if country else "")
 

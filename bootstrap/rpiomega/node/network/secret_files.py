@@ -32,7 +32,8 @@ class SecretFile(File):
         if self.text is None or old == self.text:
             return super().diff(board)
         diff = Diff()
-        before, after = (None if old is None else redact(old)), redact(self.text)
+        before = None if old is None else redact(old)
+        after = redact(self.text)
         if before == after:
             diff.add(f"write {self.path} (a key changes, not shown)")
         else:
@@ -49,7 +50,8 @@ def backup_copy(board: Board, path: str) -> list[File]:
     if text is None:
         return []
     base = path + BACKUP_SUFFIX
-    number, name = 1, base
+    number = 1
+    name = base
     while board.exists(name):
         if board.read(name) == text:
             return []

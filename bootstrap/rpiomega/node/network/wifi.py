@@ -39,7 +39,8 @@ def country_commands(board: Board, config: InterfaceConfig) -> list[list[str]]:
     Raspberry Pi OS images since 2024-10-31 ship NetworkManager with ``WirelessEnabled=false``. Neither setting the
     country nor rfkill changes that, and no profile can be activated until it is changed.
     """
-    wifi, commands = config.wifi, []
+    wifi = config.wifi
+    commands = []
     if not wifi:
         return []
     if wifi.country and board.has("raspi-config"):

@@ -119,7 +119,8 @@ class SendTestAlert(Step[list[Name]]):
 
     def result(self) -> list[Name]:
         receivers = [item["name"] for item in self._request("/api/v2/receivers").data if item["name"] != "discard"]
-        before, started = self._counters(), time.time()
+        before = self._counters()
+        started = time.time()
         now = datetime.datetime.now(datetime.timezone.utc)
         labels = {"alertname": "Test", "cluster": self.cluster, "since": f"{started:.3f}"}
         annotations = {"summary": "Test alert", "next": "nothing, your alerts work"}

@@ -77,14 +77,16 @@ class InspectApp(Step[NodeFit]):
             for item in app_runtime.containers()
             if item["Labels"].get(APP_LABEL) != app.name and app_version.SUPERVISOR_LABEL not in item["Labels"]
         ]
-        installed, sent = app.installed(), app.memory()["sent"]
+        installed = app.installed()
+        sent = app.memory()["sent"]
         host_paths = [path for path in version.paths() if not within(path, app.folder)]
         volumes = [name for name in version.external("volumes") if engine("GET", f"/volumes/{quote(name)}")]
         absent = {*version.external("volumes")} - {*volumes}
         absent |= {device for device in version.devices() if not os.path.exists(device)}
         problems = [f"it does not have {name}" for name in sorted(absent)]
         problems += [*self._software_problems(), *_data_problems(app, version), *_conflicts(version, others)]
-        send, kept = list[str](), list[str]()
+        send = list[str]()
+        kept = list[str]()
         for path, file in version.files.items():
             if not os.path.lexists(path) or (file.policy == ALWAYS and sent.get(path) != file.digest):
                 send.append(path)
@@ -183,7 +185,8 @@ class PullImages(Action[dict[str, ImageFacts]]):
     version: str = field(repr=False)
 
     def run(self) -> dict[str, ImageFacts]:
-        version, facts = AppVersion.from_text(self.version), {}
+        version = AppVersion.from_text(self.version)
+        facts = {}
         app = _app(self, version.name)
         app_runtime.restore_supervisor_image()
         if not all(app_runtime.image(service["image"]) for service in version.services.values()):
@@ -235,7 +238,8 @@ class ControlApp(Action[None]):
                 return
             if not version:
                 raise StepError(f"this node has no version of {self.name}", "rpiomega deploy")
-            finished, stopped = app.record_finished(version), {*app.memory()["stopped"]}
+            finished = app.record_finished(version)
+            stopped = {*app.memory()["stopped"]}
             names = self.services or [name for name in version.services if name not in finished]
             if self.action in ("stop", "restart", "hold"):
                 app.stop(version, [] if self.action == "hold" else names)

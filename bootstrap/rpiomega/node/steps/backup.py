@@ -75,7 +75,8 @@ class BackupStart(Step[BackupStartResult]):
     what: str
 
     def check(self) -> Diff:
-        what, facts = self.what, backup.read(self.board)
+        what = self.what
+        facts = backup.read(self.board)
         unit = f"{backup.UNITS[what]}.service"
         if not facts.configured or facts.units[unit].get("load") == "not-found":
             raise backup.unconfigured(self.board)

@@ -112,7 +112,8 @@ class BackupSecrets(Step[BackupSecretsResult]):
             raise StepError(error.message, error.hint) from None
 
     def _update_record(self) -> None:
-        secrets, phrase = self.board.path(layout.SECRETS), self._read("recovery")
+        secrets = self.board.path(layout.SECRETS)
+        phrase = self._read("recovery")
         if not phrase:
             raise StepError(f"{FOLDER}/recovery is missing", backup_kit.INIT)
         # The Salt master updates the record under the same lock (omega.secrets.store).

@@ -21,7 +21,9 @@ class Clock(Step[float]):
     step_name = "clock"
 
     def check(self) -> Diff:
-        diff, offset, state = Diff(), self._offset(), self._timedate()
+        diff = Diff()
+        offset = self._offset()
+        state = self._timedate()
         synchronised = state.get("NTPSynchronized") == "yes"
         self.notes[:] = []
         if abs(offset) > TOLERANCE:

@@ -158,7 +158,9 @@ class ReadClusterStatus(Step[ClusterStatus]):
         info, error = api.docker_info(self.board)
         if daemon := api.busy_daemon(self.board):
             return ClusterStatus(busy=daemon)
-        swarm, nodes, deployed = _swarm(info or {}, error), None, None
+        swarm = _swarm(info or {}, error)
+        nodes = None
+        deployed = None
         if swarm.manager:
             nodes, error = api.docker(self.board, "/nodes")
             swarm = dataclasses.replace(swarm, error=swarm.error or error)
@@ -246,7 +248,8 @@ def _volumes(board: Board) -> dict[str, Any]:
         if owner := labels.get(APP_LABEL) or labels.get(dockerd.STACK_NAME) or labels.get(dockerd.SERVICE_NAME):
             memory[owner] += usage.container_memory(board, container["Id"])
         for mount in container.get("Mounts") or []:
-            name, target = mount.get("Name", ""), mount["Destination"]
+            name = mount.get("Name", "")
+            target = mount["Destination"]
             exempt = service_data.exemption(labels, name, target)
             if name in full and service_data.is_anonymous(name) and dockerd.SERVICE_NAME in labels and not exempt:
                 anonymous.setdefault(labels[dockerd.SERVICE_NAME], []).append(target)
@@ -273,7 +276,8 @@ def _b2(command: str) -> str:
 
 
 def _node(node: dict[str, Any]) -> SwarmNode:
-    manager, labels = node.get("ManagerStatus") or {}, node.get("Spec", {}).get("Labels") or {}
+    manager = node.get("ManagerStatus") or {}
+    labels = node.get("Spec", {}).get("Labels") or {}
     return SwarmNode(
         id=node["ID"],
         # A node that has joined and not yet reported has no description.

@@ -61,7 +61,8 @@ class Cmdline(Step[None]):
     def apply(self) -> None:
         files.write(self.board.path(PENDING), "")
         for file in self._files():
-            old, backup = self.board.read(file.path), file.path + BACKUP_SUFFIX
+            old = self.board.read(file.path)
+            backup = file.path + BACKUP_SUFFIX
             if old and old != file.text and not self.board.exists(backup):
                 files.write(self.board.path(backup), old)
             file.apply(self.board)

@@ -98,7 +98,8 @@ class Hostname(Step[None]):
         return os.uname().nodename
 
     def _files(self) -> list[File]:
-        name, nodes = self.name, self.nodes
+        name = self.name
+        nodes = self.nodes
         lines = (line.strip() for line in (self.board.read("/etc/hostname") or "").splitlines())
         old = next((line for line in lines if line and not line.startswith("#")), "")  # hostname(5)
         others = {other: address for other, address in nodes.items() if other != name}

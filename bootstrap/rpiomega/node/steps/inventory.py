@@ -63,7 +63,8 @@ class Inventory:
 
 def missing_files(board: Board, spec: list[ServedFile]) -> list[str]:
     """Return the names of `spec` that the board does not have in that version."""
-    known, missing = known_sums(board), []
+    known = known_sums(board)
+    missing = []
     for item in spec:
         path = board.path(f"{SERVED}/{item.name}")
         if not os.path.isfile(path) or known.get(item.name) != sum_entry(path, item.sha256):
@@ -108,7 +109,8 @@ class ReadInventory(Step[Inventory]):
         )
 
     def _salt(self, spec: SaltSpec) -> SaltKind:
-        package, pip = salt_onedir.installed(self.board), salt_pip.installed(self.board)
+        package = salt_onedir.installed(self.board)
+        pip = salt_pip.installed(self.board)
         kind = self._kind(spec.source, package, pip, spec.repository)
         return SaltKind(kind, salt_pip.platform(self.board) if kind == "pip" else "", pip.get("key", ""))
 

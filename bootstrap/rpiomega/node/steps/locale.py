@@ -49,7 +49,8 @@ class Locale(Step[None]):
     locale: str = ""
 
     def check(self) -> Diff:
-        diff, name = Diff(), self.locale
+        diff = Diff()
+        name = self.locale
         if not name:
             return diff
         for file in self._files(name):

@@ -69,7 +69,8 @@ class MachineId(Step[list[str]]):
     force: bool = False
 
     def check(self) -> Diff:
-        diff, done = Diff(), self.board.shared.get("renewed", set())
+        diff = Diff()
+        done = self.board.shared.get("renewed", set())
         text = (self.board.read(MACHINE_ID) or "").strip()
         if not re.fullmatch(r"[0-9a-f]{32}", text):
             diff.add("generate a machine-id: there is none")

@@ -84,7 +84,8 @@ class ReadMembership(Step[Membership]):
 
     def result(self) -> Membership:
         found = mark.of_board(self.board)
-        serves, folder = self.board.exists(layout.MASTER_CONFIG), self.board.path(ACCEPTED)
+        serves = self.board.exists(layout.MASTER_CONFIG)
+        folder = self.board.path(ACCEPTED)
         return Membership(
             start=self._start(),
             node=found.node,

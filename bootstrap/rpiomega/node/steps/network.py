@@ -173,7 +173,8 @@ class Network(Step[NetworkResult]):
 
     def _runtime_diff(self, current: list[links.Address], files_differ: bool) -> Diff:
         """Return how the kernel's addresses and default route differ from the desired configuration."""
-        diff, config = Diff(), self.config
+        diff = Diff()
+        config = self.config
         matching = any((found.address, found.prefix) == (config.address, config.prefix) for found in current)
         leased = [found for found in current if found.dynamic]
         routed = (config.gateway, config.interface) in links.default_routes(self.board)
@@ -357,7 +358,8 @@ class ReadNetworkStatus(Step[NetworkStatus]):
     address: str = ""
 
     def result(self) -> NetworkStatus:
-        change, outcome = rollback.pending(self.board), rollback.outcome(self.board)
+        change = rollback.pending(self.board)
+        outcome = rollback.outcome(self.board)
         interface = links.choose(self.board, self.interface, self.address)
         return NetworkStatus(
             hostname=os.uname().nodename,

@@ -93,7 +93,8 @@ class CollectImages(Step[None]):
 
     def _expired(self) -> list[Path]:
         """Return the directories of the tags to delete."""
-        history, expired = self._history(), []
+        history = self._history()
+        expired = []
         for tag in sorted(Path(self.board.path(REPOSITORIES), self.stack).glob("*/_manifests/tags/*")):
             kept = history.get(tag.parents[2].name, [])
             # A tag that was pushed after the deployed one belongs to a deployment that is still running.

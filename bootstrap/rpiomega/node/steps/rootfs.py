@@ -40,7 +40,8 @@ def find_partition(mount: str) -> Partition | None:
     if not (folder / "partition").exists():
         return None
     disk = folder.parent
-    start, size = _bytes(folder / "start"), _bytes(folder / "size")
+    start = _bytes(folder / "start")
+    size = _bytes(folder / "size")
     is_last = all(_bytes(other) <= start for other in disk.glob("*/start"))
     unallocated = _bytes(disk / "size") - start - size if is_last else 0
     number = int((folder / "partition").read_text())

@@ -58,7 +58,9 @@ class ListServices(Step[ServiceList]):
     step_name = "list_services"
 
     def result(self) -> ServiceList:
-        nodes, entries, tasks = self._get("/nodes"), self._get("/services?status=true"), self._get("/tasks")
+        nodes = self._get("/nodes")
+        entries = self._get("/services?status=true")
+        tasks = self._get("/tasks")
         return ServiceList(
             {app_version.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
             {node["ID"]: _node(node) for node in nodes},

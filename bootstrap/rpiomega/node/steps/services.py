@@ -189,7 +189,8 @@ def read(board: Board, nodes: list[dict[str, Any]], ingress: str = "") -> dict[s
     :param nodes: the response to ``/nodes``
     :param ingress: also request the routes of the running services from this address
     """
-    found, tasks = api.docker(board, "/services?status=true")[0], api.docker(board, "/tasks")[0]
+    found = api.docker(board, "/services?status=true")[0]
+    tasks = api.docker(board, "/tasks")[0]
     if found is None or tasks is None:
         return None
     entries = {app_version.name_of(entry): entry for entry in found}
@@ -200,13 +201,15 @@ def read(board: Board, nodes: list[dict[str, Any]], ingress: str = "") -> dict[s
 
 def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> Service:
     """Build a `Service` from its Docker API entry, the tasks of all services, and the nodes."""
-    spec, own = entry["Spec"], dockerd.tasks_of(entry, tasks)
+    spec = entry["Spec"]
+    own = dockerd.tasks_of(entry, tasks)
     running = dockerd.running_tasks(own, nodes)
     errors = [(task["Status"]["Err"], _changed(task)) for task in own if task["Status"].get("Err")]
     if own and own[-1]["Status"]["State"] == "complete" and own[-1]["DesiredState"] != "running":
         errors.append((ENDED, _changed(own[-1])))
     waits = [constraint for constraint in constraints_of(spec) if constraint.startswith(MAINTENANCE_CONSTRAINT)]
-    pins, is_global = service_data.pinned_labels(spec), service_data.is_global(spec)
+    pins = service_data.pinned_labels(spec)
+    is_global = service_data.is_global(spec)
     app_services = re.findall("[^,]+", (spec.get("Labels") or {}).get(app_version.SERVICES_LABEL, ""))
     # Each move of a replicated app kills its supervisor, which says nothing about the one on the next node.
     here = [list(group) for _, group in itertools.groupby(own, lambda task: task.get("NodeID"))][-1] if own else []

@@ -79,7 +79,8 @@ class Sources(Step[None]):
         return desired
 
     def _pip(self) -> str | None:
-        index, lines = self.pip_index, []
+        index = self.pip_index
+        lines = []
         if index:
             lines.append(f"index-url = {index}")
             if urlsplit(index).scheme == "http":

@@ -26,7 +26,8 @@ class Timezone(Step[None]):
     timezone: str = ""
 
     def check(self) -> Diff:
-        diff, zone = Diff(), self.timezone
+        diff = Diff()
+        zone = self.timezone
         if not zone:
             return diff
         if not self.board.exists(f"{ZONES}/{zone}"):
@@ -40,7 +41,8 @@ class Timezone(Step[None]):
         return diff
 
     def apply(self) -> None:
-        zone, link = self.timezone, self.board.path(LOCALTIME)
+        zone = self.timezone
+        link = self.board.path(LOCALTIME)
         if self._now() != zone:
             files.link(link, f"{ZONES}/{zone}")
         if self.board.exists("/etc/timezone"):

@@ -102,7 +102,8 @@ def read_state(name: str) -> VolumeState:
     while not os.path.exists(folder):
         folder = os.path.dirname(folder)
     space = os.statvfs(folder)
-    free, volume = space.f_bavail * space.f_frsize, inspect(name)
+    free = space.f_bavail * space.f_frsize
+    volume = inspect(name)
     if not volume:
         return VolumeState(free)
     running = containers(name)
@@ -157,7 +158,8 @@ def prepare(name: str) -> tuple[str, IO[str]]:
 
     :raises StepError: the volume is in use, or has other data
     """
-    mountpoint, staging = data_directory(name), staging_directory(name)
+    mountpoint = data_directory(name)
+    staging = staging_directory(name)
     os.makedirs(staging, mode=0o700, exist_ok=True)
     lock = open(_work_path(mountpoint, "lock"), "w", encoding="ascii")  # noqa: SIM115 - the caller closes it
     if holder := files.holder(lock.name):
@@ -199,18 +201,21 @@ def finalize(name: str) -> None:
 
 def retire(name: str) -> str:
     """Move a volume's data to a new volume, and remove the empty one. Return the new name; "" if there was no data."""
-    volume, new_name = inspect(name), ""
+    volume = inspect(name)
+    new_name = ""
     if name.startswith("/"):
         if os.path.exists(old := os.path.realpath(name)):
             os.rename(old, new_name := files.free_name(f"{old}.moved"))
         return new_name
     if volume and _has_data(volume["Mountpoint"]):
         require_unused(name)
-        number, new_name = 1, f"{name}.moved"
+        number = 1
+        new_name = f"{name}.moved"
         while (existing := inspect(new_name)) and _has_data(existing["Mountpoint"]):
             number += 1
             new_name = f"{name}.moved-{number}"
-        old, new = volume["Mountpoint"], create(new_name, {**(volume["Labels"] or {}), BACKUP_LABEL: "no"})
+        old = volume["Mountpoint"]
+        new = create(new_name, {**(volume["Labels"] or {}), BACKUP_LABEL: "no"})
         with contextlib.suppress(FileNotFoundError):
             os.rmdir(new)
         os.rename(old, new)

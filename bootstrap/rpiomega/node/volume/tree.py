@@ -112,7 +112,9 @@ def drop_cache(root: str, only: Collection[str] | None = None) -> None:
 
 def checksum(root: str, changed: Collection[str]) -> Checksum:
     """Return a checksum of the metadata of all entries, and of the content of the files with the IDs `changed`."""
-    digest, files, size = hashlib.sha256(), 0, 0
+    digest = hashlib.sha256()
+    files = 0
+    size = 0
     inodes: dict[int, str] = {}  # the first name of each hard-linked file
     for path, status in walk(root):
         full_path = os.path.join(root, path)
@@ -122,7 +124,8 @@ def checksum(root: str, changed: Collection[str]) -> Checksum:
             entry.append(os.readlink(full_path))
         if stat.S_ISREG(status.st_mode):
             entry += [status.st_size, inodes.setdefault(status.st_ino, path) if status.st_nlink > 1 else path]
-            files, size = files + 1, size + status.st_size
+            files = files + 1
+            size = size + status.st_size
             if file_id(path) in changed:
                 with open(full_path, "rb") as file:
                     while block := file.read(BLOCK):

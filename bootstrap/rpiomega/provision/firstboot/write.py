@@ -105,7 +105,8 @@ def _edited(folder: Path, names: list[str], change: Callable[[str], str]) -> dic
 
 def _back_up(folder: Path, name: str) -> None:
     """Back up a file, unless a backup already exists."""
-    copy, old = folder / f"{name}{BACKUP_SUFFIX}", _read(folder / name)
+    copy = folder / f"{name}{BACKUP_SUFFIX}"
+    old = _read(folder / name)
     if old and not copy.exists():
         _write_private(copy, old)
 

@@ -142,7 +142,9 @@ def records(packet: bytes) -> list[tuple[int, str, str]]:
 
 def _name(packet: bytes, position: int) -> tuple[str, int]:
     """Return the name at `position` and its end offset, following compression pointers (RFC 1035, 4.1.4)."""
-    labels, end, pointers = [], 0, 0
+    labels = []
+    end = 0
+    pointers = 0
     while True:
         length = packet[position]
         if length & 0xC0 == 0xC0:

@@ -147,6 +147,8 @@ def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) 
     mark = marks.parse("\n".join(lines[5:]))
     if site and mark.node in site.nodes and mark.of(site, mark.node):
         host.node = mark.node
-    host.model, host.system, host.machine = lines[0] or lines[1], lines[2], lines[3]
+    host.model = lines[0] or lines[1]
+    host.system = lines[2]
+    host.machine = lines[3]
     if lines[4] and lines[4] not in host.names:
         host.names.append(lines[4])

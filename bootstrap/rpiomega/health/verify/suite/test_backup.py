@@ -49,7 +49,8 @@ def test_backup_secrets_are_private_and_exist_only_if_configured(host, site, nod
 
 @pytest.mark.usefixtures("enabled")
 def test_backup_timers_follow_the_configured_schedule(host, site, node):
-    drill, master = site["backup"]["drill"]["every"] != "off", "master" in node["roles"]
+    drill = site["backup"]["drill"]["every"] != "off"
+    master = "master" in node["roles"]
     for name, active in (("backup", True), ("backup-drill", drill), ("backup-forget", master)):
         timer = host.service(f"rpiomega-{name}.timer")
         assert timer.is_running == active, f"rpiomega-{name}.timer is {'not ' if active else ''}active"

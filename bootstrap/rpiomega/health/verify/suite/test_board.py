@@ -17,7 +17,8 @@ def content(host, path):
 
 
 def test_the_hostname_is_correct(host, name):
-    hostname, configured = host.check_output("hostname"), content(host, "/etc/hostname").strip()
+    hostname = host.check_output("hostname")
+    configured = content(host, "/etc/hostname").strip()
     assert hostname == name, f"the hostname is {hostname}"
     assert configured == name, f"/etc/hostname contains {configured}"
 

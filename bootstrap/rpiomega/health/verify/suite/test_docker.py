@@ -35,7 +35,8 @@ def missing(expected, actual, where=""):
     A key that is null in the site file is left to the owner. Log options are compared as texts.
     """
     for key, value in expected.items():
-        path, current = f"{where}{key}", actual.get(key)
+        path = f"{where}{key}"
+        current = actual.get(key)
         if where == "log-opts.":
             value = str(value).lower() if isinstance(value, bool) else str(value)
         if value is None:
@@ -54,7 +55,8 @@ def test_docker_is_installed_from_the_configured_source(host, docker):
 
 
 def test_the_apt_source_is_pinned_to_its_key(host, docker):
-    source, key = host.file(SOURCE), host.file(KEY)
+    source = host.file(SOURCE)
+    key = host.file(KEY)
     if docker["source"] != "vendor":
         assert not source.exists, f"{SOURCE} exists, with docker.source: distribution"
         assert not key.exists, f"{KEY} exists, with docker.source: distribution"
@@ -74,7 +76,8 @@ def test_the_apt_source_is_pinned_to_its_key(host, docker):
 
 
 def test_docker_is_held_at_the_configured_version(host, docker):
-    expected, packages = docker["version"], docker["packages"][docker["source"]]
+    expected = docker["version"]
+    packages = docker["packages"][docker["source"]]
     if docker["source"] != "vendor" or not expected:
         pytest.skip("the site file sets no version")
     actual = host.package(packages[0]).version
@@ -123,7 +126,8 @@ def images_of(host, docker_info):
 
 
 def test_the_data_root_is_on_the_configured_disk(host, docker, docker_info):
-    expected, drop_in = docker["data_root"], host.file(DROP_IN)
+    expected = docker["data_root"]
+    drop_in = host.file(DROP_IN)
     if expected in ("", "/var/lib/docker"):
         assert not drop_in.exists, f"{DROP_IN} exists, which waits for a disk that the site does not name"
         return

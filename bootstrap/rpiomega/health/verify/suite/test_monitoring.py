@@ -9,7 +9,8 @@ FETCH = "import http.client as h, sys; c = h.HTTPConnection(sys.argv[1], timeout
 
 
 def test_the_exporter_runs_only_if_configured(host, site):
-    service, configured = host.service("rpiomega-node-exporter"), bool(site["monitoring"]["node"])
+    service = host.service("rpiomega-node-exporter")
+    configured = bool(site["monitoring"]["node"])
     assert service.is_running == configured, f"rpiomega-node-exporter is {'not ' if configured else 'still '}running"
     assert not configured or service.is_enabled, "rpiomega-node-exporter is not enabled"
 

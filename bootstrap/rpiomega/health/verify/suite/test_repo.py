@@ -17,7 +17,8 @@ def checkout(host, site):
 
 def test_the_checkout_matches_its_branch_or_tag(checkout, site):
     formula = site["formula"]
-    remote, rev = formula["remote"] or formula["local_remote"], formula["branch"]
+    remote = formula["remote"] or formula["local_remote"]
+    rev = formula["branch"]
     # For an annotated tag, the last ref is the commit.
     refs = [f"refs/heads/{rev}", f"refs/tags/{rev}", f"refs/tags/{rev}^{{}}"]
     listing = checkout(f"ls-remote {remote} {' '.join(repr(ref) for ref in refs)}").splitlines()
@@ -25,7 +26,8 @@ def test_the_checkout_matches_its_branch_or_tag(checkout, site):
     commits = {ref: commit for commit, ref in (line.split() for line in listing) if ref in refs}
     assert commits, f"{remote} has no branch or tag {rev}"
     assert len(commits) == 1 or refs[0] not in commits, f"{remote} has both a branch and a tag {rev}"
-    expected, actual = commits[max(commits, key=refs.index)], checkout("rev-parse HEAD")
+    expected = commits[max(commits, key=refs.index)]
+    actual = checkout("rev-parse HEAD")
     assert actual == expected, f"the checkout is at {actual[:12]}, {rev} is at {expected[:12]}"
 
 
