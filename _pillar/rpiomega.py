@@ -26,7 +26,8 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 from salt.exceptions import SaltRenderError
 
-from omega.core import layout, modules, stack_record, wireguard
+from omega.apps import record_store
+from omega.core import layout, modules, wireguard
 from omega.secrets import store as secrets_store
 from omega.site import check, file
 from omega.site import nodes as site_nodes
@@ -81,13 +82,13 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         "acme": store.acme_for(site, minion_id),
     }
     node_secrets.update({key: value for key, value in optional.items() if value})
-    records = stack_record.read_all(secrets)
+    records = record_store.read_all(secrets)
     # The master has the files anyway, and needs the names for a restore.
     if records and {"master", "manager"} & set(site_nodes.roles(site, minion_id)):
         node_secrets["stacks"] = records
-    if apps := stack_record.apps_on(records, minion_id):
+    if apps := record_store.apps_on(records, minion_id):
         node_secrets["apps"] = apps
-    if "manager" in site_nodes.roles(site, minion_id) and (apps := stack_record.replicated_apps(records)):
+    if "manager" in site_nodes.roles(site, minion_id) and (apps := record_store.replicated_apps(records)):
         node_secrets["replicated_apps"] = apps
     if minion_id in (site_nodes.monitoring_node(site), site_nodes.monitoring_deputy(site)):
         node_secrets["alerts"] = store.alert_secrets(site)

@@ -4,8 +4,8 @@ import html
 import math
 import re
 
+from omega.apps.naming import folder_of, label_of
 from omega.core import schema
-from omega.core.app_version import folder_of, label_of
 from rpiomega.health.dashboard.snapshot import Snapshot
 from rpiomega.health.status import view
 from rpiomega.node.backup import BackupState

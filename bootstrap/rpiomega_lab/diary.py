@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from omega.core import replicas
+from omega.apps import replicas
 from omega.core.polling import until
 from rpiomega_lab import household, ingress
 from rpiomega_lab.engine import LabError

@@ -33,7 +33,7 @@ apps.supervisor:
 
 {#- For the dashboard. A board without a clock knows the time of its boot only once it has reached a time server. #}
 {% for job, module, after_boot, interval in [
-    ('boot-event', 'events', '3min', ''), ('update-check', 'app_updates', '20min', '12h')] %}
+    ('boot-event', 'core.events', '3min', ''), ('update-check', 'apps.update_check', '20min', '12h')] %}
 apps.{{ job }}:
   file.managed:
     - names:
@@ -43,7 +43,7 @@ apps.{{ job }}:
             [Service]
             Type=oneshot
             WorkingDirectory={{ omega.consul.programs }}
-            ExecStart=/usr/bin/python3 -Es -m omega.core.{{ module }}
+            ExecStart=/usr/bin/python3 -Es -m omega.{{ module }}
       - /etc/systemd/system/rpiomega-{{ job }}.timer:
         - contents: |
             # Managed by Salt, salt/apps/init.sls.

@@ -51,14 +51,14 @@ docker:
       vendor: [docker.io, docker-cli, containerd, runc, podman-docker]
       distribution: [docker-ce, docker-ce-cli, docker-ce-rootless-extras, containerd.io]
 
-# omega.core.layout and omega.core.app_version have the same values.
+# omega.core.layout and omega.apps.version have the same values.
 apps:
   data: /srv/rpiomega-data
   versions: /var/lib/rpiomega/apps
   supervisor_image: localhost:1/rpiomega/supervisor:1   # no registry can have this name
   compose: {vendor: docker-compose-plugin, Debian: docker-compose, Ubuntu: docker-compose-v2}
 
-# omega.core.layout, omega.core.replicas and salt/replication/files/pool.sh have the same values.
+# omega.core.layout, omega.apps.replicas and salt/replication/files/pool.sh have the same values.
 replication:
   port: 5492
   image: /srv/rpiomega-data/rpiomega.pool
@@ -87,7 +87,7 @@ ingress:
   acme_script: /usr/local/lib/rpiomega/acme.sh
   secrets: /etc/rpiomega/secrets
 
-# The resolver of the apps on each node at home. omega.core.local_names has the same address and path.
+# The resolver of the apps on each node at home. omega.apps.local_names has the same address and path.
 names:
   resolver: 169.254.53.53
   resolver_port: 5493

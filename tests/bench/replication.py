@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
-from omega.core import lease, replicas
+from omega.apps import lease, replicas
 from omega.core.polling import until
 from omega.replication.protocol import Timing
 from rpiomega_lab import diary, engine, pi, sitefile

@@ -16,7 +16,8 @@ import replicated
 from cluster import COUNT, Cluster
 from replicated import POOL, TIMING, await_protection, entries, record, with_live
 
-from omega.core import layout, replicas
+from omega.apps import replicas
+from omega.core import layout
 from omega.replication import records
 from omega.replication.pool import SNAPSHOT
 from rpiomega_lab import diary, engine, lifecycle, registry, state

@@ -9,7 +9,8 @@ import commands
 import pytest
 from salt.exceptions import SaltRenderError
 
-from omega.core import stack_record, wireguard
+from omega.apps import record_store
+from omega.core import wireguard
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 GOOD = """\
@@ -47,7 +48,7 @@ def test_a_valid_file_gives_the_node_its_secrets(load):
 
 @pytest.mark.parametrize(("role", "expected"), [("manager", {"shop": "{}"}), ("worker", None)])
 def test_a_worker_does_not_get_the_records_of_deployed_stacks(load, tmp_path, role, expected):
-    stack_record.write(str(tmp_path / "secrets"), "shop", "{}")
+    record_store.write(str(tmp_path / "secrets"), "shop", "{}")
     assert load(GOOD.replace("[manager]", f"[{role}]").encode())["rpiomega_secrets"].get("stacks") == expected
 
 

@@ -5,8 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.core import app_runtime, app_updates, layout, local_names, mounts
-from omega.core.app_version import DEFINITION_LABEL, SERVICE_LABEL, AppVersion
+from omega.apps import local_names, runtime, update_check
+from omega.apps.naming import DEFINITION_LABEL, SERVICE_LABEL
+from omega.apps.version import AppVersion
+from omega.core import layout, mounts
 from omega.core.errors import Failure
 from rpiomega.actions.deploy.app import best_node
 from rpiomega.errors import Refused
@@ -50,8 +52,8 @@ def app(tmp_path, monkeypatch):
     for name in ("APP_DATA", "APP_VERSIONS", "APP_RUNTIME"):
         (tmp_path / name / "shop").mkdir(parents=True)
         monkeypatch.setattr(layout, name, str(tmp_path / name))
-    monkeypatch.setattr(app_runtime.service_data, "is_system_path", lambda path: False)  # /tmp is one
-    return app_runtime.App("shop")
+    monkeypatch.setattr(runtime.service_data, "is_system_path", lambda path: False)  # /tmp is one
+    return runtime.App("shop")
 
 
 def version(definition="1", **service):
@@ -73,7 +75,7 @@ def version(definition="1", **service):
 def test_a_job_is_finished_if_it_has_succeeded_by_itself(app, monkeypatch, service, code, stopped_at, is_finished):
     container = {"Id": "1", "Status": f"Exited ({code})", "Labels": {SERVICE_LABEL: "a", DEFINITION_LABEL: "1"}}
     times = {"StartedAt": "2025-12-31T00:00:00Z", "FinishedAt": "2026-01-01T00:00:00Z"}
-    monkeypatch.setattr(app_runtime, "engine", lambda method, path: {"State": times})
+    monkeypatch.setattr(runtime, "engine", lambda method, path: {"State": times})
     monkeypatch.setattr(app, "containers", lambda: [container])
     if stopped_at:
         with open(f"{layout.APP_VERSIONS}/shop/stops", "w", encoding="ascii") as file:
@@ -93,18 +95,18 @@ def test_an_app_waits_for_its_disk_its_data_and_its_device(app, tmp_path, monkey
     needy = version(volumes=[mount], devices=[f"{tmp_path}/ttyUSB0:/dev/ttyUSB0"])
 
     (disk / "photos").mkdir(parents=True)  # on the card, below the mount point
-    assert "mount" in app.obstacle(needy).hint
+    assert "mount" in app.missing_requirement(needy).hint
     mounted.append(str(disk))
     (disk / "photos").rmdir()
-    assert "rpiomega restore app shop" in app.obstacle(needy).hint
+    assert "rpiomega restore app shop" in app.missing_requirement(needy).hint
     (disk / "photos").mkdir()
-    assert "ttyUSB0" in app.obstacle(needy).message
+    assert "ttyUSB0" in app.missing_requirement(needy).message
     (tmp_path / "ttyUSB0").touch()
-    assert app.obstacle(needy) is None
+    assert app.missing_requirement(needy) is None
 
 
 def test_a_boot_restores_a_directory_of_the_system_but_waits_for_a_socket(app, tmp_path, monkeypatch):
-    monkeypatch.setattr(app_runtime.service_data, "is_system_path", lambda path: True)
+    monkeypatch.setattr(runtime.service_data, "is_system_path", lambda path: True)
     cache = tmp_path / "cache"
     bus = tmp_path / "bus"
     usual = version(volumes=[{"type": "bind", "source": str(path), "target": str(path)} for path in (cache, bus)])
@@ -131,14 +133,16 @@ def test_a_directory_in_place_of_the_time_zone_is_replaced(app, tmp_path):
 def test_a_stopped_service_reports_a_pruned_image(app, monkeypatch, image):
     app.remember(stopped=["a"])
     monkeypatch.setattr(app, "containers", list)
-    monkeypatch.setattr(app_runtime, "image", lambda name: image)
+    monkeypatch.setattr(runtime, "image", lambda name: image)
     state = app.state(version()).services["a"]
-    assert (state.state, bool(state.error)) == (app_runtime.STOPPED, image is None)
+    assert (state.state, bool(state.error)) == (runtime.STOPPED, image is None)
 
 
 def test_a_container_cannot_lead_a_mount_out_of_the_apps_folder(app, tmp_path):
     (tmp_path / "APP_DATA/shop/data").symlink_to("/etc")
-    assert app.obstacle(version(volumes=[{"type": "bind", "source": f"{app.folder}/data", "target": "/data"}]))
+    assert app.missing_requirement(
+        version(volumes=[{"type": "bind", "source": f"{app.folder}/data", "target": "/data"}])
+    )
 
 
 def test_a_container_that_restarts_between_two_requests_has_not_ended(app, monkeypatch):
@@ -146,8 +150,8 @@ def test_a_container_that_restarts_between_two_requests_has_not_ended(app, monke
     listed = {"Id": "1", "State": "restarting", "Status": "Restarting (1)", "Ports": [], "Labels": labels}
     state = {"Running": True, "Restarting": False, "ExitCode": 0, "Error": "", "OOMKilled": False}
     monkeypatch.setattr(app, "containers", lambda: [listed])
-    monkeypatch.setattr(app_runtime, "engine", lambda *_: {"State": {**state, "FinishedAt": "2026-01-01T00:00:00Z"}})
-    assert app.state(version()).services["a"].state == app_runtime.RESTARTING
+    monkeypatch.setattr(runtime, "engine", lambda *_: {"State": {**state, "FinishedAt": "2026-01-01T00:00:00Z"}})
+    assert app.state(version()).services["a"].state == runtime.RESTARTING
 
 
 @pytest.mark.parametrize(
@@ -174,13 +178,13 @@ def test_a_service_gets_the_resolver_if_it_can_reach_it_and_keeps_its_own_settin
 
 def test_an_update_stays_known_while_its_registry_is_down_and_a_fixed_image_has_none(tmp_path, monkeypatch):
     def unreachable(*_):
-        raise app_runtime.AppError("engine", "no route to host")
+        raise runtime.AppError("engine", "no route to host")
 
     fixed = dataclasses.replace(version(image="db@sha256:1"), fixed_images=["db@sha256:1"])
     apps = [version(image="old@sha256:1"), version(image="new@sha256:2"), version(image="local"), fixed]
-    monkeypatch.setattr(app_runtime, "versions", lambda: apps)
-    monkeypatch.setattr(app_runtime, "OUTDATED", str(tmp_path / "outdated"))
+    monkeypatch.setattr(runtime, "versions", lambda: apps)
+    monkeypatch.setattr(runtime, "OUTDATED", str(tmp_path / "outdated"))
     for registry in (lambda *_: "sha256:2", unreachable):
-        monkeypatch.setattr(app_runtime, "registry_digest", registry)
-        app_updates.check()
-        assert app_runtime.outdated_images() == ["old@sha256:1"]
+        monkeypatch.setattr(runtime, "registry_digest", registry)
+        update_check.check()
+        assert runtime.outdated_images() == ["old@sha256:1"]

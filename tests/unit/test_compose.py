@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from omega.core import app_version, routes, stack_record
-from omega.core.app_version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, Forward
+from omega.apps import naming, record_store
+from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, Forward
+from omega.core import routes
 from omega.swarm.stack.routing import Routing
 from rpiomega.apps import app, compose, ingress, stack
 from rpiomega.errors import BadInput
@@ -130,7 +131,7 @@ def test_the_archive_keeps_owners_and_modes(project):
     Path("db/file").chmod(0o640)
     app.write_archive(app.convert(loaded).sources, stream := io.BytesIO())
     with tarfile.open(fileobj=io.BytesIO(stream.getvalue())) as archive:
-        member = archive.getmember(f"{app_version.staged_name(f'{DATA}/project/db')}/file")
+        member = archive.getmember(f"{naming.staged_name(f'{DATA}/project/db')}/file")
     assert (member.mode, member.uid) == (0o640, Path("db/file").stat().st_uid)
 
 
@@ -197,7 +198,7 @@ def test_the_name_of_a_stacks_config_or_secret_follows_its_content(project, kind
 
     assert name("{file: key.txt}") == name("{environment: N}")
     assert name("{file: key.txt}") != name("{file: compose.yaml}")
-    assert stack_record.is_versioned(name("{file: key.txt}"), "shop")
+    assert record_store.is_versioned(name("{file: key.txt}"), "shop")
     assert name("{external: true, name: theirs}") == "theirs"
 
 

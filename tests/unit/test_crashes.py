@@ -4,8 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.core import app_runtime, dockerd, local_api
-from omega.core.app_version import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.apps import runtime
+from omega.apps.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.core import dockerd, local_api
 from rpiomega.actions.deploy import records
 from rpiomega.node import crashes
 from rpiomega.node.crashes import Crashes
@@ -33,7 +34,7 @@ def test_only_the_last_crash_counts_and_only_a_supervisor_is_quoted(monkeypatch,
     containers = [{"Id": "1", "Labels": labels, "Status": status} for status in statuses]
     frame = b"\2\0\0\0" + (len(line) + 1).to_bytes(4, "big") + f"{line}\n".encode()
     response = local_api.Response(200, frame.decode(errors="replace"), None)
-    monkeypatch.setattr(app_runtime, "containers", lambda: containers)
+    monkeypatch.setattr(runtime, "containers", lambda: containers)
     monkeypatch.setattr(local_api, "request", lambda *_: response)
     assert crashes.read() == expected
 

@@ -14,8 +14,8 @@ import yaml
 from click.testing import CliRunner
 from fake_node import FakeNode
 
+from omega.apps.naming import folder_of
 from omega.core import events, local_api, schema
-from omega.core.app_version import folder_of
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, NodeError
 from rpiomega.health.dashboard import apps, facts, gauges, login, page, server, timeline, workstation

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.core import stack_record
+from omega.apps import record_store
 from omega.swarm.stack import tasks
 from rpiomega.actions.deploy import records
 from rpiomega.commands import cli
@@ -89,7 +89,7 @@ def test_a_url_that_does_not_answer_fails_the_command(run):
 def test_a_redeployment_keeps_the_digests_unless_it_pulls(run):
     def deployed(*options, previous=None):
         result = run("deploy", *options, answer=DEPLOYED, previous=previous)
-        return stack_record.StackRecord.from_text(result.calls[0][1]["record"])
+        return record_store.DeploymentRecord.from_text(result.calls[0][1]["record"])
 
     old = dataclasses.replace(deployed(), images={"nginx": "nginx@old"})
     records = [deployed(*options, previous=old) for options in ([], ["--pull"])]
@@ -97,7 +97,7 @@ def test_a_redeployment_keeps_the_digests_unless_it_pulls(run):
 
 
 def test_neither_the_project_nor_the_kind_changes_without_consent(run):
-    first = stack_record.StackRecord.from_text(run("deploy", answer=DEPLOYED).calls[0][1]["record"])
+    first = record_store.DeploymentRecord.from_text(run("deploy", answer=DEPLOYED).calls[0][1]["record"])
     other = dataclasses.replace(first, source="/elsewhere/compose.yaml")
     results = [
         run("deploy", *options, answer=DEPLOYED, previous=other) for options in ([], ["--yes", "--kind=app"], ["--yes"])
@@ -112,7 +112,7 @@ def test_a_permission_is_needed_once_and_yes_does_not_give_it(run, tmp_path):
 
     photos, more = "volumes: ['/mnt/photos:/a']", "volumes: ['/mnt/photos:/a'], cap_add: [ALL]"
     assert "path:/mnt/photos" in deploy(photos, "--dry-run").output
-    first = stack_record.StackRecord.from_text(deploy(photos, "--allow=path:/mnt/photos").calls[0][1]["record"])
+    first = record_store.DeploymentRecord.from_text(deploy(photos, "--allow=path:/mnt/photos").calls[0][1]["record"])
     results = [
         deploy(photos),
         deploy(photos, previous=first),
@@ -157,11 +157,11 @@ def test_rm_deletes_the_record_and_names_the_kept_data(run):
 
 
 def test_a_record_is_private_and_can_be_deleted(tmp_path):
-    stack_record.write(str(tmp_path), "shop", "{}")
+    record_store.write(str(tmp_path), "shop", "{}")
     assert [path.stat().st_mode & 0o777 for path in sorted(tmp_path.rglob("*"))] == [0o700, 0o600]
-    assert stack_record.read_all(str(tmp_path)) == {"shop": "{}"}
-    stack_record.write(str(tmp_path), "shop", None)
-    assert stack_record.read_all(str(tmp_path)) == {}
+    assert record_store.read_all(str(tmp_path)) == {"shop": "{}"}
+    record_store.write(str(tmp_path), "shop", None)
+    assert record_store.read_all(str(tmp_path)) == {}
 
 
 @pytest.mark.parametrize("database_is_starting", [False, True])

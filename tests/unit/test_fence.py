@@ -4,7 +4,8 @@ import json
 import signal
 import subprocess
 
-from omega.core import app_version, layout, local_names
+from omega.apps import local_names, naming
+from omega.core import layout
 from omega.replication import fence
 
 
@@ -17,7 +18,7 @@ def test_the_fence_closes_a_gate_with_certificates_and_kills_its_container(tmp_p
     for folder in (gate, bundle):
         folder.mkdir(parents=True)
     local_names.write_certificates("diary")
-    config = {"mounts": [{"source": app_version.gate_of("diary")}], "process": {"args": []}}
+    config = {"mounts": [{"source": naming.gate_of("diary")}], "process": {"args": []}}
     (bundle / "config.json").write_text(json.dumps(config))
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as container:
         (bundle / "init.pid").write_text(str(container.pid))

@@ -1,7 +1,6 @@
 """The rules that list what code may import or call; import-linter (setup.cfg) has the others. `make lint` runs both."""
 
 import ast
-import re
 import sys
 from pathlib import Path
 
@@ -47,21 +46,12 @@ def imported(file):
 def test_board_code_uses_only_the_standard_library():
     found = {
         (file.name, name.partition(".")[0])
-        for folder in ("bootstrap/rpiomega/node", "_utils/omega/core", "_utils/omega/replication")
+        for folder in ("bootstrap/rpiomega/node", "_utils/omega/core", "_utils/omega/apps", "_utils/omega/replication")
         for file in (ROOT / folder).rglob("*.py")
         for name in imported(file)
         if name.partition(".")[0] not in {"omega", "rpiomega", *sys.stdlib_module_names}
     }
     assert found == EXCEPTIONS
-
-
-def test_the_library_on_the_nodes_has_every_module_that_it_imports():
-    listing = re.search(r"set modules = (\[.*?\])", (ROOT / "salt/rpiomega/library.sls").read_text(), re.DOTALL)
-    installed = set(ast.literal_eval(listing[1]))
-    files = [ROOT / f"_utils/omega/core/{module}.py" for module in installed]
-    files += [*ROOT.glob("_utils/omega/replication/*.py"), *ROOT.glob("salt/*/files/*.py")]
-    needed = {name.split(".")[2] for file in files for name in imported(file) if name.startswith("omega.core.")}
-    assert needed - installed == set()
 
 
 def test_states_and_modules_import_neither_each_other_nor_the_workstation():

@@ -9,7 +9,7 @@ import pytest
 import test_compose
 from test_deploy_command import SITE
 
-from omega.core.stack_record import StackRecord
+from omega.apps.record_store import DeploymentRecord
 from rpiomega import site as sites
 from rpiomega.actions.deploy import restore
 from rpiomega.apps import app, compose, ingress, permissions
@@ -212,7 +212,7 @@ def test_a_restore_does_not_share_a_route_again(project, site):
     entry_points = "traefik.http.routers.b.entryPoints"
     loaded = project(f"x-ingress: {{name: a, port: 80, public: true}}, expose: [80], labels: [{entry_points}=public]")
     stack = ingress.supervisor_stack(test_compose.version(loaded), ingress.Routes(loaded, {}))
-    shared = StackRecord(0, 0, False, stack, {}, [], permissions=wanted(loaded, site))
+    shared = DeploymentRecord(0, 0, False, stack, {}, [], permissions=wanted(loaded, site))
     assert restore.keep_private(Mock(), shared, shared) == shared
 
     restored = restore.keep_private(Mock(), shared, dataclasses.replace(shared, permissions={}))

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 import docker
 import pytest
 
-from omega.core import app_runtime, clock, replicas
-from omega.core.app_version import AppVersion
+from omega.apps import replicas, runtime
+from omega.apps.version import AppVersion
+from omega.core import clock
 from omega.docker import unused
 
 OLD = "ghcr.io/me/shop@sha256:1"
@@ -29,9 +30,9 @@ def is_removed(monkeypatch, tmp_path):
                 raise docker.errors.DockerException(refusal)
 
         monkeypatch.setattr(clock, "synchronised", lambda: True)
-        monkeypatch.setattr(app_runtime, "own_logins", dict)
-        monkeypatch.setattr(app_runtime, "image", lambda name: {"Id": name})
-        monkeypatch.setattr(app_runtime, "versions", lambda: installed)
+        monkeypatch.setattr(runtime, "own_logins", dict)
+        monkeypatch.setattr(runtime, "image", lambda name: {"Id": name})
+        monkeypatch.setattr(runtime, "versions", lambda: installed)
         monkeypatch.setattr(replicas, "versions", lambda: [copy.to_text() for copy in copies])
         image = {"Id": OLD, "RepoTags": tags, "RepoDigests": [OLD], "Size": 1}
         api = SimpleNamespace(

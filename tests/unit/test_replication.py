@@ -11,10 +11,10 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 from site_problems import kinds, on_workstation
 
-from omega.core import lease, replicas, stack_record
-from omega.core.app_runtime import STOPPED, AppState, ServiceState
-from omega.core.replicas import PoolState, ReplicaState
-from omega.core.stack_record import StackRecord
+from omega.apps import lease, record_store, replicas
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.replicas import PoolState, ReplicaState
+from omega.apps.runtime import STOPPED, AppState, ServiceState
 from rpiomega.actions import replication
 from rpiomega.actions.deploy import run as deploy
 from rpiomega.apps import app, compose
@@ -107,8 +107,8 @@ def test_two_managers_keep_a_replicated_app_but_take_no_new_one(folder):
 
 def test_the_recorded_node_does_not_get_the_version_of_a_replicated_app(folder):
     text = version(folder).to_text()
-    records = {"shop": StackRecord(0, 1, False, {}, {}, [], app=text, node="b").to_text()}
-    assert (stack_record.apps_on(records, "b"), stack_record.replicated_apps(records)) == ({}, {"shop": text})
+    records = {"shop": DeploymentRecord(0, 1, False, {}, {}, [], app=text, node="b").to_text()}
+    assert (record_store.apps_on(records, "b"), record_store.replicated_apps(records)) == ({}, {"shop": text})
 
 
 def pools(**states):

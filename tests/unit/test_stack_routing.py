@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from omega.apps.naming import SUPERVISOR_LABEL
 from omega.core import routes
-from omega.core.app_version import SUPERVISOR_LABEL
 from omega.core.dockerd import STACK_NAME
 from omega.swarm.api import SwarmError
 from omega.swarm.stack import check, run

@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner
 from rich.console import Console
 
+from omega.apps.naming import SERVICES_LABEL
 from omega.core import schema
-from omega.core.app_version import SERVICES_LABEL
 from rpiomega import __version__
 from rpiomega.cloud.driver import CloudError, Instance
 from rpiomega.cloud.inventory import Inventory

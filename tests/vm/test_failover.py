@@ -10,7 +10,8 @@ import time
 
 import pytest
 
-from omega.core import layout, replicas
+from omega.apps import replicas
+from omega.core import layout
 from omega.replication.protocol import Timing
 from rpiomega_lab import diary, engine, lifecycle, pi, state
 from rpiomega_lab.consul import binary

@@ -9,7 +9,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.core import app_version, dockerd, replicas, service_data
+from omega.apps import naming, replicas
+from omega.core import dockerd, service_data
 from omega.core.mounts import fstab as read_fstab
 from omega.core.mounts import known as mounted
 from omega.docker import engine
@@ -126,7 +127,7 @@ def gather(
     manager = False
     fstab = read_fstab()
     # The folder of a replicated app is no disk of its own: a new card gets it as a plain directory.
-    replicated = {os.path.realpath(app_version.folder_of(app)) for app in replicas.primaries()}
+    replicated = {os.path.realpath(naming.folder_of(app)) for app in replicas.primaries()}
     mounts = {point: kind for point, kind in _resolve_automounts(mounted(), fstab).items() if point not in replicated}
     if client is not None:
         with engine.api_errors("cannot list Docker's volumes and containers"):

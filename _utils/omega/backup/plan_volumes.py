@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping
 from dataclasses import replace
 
+from omega.apps.naming import APP_LABEL, SUPERVISOR_LABEL
 from omega.backup import catalog
 from omega.backup.facts import (
     BackupFacts,
@@ -34,7 +35,6 @@ from omega.backup.groups import (
 from omega.backup.modes import LABEL, managed_by_rpiomega, mode_of, opt_out_reason
 from omega.backup.restic import escape_pattern
 from omega.core import dockerd, layout
-from omega.core.app_version import APP_LABEL, SUPERVISOR_LABEL
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, bound_folder, is_anonymous, within
 
 _Database = tuple[tuple[str, ...], str, str]  # see `_database_key`

@@ -15,9 +15,9 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from omega.apps.naming import SUPERVISOR_LABEL
 from omega.backup.facts import Container, mount_name
 from omega.core import files
-from omega.core.app_version import SUPERVISOR_LABEL
 from omega.core.polling import TimedOut, until
 from omega.docker.engine import EngineError, api_errors
 

@@ -11,13 +11,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from omega.apps import naming, replicas
 from omega.backup import catalog, confinement, container_config, dump, manifest, quiesce, raft, restic
 from omega.backup.errors import ResticError
 from omega.backup.facts import volume_path
 from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
-from omega.core import app_version, files, layout, process, replicas
+from omega.core import files, layout, process
 from omega.core.service_data import within
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ def save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
     if item.mode == "dump":
         return _save_dump(context, item)
     for app in replicas.primaries():
-        folder = os.path.realpath(app_version.folder_of(app))
+        folder = os.path.realpath(naming.folder_of(app))
         if all(within(path, folder) for path in item.paths):
             with _snapshot_of(app, folder):  # without a client, no container is paused
                 return _save_files(replace(context, client=None), item, item.paths)

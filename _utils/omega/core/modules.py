@@ -31,7 +31,7 @@ MAIN = "__main__.py"
 PROGRAMS = "rpiomega-programs-{}.zip"  # likewise, salt/dashboard/init.sls
 # {directory in the formula: the files of that Python path that the dashboard needs on a node}
 PROGRAM_FILES = {
-    "_utils": ("omega/*.py", "omega/core/*.py"),
+    "_utils": ("omega/*.py", "omega/core/*.py", "omega/apps/**/*.py"),
     "bootstrap": (
         *(f"rpiomega/{folder}*.py" for folder in ("", "remote/", "node/**/", "health/", "health/[ds]*/")),
         "rpiomega/health/dashboard/templates/*",

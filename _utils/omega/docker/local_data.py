@@ -7,7 +7,8 @@ import shutil
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from omega.core import app_runtime, dockerd, service_data
+from omega.apps import runtime
+from omega.core import dockerd, service_data
 from omega.core.errors import Failure
 from omega.docker.engine import api_errors
 
@@ -53,7 +54,7 @@ def create(client: DockerClient, items: Iterable[Mapping[str, str]]) -> list[str
     items = list(items)
     for item in items:
         try:
-            if item.get("path") and (disk := app_runtime.absent_disk(item["path"])):
+            if item.get("path") and (disk := runtime.absent_disk(item["path"])):
                 raise Failure(f"the disk at {disk} is not mounted", f"sudo mount --mkdir {disk}")
             if item.get("path") and not os.path.lexists(item["path"]):
                 os.makedirs(item["path"], 0o755)

@@ -16,8 +16,9 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from omega.core import app_runtime, app_version, built_images, clock, files, replicas
-from omega.core.app_version import AppVersion
+from omega.apps import naming, replicas, runtime
+from omega.apps.version import AppVersion
+from omega.core import built_images, clock, files
 from omega.docker import engine
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ def prune(client: DockerClient, days: float, test: bool = False, record: str = R
     """
     if clock.synchronised() is False:
         return {"removed": [], "mb": 0, "kept": {}, "unused": 0, "comment": "the clock is not synchronised yet"}
-    versions = [*app_runtime.versions(), *map(AppVersion.from_text, replicas.versions())]
+    versions = [*runtime.versions(), *map(AppVersion.from_text, replicas.versions())]
     with engine.api_errors("images cannot be listed"):
         used = _used(client, versions)
         images = {item["Id"]: item for item in client.api.images() if item["Id"] not in used}
@@ -84,8 +85,8 @@ def _used(client: DockerClient, versions: list[AppVersion]) -> set[str]:
     """Return the IDs of the images of all containers, of these versions, and of the supervisor."""
     used = {item["ImageID"] for item in client.api.containers(all=True)}
     names = {service["image"] for version in versions for service in version.services.values()}
-    for name in (*names, app_version.SUPERVISOR_IMAGE):
-        if image := app_runtime.image(name):
+    for name in (*names, naming.SUPERVISOR_IMAGE):
+        if image := runtime.image(name):
             used.add(image["Id"])
     return used
 
@@ -109,8 +110,8 @@ def _not_pullable(client: DockerClient, image: dict[str, Any], versions: list[Ap
     digests = [name for name in image["RepoDigests"] or [] if "<none>" not in name]
     if not digests:
         return "built or loaded on this node"
-    registry = app_version.registry_of(digests[0])
-    known = [app_runtime.own_logins(), *(version.logins for version in versions)]
+    registry = naming.registry_of(digests[0])
+    known = [runtime.own_logins(), *(version.logins for version in versions)]
     logins = [auths[registry] for auths in known if registry in auths]
     if logins:
         errors = [_registry_error(client, digests[0], login) for login in logins]
@@ -124,7 +125,7 @@ def _not_pullable(client: DockerClient, image: dict[str, Any], versions: list[Ap
 
 def _registry_error(client: DockerClient, name: str, login: dict[str, Any]) -> str:
     """Return why an image's registry does not offer it, "" if it does. `login`: an entry of Docker's `auths`."""
-    auth_config = app_runtime.auth_config(login) if login else None
+    auth_config = runtime.auth_config(login) if login else None
     try:
         with engine.api_errors("not available from its registry"):
             client.api.inspect_distribution(name, auth_config)

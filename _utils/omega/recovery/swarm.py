@@ -11,12 +11,13 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from omega.apps import record_store
 from omega.backup import catalog, history
 from omega.backup.errors import RestoreError, disk_errors
 from omega.backup.lock import run_lock
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
-from omega.core import files, stack_record
+from omega.core import files
 from omega.core.dockerd import autolocked
 from omega.core.polling import NotYet, until
 from omega.docker.service import Service
@@ -232,7 +233,7 @@ def _lost_objects(
         lost += [
             _lost_entry(f"docker {kind} {name}", "existed only in the lost swarm", hint.format(name))
             for name in names[f"{kind}s"]
-            if not any(stack_record.is_versioned(name, stack) for stack in stacks)
+            if not any(record_store.is_versioned(name, stack) for stack in stacks)
         ]
     for name, image in names["services"].items():
         if not any(name.startswith(f"{stack}_") for stack in stacks):

@@ -16,10 +16,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from typing import IO, Any
 
-from omega.core import files, layout, lease, process, replicas, stack_record
-from omega.core.app_runtime import App
+from omega.apps import lease, record_store, replicas
+from omega.apps.replicas import PoolState, ReplicationError
+from omega.apps.runtime import App
+from omega.core import files, layout, process
 from omega.core.errors import Failure
-from omega.core.replicas import PoolState, ReplicationError
 from omega.replication import host, pool, records
 from omega.replication.member import Member
 from omega.replication.protocol import Record, Timing
@@ -73,7 +74,7 @@ class Daemon:
 
     def execute(self, sender: str, operation: str, app: str, arguments: dict[str, Any], reader: IO[bytes]) -> Any:
         """Run the request of a manager, and return its result."""
-        if not stack_record.NAME.fullmatch(app):
+        if not record_store.NAME.fullmatch(app):
             raise ReplicationError("refused", "invalid name of an app")
         replica = self.replica(app)
         methods: list[Callable[..., Any]] = [replica.copy, replica.move, replica.take_over, replica.await_primary]
@@ -142,7 +143,7 @@ def _repeat(subject: str, action: Callable[[], object], interval: float, wake: t
 
 
 def _blocks(reader: IO[bytes]) -> Iterator[bytes]:
-    """Yield the stream of `omega.core.replicas.call`. btrfs would take one that ends early for complete."""
+    """Yield the stream of `omega.apps.replicas.call`. btrfs would take one that ends early for complete."""
     while len(header := reader.read(4)) == 4:
         if not (length := int.from_bytes(header, "big")):
             return

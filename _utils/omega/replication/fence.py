@@ -16,7 +16,8 @@ import socket
 import sys
 import time
 
-from omega.core import layout, lease
+from omega.apps import lease
+from omega.core import layout
 
 INTERVAL = 0.5  # seconds
 # The OCI bundle of each running container, with config.json and init.pid (containerd, docs/ops.md). The second place is

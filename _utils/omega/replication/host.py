@@ -6,9 +6,10 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
-from omega.core import app_runtime, app_version, files
-from omega.core.app_runtime import App, AppError, engine
-from omega.core.app_version import AppVersion
+from omega.apps import naming, runtime
+from omega.apps.runtime import App, AppError, engine
+from omega.apps.version import AppVersion
+from omega.core import files
 from omega.core.service_data import HERE, within
 from omega.replication import fence, pool
 
@@ -35,9 +36,9 @@ def _obstacles(app: App, version: AppVersion) -> Iterator[str]:
     for path in version.paths():
         if not (within(path, app.folder) or os.path.exists(path)):
             yield f"it does not have {path}"
-    yield from app_runtime.port_conflicts(version)
+    yield from runtime.port_conflicts(version)
     try:
-        app_runtime.restore_supervisor_image()
+        runtime.restore_supervisor_image()
     except AppError as error:
         yield error.message
     architecture = engine("GET", "/version")["Arch"]
@@ -47,14 +48,14 @@ def _obstacles(app: App, version: AppVersion) -> Iterator[str]:
         except AppError as error:
             yield error.message
             continue
-        built_for = app_runtime.image(service["image"])["Architecture"]
+        built_for = runtime.image(service["image"])["Architecture"]
         if built_for not in (architecture, _ALSO_RUNS.get(architecture)) and "platform" not in service:
             yield f"the image {service['image'].partition('@')[0]} is for {built_for}"
 
 
 def is_pinned_here(app: str) -> bool | None:
     """Return whether the swarm pins an app to this node; None if it pins it to no node. Raise AppError."""
-    key = app_version.label_of(app)
+    key = naming.label_of(app)
     labels = {node["ID"]: (node["Spec"].get("Labels") or {}).get(key) for node in engine("GET", "/nodes")}
     return labels.get(_own_node()["ID"]) == HERE if any(labels.values()) else None
 
@@ -62,7 +63,7 @@ def is_pinned_here(app: str) -> bool | None:
 def take_label(app: str) -> None:
     """Pin an app to this node, so that Swarm moves its supervisor here. Raise AppError."""
     own = _own_node()["ID"]
-    key = app_version.label_of(app)
+    key = naming.label_of(app)
     for node in sorted(engine("GET", "/nodes"), key=lambda node: node["ID"] == own):
         current = node["Spec"].get("Labels") or {}
         labels = {name: value for name, value in current.items() if name != key} | (

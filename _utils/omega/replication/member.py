@@ -8,8 +8,8 @@ import threading
 from collections.abc import Callable
 from dataclasses import replace
 
-from omega.core import lease, replicas
-from omega.core.replicas import ReplicationError
+from omega.apps import lease, replicas
+from omega.apps.replicas import ReplicationError
 from omega.replication import protocol, records
 from omega.replication.protocol import Record, Timing, View
 

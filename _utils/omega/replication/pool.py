@@ -23,8 +23,9 @@ import time
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from datetime import datetime
 
-from omega.core import app_version, files, layout, lease, process, replicas
-from omega.core.replicas import ReplicationError
+from omega.apps import lease, naming, replicas
+from omega.apps.replicas import ReplicationError
+from omega.core import files, layout, process
 
 SNAPSHOT = re.compile(r"\d{8}-[0-9a-f]{6}-[0-9a-f]{12}")
 CHECKPOINT = "checkpoint"  # the data before an update
@@ -162,7 +163,7 @@ class AppPool:
 
     def begin_snapshot(self, source: str, version: str) -> str:
         """Take a snapshot, and return the name that `commit` gives it. `version`: the text of its `AppVersion`."""
-        name = f"{int(self.newest[:8] or 0) + 1:08}-{secrets.token_hex(3)}-{app_version.digest(version)}"
+        name = f"{int(self.newest[:8] or 0) + 1:08}-{secrets.token_hex(3)}-{naming.digest(version)}"
         self._prepare(name, version)
         self.clone(source, f"{name}.new")
         return name

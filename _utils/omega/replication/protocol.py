@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 
-from omega.core.replicas import MAX_LAG
+from omega.apps.replicas import MAX_LAG
 
 
 @dataclass(frozen=True)

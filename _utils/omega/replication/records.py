@@ -6,8 +6,8 @@ import base64
 import json
 from dataclasses import asdict
 
+from omega.apps.replicas import ReplicationError
 from omega.core import consul_agent, local_api
-from omega.core.replicas import ReplicationError
 from omega.replication.protocol import Record
 
 PREFIX = "rpiomega/replicas/"  # omega.consul.policies.REPLICAS

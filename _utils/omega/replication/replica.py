@@ -1,4 +1,4 @@
-"""A replicated app on one manager: its periodic work, and the operations of `omega.core.replicas.call`."""
+"""A replicated app on one manager: its periodic work, and the operations of `omega.apps.replicas.call`."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from omega.core import app_version, events, files, layout, lease, replicas
-from omega.core.app_runtime import App, AppError
-from omega.core.app_version import AppVersion
+from omega.apps import lease, naming, replicas
+from omega.apps.replicas import MANUAL, ReplicaState, ReplicationError, call
+from omega.apps.runtime import App, AppError
+from omega.apps.version import AppVersion
+from omega.core import events, files, layout
 from omega.core.errors import Failure
 from omega.core.polling import until
-from omega.core.replicas import MANUAL, ReplicaState, ReplicationError, call
 from omega.replication import host, protocol
 from omega.replication.member import Member
 from omega.replication.pool import CHECKPOINT, SNAPSHOT, AppPool
@@ -253,7 +254,7 @@ class Replica:
             self._require_primary()
             version = self._version()
             parent = max({*theirs} & {*self.pool.names()}, default="")
-            is_current = parent.endswith(app_version.digest(version)) and self.pool.is_current(parent)
+            is_current = parent.endswith(naming.digest(version)) and self.pool.is_current(parent)
             name = parent if is_current else self.pool.begin_snapshot(self.pool.live, version)
         try:
             with contextlib.closing(self.pool.send(name, parent)) as stream:

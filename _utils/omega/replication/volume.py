@@ -13,10 +13,11 @@ import os
 import shutil
 import threading
 
-from omega.core import app_version, files, layout, lease, mounts, replicas, service_data
-from omega.core.app_runtime import STATE_FILE, App
+from omega.apps import lease, naming, replicas
+from omega.apps.replicas import ReplicationError
+from omega.apps.runtime import STATE_FILE, App
+from omega.core import files, layout, mounts, service_data
 from omega.core.polling import until
-from omega.core.replicas import ReplicationError
 from omega.replication import fence, host, pool
 from omega.replication.member import Member
 from omega.replication.pool import CHECKPOINT, AppPool
@@ -170,7 +171,7 @@ class Volume:
         self.pool.clone(self.pool.path(record.base), f"live-{record.epoch}", read_only=False)
 
     def _mount(self) -> None:
-        if os.path.isdir(app_version.gate_of(self.app.name)):  # the app runs on a plain folder
+        if os.path.isdir(naming.gate_of(self.app.name)):  # the app runs on a plain folder
             fence.fence(self.app.name)
         if service_data.has_content(self.app.folder):
             log.warning("%s: the folder's former content is kept in %s", self.app.name, self._set_aside())

@@ -15,12 +15,13 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from omega.apps import naming
 from omega.backup import catalog, history, restic, state
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.facts import is_bind, probe_path, volume_path
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs, BackupSettings
-from omega.core import app_version, consul_agent
+from omega.core import consul_agent
 from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.docker.engine import api_errors
@@ -416,7 +417,7 @@ def matches_snapshot(
 
 def _runs_with_app(snapshots: list[dict[str, Any]], app: str) -> list[dict[str, Any]]:
     """Return the snapshots of the runs that have saved an app's folder. Raise RestoreError if there is none."""
-    folder = app_version.folder_of(app)
+    folder = naming.folder_of(app)
     saved = catalog.select(snapshots, lambda snapshot: catalog.has_volume(snapshot, folder), f"app {app}", None)
     runs = {catalog.tag(snapshot, "run") for snapshot in saved}
     return [snapshot for snapshot in snapshots if catalog.tag(snapshot, "run") in runs]

@@ -20,13 +20,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
+from omega.apps import naming
 from omega.backup import catalog, container_config, history, quiesce, state
 from omega.backup.errors import RestoreError, disk_errors
 from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount_name, mount_point, volume_path
 from omega.backup.lock import run_lock
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
-from omega.core import app_version, consul_agent, dockerd, files, mounts, rfc3339
+from omega.core import consul_agent, dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
 from omega.core.service_data import bound_folder, within
 from omega.docker.engine import api_errors
@@ -111,9 +112,9 @@ def containers_using(client: DockerClient, name: str) -> list[Container]:
 
 def _uses(container: dict[str, Any], name: str) -> bool:
     labels = container.get("Labels") or {}
-    if app_version.SUPERVISOR_LABEL in labels:  # it mounts the app's folder only to be pinned
+    if naming.SUPERVISOR_LABEL in labels:  # it mounts the app's folder only to be pinned
         return False
-    is_own_folder = name == app_version.folder_of(labels.get(app_version.APP_LABEL, ""))
+    is_own_folder = name == naming.folder_of(labels.get(naming.APP_LABEL, ""))
     return is_own_folder or any(_mount_overlaps(mount, name) for mount in container.get("Mounts") or ())
 
 

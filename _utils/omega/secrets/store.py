@@ -13,7 +13,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       monitoring/<file>          the secrets of the alert receivers, written by the owner
       lego/  certificates/       the ACME account and certificate; see salt/acme/init.sls
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
-      stacks/<name>.json         written by `rpiomega deploy`; see omega.core.stack_record
+      stacks/<name>.json         written by `rpiomega deploy`; see omega.apps.record_store
 
 Whoever has this directory controls the cluster. Back it up together with the site file.
 """

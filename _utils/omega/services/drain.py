@@ -12,9 +12,10 @@ import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from omega.apps import replicas
 from omega.consul import servers
 from omega.consul.client import ConsulError
-from omega.core import job, replicas
+from omega.core import job
 from omega.core.constraints import constraints_of
 from omega.core.dockerd import task_is_over
 from omega.core.polling import NotYet, TimedOut, until, until_clear

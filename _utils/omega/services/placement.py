@@ -12,7 +12,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import constraints, dockerd, remote_placement, service_data, stack_record
+from omega.apps import record_store
+from omega.core import constraints, dockerd, remote_placement, service_data
 from omega.core.constraints import constraints_of
 from omega.core.service_data import ANONYMOUS, BIND, DISPOSABLE, HERE, LABEL, MISSING, SHARED, VOLUME, Data
 from omega.docker.local_data import DATA
@@ -245,7 +246,7 @@ def locate(group: ServiceGroup, view: SwarmView, survey: Survey) -> str:
 
 def external_volumes(group: ServiceGroup) -> list[Data]:
     """Return the volumes of a group that its Compose file declares as external."""
-    labels = [(spec.get("Labels") or {}).get(stack_record.EXTERNAL, "") for spec in group.specs]
+    labels = [(spec.get("Labels") or {}).get(record_store.EXTERNAL, "") for spec in group.specs]
     return [item for item in group.data if any(item.source in label.split(",") for label in labels)]
 
 

@@ -6,9 +6,9 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 
-from omega.core import app_version, replicas
-from omega.core.app_version import AppVersion
-from omega.core.replicas import PoolState, ReplicaState
+from omega.apps import naming, replicas
+from omega.apps.replicas import PoolState, ReplicaState
+from omega.apps.version import AppVersion, devices_of
 from omega.core.service_data import within
 from rpiomega.actions.managers import connect
 from rpiomega.actions.services import Swarm
@@ -66,11 +66,11 @@ def problems(site: Site, version: AppVersion, old: AppVersion | None) -> Iterato
     elif not site.replication.size:
         yield "replication needs a pool; set `replication: {size: 8G}` in the site file, and run `rpiomega apply`"
     sources = [mount.get("source", "") for service in version.services.values() for mount in service["volumes"]]
-    devices = [source for service in version.services.values() for source in app_version.devices_of(service)]
+    devices = [source for service in version.services.values() for source in devices_of(service)]
     for device in [*devices, *(source for source in sources if within(source, "/dev"))]:
         yield f"a replicated app cannot use a device, which only one node has: {device}"
     for path, use in version.paths().items():
-        if use != "read-only" and not within(path, app_version.folder_of(version.name)):
+        if use != "read-only" and not within(path, naming.folder_of(version.name)):
             yield f"{path} is outside the app's folder, and would not be copied; use a volume, or add `:ro`"
     for volume in version.external("volumes"):
         yield f"the external volume {volume} would not be copied; remove `external`"

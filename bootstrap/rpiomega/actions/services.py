@@ -11,9 +11,9 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from omega.core import app_version
-from omega.core.app_runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, App, AppState, ServiceState
-from omega.core.replicas import PoolState
+from omega.apps import naming
+from omega.apps.replicas import PoolState
+from omega.apps.runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, App, AppState, ServiceState
 from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.managers import connect, query_manager
 from rpiomega.apps.ingress import SUPERVISOR
@@ -72,7 +72,7 @@ class Swarm:
 
     def holder(self, app: str) -> tuple[str, bool]:
         """Return the node that has an app's folder, or "", and whether the folder is missing there."""
-        label = app_version.label_of(app)
+        label = naming.label_of(app)
         holders = sorted((node.down, node_id) for node_id, node in self.nodes.items() if label in node.data)
         if holders:
             return self.node_name(holders[0][1]), self.nodes[holders[0][1]].data[label] == MISSING
@@ -380,7 +380,7 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
     swarm = read_swarm(session)
     options = [*["-T"] * (not terminal), *([f"--user={user}"] if user else [])]
     remote = session.node(swarm.app_node(app)).remote
-    compose = _compose(app, app_version.running_file_of(app))
+    compose = _compose(app, naming.running_file_of(app))
     docker = [*compose, "run", "--rm", "--no-deps", *options, _app_service(swarm, app, service)]
     return _attach(remote, [*docker, *command], terminal)
 

@@ -16,8 +16,10 @@ from pathlib import Path
 from typing import IO, Any
 from urllib.parse import quote
 
-from omega.core import app_version, files, routes, service_data
-from omega.core.app_version import ALWAYS, APP_LABEL, DEFINITION_LABEL, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile
+from omega.apps import naming
+from omega.apps.naming import APP_LABEL, DEFINITION_LABEL
+from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile
+from omega.core import files, routes, service_data
 from rpiomega.apps import ingress
 from rpiomega.apps.compose import Project, bound_directory, mount_problem, without_extensions
 from rpiomega.errors import BadInput
@@ -44,7 +46,7 @@ def convert(project: Project) -> Conversion:
 class _Converter:
     def __init__(self, project: Project) -> None:
         self.project = project
-        self.folder = app_version.folder_of(project.name)
+        self.folder = naming.folder_of(project.name)
         self.compose = copy.deepcopy(project.model)
         self.result = Conversion(AppVersion(self.compose))
         sources = [source for source, is_writable in project.bind_mounts if is_writable]
@@ -99,7 +101,7 @@ class _Converter:
                 mount.setdefault("bind", {})["create_host_path"] = False
             elif mount["type"] == "volume" and not mount.get("source"):
                 mount["source"] = _new_volume(self.compose, name, mount["target"])
-        gate = {"type": "bind", "source": app_version.gate_of(self.project.name), "target": app_version.GATE}
+        gate = {"type": "bind", "source": naming.gate_of(self.project.name), "target": naming.GATE}
         service["volumes"].append({**gate, "read_only": True, "bind": {"create_host_path": False}})
         return service
 
@@ -108,7 +110,7 @@ class _Converter:
         path = self.project.local_path(source)
         if not path:
             source = os.path.normpath(source)
-            return app_version.timezone_of(self.project.name) if source == "/etc/timezone" else source
+            return naming.timezone_of(self.project.name) if source == "/etc/timezone" else source
         outer = [other for other in self.written if path.is_relative_to(other)]
         is_written = outer or any(other.is_relative_to(path) for other in self.written)
         if read_only and not is_written and os.path.exists(path):
@@ -145,11 +147,11 @@ class _Converter:
             elif policy == ALWAYS:
                 top = source.resolve()
                 entries = [(os.path.relpath(path, top), status.st_mode, _content(path)) for path, status in _walk(top)]
-                checksum = app_version.digest(entries)
+                checksum = naming.digest(entries)
             else:  # only to warn about edits, and the data may be large or belong to another user
                 checksum = "unreadable"
                 with contextlib.suppress(OSError):
-                    checksum = app_version.digest([status.st_mtime_ns for _, status in _walk(source)])
+                    checksum = naming.digest([status.st_mtime_ns for _, status in _walk(source)])
         except OSError as error:
             self.result.problems.append(f"cannot read {error.filename}: {error.strerror}")
         self.result.sources[target] = source
@@ -181,7 +183,7 @@ def with_images(version: AppVersion, images: Mapping[str, str], volumes: Mapping
         service["labels"].pop(DEFINITION_LABEL, None)
         sent = [version.files[path] for path in AppVersion(compose).mounted_by(name) if path in version.files]
         contents = [file.digest for file in sent if file.policy != ONCE]
-        service["labels"][DEFINITION_LABEL] = app_version.digest([service, contents])
+        service["labels"][DEFINITION_LABEL] = naming.digest([service, contents])
     return dataclasses.replace(version, compose=compose)
 
 
@@ -216,13 +218,13 @@ def upload_size(sources: Mapping[str, Path | bytes]) -> int:
 
 
 def write_archive(sources: Mapping[str, Path | bytes], target: IO[bytes]) -> None:
-    """Write a tar archive with each source under `app_version.staged_name`, with its owners and modes."""
+    """Write a tar archive with each source under `naming.staged_name`, with its owners and modes."""
     with tarfile.open(fileobj=target, mode="w|") as archive:
         for path, source in sources.items():
             if isinstance(source, Path):
-                archive.add(os.path.realpath(source), app_version.staged_name(path))
+                archive.add(os.path.realpath(source), naming.staged_name(path))
             else:
-                member = tarfile.TarInfo(app_version.staged_name(path))
+                member = tarfile.TarInfo(naming.staged_name(path))
                 member.size = len(source)
                 member.mode = 0o444
                 archive.addfile(member, io.BytesIO(source))
@@ -249,7 +251,7 @@ def _inherit_system_mounts(services: dict[str, Any], name: str) -> None:
 
 def _keep_in_folder(compose: dict[str, Any], key: str) -> None:
     volume = compose["volumes"][key]
-    device = f"{app_version.folder_of(compose['name'])}/volumes/{key}"
+    device = f"{naming.folder_of(compose['name'])}/volumes/{key}"
     volume.update(driver="local", driver_opts={"type": "none", "o": "bind", "device": device})
     volume.setdefault("labels", {})[APP_LABEL] = compose["name"]
 

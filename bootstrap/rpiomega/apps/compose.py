@@ -15,7 +15,8 @@ from typing import Any
 import dotenv
 import yaml
 
-from omega.core import process, replicas, service_data, stack_record
+from omega.apps import record_store, replicas
+from omega.core import process, service_data
 from rpiomega.apps import inputs
 from rpiomega.errors import BadInput
 
@@ -144,7 +145,7 @@ def load(
         "name": str(document["name"]),
         **{section: document.get(section) or {} for section in SECTIONS},
     }
-    if not stack_record.NAME.fullmatch(model["name"]):
+    if not record_store.NAME.fullmatch(model["name"]):
         raise BadInput(f"invalid name {model['name']!r}", "choose one with --name: lower-case letters, digits, - and _")
     for mount in [mount for service in model["services"].values() for mount in service.get("volumes", [])]:
         mount.update({"read_only": True} if mount.get("source") in CLOCK_FILES else {})

@@ -9,8 +9,9 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-from omega.core import app_version, routes
-from omega.core.app_version import AppVersion, Forward
+from omega.apps import naming
+from omega.apps.version import AppVersion, Forward
+from omega.core import routes
 from rpiomega.apps.compose import Project, all_labels
 from rpiomega.apps.stack import FORMAT, escaped
 
@@ -121,7 +122,7 @@ class Routes:
     def _port(self, service: str, port: int | str) -> int:
         if (forward := Forward(service, int(port))) not in self.forwards:
             self.forwards.append(forward)
-        return app_version.FIRST_FORWARD_PORT + self.forwards.index(forward)
+        return naming.FIRST_FORWARD_PORT + self.forwards.index(forward)
 
 
 def with_private_routes(stack: dict[str, Any]) -> dict[str, Any]:
@@ -144,26 +145,26 @@ def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "")
     :param remote_node: the app's node if it is remote; at home, the label of the app's folder pins the service
     """
     app = version.name
-    targets = [(app_version.endpoint(version, forward.service), forward.port) for forward in version.forwards]
+    targets = [(version.endpoint(forward.service), forward.port) for forward in version.forwards]
     service: dict[str, Any] = {
-        "image": app_version.SUPERVISOR_IMAGE,
+        "image": naming.SUPERVISOR_IMAGE,
         "entrypoint": ["/bin/sh", "/usr/local/lib/rpiomega/supervisor.sh", app],
-        "environment": {"FORWARDS": app_version.digest(targets)},  # a change replaces the task
+        "environment": {"FORWARDS": naming.digest(targets)},  # a change replaces the task
         "volumes": [
             {"type": "bind", "source": "/", "target": "/host", "bind": {"propagation": "rslave"}},
-            {"type": "bind", "source": app_version.folder_of(app), "target": "/data"},
+            {"type": "bind", "source": naming.folder_of(app), "target": "/data"},
         ],
         "healthcheck": {"test": ["CMD-SHELL", HEALTH_CHECK], "interval": "1s", "timeout": "100000h"},
         "stop_grace_period": "10m",
-        "labels": {app_version.SUPERVISOR_LABEL: app},
+        "labels": {naming.SUPERVISOR_LABEL: app},
         "networks": ["host"],  # with a route, `omega.swarm.stack.routing` replaces it with the ingress's
         "deploy": {
             "endpoint_mode": "dnsrr",
             "update_config": {"order": "start-first", "monitor": "1s"},
             "labels": {
                 **routed.labels,
-                app_version.SUPERVISOR_LABEL: app,
-                app_version.SERVICES_LABEL: ",".join(sorted(version.services)),
+                naming.SUPERVISOR_LABEL: app,
+                naming.SERVICES_LABEL: ",".join(sorted(version.services)),
             },
         },
     }

@@ -12,7 +12,9 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from omega.core import app_version, built_images, layout, replicas, routes, service_data
+from omega.apps import replicas
+from omega.apps.version import devices_of
+from omega.core import built_images, layout, routes, service_data
 from omega.core.service_data import within
 from rpiomega.apps import ingress
 from rpiomega.apps.compose import CLOCK_FILES, Project, all_labels, bound_directory, without_extensions
@@ -183,7 +185,7 @@ def _of_service(service: dict[str, Any], site: Site, is_stack: bool) -> Iterator
     for capability in {name.upper().removeprefix("CAP_") for name in service.get("cap_add", [])}:
         if capability not in _DEFAULT_CAPABILITIES and (is_stack or capability != "NET_RAW"):
             yield f"cap_add:{capability}", _EFFECTS.get(f"cap_add:{capability}", ROOT)
-    for device in map(os.path.normpath, app_version.devices_of(service)):
+    for device in map(os.path.normpath, devices_of(service)):
         yield f"device:{device}", "uses this device" if _DEVICE.fullmatch(device) else ROOT
     if ((service.get("deploy") or {}).get("resources") or {}).get("reservations", {}).get("devices"):
         yield "device:reserved", "uses devices of the node"

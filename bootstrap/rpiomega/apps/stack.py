@@ -14,7 +14,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from omega.core import mask, routes, stack_record
+from omega.apps import record_store
+from omega.core import mask, routes
 from rpiomega.apps.compose import Project, mount_problem, without_extensions
 from rpiomega.errors import BadInput
 
@@ -36,7 +37,7 @@ SECRET_HASH_ROUNDS = 100_000  # a secret's name is not secret, so guessing the c
 
 @dataclass
 class Stack:
-    """A converted project. `omega.core.stack_record.StackRecord` describes the first three fields."""
+    """A converted project. `omega.apps.record_store.DeploymentRecord` describes the first three fields."""
 
     compose: dict[str, Any] = field(repr=False)
     files: dict[str, str] = field(default_factory=dict, repr=False)
@@ -123,7 +124,7 @@ def _service(service: dict[str, Any], volumes: dict[str, Any]) -> dict[str, Any]
         mount.update({"tmpfs": {"size": int(mount["tmpfs"]["size"])}} if "size" in mount.get("tmpfs", {}) else {})
     used = [volumes.get(mount.get("source"), {}) for mount in mounts if mount["type"] == "volume"]
     if external := ",".join(volume["name"] for volume in used if volume.get("external")):
-        deploy.setdefault("labels", {})[stack_record.EXTERNAL] = external
+        deploy.setdefault("labels", {})[record_store.EXTERNAL] = external
     return result
 
 
@@ -147,10 +148,10 @@ def _file(project: Project, stack: Stack, section: str, key: str) -> dict[str, A
         )
     rounds = SECRET_HASH_ROUNDS if section == "secrets" else 1
     salt = f"{project.name}/{key}".encode()
-    digest = hashlib.pbkdf2_hmac("sha256", content, salt, rounds).hex()[: stack_record.DIGEST_LENGTH]
+    digest = hashlib.pbkdf2_hmac("sha256", content, salt, rounds).hex()[: record_store.DIGEST_LENGTH]
     name = f"{f'{project.name}_{key}'[: MAX_NAME_LENGTH - len(digest) - 1]}-{digest}"
     stack.files[name] = base64.b64encode(content).decode()
-    labels = {**definition.get("labels", {}), stack_record.VERSIONED: "true"}
+    labels = {**definition.get("labels", {}), record_store.VERSIONED: "true"}
     return {key: definition[key] for key in ["template_driver"] if key in definition} | {
         "name": name,
         "file": name,

@@ -12,9 +12,11 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from omega.core import app_version, events, files, process, replicas, rfc3339, service_data
-from omega.core.app_runtime import DOWN, FAILING, FINISHED, RUNNING, STOPPED, App, AppError, engine
-from omega.core.app_version import APP_LABEL, SERVICE_LABEL, AppVersion
+from omega.apps import naming, replicas
+from omega.apps.naming import APP_LABEL, SERVICE_LABEL
+from omega.apps.runtime import DOWN, FAILING, FINISHED, RUNNING, STOPPED, App, AppError, engine
+from omega.apps.version import AppVersion
+from omega.core import events, files, process, rfc3339, service_data
 from omega.core.errors import Failure
 from omega.core.polling import NotYet, TimedOut
 from omega.core.timer import Timer
@@ -159,7 +161,7 @@ class Readiness:
     def _problem(self, name: str, state: str, container: dict[str, Any], details: dict[str, Any]) -> str:
         if state != RUNNING or not container["State"]["Running"]:
             return "starting"
-        holder, network = app_version.endpoint(self._version, name)
+        holder, network = self._version.endpoint(name)
         networks = (details.get(holder) or container)["NetworkSettings"]["Networks"]
         address = networks.get(network, {}).get("IPAddress") or engine("GET", "/info")["Swarm"]["NodeAddr"]
         routed = [forward.port for forward in self._version.forwards if forward.service == name]
@@ -243,22 +245,22 @@ def _install_files(app: App, version: AppVersion) -> list[str]:
     os.makedirs(app.folder, 0o700, exist_ok=True)
     os.chmod(app.folder, 0o700)  # it has the project's secrets
     files.remove_tree(previous)
-    paths = [path for path in version.files if os.path.lexists(f"{incoming}/{app_version.staged_name(path)}")]
+    paths = [path for path in version.files if os.path.lexists(f"{incoming}/{naming.staged_name(path)}")]
     for path in paths:
         if not app.contains(os.path.dirname(path)):
             raise StepError(f"a link on the way to {path} leaves the app's folder", "replace it with a directory")
         if os.path.lexists(path):
             os.makedirs(previous, exist_ok=True)
-            os.rename(path, f"{previous}/{app_version.staged_name(path)}")
+            os.rename(path, f"{previous}/{naming.staged_name(path)}")
         os.makedirs(os.path.dirname(path), exist_ok=True)
-        os.rename(f"{incoming}/{app_version.staged_name(path)}", path)
+        os.rename(f"{incoming}/{naming.staged_name(path)}", path)
     files.remove_tree(incoming)
     app.remember(sent=sent | {path: version.files[path].digest for path in paths})
     return paths
 
 
 def _revert_files(app: App, version: AppVersion) -> list[str]:
-    kept = {path: f"{app.folder}/{PREVIOUS}/{app_version.staged_name(path)}" for path in version.files}
+    kept = {path: f"{app.folder}/{PREVIOUS}/{naming.staged_name(path)}" for path in version.files}
     paths = [path for path in kept if os.path.lexists(kept[path]) and app.contains(os.path.dirname(path))]
     for path in paths:
         files.remove_tree(path)

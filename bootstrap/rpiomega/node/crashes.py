@@ -6,8 +6,9 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import app_runtime, dockerd, local_api, process
-from omega.core.app_version import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.apps import runtime
+from omega.apps.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.core import dockerd, local_api, process
 
 LOG_LINES = 20
 LOG_TIMEOUT = 5.0  # seconds
@@ -43,7 +44,7 @@ def read() -> Crashes:
     """Examine the container of each service that has ended last. The service may run again by now. Raise AppError."""
     crashes = Crashes()
     seen = set()
-    for container in app_runtime.containers():  # the newest first
+    for container in runtime.containers():  # the newest first
         service = _service_of(container["Labels"])
         ended = _EXIT_CODE.match(container["Status"])
         if not service or not ended or service in seen:

@@ -83,7 +83,7 @@ def _sources() -> dict[str, bytes]:
     package = Path(rpiomega.__file__).parent
     formula = Path(omega.__file__).parent
     paths = {"__main__.py": package / "node" / "__main__.py"}
-    for root, folder in ((package, "node"), (formula, "core")):
+    for root, folder in ((package, "node"), (formula, "core"), (formula, "apps")):
         paths[f"{root.name}/__init__.py"] = root / "__init__.py"
         for path in sorted((root / folder).rglob("*.py")):
             paths[f"{root.name}/{path.relative_to(root)}"] = path

@@ -11,8 +11,9 @@ import time
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
-from omega.core import app_runtime, app_version, dockerd, files, local_api, routes
-from omega.core.app_runtime import App, AppError
+from omega.apps import naming, runtime
+from omega.apps.runtime import App, AppError
+from omega.core import dockerd, files, local_api, routes
 from omega.core.errors import Failure
 
 POLL_INTERVAL = 3  # seconds, while a disk or a dependency is not ready
@@ -83,17 +84,17 @@ def start(app):
 
 def proxy_configuration(version):
     """Return HAProxy's configuration for the routes of a version; "" if it has none."""
-    if not (version.forwards and app_runtime.is_routed(own := app_runtime.supervisors(version.name)[0])):
+    if not (version.forwards and runtime.is_routed(own := runtime.supervisors(version.name)[0])):
         return ""
     networks = own["NetworkSettings"]["Networks"]
     ingress = networks.get(routes.APPS_NETWORK) or networks[routes.STACK_NETWORK_PREFIX + version.name]
     text = PROXY
     shared = f"{ingress['IPAddress']}/{ingress['IPPrefixLen']}"
-    for port, forward in enumerate(version.forwards, app_version.FIRST_FORWARD_PORT):
-        container, network = app_version.endpoint(version, forward.service)
+    for port, forward in enumerate(version.forwards, naming.FIRST_FORWARD_PORT):
+        container, network = version.endpoint(forward.service)
         text += f"listen port-{port}\n    bind :{port}\n"
         if network == "host":
-            text += f"    server app {app_runtime.engine('GET', '/info')['Swarm']['NodeAddr']}:{forward.port}\n"
+            text += f"    server app {runtime.engine('GET', '/info')['Swarm']['NodeAddr']}:{forward.port}\n"
         else:
             text += TO_CONTAINER.format(name=f"{container}.{network}", port=forward.port, shared=shared)
     return text
@@ -101,7 +102,7 @@ def proxy_configuration(version):
 
 def stop(app):
     """Stop the app, unless dockerd is shutting down: it no longer responds, and stops the containers itself."""
-    files.remove_tree(app_version.gate_of(app.name))
+    files.remove_tree(naming.gate_of(app.name))
     try:
         local_api.request(dockerd.SOCKET, "GET", "/_ping", PING_TIMEOUT)
     except ConnectionError:

@@ -18,7 +18,8 @@ import time
 from datetime import datetime, timezone
 from pathlib import Path
 
-from omega.core import app_runtime, app_version, constraints, dockerd, local_api, quorum, replicas, urls
+from omega.apps import naming, replicas, runtime
+from omega.core import constraints, dockerd, local_api, quorum, urls
 
 INTERVAL = 15.0  # seconds
 PROBE_INTERVAL = 60.0  # each request may add a line to the log of its app
@@ -169,7 +170,7 @@ def swarm(settings):
     running = {}
     labels_of = {}
     for service in services:
-        name = app_version.name_of(service)
+        name = naming.name_of(service)
         tasks = dockerd.tasks_of(service, all_tasks)
         labels_of[name] = {"service": name, "pinned_node": pinned_node(service["Spec"], nodes)}
         yield "service_running_tasks", labels_of[name], (number := len(dockerd.running_tasks(tasks, nodes)))
@@ -185,10 +186,10 @@ def swarm(settings):
 
 def apps(settings):
     """Yield whether each app of this node runs undisturbed; once its supervisor has started it, its failures."""
-    for name, app in (app_runtime.states() if DOCKER_PID_FILE.exists() else {}).items():
+    for name, app in (runtime.states() if DOCKER_PID_FILE.exists() else {}).items():
         yield "app_should_answer", {"app": name}, app.should_answer
-        if os.path.isdir(app_version.gate_of(name)):
-            failing = [service for service in app.services.values() if service.state in app_runtime.FAILING]
+        if os.path.isdir(naming.gate_of(name)):
+            failing = [service for service in app.services.values() if service.state in runtime.FAILING]
             yield "app_failing_services", {"app": name}, len(failing)
 
 

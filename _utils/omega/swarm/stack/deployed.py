@@ -19,11 +19,12 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from omega.core import built_images, job, process, routes, service_data, stack_record
+from omega.apps import record_store
+from omega.apps.record_store import DeploymentRecord
+from omega.core import built_images, job, process, routes, service_data
 from omega.core.dockerd import STACK_NAME
 from omega.core.errors import Failure
 from omega.core.polling import until
-from omega.core.stack_record import StackRecord
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.record import PREFIX, Store
 from omega.swarm.stack import built
@@ -47,15 +48,15 @@ def names(store: Store) -> list[str]:
     return [entry.key[len(COMMITS) :] for entry in store.client.list(COMMITS) if entry.document().get("present")]
 
 
-def parse(name: str, text: str) -> StackRecord:
+def parse(name: str, text: str) -> DeploymentRecord:
     """Return a stack's record. Raise SwarmError ("refused") if it is damaged."""
     try:
-        return StackRecord.from_text(text)
+        return DeploymentRecord.from_text(text)
     except (ValueError, TypeError):
         raise SwarmError("refused", f"stack {name}: its record is damaged", "run `rpiomega deploy` again") from None
 
 
-def _is_outdated(store: Store, name: str, record: StackRecord) -> bool:
+def _is_outdated(store: Store, name: str, record: DeploymentRecord) -> bool:
     # Consul may be electing a leader during an apply. In a tuple, because `until` takes None for "not yet".
     (entry,) = until(lambda: (store.client.get(COMMITS + name),), RETRY_TIMEOUT, failure=lambda late: late.error)
     return entry is not None and entry.document().get("time", 0) > record.created
@@ -70,7 +71,13 @@ class RecordDeployment(StackDeployment):
     """
 
     def __init__(
-        self, engine: Engine, store: Store, name: str, record: StackRecord, placement: Placement, site: dict[str, Any]
+        self,
+        engine: Engine,
+        store: Store,
+        name: str,
+        record: DeploymentRecord,
+        placement: Placement,
+        site: dict[str, Any],
     ) -> None:
         self._content = built.with_current_registry(record.compose, site)
         super().__init__(
@@ -159,7 +166,7 @@ class RecordDeployment(StackDeployment):
         for kind in ("configs", "secrets"):
             current = {entry.get("name") for entry in self.record.compose.get(kind, {}).values()}
             for item in self.engine.listed(kind, {"label": f"{STACK_NAME}={self.name}"}):
-                if stack_record.VERSIONED in item["Spec"]["Labels"] and item["Spec"]["Name"] not in current:
+                if record_store.VERSIONED in item["Spec"]["Labels"] and item["Spec"]["Name"] not in current:
                     with contextlib.suppress(SwarmError):  # the next deployment tries again
                         self.engine.remove(kind, item["ID"])
 

@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Union
 
-from omega.core import stack_record
+from omega.apps import record_store
 from omega.swarm.api import SwarmError
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ _MISSING = re.compile(r"(?:open|stat|lstat) (/.+?): no such file or directory")
 
 def check_name(name: str) -> None:
     """Raise SwarmError ("refused") if `name` is not a valid stack name."""
-    if not stack_record.NAME.fullmatch(str(name)):
+    if not record_store.NAME.fullmatch(str(name)):
         raise SwarmError("refused", f"stack {name!r}: a name may have up to 63 lower-case letters, digits, - and _")
 
 

@@ -16,8 +16,8 @@ from typing import Any
 
 import yaml
 
+from omega.apps.naming import SUPERVISOR_LABEL
 from omega.core import remote_placement, routes
-from omega.core.app_version import SUPERVISOR_LABEL
 from omega.core.dockerd import STACK_NAME
 from omega.core.routes import EXTENSION, HTTP, HTTPS, NETWORK
 from omega.site import nodes as site_nodes

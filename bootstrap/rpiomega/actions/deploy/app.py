@@ -8,10 +8,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from omega.core import app_version, process, routes
-from omega.core.app_version import ONCE, AppVersion
+from omega.apps import naming
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.version import ONCE, AppVersion
+from omega.core import process, routes
 from omega.core.service_data import within
-from omega.core.stack_record import StackRecord
 from rpiomega.actions import replication
 from rpiomega.actions.build import Builds, stream
 from rpiomega.actions.deploy import checks, records
@@ -49,7 +50,7 @@ class AppDeployment:
     """One `rpiomega deploy` of an app. `previous`: its record."""
 
     def __init__(
-        self, session: Session, swarm: Swarm, project: Project, builds: Builds, previous: StackRecord | None
+        self, session: Session, swarm: Swarm, project: Project, builds: Builds, previous: DeploymentRecord | None
     ) -> None:
         self.session = session
         self.swarm = swarm
@@ -63,7 +64,9 @@ class AppDeployment:
         mode = project.replicate or (self.old.replicate if self.old else "")
         self.converted.version = dataclasses.replace(self.converted.version, replicate="" if mode == OFF else mode)
 
-    def deploy(self, record: StackRecord, chosen_node: str, problems: list[str], permit: Callable[[str], bool]) -> None:
+    def deploy(
+        self, record: DeploymentRecord, chosen_node: str, problems: list[str], permit: Callable[[str], bool]
+    ) -> None:
         """Deploy the app, and print the result. Raise as `rpiomega.actions.deploy.run.deploy`.
 
         :param record: with the options, and the `images` to keep
@@ -111,7 +114,7 @@ class AppDeployment:
         record = dataclasses.replace(record, with_registry_auth=False)  # the version has the logins
 
         if not is_remote and self.swarm.holder(self.name)[0] != node:
-            Node(self.swarm.manager).step(LabelData(app_version.label_of(self.name), self.swarm.node_id(node)))
+            Node(self.swarm.manager).step(LabelData(naming.label_of(self.name), self.swarm.node_id(node)))
         self._upload(node, sources)
         session.say(*(changes := list(self._changes(node, version))))
         has_same_routes = self.previous is not None and self.previous.compose == supervisor
@@ -121,9 +124,9 @@ class AppDeployment:
         session.say(f"app {self.name} {outcome} on {node}", *lines)
         if version.replicate:
             replication.first_copy(session, node, version)
-        known = [app_version.folder_of(self.name), *self.old.host_data()] if self.old else []
+        known = [naming.folder_of(self.name), *self.old.host_data()] if self.old else []
         has_data = any(use == "data" for use in version.paths().values())
-        paths = {app_version.folder_of(self.name), *version.host_data()} - {*known}
+        paths = {naming.folder_of(self.name), *version.host_data()} - {*known}
         checks.announce_backup(session, node, paths if has_data else (), pauses=not version.replicate)
         self.builds.collect()
 
@@ -164,7 +167,7 @@ class AppDeployment:
         return node, fits[node]
 
     def _pin(
-        self, node: str, record: StackRecord, names: dict[str, str], logins: dict[str, object]
+        self, node: str, record: DeploymentRecord, names: dict[str, str], logins: dict[str, object]
     ) -> tuple[dict[str, str], list[str]]:
         """Return {image: the same with its digest}, and a problem for each image that cannot be had."""
         always = {
@@ -184,7 +187,7 @@ class AppDeployment:
             f"note: {path} does not exist on {node}, and starts as an empty directory" for path in fit.new_paths
         )
         version = self.converted.version
-        folder = app_version.folder_of(self.name)
+        folder = naming.folder_of(self.name)
         if any(file.policy == ONCE and path not in fit.send for path, file in version.files.items()):
             yield f"note: the writable directories were copied once; the node's copies count: {node}:{folder}"
         for path in sorted({*fit.kept} & version.files.keys()):
@@ -200,7 +203,7 @@ class AppDeployment:
         """Send the files, which `ActivateApp` then installs."""
         if not sources:
             return
-        folder = app_version.folder_of(self.name)
+        folder = naming.folder_of(self.name)
         incoming = shell(f"{folder}/{INCOMING}")
         script = f"""set -e; exec 2>&1; mkdir -p {folder}; rm -rf {incoming} {incoming}.part; mkdir {incoming}.part
             tar --extract --numeric-owner --same-permissions --warning=no-timestamp --directory {incoming}.part
@@ -284,8 +287,8 @@ def pull(
 def release(
     session: Session,
     swarm: Swarm,
-    record: StackRecord,
-    previous: StackRecord | None,
+    record: DeploymentRecord,
+    previous: DeploymentRecord | None,
     may_roll_back: bool = True,
     with_data: bool = False,
 ) -> list[str]:
@@ -325,8 +328,8 @@ def release(
 
 
 def _commit(
-    session: Session, name: str, record: StackRecord, current: StackRecord | None, wait: bool = True
-) -> StackRecord:
+    session: Session, name: str, record: DeploymentRecord, current: DeploymentRecord | None, wait: bool = True
+) -> DeploymentRecord:
     """Save and return a record. If the `current` one has another supervisor, a manager deploys the new one."""
     if current and current.compose == record.compose:
         if dataclasses.replace(current, created=record.created) != record:
@@ -336,7 +339,9 @@ def _commit(
     return record
 
 
-def request_urls(session: Session, swarm: Swarm, record: StackRecord) -> tuple[dict[str, list[str]], Refused | None]:
+def request_urls(
+    session: Session, swarm: Swarm, record: DeploymentRecord
+) -> tuple[dict[str, list[str]], Refused | None]:
     """Request the URLs of an app; return the result of `Urls.request`."""
     version = AppVersion.from_text(record.app)
     node = connect(session, record.node)
@@ -344,7 +349,7 @@ def request_urls(session: Session, swarm: Swarm, record: StackRecord) -> tuple[d
     supervisor = record.compose["services"][ingress.SUPERVISOR]
     domains = ["local", *filter(None, [session.site.ingress.domain])]
     for entry in supervisor.get(routes.EXTENSION, []):
-        service = version.forwards[entry["port"] - app_version.FIRST_FORWARD_PORT].service
+        service = version.forwards[entry["port"] - naming.FIRST_FORWARD_PORT].service
         scheme = "https" if entry.get("tls", True) else "http"
         urls.routes |= {f"{scheme}://{entry['name']}.{domain}": service for domain in domains}
     for name, service in version.services.items():

@@ -10,9 +10,9 @@ import dataclasses
 import os
 import time
 
-from omega.core import app_version
-from omega.core.app_version import AppVersion
-from omega.core.stack_record import StackRecord
+from omega.apps import naming
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.version import AppVersion
 from rpiomega.actions import replication
 from rpiomega.actions.deploy import app, records
 from rpiomega.actions.deploy.update import installed_state
@@ -79,7 +79,7 @@ def _report_replicated(session: Session, swarm: Swarm, name: str, node: str) -> 
 
 class _Mover(Copier):
     def __init__(
-        self, session: Session, swarm: Swarm, record: StackRecord, source: str, target: str, timeout: int
+        self, session: Session, swarm: Swarm, record: DeploymentRecord, source: str, target: str, timeout: int
     ) -> None:
         super().__init__(session, source, target)
         self.swarm = swarm
@@ -87,7 +87,7 @@ class _Mover(Copier):
         self.timeout = timeout
         self.version = AppVersion.from_text(record.app)
         self.name = self.version.name
-        self.paths = [app_version.folder_of(self.name), *self.version.host_data()]
+        self.paths = [naming.folder_of(self.name), *self.version.host_data()]
 
     def preflight(self) -> None:
         """Print what will be moved. Raise Refused with all that stands in the way."""
@@ -165,7 +165,7 @@ class _Mover(Copier):
         self.session.say(f"{self.name} runs on {self.target}, after {time.monotonic() - stopped_at:.0f} s of downtime")
 
     def _pin(self, node: str) -> None:
-        Node(self.swarm.manager).step(LabelData(app_version.label_of(self.name), self.swarm.node_id(node)))
+        Node(self.swarm.manager).step(LabelData(naming.label_of(self.name), self.swarm.node_id(node)))
 
     def _control(self, node: str, action: str) -> None:
         connect(self.session, node).step(ControlApp(self.name, action, timeout=self.timeout))

@@ -8,9 +8,10 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-from omega.core import app_version, layout, routes, stack_record
-from omega.core.app_version import AppVersion
-from omega.core.stack_record import StackRecord
+from omega.apps import naming, record_store
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.version import AppVersion
+from omega.core import layout, routes
 from rpiomega.actions.managers import connect_manager
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node import crashes
@@ -23,38 +24,38 @@ from rpiomega.remote.ssh import Remote, shell
 def require_own(session: Session, name: str) -> None:
     """Raise BadInput unless `name` is valid, and Refused (``reserved_name``) if it is that of the ingress."""
     session.require_swarm()
-    if not stack_record.NAME.fullmatch(name):
+    if not record_store.NAME.fullmatch(name):
         raise BadInput(f"invalid name {name!r}", "a name has lower-case letters, digits, - and _")
     if name == routes.INGRESS_STACK:
         hint = f"use another name; the section `ingress` of {session.site_file} controls this stack"
         raise Refused("reserved_name", f"the name {name} is reserved for the ingress", hint)
 
 
-def read(session: Session, name: str = "*") -> dict[str, StackRecord]:
+def read(session: Session, name: str = "*") -> dict[str, DeploymentRecord]:
     """Return {name: record} of one deployment, or of all. A damaged record counts as absent."""
-    return _read(session, stack_record.path(layout.SECRETS, name))
+    return _read(session, record_store.path(layout.SECRETS, name))
 
 
-def read_version(session: Session, name: str, version: str) -> StackRecord | None:
+def read_version(session: Session, name: str, version: str) -> DeploymentRecord | None:
     """Return the record of an app's version with this ID, which may come from a node; None if the master has none."""
-    path = stack_record.history_path(layout.SECRETS, name, version)
+    path = record_store.history_path(layout.SECRETS, name, version)
     return _read(session, path).get(version) if re.fullmatch("[0-9a-f]+", version) else None
 
 
-def _read(session: Session, pattern: str) -> dict[str, StackRecord]:
+def _read(session: Session, pattern: str) -> dict[str, DeploymentRecord]:
     remote = session.master().remote
     records = {}
     script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ basename "$file" .json && cat "$file" && echo; }}; done'
     lines = _output(remote, script).splitlines()
     for name, text in zip(lines[::2], lines[1::2]):
         with contextlib.suppress(ValueError, TypeError):
-            records[name] = StackRecord.from_text(text)
+            records[name] = DeploymentRecord.from_text(text)
     return records
 
 
 def logins(manager: Remote, images: Iterable[str]) -> dict[str, Any]:
     """Return root's logins on a manager for the registries of these images, as `auths` of Docker's config.json."""
-    registries = {app_version.registry_of(image) for image in images}
+    registries = {naming.registry_of(image) for image in images}
     path = "/root/.docker/config.json"
     text = _output(manager, f"[ ! -e {path} ] || {shell('cat', path)}") if registries else ""
     return {key: login for key, login in json.loads(text or "{}").get("auths", {}).items() if key in registries}
@@ -67,14 +68,14 @@ def _output(remote: Remote, script: str) -> str:
     return result.stdout.decode()
 
 
-def save(session: Session, name: str, record: StackRecord | None) -> None:
+def save(session: Session, name: str, record: DeploymentRecord | None) -> None:
     """Write or delete a record without a manager's transaction, because the swarm needs no change."""
     version = AppVersion.from_text(record.app).id if record and record.app else ""
     with about_node(session.site.master.name):
         session.master().step(SaveStack(name, record.to_text() if record else None, version))
 
 
-def transaction(session: Session, name: str, record: StackRecord | None) -> Node:
+def transaction(session: Session, name: str, record: DeploymentRecord | None) -> Node:
     """Return a connection to a manager that saves or deletes a record when the manager's transaction asks for it."""
     manager = connect_manager(session)[1]
 
@@ -87,7 +88,7 @@ def transaction(session: Session, name: str, record: StackRecord | None) -> Node
     return Node(manager.remote, on_event, session.wait)
 
 
-def deploy_stack(session: Session, name: str, record: StackRecord, wait: bool = True) -> dict[str, Any]:
+def deploy_stack(session: Session, name: str, record: DeploymentRecord, wait: bool = True) -> dict[str, Any]:
     """Return the result of `swarm.deploy_stack`. Raise Refused (``not_deployed``) if it has failed."""
     arguments = {"name": name, "record": record.to_text(), "test": session.dry_run, "wait": wait}
     result = transaction(session, name, record).call("swarm.deploy_stack", arguments, read_only=session.dry_run)

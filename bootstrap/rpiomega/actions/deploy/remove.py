@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omega.core import app_version
+from omega.apps import naming
 from omega.core.service_data import VOLUME, Data
 from rpiomega.actions.build import collect_images
 from rpiomega.actions.deploy import records
@@ -77,7 +77,7 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
         for node in [node for node, items in found.items() if items or node == holder]:
             session.node(node).step(DeleteData(name, volumes))
         labels = [Data(VOLUME, item).label for _, item, _ in doomed if not item.startswith("/")]
-        for label in [app_version.label_of(name), *labels] if with_data else ():
+        for label in [naming.label_of(name), *labels] if with_data else ():
             Node(swarm.manager).step(LabelData(label, ""))
     session.say(
         f"{name} was removed", *(f"deleted {item} on {node}" for node, item, _ in doomed), *_kept_lines("kept", kept)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import dataclasses
 import time
 
-from omega.core import app_version
-from omega.core.app_version import AppVersion
-from omega.core.stack_record import StackRecord
+from omega.apps import naming
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.version import AppVersion
 from rpiomega.actions import restore as node_restore
 from rpiomega.actions.deploy import app, records
 from rpiomega.actions.managers import connect
@@ -41,7 +41,7 @@ def restore_app(session: Session, name: str, at: float, timeout: int) -> None:
     connection = connect(session, node)
     # A volume with a backup mode of its own is not in the snapshot of the app's folder.
     volumes = [volume["name"] for volume in version.compose["volumes"].values()]
-    paths = [app_version.folder_of(name), *(path for path, use in version.paths().items() if use == "data")]
+    paths = [naming.folder_of(name), *(path for path, use in version.paths().items() if use == "data")]
     only = [f"volume {item}" for item in (*paths, *volumes)]
     request = RestoreRequest("node", at=at, dry_run=True, force=True, only=only, app=name)
     try:
@@ -79,12 +79,12 @@ def restore_app(session: Session, name: str, at: float, timeout: int) -> None:
     # From now on, no failure may start the newer version on the older data.
     connection.step(InstallVersion(record.app))
     if swarm.holder(name)[1]:
-        Node(swarm.manager).step(LabelData(app_version.label_of(name), swarm.node_id(node)))
+        Node(swarm.manager).step(LabelData(naming.label_of(name), swarm.node_id(node)))
     lines = app.release(session, swarm, record, current, may_roll_back=False)
     session.say(f"app {name} was restored on {node}", *lines)
 
 
-def keep_private(session: Session, restored: StackRecord, current: StackRecord) -> StackRecord:
+def keep_private(session: Session, restored: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
     """Return the restored record; with only private routes if it would share one that the owner no longer shares."""
     public = {name for name in restored.permissions if name.startswith(permissions.PUBLIC)}
     if public <= current.permissions.keys():

@@ -12,9 +12,9 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from omega.apps.record_store import DeploymentRecord
 from omega.core import routes
 from omega.core.service_data import BIND
-from omega.core.stack_record import StackRecord
 from rpiomega.actions.build import Builds
 from rpiomega.actions.deploy import app, checks, records
 from rpiomega.actions.deploy.app import DeployRequest
@@ -69,7 +69,7 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     if not domain and any(permission.startswith(permissions.PUBLIC) for permission in wanted):
         session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
     options = request.timeout, request.with_registry_auth
-    record = StackRecord(time.time(), *options, {}, {}, [], source, pins, ingress_name, permissions=wanted)
+    record = DeploymentRecord(time.time(), *options, {}, {}, [], source, pins, ingress_name, permissions=wanted)
     permit = functools.partial(
         _permit, session, name, wanted, {*request.allow, *(previous.permissions if previous else ())}
     )
@@ -87,7 +87,9 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
         raise
 
 
-def _choose_kind(session: Session, project: Project, swarm: Swarm, previous: StackRecord | None, chosen: str) -> str:
+def _choose_kind(
+    session: Session, project: Project, swarm: Swarm, previous: DeploymentRecord | None, chosen: str
+) -> str:
     name = project.name
     features = compose.swarm_features(project, {*swarm.overlays} - {routes.NETWORK})
     current = APP if (previous and previous.app) or swarm.holder(name)[0] else ""
@@ -114,7 +116,7 @@ def _needs_name(session: Session, project: Project, node: str) -> bool:
     return bool(has_ingress and in_mesh) and any(map(ingress.web_ports, project.services.values()))
 
 
-def _ingress_name(session: Session, project: Project, request: DeployRequest, previous: StackRecord | None) -> str:
+def _ingress_name(session: Session, project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> str:
     """Return the name that replaces the ports 80 and 443: from the option, the record, or the user's answer."""
     if request.ingress and not (
         session.site.ingress.address and any(map(ingress.web_ports, project.services.values()))
@@ -166,7 +168,7 @@ def _deploy_stack(
     swarm: Swarm,
     project: Project,
     builds: Builds,
-    record: StackRecord,
+    record: DeploymentRecord,
     problems: list[str],
     permit: Callable[[str], bool],
 ) -> None:
@@ -193,7 +195,7 @@ def _deploy_stack(
         builds.collect()
 
 
-def release_stack(session: Session, swarm: Swarm, name: str, record: StackRecord) -> None:
+def release_stack(session: Session, swarm: Swarm, name: str, record: DeploymentRecord) -> None:
     """Have a manager deploy the record of a stack, request its URLs, and print the result. Raise as `deploy`."""
     started = time.monotonic()
     hint = "Unless the deployment was complete, the manager rolls it back: `rpiomega ps` shows the result."

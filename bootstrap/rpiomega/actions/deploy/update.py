@@ -7,8 +7,8 @@ import dataclasses
 import time
 from collections.abc import Sequence
 
-from omega.core.app_version import AppVersion
-from omega.core.stack_record import StackRecord
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.version import AppVersion
 from rpiomega.actions import backup
 from rpiomega.actions.deploy import app, checks, records
 from rpiomega.actions.deploy.run import release_stack
@@ -39,7 +39,7 @@ def update(session: Session, names: Sequence[str], timeout: int, with_backup: bo
         raise ChecksFailed
 
 
-def installed_state(session: Session, swarm: Swarm, name: str, record: StackRecord) -> tuple[str, bool]:
+def installed_state(session: Session, swarm: Swarm, name: str, record: DeploymentRecord) -> tuple[str, bool]:
     """Return the node of an app, and whether a service of it is stopped.
 
     :raises Refused: ``other_version``: the node does not run the version of the record
@@ -59,7 +59,7 @@ class _Updater:
         self.with_backup = with_backup
         self._backups: dict[str, float] = {}  # {node: the Unix time after its backup}
 
-    def update(self, name: str, old: StackRecord) -> None:
+    def update(self, name: str, old: DeploymentRecord) -> None:
         session = self.session
         version = AppVersion.from_text(old.app) if old.app else None
         node, is_stopped = installed_state(session, self.swarm, name, old) if version else ("", False)

@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from omega.apps.naming import APP_LABEL
 from omega.core import consul_agent
-from omega.core.app_version import APP_LABEL
 from rpiomega.errors import BadInput, Refused
 from rpiomega.node.volume.local import VolumeState
 from rpiomega.node.volume.pipe import RESERVE

@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from omega.core import replicas, routes
-from omega.core.app_runtime import FAILING, STARTING, AppState
+from omega.apps import replicas
+from omega.apps.runtime import FAILING, STARTING, AppState
+from omega.core import routes
 from omega.core.service_data import ANONYMOUS
 from rpiomega.health.status import replication, services
 from rpiomega.health.status.view import ClusterView

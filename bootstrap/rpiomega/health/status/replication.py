@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from omega.core import layout, replicas
-from omega.core.replicas import PoolState, ReplicaState
+from omega.apps import replicas
+from omega.apps.replicas import PoolState, ReplicaState
+from omega.core import layout
 from rpiomega.health.finding import Finding
 from rpiomega.health.status.view import ClusterView
 from rpiomega.remote.report import short_age

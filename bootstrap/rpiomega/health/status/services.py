@@ -6,8 +6,8 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
+from omega.apps.runtime import FAILING, RUNNING, STOPPED, ServiceState
 from omega.core import service_data
-from omega.core.app_runtime import FAILING, RUNNING, STOPPED, ServiceState
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.health.status import replication

@@ -10,8 +10,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from omega.apps.runtime import AppState
 from omega.core import quorum, rfc3339
-from omega.core.app_runtime import AppState
 from omega.core.errors import ClassifiedFailure
 from rpiomega.errors import NodeError, is_busy
 from rpiomega.node.backup import BackupState

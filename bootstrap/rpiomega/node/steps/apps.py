@@ -1,4 +1,4 @@
-"""The steps that inspect, activate, control and remove an app on its node. See `omega.core.app_runtime`."""
+"""The steps that inspect, activate, control and remove an app on its node. See `omega.apps.runtime`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 from urllib.parse import quote
 
-from omega.core import app_runtime, app_version, dockerd, files, layout, process, replicas, service_data
-from omega.core.app_runtime import App, AppState, engine
-from omega.core.app_version import ALWAYS, APP_LABEL, ONCE, AppVersion
+from omega.apps import naming, replicas, runtime
+from omega.apps.naming import APP_LABEL
+from omega.apps.runtime import App, AppState, engine
+from omega.apps.version import ALWAYS, ONCE, AppVersion
+from omega.core import dockerd, files, layout, process, service_data
 from omega.core.polling import NotYet, until_clear
 from omega.core.schema import Name
 from omega.core.service_data import within
@@ -74,8 +76,8 @@ class InspectApp(Step[NodeFit]):
         app = App(version.name)
         others = [
             item
-            for item in app_runtime.containers()
-            if item["Labels"].get(APP_LABEL) != app.name and app_version.SUPERVISOR_LABEL not in item["Labels"]
+            for item in runtime.containers()
+            if item["Labels"].get(APP_LABEL) != app.name and naming.SUPERVISOR_LABEL not in item["Labels"]
         ]
         installed = app.installed()
         sent = app.memory()["sent"]
@@ -134,7 +136,7 @@ def _data_problems(app: App, version: AppVersion) -> Iterator[str]:
         recorded = (
             "" if service_data.has_content(path) else {**version.disks, **(previous or version).disks}.get(path, "")
         )
-        if disk := app_runtime.absent_disk(path, recorded):
+        if disk := runtime.absent_disk(path, recorded):
             yield f"the disk at {disk} is not mounted; connect it, then: sudo mount --mkdir {disk}"
         elif previous and use == previous.paths().get(path) == "data" and not os.path.exists(path):
             yield f"{path} is missing; run `rpiomega restore app {app.name}`, or to start empty: sudo mkdir -p {path}"
@@ -157,7 +159,7 @@ def _conflicts(version: AppVersion, others: list[dict[str, Any]]) -> Iterator[st
         owner = ((engine("GET", f"/volumes/{quote(name)}") or {}).get("Labels") or {}).get(APP_LABEL, version.name)
         if owner != version.name:
             yield f"volume {name} belongs to the app {owner}; declare it as `external`"
-    yield from (f"{conflict}; publish another" for conflict in app_runtime.port_conflicts(version))
+    yield from (f"{conflict}; publish another" for conflict in runtime.port_conflicts(version))
 
 
 def _is_partner(container: dict[str, Any], version: AppVersion) -> bool:
@@ -188,12 +190,12 @@ class PullImages(Action[dict[str, ImageFacts]]):
         version = AppVersion.from_text(self.version)
         facts = {}
         app = _app(self, version.name)
-        app_runtime.restore_supervisor_image()
-        if not all(app_runtime.image(service["image"]) for service in version.services.values()):
+        runtime.restore_supervisor_image()
+        if not all(runtime.image(service["image"]) for service in version.services.values()):
             app.compose(version, "config", "--quiet")
         for service in version.services.values():
             app.pull(version, service)
-            config = app_runtime.image(service["image"])["Config"]
+            config = runtime.image(service["image"])["Config"]
             facts[service["image"]] = ImageFacts(sorted(config.get("Volumes") or ()), app_release.tcp_ports(config))
         return facts
 
@@ -285,7 +287,7 @@ class ReadApps(Step[dict[Name, AppState]]):
     step_name = "read_apps"
 
     def result(self) -> dict[str, AppState]:
-        return app_runtime.states()
+        return runtime.states()
 
 
 @dataclass
@@ -357,7 +359,7 @@ class FindData(Step[dict[str, int]]):
     volumes: list[str]  # besides those that have the stack's label
 
     def result(self) -> dict[str, int]:
-        folder = app_version.folder_of(self.name)
+        folder = naming.folder_of(self.name)
         copies = [folder, *glob.glob(f"{folder}.moved*"), *glob.glob(f"{folder}.before-restore-*")]
         found = {path: _size(path) for path in copies if os.path.exists(path)}
         found |= dict.fromkeys(glob.glob(f"{layout.POOL}/{self.name}"), -1)  # its snapshots share their blocks
@@ -388,5 +390,5 @@ class DeleteData(Action[None]):
                 files.remove_tree(item)
             else:  # Swarm removes the containers of a removed service a moment later
                 delete = functools.partial(engine, "DELETE", f"/volumes/{quote(item)}")
-                if error := until_clear(delete, 60, app_runtime.AppError):
+                if error := until_clear(delete, 60, runtime.AppError):
                     raise StepError(error, "remove the containers that use it, then run the same command again")

@@ -11,9 +11,10 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.core import app_runtime, dockerd, events, layout, mounts, remote_placement, replicas, service_data
-from omega.core.app_runtime import AppState
-from omega.core.app_version import APP_LABEL
+from omega.apps import replicas, runtime
+from omega.apps.naming import APP_LABEL
+from omega.apps.runtime import AppState
+from omega.core import dockerd, events, layout, mounts, remote_placement, service_data
 from omega.core.schema import Keys, Name
 from rpiomega.node import api, crashes, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
@@ -260,8 +261,8 @@ def _volumes(board: Board) -> dict[str, Any]:
 def _apps() -> dict[str, Any]:
     """Return `apps`, `lacks_supervisor_image`, `crashes` and `absent_disks` of ClusterStatus."""
     return {
-        "apps": app_runtime.states(),
-        "lacks_supervisor_image": app_runtime.lacks_supervisor_image(),
+        "apps": runtime.states(),
+        "lacks_supervisor_image": runtime.lacks_supervisor_image(),
         "crashes": crashes.read(),
         "absent_disks": sorted({*mounts.expected()} - mounts.known().keys()),
     }

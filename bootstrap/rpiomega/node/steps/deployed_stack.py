@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Optional
 
-from omega.core import layout, stack_record
+from omega.apps import record_store
+from omega.core import layout
 from rpiomega.node.step import Diff, Step
 
 
@@ -13,7 +14,7 @@ from rpiomega.node.step import Diff, Step
 class SaveStack(Step[None]):
     """Writes or deletes a stack's record.
 
-    :param record: `omega.core.stack_record.StackRecord` as text; None deletes the record
+    :param record: `omega.apps.record_store.DeploymentRecord` as text; None deletes the record
     :param version: the ID of an app's version, under which the record is also kept for restores
     """
 
@@ -25,11 +26,11 @@ class SaveStack(Step[None]):
     version: str = ""
 
     def check(self) -> Diff:
-        path = stack_record.path(layout.SECRETS, self.name)
+        path = record_store.path(layout.SECRETS, self.name)
         return Diff([] if self.board.read(path) == self.record else [f"update {path}"])
 
     def apply(self) -> None:
         secrets = self.board.path(layout.SECRETS)
         if self.record and self.version:
-            stack_record.add_to_history(secrets, self.name, self.version, self.record)
-        stack_record.write(secrets, self.name, self.record)
+            record_store.add_to_history(secrets, self.name, self.version, self.record)
+        record_store.write(secrets, self.name, self.record)

@@ -9,8 +9,9 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any
 from urllib.parse import urlsplit
 
-from omega.core import app_runtime, urls
-from omega.core.app_runtime import AppError
+from omega.apps import runtime
+from omega.apps.runtime import AppError
+from omega.core import urls
 from omega.core.schema import Matches
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Step
@@ -42,12 +43,12 @@ class ResolveImages(Step[dict[str, Resolution]]):
 
     def _resolve(self, image: str) -> Resolution:
         try:
-            if digest := app_runtime.registry_digest(image, self.logins):
+            if digest := runtime.registry_digest(image, self.logins):
                 return Resolution(digest)
             error = "the registry does not have it"
         except AppError as refusal:
             error = " ".join(refusal.message.split())
-        local = app_runtime.image(image)
+        local = runtime.image(image)
         return Resolution("", error, bool(local))
 
 

@@ -7,9 +7,9 @@ import os
 import re
 from dataclasses import dataclass, field
 
+from omega.apps.naming import APP_LABEL
 from omega.core import consul_agent, layout, mounts, service_data
 from omega.core import files as core_files
-from omega.core.app_version import APP_LABEL
 from rpiomega.node import apt, mark, salt_onedir, salt_pip, service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError

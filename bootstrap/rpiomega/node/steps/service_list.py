@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import app_version, service_data
+from omega.apps import naming
+from omega.core import service_data
 from omega.core.schema import Name
 from rpiomega.node import api
 from rpiomega.node.errors import StepError
@@ -62,7 +63,7 @@ class ListServices(Step[ServiceList]):
         entries = self._get("/services?status=true")
         tasks = self._get("/tasks")
         return ServiceList(
-            {app_version.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
+            {naming.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
             {node["ID"]: _node(node) for node in nodes},
             [network["Name"] for network in self._get("/networks") if network["Driver"] == "overlay"],
         )

@@ -8,7 +8,8 @@ import time
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Any
 
-from omega.core import app_version, constraints, dockerd, remote_placement, rfc3339, routes, service_data, urls
+from omega.apps import naming
+from omega.core import constraints, dockerd, remote_placement, rfc3339, routes, service_data, urls
 from omega.core.constraints import constraints_of
 from omega.core.schema import Matches, Name
 from omega.core.service_data import Data
@@ -193,7 +194,7 @@ def read(board: Board, nodes: list[dict[str, Any]], ingress: str = "") -> dict[s
     tasks = api.docker(board, "/tasks")[0]
     if found is None or tasks is None:
         return None
-    entries = {app_version.name_of(entry): entry for entry in found}
+    entries = {naming.name_of(entry): entry for entry in found}
     services = {name: service(entry, tasks, nodes) for name, entry in entries.items()}
     running = {name: entry["Spec"] for name, entry in entries.items() if ingress and services[name].running}
     return services | {name: replace(services[name], silent=why) for name, why in urls.probe(running, ingress).items()}
@@ -210,7 +211,7 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
     waits = [constraint for constraint in constraints_of(spec) if constraint.startswith(MAINTENANCE_CONSTRAINT)]
     pins = service_data.pinned_labels(spec)
     is_global = service_data.is_global(spec)
-    app_services = re.findall("[^,]+", (spec.get("Labels") or {}).get(app_version.SERVICES_LABEL, ""))
+    app_services = re.findall("[^,]+", (spec.get("Labels") or {}).get(naming.SERVICES_LABEL, ""))
     # Each move of a replicated app kills its supervisor, which says nothing about the one on the next node.
     here = [list(group) for _, group in itertools.groupby(own, lambda task: task.get("NodeID"))][-1] if own else []
     return Service(

@@ -11,8 +11,9 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from omega.core import app_version, files
-from omega.core.app_version import AppVersion
+from omega.apps import naming
+from omega.apps.version import AppVersion
+from omega.core import files
 
 CA = "/etc/rpiomega/resolver/ca.pem"  # exists if the site has an ingress, and this node a resolver
 RESOLVER = "169.254.53.53"  # names.resolver in salt/rpiomega/defaults.yaml
@@ -25,8 +26,8 @@ VARIABLES = {"SSL_CERT_FILE": BUNDLE, "REQUESTS_CA_BUNDLE": BUNDLE, "NODE_EXTRA_
 def write_certificates(app: str) -> None:
     """Write the CA, alone and with the public CAs, to the open gate of an app."""
     if own := files.read(CA):
-        files.write(f"{app_version.gate_of(app)}/{OWN}", own)
-        files.write(f"{app_version.gate_of(app)}/{BUNDLE}", (files.read(PUBLIC_CAS) or "") + own)
+        files.write(f"{naming.gate_of(app)}/{OWN}", own)
+        files.write(f"{naming.gate_of(app)}/{BUNDLE}", (files.read(PUBLIC_CAS) or "") + own)
 
 
 def added_to(version: AppVersion, driver_of: Callable[[str], str]) -> AppVersion:
@@ -41,7 +42,7 @@ def added_to(version: AppVersion, driver_of: Callable[[str], str]) -> AppVersion
     def is_bridge(network: dict[str, Any]) -> bool:
         return (driver_of(network["name"]) if network.get("external") else network.get("driver", "bridge")) == "bridge"
 
-    environment = {name: f"{app_version.GATE}/{file}" for name, file in VARIABLES.items()}
+    environment = {name: f"{naming.GATE}/{file}" for name, file in VARIABLES.items()}
     services = {}
     for name, service in version.services.items():
         # A VPN client and a container on a macvlan do not send their queries through the node.

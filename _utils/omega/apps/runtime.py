@@ -22,27 +22,15 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
-from omega.core import (
-    app_version,
-    dockerd,
-    files,
-    image_pull,
-    layout,
-    lease,
-    local_api,
-    local_names,
-    mounts,
-    process,
-    replicas,
-    rfc3339,
-    service_data,
-)
-from omega.core.app_version import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL, AppVersion
+from omega.apps import lease, local_names, naming, replicas
+from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.apps.version import AppVersion
+from omega.core import dockerd, files, image_pull, layout, local_api, mounts, process, rfc3339, service_data
 from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, until
 
 ENGINE_TIMEOUT = 120.0  # seconds
-OUTDATED = "/run/rpiomega/outdated-images.json"  # written by omega.core.app_updates
+OUTDATED = "/run/rpiomega/outdated-images.json"  # written by omega.apps.update_check
 IMAGE_BUILDER = "/usr/local/lib/rpiomega/supervisor-image"  # installed by salt/apps/image.sls
 STATE_FILE = ".rpiomega.json"  # in the app's folder
 # A container that exits within so many seconds before or after the start of a stop did not end by itself. At a shutdown
@@ -153,13 +141,13 @@ def image(name: str) -> Any:
 
 def lacks_supervisor_image() -> bool:
     """Return whether this node is set up for apps, but Swarm could not start a supervisor on it."""
-    return os.path.exists(IMAGE_BUILDER) and not image(app_version.SUPERVISOR_IMAGE)
+    return os.path.exists(IMAGE_BUILDER) and not image(naming.SUPERVISOR_IMAGE)
 
 
 def restore_supervisor_image() -> None:
     """Build the supervisor's image if it was pruned, without waiting for the node's timer. Raise AppError."""
     if lacks_supervisor_image():
-        result = process.run([IMAGE_BUILDER, app_version.SUPERVISOR_IMAGE], ENGINE_TIMEOUT)
+        result = process.run([IMAGE_BUILDER, naming.SUPERVISOR_IMAGE], ENGINE_TIMEOUT)
         if result.returncode:
             raise AppError("engine", f"cannot build the supervisor's image: {result.error}", "rpiomega doctor")
 
@@ -194,7 +182,7 @@ def registry_digest(name: str, logins: dict[str, Any]) -> str:
 
 def _login_header(name: str, logins: dict[str, Any]) -> dict[str, str]:
     """Return the Engine API's header with the login for an image's registry. `logins`: besides `own_logins`."""
-    login = {**own_logins(), **logins}.get(app_version.registry_of(name), {})
+    login = {**own_logins(), **logins}.get(naming.registry_of(name), {})
     return {"X-Registry-Auth": base64.urlsafe_b64encode(json.dumps(auth_config(login)).encode()).decode()}
 
 
@@ -228,7 +216,7 @@ class App:
         self, name: str, report: Callable[[str], object] = print, sleep: Callable[[float], object] = time.sleep
     ) -> None:
         self.name = name
-        self.folder = app_version.folder_of(name)
+        self.folder = naming.folder_of(name)
         self.runtime = f"{layout.APP_RUNTIME}/{name}"
         self.version_file = f"{layout.APP_VERSIONS}/{name}/compose.json"
         self.error_file = f"{self.runtime}/error"  # why the supervisor's last start failed; on a second line, a hint
@@ -327,7 +315,7 @@ class App:
 
     # -- starting and stopping -----------------------------------------------------------------------------
 
-    def obstacle(self, version: AppVersion) -> Failure | None:
+    def missing_requirement(self, version: AppVersion) -> Failure | None:
         """Return the first thing that the app needs and this node lacks: lease, disk, data, device or volume."""
         if version.replicate and not self.is_leased():
             return Failure("waits for its lease", "see `rpiomega help replication troubleshooting`")
@@ -380,7 +368,7 @@ class App:
 
     def open_gate(self, version: AppVersion) -> None:
         """Let the app's containers start. Raise the `obstacle` if there is one."""
-        if obstacle := self.obstacle(version):
+        if obstacle := self.missing_requirement(version):
             raise obstacle
         try:
             self._create_mount_sources(version)
@@ -390,9 +378,9 @@ class App:
         for network in version.external("networks"):
             if not engine("GET", f"/networks/{quote(network)}"):
                 engine("POST", "/networks/create", {"Name": network, "CheckDuplicate": True})
-        os.makedirs(app_version.gate_of(self.name), exist_ok=True)
+        os.makedirs(naming.gate_of(self.name), exist_ok=True)
         local_names.write_certificates(self.name)
-        files.write(app_version.running_file_of(self.name), _compose_file(version), 0o600)
+        files.write(naming.running_file_of(self.name), _compose_file(version), 0o600)
 
     def _create_mount_sources(self, version: AppVersion) -> None:
         """Create the mounted paths that hold no data. Those in /tmp and /run are gone after each boot."""
@@ -402,7 +390,7 @@ class App:
                 os.makedirs(path, exist_ok=True)
         self.remember(system_files=[path for path in version.system_paths() if not os.path.isdir(path)])
 
-        timezone_file = app_version.timezone_of(self.name)
+        timezone_file = naming.timezone_of(self.name)
         if os.path.isdir(timezone_file):  # dockerd has created it, for a container without `create_host_path: false`
             files.remove_tree(timezone_file)
         zone = os.path.realpath("/etc/localtime").partition("/zoneinfo/")[2] or "Etc/UTC"
@@ -413,7 +401,7 @@ class App:
         self.record_finished(version)
         files.write(self._stops_file, f"{files.read(self._stops_file) or ''}{time.time()}\n")
         if not only:
-            files.remove_tree(app_version.gate_of(self.name))
+            files.remove_tree(naming.gate_of(self.name))
         self.compose(version, "stop", *only)
 
     def remove_containers(self, version: AppVersion) -> None:
@@ -445,7 +433,7 @@ class App:
                 engine("POST", f"/networks/{network}/connect", {"Container": supervisor["Id"]})
 
     def _forward_networks(self, version: AppVersion) -> set[str]:
-        return {app_version.endpoint(version, forward.service)[1] for forward in version.forwards} - {"host"}
+        return {version.endpoint(forward.service)[1] for forward in version.forwards} - {"host"}
 
     def pull(self, version: AppVersion, service: dict[str, Any]) -> None:
         """Pull the image of a service unless this node has it."""
@@ -520,7 +508,7 @@ class App:
             return replace(result, pulling=os.path.getmtime(lock))
         if not any(state.state == DOWN for state in services.values()):
             return result
-        if obstacle := self.obstacle(version):
+        if obstacle := self.missing_requirement(version):
             return replace(result, problem=obstacle.message, hint=obstacle.hint)
         problem, _, hint = (files.read(self.error_file) or "").partition("\n")
         return replace(result, problem=problem, hint=hint)

@@ -16,7 +16,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from omega.core import files, layout, lease, schema
+from omega.apps import lease
+from omega.core import files, layout, schema
 from omega.core.errors import ClassifiedFailure
 from omega.core.schema import Name
 

@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from omega.apps.version import AppVersion
 from omega.core import files
-from omega.core.app_version import AppVersion
 
 FOLDER = "stacks"  # in the master's secrets folder
 # A stack's name prefixes its service names, which are DNS names.
@@ -27,7 +27,7 @@ HISTORY_LENGTH = 50  # earlier records of an app, for `rpiomega restore app`
 
 
 @dataclass(frozen=True)
-class StackRecord:
+class DeploymentRecord:
     """
     All that a manager needs to deploy a stack.
 
@@ -40,7 +40,7 @@ class StackRecord:
     :param source: the path of the project's first file on the workstation
     :param images: {image as the project names it: the same with its digest}, without those that were built
     :param ingress_name: the name that has replaced the project's ports 80 and 443
-    :param app: `omega.core.app_version.AppVersion` as text; "" for a stack
+    :param app: `omega.apps.version.AppVersion` as text; "" for a stack
     :param node: the node of an app. A replicated app may have left it: its node label counts
     :param permissions: what the owner has allowed; see rpiomega.apps.permissions
     """
@@ -63,7 +63,7 @@ class StackRecord:
         return json.dumps(asdict(self), sort_keys=True)
 
     @classmethod
-    def from_text(cls, text: str) -> StackRecord:
+    def from_text(cls, text: str) -> DeploymentRecord:
         """Return the record of `to_text`. Raise ValueError or TypeError if it is damaged."""
         return cls(**json.loads(text))
 
@@ -121,10 +121,10 @@ def replicated_apps(records: dict[str, str]) -> dict[str, str]:
     return {name: record.app for name, record, mode in _apps(records) if mode}
 
 
-def _apps(records: dict[str, str]) -> Iterator[tuple[str, StackRecord, str]]:
+def _apps(records: dict[str, str]) -> Iterator[tuple[str, DeploymentRecord, str]]:
     for name, text in records.items():
         with contextlib.suppress(ValueError, TypeError, KeyError):  # the state `swarm.stack` reports a damaged record
-            if (record := StackRecord.from_text(text)).app:
+            if (record := DeploymentRecord.from_text(text)).app:
                 yield name, record, AppVersion.from_text(record.app).replicate
 
 

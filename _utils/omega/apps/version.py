@@ -7,71 +7,16 @@ or a backup, so restored or moved data cannot bring privileges with it. docs/exp
 
 from __future__ import annotations
 
-import hashlib
 import json
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from omega.apps.naming import digest, folder_of
 from omega.core import layout, service_data
 
-APP_LABEL = "rpiomega.app"  # on an app's containers and volumes: its name
-SUPERVISOR_LABEL = "rpiomega.supervisor"  # on the service that supervises an app, and on its container: the app's name
-SERVICES_LABEL = "rpiomega.services"  # on that service: the app's services, separated by commas
-DEFINITION_LABEL = "rpiomega.definition"  # on an app's container: a digest of its settings and files
-SERVICE_LABEL = "com.docker.compose.service"
-SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
 EXTENSION = "x-rpiomega"
-GATE = "/.rpiomega"  # where the containers mount `gate_of`
-FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
 # When a file or directory of the project replaces the node's copy.
 ALWAYS, ONCE, UNLESS_MODIFIED = "always", "once", "unless-modified"
-
-
-def folder_of(app: str) -> str:
-    """Return the data folder of an app on its node."""
-    return f"{layout.APP_DATA}/{app}"
-
-
-def label_of(app: str) -> str:
-    """Return the key of the node label that pins an app."""
-    return service_data.Data(service_data.BIND, folder_of(app)).label
-
-
-def gate_of(app: str) -> str:
-    """Return the directory that all containers of an app mount. Without it, not even dockerd can start them."""
-    return f"{layout.APP_RUNTIME}/{app}/gate"
-
-
-def timezone_of(app: str) -> str:
-    """Return the file that stands in for /etc/timezone, which Debian 13 no longer has."""
-    return f"{layout.APP_RUNTIME}/{app}/timezone"
-
-
-def name_of(service: dict[str, Any]) -> str:
-    """Return the name under which the owner knows a service of the Engine API: a supervisor stands for its app."""
-    return str((service["Spec"].get("Labels") or {}).get(SUPERVISOR_LABEL) or service["Spec"]["Name"])
-
-
-def running_file_of(app: str) -> str:
-    """Return the Compose file with which an app's containers were last started, with the additions of its node."""
-    return f"{layout.APP_RUNTIME}/{app}/compose.json"
-
-
-def staged_name(path: str) -> str:
-    """Return the name under which the file for a path is uploaded."""
-    return digest(path)
-
-
-def registry_of(image: str) -> str:
-    """Return the key of an image's registry in `auths` of Docker's config.json."""
-    first, slash, _ = image.partition("/")
-    is_host = slash and first != "docker.io" and ("." in first or ":" in first or first == "localhost")
-    return first if is_host else "https://index.docker.io/v1/"
-
-
-def digest(value: Any) -> str:
-    """Return twelve hexadecimal digits that identify a JSON value."""
-    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:12]
 
 
 @dataclass(frozen=True)
@@ -100,7 +45,7 @@ class AppVersion:
     :param forwards: the supervisor listens on consecutive ports from FIRST_FORWARD_PORT, one for each
     :param disks: {path of the node: the mount point of its disk}, unless that is the root file system
     :param logins: `auths` of Docker's config.json, for the images that need a login
-    :param replicate: "" or a mode of `omega.core.replicas`: the app starts only under a lease
+    :param replicate: "" or a mode of `omega.apps.replicas`: the app starts only under a lease
     :param fixed_images: those that the project itself names with a digest
     """
 
@@ -189,22 +134,23 @@ class AppVersion:
         outer = [folder_of(self.name), *paths]
         return sorted(path for path in paths if not any(path != o and service_data.within(path, o) for o in outer))
 
+    def endpoint(self, name: str) -> tuple[str, str]:
+        """Return (container name, network name) under which a service is reachable. The network may be "host"."""
+        service = self.services[name]
+        mode = service.get("network_mode", "")
+        if mode.startswith("service:"):
+            return self.endpoint(mode.removeprefix("service:"))
+        container = service.get("container_name") or f"{self.name}-{name}-1"
+        if mode:
+            return container, mode
+        # Other apps are on an external network, so prefer the app's own.
+        networks = [self.compose["networks"][key] for key in sorted(service["networks"])]
+        return container, min(networks, key=lambda network: (bool(network.get("external")), "driver" in network))[
+            "name"
+        ]
+
 
 def devices_of(service: dict[str, Any]) -> list[str]:
     """Return the source of each device of a service: a path of the node, or the name of a CDI device."""
     entries = service.get("devices", [])  # text before Compose 2.29
     return [entry.partition(":")[0] if isinstance(entry, str) else entry["source"] for entry in entries]
-
-
-def endpoint(version: AppVersion, name: str) -> tuple[str, str]:
-    """Return (container name, network name) under which a service is reachable. The network may be "host"."""
-    service = version.services[name]
-    mode = service.get("network_mode", "")
-    if mode.startswith("service:"):
-        return endpoint(version, mode.removeprefix("service:"))
-    container = service.get("container_name") or f"{version.name}-{name}-1"
-    if mode:
-        return container, mode
-    # Other apps are on an external network, so prefer the app's own.
-    networks = [version.compose["networks"][key] for key in sorted(service["networks"])]
-    return container, min(networks, key=lambda network: (bool(network.get("external")), "driver" in network))["name"]

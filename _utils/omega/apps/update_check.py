@@ -9,24 +9,25 @@ from __future__ import annotations
 import contextlib
 import json
 
-from omega.core import app_runtime, files
+from omega.apps import runtime
+from omega.core import files
 
 
 def check() -> None:
-    """Write `app_runtime.OUTDATED`. An image whose registry does not answer keeps its last result."""
-    before = app_runtime.outdated_images()
+    """Write `runtime.OUTDATED`. An image whose registry does not answer keeps its last result."""
+    before = runtime.outdated_images()
     outdated = set()
-    for version in app_runtime.versions():
+    for version in runtime.versions():
         for pinned in {service["image"] for service in version.services.values()}:
             name, _, digest = pinned.partition("@")
             is_outdated = pinned in before
             # An image that the project itself pins to a digest has no tag that could move.
             if digest and pinned not in version.fixed_images:
-                with contextlib.suppress(app_runtime.AppError):
-                    is_outdated = app_runtime.registry_digest(name, version.logins) not in ("", digest)
+                with contextlib.suppress(runtime.AppError):
+                    is_outdated = runtime.registry_digest(name, version.logins) not in ("", digest)
             if is_outdated:
                 outdated.add(pinned)
-    files.write(app_runtime.OUTDATED, json.dumps(sorted(outdated)))
+    files.write(runtime.OUTDATED, json.dumps(sorted(outdated)))
 
 
 if __name__ == "__main__":

@@ -1,0 +1,65 @@
+"""The labels and paths that belong to an app."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from typing import Any
+
+from omega.core import layout, service_data
+
+APP_LABEL = "rpiomega.app"  # on an app's containers and volumes: its name
+SUPERVISOR_LABEL = "rpiomega.supervisor"  # on the service that supervises an app, and on its container: the app's name
+SERVICES_LABEL = "rpiomega.services"  # on that service: the app's services, separated by commas
+DEFINITION_LABEL = "rpiomega.definition"  # on an app's container: a digest of its settings and files
+SERVICE_LABEL = "com.docker.compose.service"
+SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
+GATE = "/.rpiomega"  # where the containers mount `gate_of`
+FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
+
+
+def folder_of(app: str) -> str:
+    """Return the data folder of an app on its node."""
+    return f"{layout.APP_DATA}/{app}"
+
+
+def label_of(app: str) -> str:
+    """Return the key of the node label that pins an app."""
+    return service_data.Data(service_data.BIND, folder_of(app)).label
+
+
+def gate_of(app: str) -> str:
+    """Return the directory that all containers of an app mount. Without it, not even dockerd can start them."""
+    return f"{layout.APP_RUNTIME}/{app}/gate"
+
+
+def timezone_of(app: str) -> str:
+    """Return the file that stands in for /etc/timezone, which Debian 13 no longer has."""
+    return f"{layout.APP_RUNTIME}/{app}/timezone"
+
+
+def name_of(service: dict[str, Any]) -> str:
+    """Return the name under which the owner knows a service of the Engine API: a supervisor stands for its app."""
+    return str((service["Spec"].get("Labels") or {}).get(SUPERVISOR_LABEL) or service["Spec"]["Name"])
+
+
+def running_file_of(app: str) -> str:
+    """Return the Compose file with which an app's containers were last started, with the additions of its node."""
+    return f"{layout.APP_RUNTIME}/{app}/compose.json"
+
+
+def staged_name(path: str) -> str:
+    """Return the name under which the file for a path is uploaded."""
+    return digest(path)
+
+
+def registry_of(image: str) -> str:
+    """Return the key of an image's registry in `auths` of Docker's config.json."""
+    first, slash, _ = image.partition("/")
+    is_host = slash and first != "docker.io" and ("." in first or ":" in first or first == "localhost")
+    return first if is_host else "https://index.docker.io/v1/"
+
+
+def digest(value: Any) -> str:
+    """Return twelve hexadecimal digits that identify a JSON value."""
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:12]
