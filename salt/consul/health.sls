@@ -4,7 +4,7 @@
 consul.health.program:
   file.managed:
     - name: {{ omega.consul.programs }}/consul-health
-    - source: salt://consul/files/consul_health.py
+    - source: salt://_utils/omega/monitoring/consul_health.py
     - makedirs: True
     - mode: '0755'
 

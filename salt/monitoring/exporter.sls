@@ -15,7 +15,7 @@ monitoring.collector.program:
     - names:
       {%- for module in ['collector.py', 'watchdog.py'] %}
       - {{ monitoring.collector_dir }}/{{ module }}:
-        - source: salt://monitoring/files/{{ module }}
+        - source: salt://_utils/omega/monitoring/{{ module }}
       {%- endfor %}
     - makedirs: True
     - dir_mode: '0755'

@@ -37,7 +37,7 @@ names.program:
   file.managed:
     - names:
       - {{ program }}/names:
-        - source: salt://names/files/names.py
+        - source: salt://_utils/omega/names/daemon.py
       {%- for module in ['local_api', 'routes', 'timer'] %}
       - {{ program }}/omega/core/{{ module }}.py:
         - source: salt://_utils/omega/core/{{ module }}.py

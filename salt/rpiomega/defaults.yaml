@@ -109,7 +109,7 @@ monitoring:
   alertmanager: 127.0.0.1:9093
   config_dir: /etc/rpiomega/monitoring
   rules_dir: /etc/rpiomega/monitoring/rules
-  collector_dir: /usr/local/lib/rpiomega/metrics    # salt/consul/files/consul_health.py has the same path
+  collector_dir: /usr/local/lib/rpiomega/metrics    # _utils/omega/monitoring/consul_health.py has the same path
   text_dir: /run/rpiomega-metrics                   # RuntimeDirectory of salt/consul/files/health.service
   storage: /var/lib/rpiomega/prometheus
   retention: {time: 30d, size: 500MB}

@@ -104,7 +104,7 @@ def test_alertmanager_accepts_the_settings_of_email_and_telegram(alertmanager):
 @pytest.fixture
 def watchdog():
     """The globals of watchdog.py, on a node that has just booted."""
-    names = runpy.run_path(str(formula_minion.ROOT / "salt/monitoring/files/watchdog.py"))["run"].__globals__
+    names = runpy.run_path(str(formula_minion.ROOT / "_utils/omega/monitoring/watchdog.py"))["run"].__globals__
     names["events"] = types.SimpleNamespace(uptime=lambda: 60, record=lambda *_: None)
     return names
 

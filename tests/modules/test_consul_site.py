@@ -22,7 +22,7 @@ from omega.consul import lock as consul_lock
 from omega.consul import servers as consul_servers
 from omega.consul import tokens as consul_tokens
 
-FEEDER = str(Path(__file__).resolve().parents[2] / "salt/consul/files/consul_health.py")
+FEEDER = str(Path(__file__).resolve().parents[2] / "_utils/omega/monitoring/consul_health.py")
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
 SERVERS = ("pi1", "pi2", "pi3")
 MASTER, MANAGER, WORKER = ["master", "manager"], ["manager"], ["worker"]

@@ -191,7 +191,7 @@ def traefik(network, render, tmp_path_factory):
     folder = tmp_path_factory.mktemp("traefik")
     specs = service_specs(folder)
     states, _ = render()
-    fallback_routers = runpy.run_path(str(formula_minion.ROOT / "salt/names/files/names.py"))["fallback_routers"]
+    fallback_routers = runpy.run_path(str(formula_minion.ROOT / "_utils/omega/names/daemon.py"))["fallback_routers"]
     public_rules = ["Host(`public-down.local`)", "Host(`a.local`) && Path(`/{{ fail }}`)"]
     public_rules += [rule for spec in specs for rule in routes.public_rules(spec)]
     files = {name: states[f"ingress.{name}"]["dataset"] for name in ("access", "middlewares")}

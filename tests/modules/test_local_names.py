@@ -19,7 +19,7 @@ from omega.secrets.store import Store
 from rpiomega.actions.ca import fetch_certificate
 from rpiomega.errors import Refused
 
-names = types.SimpleNamespace(**runpy.run_path(str(formula_minion.ROOT / "salt/names/files/names.py")))
+names = types.SimpleNamespace(**runpy.run_path(str(formula_minion.ROOT / "_utils/omega/names/daemon.py")))
 SITE = {
     "ingress": {"address": "10.0.0.20"},
     "nodes": {

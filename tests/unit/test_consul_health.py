@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-PROGRAM = Path(__file__).resolve().parents[2] / "salt/consul/files/consul_health.py"
+PROGRAM = Path(__file__).resolve().parents[2] / "_utils/omega/monitoring/consul_health.py"
 
 
 @pytest.fixture

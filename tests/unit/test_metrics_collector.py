@@ -20,7 +20,7 @@ WORKER = {"manager": False, "ingress": "", "backup_max_age": 0, "drill_max_age":
 @pytest.fixture
 def collector(tmp_path):
     """The module, on a machine without sensors, whose files are below `tmp_path`."""
-    spec = importlib.util.spec_from_file_location("collector", ROOT / "salt/monitoring/files/collector.py")
+    spec = importlib.util.spec_from_file_location("collector", ROOT / "_utils/omega/monitoring/collector.py")
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     for name in ("SYS", "MOUNTS", "BACKUP_STATE", "REBOOT_REQUIRED", "DOCKER_PID_FILE"):

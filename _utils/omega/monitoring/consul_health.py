@@ -100,7 +100,7 @@ def token_problem(token):
 
 
 def collect_metrics():
-    """Run salt/monitoring/files/collector.py forever. In its own thread, it cannot delay or end the reports."""
+    """Run _utils/omega/monitoring/collector.py forever. In its own thread, it cannot delay or end the reports."""
     sys.path[:0] = [str(COLLECTOR_DIR), str(COLLECTOR_DIR.parent)]  # the second has salt/rpiomega/library.sls
     importlib.import_module("collector").run()
 

@@ -1,7 +1,7 @@
 """
 Collect the rpiomega_* metrics for node_exporter's textfile collector. `rpiomega help metrics` describes them.
 
-`run` is a thread of salt/consul/files/consul_health.py, which saves the memory of a second interpreter. Each source
+`run` is a thread of _utils/omega/monitoring/consul_health.py, which saves the memory of a second interpreter. Each source
 yields samples as (name, labels, value). A source that fails yields nothing more. Standard library only.
 """
 
