@@ -12,6 +12,7 @@ from typing import Any
 from omega.apps import naming
 from omega.apps.version import AppVersion, Forward
 from omega.core import routes
+from omega.core.service_data import HERE
 from rpiomega.apps.compose import Project, all_labels
 from rpiomega.apps.stack import FORMAT, escaped
 
@@ -171,6 +172,9 @@ def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "")
     if routed.extension:
         service[routes.EXTENSION] = routed.extension
     if remote_node:
-        service["deploy"]["placement"] = {"constraints": [f"node.hostname == {remote_node}"]}
+        constraint = f"node.hostname == {remote_node}"
+    else:
+        constraint = f"node.labels.{naming.label_of(app)}=={HERE}"
+    service["deploy"]["placement"] = {"constraints": [constraint]}
     networks = {"host": {"external": True, "name": "host"}}
     return dict(escaped({"version": FORMAT, "services": {SUPERVISOR: service}, "networks": networks}))
