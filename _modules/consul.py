@@ -17,11 +17,12 @@ that was part of Salt until 3007, with the same function names and argument orde
 **Common arguments.**
 
 consul_url
-    URL of the agent. Default: ``consul.url`` in the minion configuration or pillar, then http://127.0.0.1:8500.
+    URL of the agent. Default: ``consul.url`` in the minion configuration or pillar, then the local agent's Unix
+    socket. The agent has no TCP port for HTTP; http://127.0.0.1:8500 also means its socket.
 token
     ACL token. Default: ``consul.token`` in the minion configuration or pillar, then the node's own token. On the
     master, the functions for ACLs, snapshots and servers use the management token. Prefer these defaults: Salt's job
-    cache stores arguments.
+    cache stores arguments. A ``consul_url`` that names another agent gets neither of the cluster's tokens by default.
 
 **Results.** Functions return ``{"res": True}`` with ``data`` or ``message``, or ``{"res": False, "kind", "message"}``
 where ``kind`` is unreachable, no_leader, timeout, denied, not_found, conflict, lost or bad_request. A missing or

@@ -7,6 +7,7 @@ rendered SLS, a file diff or a state result.
 
 import contextlib
 import os
+from typing import NamedTuple
 
 from omega.consul import agent, diagnose, discovery, recover, retire, tokens, versions
 from omega.consul import client as consul_client
@@ -21,6 +22,14 @@ from omega.site import nodes as site_nodes
 
 # Key in __context__. With test=True, `configured` tells `running` that the configuration would have changed.
 CONFIG_PENDING = "rpiomega.consul_agent.config_pending"
+
+
+class _ConfigPlan(NamedTuple):
+    """The changes that ``configured`` makes."""
+
+    outdated: dict  # {file: new content}
+    revoked: str  # the result of `discovery.revocation`
+    retiring: bool  # whether this server becomes a client
 
 
 def _client():
@@ -105,7 +114,6 @@ def configured(name, image, marker, raft_multiplier=5):
     node = __opts__["id"]
     site = salt_pillar.site(__pillar__)
     secrets = salt_pillar.secrets(__pillar__)
-    test = __opts__["test"]
 
     def fail(problem):
         return {**ret, "result": False, "changes": {}, "comment": f"{name}: {problem}"}
@@ -115,43 +123,71 @@ def configured(name, image, marker, raft_multiplier=5):
         return fail(problem)
     management_token = secrets.get("management_token")
     config = agent.build(site, node, image, secrets["consul"], management_token, raft_multiplier, _checked_units())
-    confirmed = str(__pillar__.get(retire.PILLAR_KEY, "")) == node  # YAML parses a numeric name as an int
-    revoked = discovery.revocation(name, secrets["consul"])
-    rebuild = revoked == discovery.CLUSTER
     try:
-        if rebuild:
-            bootstrap = node == site_nodes.master(site)
-        else:
-            bootstrap = _may_bootstrap(name, node, site, secrets["consul"], marker)
-        desired = agent.files(config, secrets["consul"], bootstrap)
-        outdated = {file: text for file, text in desired.items() if not _is_current(os.path.join(name, file), text)}
-        retiring = not rebuild and not config["server"] and _is_server(name)
-        if retiring:
-            problem = retire.preflight(_client(), site, node, confirmed, 0 if test else retire.PREFLIGHT_TIMEOUT)
+        plan = _plan_config(name, config, site, secrets["consul"], marker)
+        if plan.retiring and (problem := _retirement_problem(site)):
+            return fail(problem)
+        if plan.outdated:
+            ret["changes"] = {"files": sorted(plan.outdated)}
+        elif not plan.retiring:
+            return ret
+        if __opts__["test"]:
+            __context__[CONFIG_PENDING] = bool(plan.outdated)
+            return {**ret, "result": None, "comment": f"{name}: {_predict_config(plan)}"}
+        if plan.revoked and (problem := _discard_agent(plan.revoked == discovery.CLUSTER, marker)):
+            return fail(problem)
+        comment = _apply_config(name, plan, site)
     except consul_client.ConsulError as error:
         return fail(error)
-    if problem:
-        return fail(problem)
-    if not outdated and not retiring:
-        return ret
+    return {**ret, "comment": f"{name}: {comment}"}
 
-    ret["changes"] = {"files": sorted(outdated)} if outdated else {}
-    listed = ", ".join(sorted(outdated)) or "no files"
-    if test:
-        __context__[CONFIG_PENDING] = bool(outdated)
-        retirement = f"{node} would leave Consul's servers and become a client; " if retiring else ""
-        return {**ret, "result": None, "comment": f"{name}: {retirement}would write {listed}"}
-    if revoked and (problem := _discard_agent(rebuild, marker)):
-        return fail(problem)
-    if not (retiring and confirmed):
-        _write(name, outdated)
-        return {**ret, "comment": f"{name}: wrote {listed}"}
-    try:
-        next_steps = retire.retire(_client(), site, node, lambda: _write(name, outdated), lambda old: _write(name, old))
-    except consul_client.ConsulError as error:
-        return fail(error)
-    comment = f"{name}: {node} has left Consul's servers and is a client now"
-    return {**ret, "comment": f"{comment}; next, {next_steps}" if next_steps else comment}
+
+def _plan_config(config_dir, config, site, secrets, marker):
+    """Compare the agent's files with `config` and `secrets`, and return a _ConfigPlan."""
+    node = __opts__["id"]
+    revoked = discovery.revocation(config_dir, secrets)
+    if revoked == discovery.CLUSTER:
+        bootstrap = node == site_nodes.master(site)
+        retiring = False
+    else:
+        bootstrap = _may_bootstrap(config_dir, node, site, secrets, marker)
+        retiring = not config["server"] and _is_server(config_dir)
+    desired = agent.files(config, secrets, bootstrap)
+    outdated = {file: text for file, text in desired.items() if not _is_current(os.path.join(config_dir, file), text)}
+    return _ConfigPlan(outdated, revoked, retiring)
+
+
+def _retirement_is_confirmed():
+    return str(__pillar__.get(retire.PILLAR_KEY, "")) == __opts__["id"]  # YAML parses a numeric name as an int
+
+
+def _retirement_problem(site):
+    timeout = 0 if __opts__["test"] else retire.PREFLIGHT_TIMEOUT
+    return retire.preflight(_client(), site, __opts__["id"], _retirement_is_confirmed(), timeout)
+
+
+def _list_files(plan):
+    return ", ".join(sorted(plan.outdated)) or "no files"
+
+
+def _predict_config(plan):
+    comment = f"would write {_list_files(plan)}"
+    if plan.retiring:
+        return f"{__opts__['id']} would leave Consul's servers and become a client; {comment}"
+    return comment
+
+
+def _apply_config(config_dir, plan, site):
+    """Write the outdated files, retire the server if the plan says so, and return the state's comment."""
+    if not (plan.retiring and _retirement_is_confirmed()):
+        _write(config_dir, plan.outdated)
+        return f"wrote {_list_files(plan)}"
+    node = __opts__["id"]
+    next_steps = retire.retire(
+        _client(), site, node, lambda: _write(config_dir, plan.outdated), lambda old: _write(config_dir, old)
+    )
+    comment = f"{node} has left Consul's servers and is a client now"
+    return f"{comment}; next, {next_steps}" if next_steps else comment
 
 
 def _discard_agent(with_data, marker):
@@ -258,9 +294,16 @@ def running(name, image, config_dir, volume, timeout=300):
         network_mode="host",
         user="0",
         cap_drop=["ALL"],
-        volumes=[f"{config_dir}:{agent.CONFIG_DIR}:ro", f"{volume}:{agent.DATA_DIR}"],
+        volumes=[
+            f"{config_dir}:{agent.CONFIG_DIR}:ro",
+            f"{volume}:{agent.DATA_DIR}",
+            # /run is empty after a boot. Docker creates the directory, owned by root, whenever it starts the container.
+            f"{consul_agent.SOCKET_DIR}:{consul_agent.SOCKET_DIR}",
+        ],
         restart="always",
     )
+    # For `docker exec ... consul`, which would otherwise send its token to whoever listens on 127.0.0.1:8500.
+    spec["environment"] = {"CONSUL_HTTP_ADDR": consul_agent.URL}
     try:
         engine = docker_engine.connect()
     except docker_engine.EngineError as error:

@@ -35,7 +35,17 @@ RUNS = 3
 CHECK_TIMEOUT = 30  # seconds; on a busy host, a node can miss a heartbeat
 SLOW_CPUS = 0.2
 SLOWEST_STATES = 6
-CONSUL_PEERS = "import urllib.request as r; print(r.urlopen('http://127.0.0.1:8500/v1/status/peers').read().decode())"
+# The agent of the Ansible playbook has Consul's usual port instead of the socket.
+CONSUL_PEERS = """
+import http.client, os, socket
+path = '/run/rpiomega/consul/http.sock'
+link = http.client.HTTPConnection('127.0.0.1', 8500)
+if os.path.exists(path):
+    link.sock = socket.socket(socket.AF_UNIX)
+    link.sock.connect(path)
+link.request('GET', '/v1/status/peers')
+print(link.getresponse().read().decode())
+"""
 
 
 class Section:

@@ -345,7 +345,8 @@ import json
 path = "{top}/etc/consul.json"
 config = json.load(open(path))
 config.update(server=True, node_name="rogue", data_dir="/data", leave_on_terminate=True)
-config["ports"] = {{"http": 8501, "dns": -1, "serf_lan": 8401, "server": 8400, "serf_wan": -1}}
+config["addresses"] = {{"http": "unix:///data/http.sock"}}
+config["ports"] = {{"dns": -1, "serf_lan": 8401, "server": 8400, "serf_wan": -1}}
 config["retry_join"] = ["{MASTER}:8301"]
 json.dump(config, open(path, "w"))
 PY
@@ -359,7 +360,7 @@ docker run -d --name rogue --network host --user 0 -v {top}/etc:/etc/consul:ro -
     while not re.search(r"conn=from=.*bad certificate", rogue_log()) and time.monotonic() < deadline:
         time.sleep(0.5)
     paths = ("/v1/kv/?recurse&stale", "/v1/acl/tokens?stale", "/v1/snapshot?stale", "/v1/operator/raft/configuration")
-    found = [probe.ask("consul", "GET", path, None, "agent", 8501) for path in paths]
+    found = [probe.ask("consul", "GET", path, None, "agent", f"{top}/data/http.sock") for path in paths]
     for folder, _, files in os.walk(f"{top}/data"):
         for name in files:
             with contextlib.suppress(OSError), open(os.path.join(folder, name), "rb") as file:

@@ -14,16 +14,21 @@ import sys
 
 AGENT = "/etc/rpiomega/consul/consul.json"
 MANAGEMENT = "/etc/rpiomega/secrets/consul/management.token"
+CONSUL_SOCKET = "/run/rpiomega/consul/http.sock"
 TIMEOUT = 8.0
 
 
 class Unix(http.client.HTTPConnection):
-    """HTTP over the engine's socket."""
+    """HTTP over a Unix socket."""
+
+    def __init__(self, path, timeout=None):
+        super().__init__("localhost", timeout=timeout)
+        self.path = path
 
     def connect(self):
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self.sock.settimeout(self.timeout)
-        self.sock.connect("/var/run/docker.sock")
+        self.sock.connect(self.path)
 
 
 def token(kind):
@@ -39,14 +44,14 @@ def token(kind):
     return kind
 
 
-def ask(service, method, path, body=None, kind="agent", port=8500):
+def ask(service, method, path, body=None, kind="agent", consul_socket=CONSUL_SOCKET):
     """Send one request; return [status, parsed JSON or text]."""
     headers = {"Content-Type": "application/json"}
     try:
         if service == "docker":
-            link = Unix("localhost", timeout=TIMEOUT)
+            link = Unix("/var/run/docker.sock", TIMEOUT)
         else:
-            link = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)
+            link = Unix(consul_socket, TIMEOUT)
             headers["X-Consul-Token"] = token(kind)
         content = body if isinstance(body, str) or body is None else json.dumps(body)
         link.request(method, path, content, headers)
@@ -62,7 +67,7 @@ def ask(service, method, path, body=None, kind="agent", port=8500):
 
 def follow():
     """Print the agent's log at debug level, with each of its HTTP requests, until this process is ended."""
-    link = http.client.HTTPConnection("127.0.0.1", 8500)
+    link = Unix(CONSUL_SOCKET)
     link.request("GET", "/v1/agent/monitor?loglevel=debug", headers={"X-Consul-Token": token("agent")})
     answer = link.getresponse()
     while line := answer.readline():

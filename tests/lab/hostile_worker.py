@@ -19,6 +19,7 @@ With the prefix `salt-`, steps tell the truth, so that the node passes the check
 
 import contextlib
 import hashlib
+import http.client
 import io
 import json
 import os
@@ -27,8 +28,6 @@ import socket
 import subprocess
 import sys
 import tarfile
-import urllib.error
-import urllib.request
 from pathlib import Path
 
 FOLDER = Path("/opt/hostile")
@@ -166,16 +165,17 @@ def lie(kind, seed):
 def _consul(method, key, body=None):
     """Send a request with this node's token; return the response's JSON, or None for a missing key."""
     token = json.loads(Path("/etc/rpiomega/consul/consul.json").read_text())["acl"]["tokens"]["agent"]
-    request = urllib.request.Request(
-        f"http://127.0.0.1:8500/v1/kv/{key}", body, {"X-Consul-Token": token}, method=method
-    )
-    try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as response:
-            return json.load(response)
-    except urllib.error.HTTPError as error:
-        if error.code == 404:
+    with contextlib.closing(http.client.HTTPConnection("localhost")) as link:
+        link.sock = socket.socket(socket.AF_UNIX)
+        link.sock.settimeout(30)
+        link.sock.connect("/run/rpiomega/consul/http.sock")
+        link.request(method, f"/v1/kv/{key}", body, {"X-Consul-Token": token})
+        response = link.getresponse()
+        if response.status == 404:
             return None
-        raise
+        if response.status != 200:
+            raise OSError(f"Consul returned HTTP {response.status}")
+        return json.load(response)
 
 
 def install(master):

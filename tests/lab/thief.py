@@ -22,8 +22,10 @@ MASTER, WITNESS = "rpiomega-master", "rpiomega-2"
 SECRETS, CONSUL = "etc/rpiomega/secrets", "etc/rpiomega/consul"
 SWARM_CERTIFICATES = "var/lib/docker/swarm/certificates"
 CONSUL_REQUEST = """
-import http.client, sys
-link = http.client.HTTPConnection("127.0.0.1", 8500)
+import http.client, socket, sys
+link = http.client.HTTPConnection("localhost")
+link.sock = socket.socket(socket.AF_UNIX)
+link.sock.connect("/run/rpiomega/consul/http.sock")
 link.request("GET", sys.argv[1], headers={"X-Consul-Token": sys.argv[2]})
 answer = link.getresponse()
 print(answer.status, answer.read().decode())

@@ -330,7 +330,6 @@ BREAKS = {
             "the_agent_is_running_and_restarts_at_boot",
             "there_is_a_leader",
             "keys_are_not_readable_without_a_token",
-            "the_http_api_listens_on_loopback_only",
             "servers_follow_the_number_of_managers",
             "the_swarm_matches_its_record_in_consul",
         ],
@@ -351,9 +350,14 @@ BREAKS = {
     ),
     "one manager planned": Break(["servers_follow_the_number_of_managers"], site={"nodes": "one manager"}),
     "api at every address": Break(
-        ["the_http_api_listens_on_loopback_only"],
+        ["the_http_api_is_a_socket_for_root_only"],
         "systemd-run --quiet --unit rpiomega-red python3 -m http.server --bind {address} 8500",
         "systemctl stop rpiomega-red",
+    ),
+    "socket for everybody": Break(
+        ["the_http_api_is_a_socket_for_root_only"],
+        "chmod 666 /run/rpiomega/consul/http.sock",
+        "chmod 600 /run/rpiomega/consul/http.sock",
     ),
     "keys for everybody": Break(
         ["keys_are_not_readable_without_a_token"],

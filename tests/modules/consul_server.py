@@ -70,8 +70,9 @@ class ConsulServer:
         self.name, self.servers, self.join = name, servers, list(join)
         self.token = (token or str(uuid.uuid4())) if acl else None
         self.ports = ports or {name: claims.free_port() for name in PORTS}
-        self.address, self.url = address, f"http://{address}:{self.ports['http']}"
+        self.address = address
         self.folder = new_folder("consul-")
+        self.url = f"unix://{self.folder}/http.sock"  # as on a node
         self.process = None
 
     def configuration(self):
@@ -83,6 +84,7 @@ class ConsulServer:
             "data_dir": str(self.folder / "data"),
             "bind_addr": "127.0.0.1",
             "client_addr": self.address,
+            "addresses": {"http": f"{self.address} {self.url}"},
             "retry_join": self.join,
             "retry_interval": "1s",
             "autopilot": {"cleanup_dead_servers": False},  # as on a node; otherwise a killed server soon has "left"

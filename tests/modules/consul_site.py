@@ -5,7 +5,7 @@
 ...     site["pi2"].client().alive()
 
 The configuration is the product's (site -> secrets -> `consul_agent.configured`), the program a real one; Docker's
-part, to start it and to start it again whenever it ends, is played by `Agent`. Paths and the address of the HTTP API
+part, to start it and to start it again whenever it ends, is played by `Agent`. Paths, including the socket's,
 are the only settings the tests change.
 """
 
@@ -40,6 +40,7 @@ class Agent:
         self.site, self.name, self.address = site, name, address
         self.folder = site.root / name
         self.config, self.data = self.folder / "config", self.folder / "data"
+        self.url = f"unix://{self.folder}/http.sock"
         self.config.mkdir(parents=True)
         self.keeper = Keeper(name, ("--net",), OPEN)
         self.process, self.wanted, self.starts = None, False, 0
@@ -49,7 +50,7 @@ class Agent:
     def client(self, token=None, timeout=3.0):
         """With this node's token; `token=False` for none."""
         own = None if token is False else token or self.secrets()["consul"]["token"]
-        return consul_client.connect(f"http://{self.address}:8500", own, timeout)
+        return consul_client.connect(self.url, own, timeout)
 
     def management(self):
         return self.client(self.site.management())
@@ -66,7 +67,7 @@ class Agent:
 
     def configure(self, states, test=False, multiplier=1, **pillar):
         """State `consul_agent.configured`, in a loader of its own."""
-        pillar = {**self.pillar(**pillar), "consul.url": f"http://{self.address}:8500"}
+        pillar = {**self.pillar(**pillar), "consul.url": self.url}
         with states(test=test, pillar=pillar, minion_id=self.name) as loaded:
             return loaded["consul_agent.configured"](
                 str(self.config), IMAGE, str(self.site.root / "marker"), raft_multiplier=multiplier
@@ -90,7 +91,7 @@ class Agent:
         """Start the agent; on return the process exists but may not be ready."""
         files = {"ca": consul_agent.CA, "cert": consul_agent.CERT, "key": consul_agent.KEY}
         paths = {f"{kind}_file": str(self.config / file) for kind, file in files.items()}
-        own = {"data_dir": str(self.data), "addresses": {"http": f"127.0.0.1 {self.address}"}}
+        own = {"data_dir": str(self.data), "addresses": {"http": self.url}}
         # New servers vote after 1 s instead of 10; no test depends on that time.
         own["autopilot"] = {"server_stabilization_time": "1s"}
         own.update({"tls": {"defaults": paths}} if "tls" in self.settings() else paths)

@@ -18,6 +18,7 @@ from consul_server import version
 from omega.consul import client as consul_client
 from omega.consul import lock as consul_lock
 from omega.consul.client import ConsulError
+from omega.core import consul_agent
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 NO_SUCH_TOKEN = "0badc0de-0000-4000-8000-000000000000"
@@ -320,11 +321,22 @@ def test_settings_arguments_before_configuration_before_pillar():
         client = consul_client.from_salt(opts, pillar, **arguments)
         return client.url, client.api.token
 
-    assert seen({}, {}) == ("http://127.0.0.1:8500", None)
-    assert seen({}, secrets) == ("http://127.0.0.1:8500", "own")
+    assert seen({}, {}) == (consul_agent.URL, None)
+    assert seen({}, secrets) == (consul_agent.URL, "own")
     assert seen({}, both) == ("http://pillar:1", "pillar")
     assert seen({"consul.url": "http://conf:2"}, both) == ("http://conf:2", "pillar")
     assert seen({"consul": {"url": "http://conf:2"}}, both, url="http://arg:3") == ("http://arg:3", "pillar")
+
+
+@pytest.mark.parametrize("create", [consul_client.from_salt, consul_client.management])
+def test_another_agent_gets_no_token_of_the_cluster(create):
+    pillar = {"rpiomega_secrets": {"consul": {"token": "own"}, "management_token": "all"}}
+    for url in ("http://192.0.2.1:8500", "http://127.0.0.1:8080", "unix:///tmp/other.sock"):
+        assert create({}, pillar, url).api.token is None
+    for url in ("http://127.0.0.1:8500", "http://localhost:8500/", "localhost", "[::1]:8500", consul_agent.URL):
+        client = create({}, pillar, url)
+        assert client.url == consul_agent.URL
+        assert client.api.token
 
 
 def run_python(code, *path):

@@ -168,7 +168,7 @@ def test_a_worker_cannot_register_foreign_services(site):
 
 def test_a_script_check_is_rejected_if_scripts_are_disabled(site, load_modules):
     agent = site["pi2"]
-    salt = load_modules(**{"consul.url": f"http://{agent.address}:8500", "consul.token": site.management()})
+    salt = load_modules(**{"consul.url": agent.url, "consul.token": site.management()})
     answer = salt["consul.agent_service_register"](name="redis", check_script="/bin/true", interval="10s")
     assert answer["res"] is False
     assert "Scripts are disabled" in answer["message"]
@@ -343,7 +343,7 @@ def test_token_rotation_revokes_the_old_token_and_the_node_uses_the_new_one(site
     """F16 beside it: what the old token asks for is a permission problem, and no fallback to none."""
     agent = site["pi4"]
     old = agent.secrets()["consul"]["token"]
-    own = {"consul.url": f"http://{site['pi1'].address}:8500"}
+    own = {"consul.url": site["pi1"].url}
     salt = load_modules(pillar=site["pi1"].pillar(), **own)
     unknown = salt["consul.rotate_node_token"]("pi9", secrets=str(site.root / "secrets"))
     assert unknown["res"] is False

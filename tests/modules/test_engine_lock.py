@@ -12,6 +12,7 @@ from swarm_site import Site
 from omega.consul import client as consul_client
 from omega.consul import engine_lock
 from omega.consul import restart as consul_restart
+from omega.core import consul_agent
 from omega.docker import service
 from omega.swarm.api import Engine
 
@@ -200,11 +201,11 @@ def test_without_its_libraries_a_manager_leaves_its_engine_alone_and_names_the_b
 def test_without_libraries_a_non_member_considers_only_its_own_consul(site, no_libraries, monkeypatch):
     called, known = [], [("/info", {"Swarm": {"LocalNodeState": "inactive"}})]
     with failing_engine.serve(known=known) as url:
-        monkeypatch.setattr(consul_client, "DEFAULT_URL", site.consul_url)
+        monkeypatch.setattr(consul_agent, "SOCKET", site.consul_url.removeprefix("unix://"))
         problem = engine_lock.with_lock("pi3", lambda: called.append(1), no_libraries, url)
         assert "run `rpiomega bootstrap pi3`" in problem
         assert called == []
-        monkeypatch.setattr(consul_client, "DEFAULT_URL", "http://127.0.0.1:9")
+        monkeypatch.setattr(consul_agent, "SOCKET", "/nonexistent/http.sock")
         assert engine_lock.with_lock("pi3", lambda: called.append(1), no_libraries, url) is None
         assert called == [1]
     assert engine_lock.with_lock("pi3", lambda: called.append(1), no_libraries, url) is None

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from omega.consul import versions
+from omega.core import consul_agent
 from omega.site import nodes
 
 CONFIG_DIR = "/etc/consul"  # inside the container
@@ -56,7 +57,9 @@ def build(
         "data_dir": DATA_DIR,
         "server": server,
         "bind_addr": address,
-        "client_addr": "127.0.0.1",
+        "client_addr": "127.0.0.1",  # for DNS, which carries no token
+        "addresses": {"http": consul_agent.URL},
+        "unix_sockets": {"mode": "0600"},
         "retry_join": [nodes.address(site, peer) for peer in servers if peer != name],
         "retry_interval": "5s",
         "reconnect_timeout": RECONNECT_TIMEOUT,

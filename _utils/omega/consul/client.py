@@ -10,6 +10,7 @@ It works around these properties of py-consul 1.8:
   HTTP layer.
 - CONSUL_HTTP_TOKEN overrides the caller's token, and requests reads proxies and .netrc from the environment
   (`trust_env`). Both are disabled: only the arguments determine a request.
+- It cannot connect to a Unix socket, which is the only address of the local agent. `omega.consul.transport` adds that.
 
 The outcome of a write that timed out is unknown, because the agent may still forward it. Read the key before writing
 again, or use `put_cas`, which cannot be applied twice.
@@ -36,7 +37,11 @@ from omega.core.timer import MAX_EXTENSION, Timer
 if TYPE_CHECKING:
     import builtins
 
-DEFAULT_URL = "http://127.0.0.1:8500"
+    import requests
+
+DEFAULT_PORT = 8500
+LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
+UNIX = "unix://"
 DEFAULT_TIMEOUT = 3.0
 PROBE_TIMEOUT = 1.0
 CONNECT_TIMEOUT = 1.0
@@ -171,12 +176,13 @@ def connect(url: str | None = None, token: str | None = None, timeout: float = D
     """
     Create a client. No request is sent yet.
 
-    :param url: URL of the agent; default: http://127.0.0.1:8500
+    :param url: ``unix:///PATH`` or ``http[s]://HOST:PORT``; default: the local agent's socket. Other formulas name the
+        local agent by Consul's usual address, http://127.0.0.1:8500, so that also means the socket
     :param token: a SecretID, or None for the anonymous token
     :param timeout: request timeout in seconds
     :raises ConsulError: "bad_request" for an invalid URL or timeout, "missing" without py-consul
     """
-    return Client(url or DEFAULT_URL, token or None, timeout)
+    return Client(url or consul_agent.URL, token or None, timeout)
 
 
 def from_salt(
@@ -186,13 +192,13 @@ def from_salt(
     Create a client from Salt's settings.
 
     In order of precedence: the arguments; `consul.url`, `consul.token` and `consul.timeout` (or a mapping `consul`) in
-    the minion configuration; the same keys in the pillar; the local agent and the node's own token.
+    the minion configuration; the same keys in the pillar; the local agent and the node's own token. If `url` names
+    another agent, that agent does not get the node's token.
     """
-    return connect(
-        url or _setting(opts, pillar, "url"),
-        token or _setting(opts, pillar, "token") or _node_token(pillar),
-        _setting(opts, pillar, "timeout") or DEFAULT_TIMEOUT,
-    )
+    token = token or _setting(opts, pillar, "token")
+    if not token and _is_own_agent(url):
+        token = _node_token(pillar)
+    return connect(url or _setting(opts, pillar, "url"), token, _setting(opts, pillar, "timeout") or DEFAULT_TIMEOUT)
 
 
 def management(
@@ -203,7 +209,13 @@ def management(
 
     Consul accepts the management token before the nodes' tokens are registered.
     """
-    return from_salt(opts, pillar, url, token or salt_pillar.management_token(pillar))
+    if not token and _is_own_agent(url):
+        token = salt_pillar.management_token(pillar)
+    return from_salt(opts, pillar, url, token)
+
+
+def _is_own_agent(url: str | None) -> bool:
+    return not url or _normalize_url(url) == consul_agent.URL
 
 
 def _setting(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, name: str) -> Any:
@@ -220,18 +232,28 @@ def _node_token(pillar: Mapping[str, Any] | None) -> str | None:
     return (secrets.get("consul") or {}).get("token")
 
 
+def _normalize_url(url: str) -> str:
+    """Return the URL to connect to; see `connect`."""
+    if url.startswith(f"{UNIX}/"):
+        return url
+    scheme, host, port = _parse_url(url)
+    if scheme == "http" and host in LOOPBACK_HOSTS and port == DEFAULT_PORT:
+        return consul_agent.URL
+    return f"{scheme}://{host}:{port}"
+
+
 def _parse_url(url: str) -> tuple[str, str, int]:
     """Return (scheme, host, port); an IPv6 host is in brackets."""
     try:
         parts = urlsplit(url if "//" in url else f"http://{url}")
         scheme = parts.scheme
         host = parts.hostname
-        port = parts.port or 8500
+        port = parts.port or DEFAULT_PORT
     except ValueError:  # invalid port, or a missing bracket
         scheme = ""
         host = None
     if scheme not in ("http", "https") or not host:
-        raise ConsulError("bad_request", f"Consul URL {url!r}: expected http://HOST:PORT")
+        raise ConsulError("bad_request", f"Consul URL {url!r}: expected http://HOST:PORT or unix:///PATH")
     return scheme, f"[{host}]" if ":" in host else host, port
 
 
@@ -265,8 +287,10 @@ class Client:
         library = load_library()
         import requests  # a dependency of py-consul
 
-        scheme, host, port = _parse_url(url)
-        self.url = f"{scheme}://{host}:{port}"
+        self.url = _normalize_url(url)
+        self._is_unix = self.url.startswith(UNIX)
+        # py-consul needs a host even for a socket. This one never resolves (RFC 6761).
+        scheme, host, port = _parse_url("consul.invalid" if self._is_unix else self.url)
         self.timeout = _parse_timeout(timeout)
         self._token = token
         self.slow = False  # whether writes use SLOW_WRITE_TIMEOUT
@@ -298,7 +322,9 @@ class Client:
                 seconds = max(timeout - PROBE_TIMEOUT, timeout / 2)  # leave time for the probe in `_timeout_error`
                 if client.slow and method.upper() != "GET":
                     seconds = max(seconds, SLOW_WRITE_TIMEOUT)
-                kwargs["timeout"] = (min(CONNECT_TIMEOUT, timeout), seconds)
+                # The first value also limits the upload, of which a Unix socket buffers little.
+                connect_timeout = seconds if client._is_unix else min(CONNECT_TIMEOUT, timeout)
+                kwargs["timeout"] = (connect_timeout, seconds)
                 timer = Timer(extend=client.adaptive)
                 try:
                     return super().request(method, url, **kwargs)
@@ -311,7 +337,15 @@ class Client:
                 return super().request(method, url, **kwargs)
 
         self.api.http.session = Session()
-        self.api.http.session.trust_env = False
+        self._route_to_agent(self.api.http.session)
+
+    def _route_to_agent(self, session: requests.Session) -> None:
+        """Make `session` connect directly to the agent: through no proxy, and to its socket if it has one."""
+        from omega.consul import transport
+
+        session.trust_env = False
+        if self._is_unix:
+            session.mount("http://", transport.UnixAdapter(self.url.removeprefix(UNIX)))
 
     # -- requests and errors -------------------------------------------------------------------------------
 
@@ -405,10 +439,10 @@ class Client:
 
     def _timeout_error(self, action: str) -> ConsulError:
         """Probe the agent after a timeout. Return a "no_leader" error if it reports no leader, else "timeout"."""
-        url = f"{self.url}/v1/status/leader"
+        url = self.api.http.uri("/v1/status/leader")
         try:
             with self._requests.Session() as session:
-                session.trust_env = False
+                self._route_to_agent(session)
                 response = session.get(url, timeout=PROBE_TIMEOUT)
         except self._requests.exceptions.RequestException:
             return self._error("timeout", action, f"the agent did not respond within {self.timeout:g} s")

@@ -13,7 +13,6 @@ import os
 import socket
 from collections.abc import Callable, Mapping
 from typing import Any
-from urllib.parse import urlsplit
 
 from omega.consul import client as consul_client
 from omega.consul import lock as consul_lock
@@ -119,7 +118,7 @@ def _restart_with_optional_consul(
         client.leader()
     except ConsulError as error:
         # salt-ssh has no py-consul, and provisions boards that have no Consul.
-        if error.kind == "unreachable" or (error.kind == "missing" and not _agent_port_open()):
+        if error.kind == "unreachable" or (error.kind == "missing" and not _agent_listens()):
             return restart()
         if client is None or error.kind == "missing":
             raise
@@ -155,12 +154,13 @@ def _add_engine_error(node: str, base_url: str, problem: str) -> str:
     return f"the Docker Engine of {node} {cause}; see `journalctl -u docker` on {node}. As a result, {problem}"
 
 
-def _agent_port_open() -> bool:
-    """Return whether something may be listening on the Consul agent's HTTP port."""
-    agent = urlsplit(consul_client.DEFAULT_URL)
+def _agent_listens() -> bool:
+    """Return whether the Consul agent may be listening on its socket."""
     try:
-        socket.create_connection((agent.hostname, agent.port), consul_client.CONNECT_TIMEOUT).close()
-    except ConnectionRefusedError:
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.settimeout(consul_client.CONNECT_TIMEOUT)
+            probe.connect(consul_agent.SOCKET)
+    except (FileNotFoundError, ConnectionRefusedError):
         return False
     except OSError:
         return True  # possibly a frozen agent

@@ -1,4 +1,4 @@
-"""The local Consul agent's container and configuration, for programs that have no pillar."""
+"""The local Consul agent's container, configuration and address, for programs that have no pillar."""
 
 from __future__ import annotations
 
@@ -10,6 +10,11 @@ from omega.core import files
 CONTAINER = "rpiomega-consul"
 VOLUME = CONTAINER
 CONFIG = "/etc/rpiomega/consul/consul.json"
+# The HTTP API has no TCP port. A container in the host's network could capture the tokens on the loopback interface,
+# or listen on the port while the agent restarts. Only root can open the socket, or create a file in its directory.
+SOCKET_DIR = "/run/rpiomega/consul"  # the same path in the agent's container
+SOCKET = f"{SOCKET_DIR}/http.sock"
+URL = f"unix://{SOCKET}"
 
 
 def own_token(path: str = CONFIG) -> str:

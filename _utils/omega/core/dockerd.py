@@ -9,6 +9,7 @@ from typing import Any
 from omega.core import rfc3339
 
 SOCKET = "/run/docker.sock"
+PID_FILE = "/run/docker.pid"
 # A manager looks up an unknown volume in the swarm. With a leader older than Docker 23, the error contains this text.
 NO_VOLUME = "ListVolumes"
 SERVICE_NAME = "com.docker.swarm.service.name"  # the engine's label of a service's container

@@ -19,7 +19,7 @@ from datetime import datetime, timezone
 from pathlib import Path
 
 from omega.apps import naming, replicas, runtime
-from omega.core import constraints, dockerd, local_api, quorum, urls
+from omega.core import constraints, consul_agent, dockerd, local_api, quorum, urls
 
 INTERVAL = 15.0  # seconds
 PROBE_INTERVAL = 60.0  # each request may add a line to the log of its app
@@ -30,8 +30,7 @@ SYS = Path("/sys")
 MOUNTS = Path("/proc/self/mounts")
 BACKUP_STATE = Path("/var/lib/rpiomega/backup/state.json")
 REBOOT_REQUIRED = Path("/run/reboot-required")
-DOCKER_PID_FILE = Path("/run/docker.pid")
-CONSUL = "http://127.0.0.1:8500"
+DOCKER_PID_FILE = Path(dockerd.PID_FILE)
 SERF_ALIVE = 1  # hashicorp/serf, MemberStatus
 MAINTENANCE_LABEL = "rpiomega.maintenance"  # omega.swarm.nodes.labels.MAINTENANCE
 # Bits 0 to 3 of `vcgencmd get_throttled`; 16 to 19 are the same since boot (raspberrypi.com/documentation/computers).
@@ -129,9 +128,10 @@ def raft(name, available, voters):
 def consul(settings):
     """Yield Consul's quorum. Both requests work without a leader."""
     token = json.loads(Path(settings["consul_config"]).read_text())["acl"]["tokens"]["agent"]
-    servers = get(CONSUL, "/v1/operator/raft/configuration?stale", token)["Servers"]
+    servers = get(consul_agent.URL, "/v1/operator/raft/configuration?stale", token)["Servers"]
     voters = [server["Address"].rpartition(":")[0] for server in servers if server["Voter"]]
-    alive = {member["Addr"] for member in get(CONSUL, "/v1/agent/members", token) if member["Status"] == SERF_ALIVE}
+    members = get(consul_agent.URL, "/v1/agent/members", token)
+    alive = {member["Addr"] for member in members if member["Status"] == SERF_ALIVE}
     yield from raft("consul", len(alive.intersection(voters)), len(voters))
 
 

@@ -19,6 +19,8 @@ import sys
 import threading
 import time
 
+from omega.core import consul_agent, local_api
+
 INTERVAL = 10.0
 RETRY_INTERVAL = 2.0
 # Seconds after the last accepted report, half of the checks' TTL. After that, reports are sent without validating the
@@ -70,7 +72,7 @@ def probe(unit):
 
 def request(method, path, token, body=None):
     """Send a request to the local agent; raise OSError unless the status is 200."""
-    agent = http.client.HTTPConnection("127.0.0.1", 8500, timeout=TIMEOUT)
+    agent = local_api.UnixConnection(consul_agent.SOCKET, TIMEOUT)
     try:
         agent.request(method, path, body, {"X-Consul-Token": token})
         response = agent.getresponse()

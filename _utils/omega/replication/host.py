@@ -9,17 +9,16 @@ from typing import Any
 from omega.apps import naming, runtime
 from omega.apps.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
-from omega.core import files
+from omega.core import dockerd, files
 from omega.core.service_data import HERE, within
 from omega.replication import fence, pool
 
-DOCKER_PID_FILE = "/run/docker.pid"
 _ALSO_RUNS = {"arm64": "arm", "amd64": "386"}
 
 
 def problem() -> str:
     """Return why this node can run no replicated app, or "". Asking Docker's socket would start a stopped dockerd."""
-    pid = (files.read(DOCKER_PID_FILE) or "").strip()
+    pid = (files.read(dockerd.PID_FILE) or "").strip()
     if not (pid and os.path.isdir(f"/proc/{pid}")):
         return pool.problem() or "Docker is not running"
     return pool.problem() or ("" if fence.can_fence() else "containerd's bundles are not where the fence expects them")

@@ -11,7 +11,6 @@ from omega.core import consul_agent, local_api
 from omega.replication.protocol import Record
 
 PREFIX = "rpiomega/replicas/"  # omega.consul.policies.REPLICAS
-AGENT = "http://127.0.0.1:8500"
 TIMEOUT = 4.0  # seconds
 
 
@@ -38,7 +37,9 @@ def write(app: str, record: Record) -> None:
 
 def _request(method: str, path: str, body: object = None) -> local_api.Response:
     try:
-        response = local_api.request(AGENT, method, f"/v1/kv/{PREFIX}{path}", TIMEOUT, body, consul_agent.own_token())
+        response = local_api.request(
+            consul_agent.URL, method, f"/v1/kv/{PREFIX}{path}", TIMEOUT, body, consul_agent.own_token()
+        )
     except ConnectionError as error:
         raise ReplicationError("consul", f"Consul does not respond: {error}", "rpiomega status") from None
     if response.status not in (200, 404):

@@ -1,4 +1,4 @@
-"""GET requests to a node's Docker Engine (over its socket) and Consul agent (over loopback)."""
+"""GET requests to a node's Docker Engine and Consul agent, over their Unix sockets."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from omega.core import consul_agent, dockerd, local_api
 from rpiomega.node.board import Board
 
 DOCKER = dockerd.SOCKET
-CONSUL = "http://127.0.0.1:8500"
 TIMEOUT = 4.0  # seconds; extended while the node is busy
 ELECTION_TIMEOUT = 25.0  # seconds: managers elect 10 to 20 s after the last heartbeat (ElectionTick of `docker info`)
 
@@ -34,7 +33,7 @@ def consul(board: Board, path: str) -> tuple[Any, str]:
     token = consul_agent.own_token(board.path(consul_agent.CONFIG))
     if not token:
         return None, "Consul is not configured"
-    return _get(board, "Consul", CONSUL, path, TIMEOUT, token)
+    return _get(board, "Consul", board.path(consul_agent.SOCKET), path, TIMEOUT, token)
 
 
 def busy_daemon(board: Board) -> str:

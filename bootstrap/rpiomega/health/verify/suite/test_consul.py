@@ -4,16 +4,32 @@ import json
 
 import pytest
 
-EXPECTED_SERVERS = 3
-LEADER = "import urllib.request as web; print(web.urlopen('http://127.0.0.1:8500/v1/status/leader').read().decode())"
+from omega.core import consul_agent
 
-# Prints the status of a check of a node; both can be read without a token. Right after its first start an agent may
-# need a minute until the servers know its checks (Consul's anti-entropy), so an unknown check is asked for again.
-HEALTH = (
-    "import json, time, urllib.request as web; url, check = 'http://127.0.0.1:8500/v1/health/node/%s', '%s';"
-    "ask = lambda: {c['CheckID']: c['Status'] for c in json.load(web.urlopen(url))}.get(check);"
-    "print(next((s for s in (ask() or time.sleep(1) for _ in range(60)) if s), 'unknown'))"
-)
+EXPECTED_SERVERS = 3
+NO_RESPONSE = f"the agent does not respond at {consul_agent.SOCKET}"
+# The start of a program that reads from the agent without a token. A node may lack curl.
+CLIENT = f"""
+import http.client, json, socket, sys, time
+def get(path):
+    connection = http.client.HTTPConnection("localhost")
+    connection.sock = socket.socket(socket.AF_UNIX)
+    connection.sock.connect("{consul_agent.SOCKET}")
+    connection.request("GET", path)
+    return json.load(connection.getresponse())
+"""
+LEADER = 'print(get("/v1/status/leader"))'
+# Prints the status of a check of a node. Right after its first start an agent may need a minute until the servers know
+# its checks (Consul's anti-entropy), so an unknown check is asked for again.
+HEALTH = """
+node, unit = sys.argv[1:]
+for _ in range(60):
+    statuses = {check["CheckID"]: check["Status"] for check in get("/v1/health/node/" + node)}
+    if unit in statuses:
+        break
+    time.sleep(1)
+print(statuses.get(unit, "unknown"))
+"""
 # Asks for an A record without a tool such as dig, which a node may lack. Prints the address, or nothing.
 DNS = (
     "import socket; name = '%s.node.consul'; s = socket.socket(2, 2); s.settimeout(30);"
@@ -62,15 +78,19 @@ def test_servers_follow_the_number_of_managers(consul, site):
 
 
 def test_there_is_a_leader(host):
-    result = host.run("python3 -I -c %s", LEADER)
-    assert result.rc == 0, "the agent does not respond at 127.0.0.1:8500"
-    assert json.loads(result.stdout), "the servers have no leader"
+    result = host.run("python3 -I -c %s", CLIENT + LEADER)
+    assert result.rc == 0, NO_RESPONSE
+    assert result.stdout.strip(), "the servers have no leader"
 
 
-def test_the_http_api_listens_on_loopback_only(host):
+def test_the_http_api_is_a_socket_for_root_only(host):
     listening = [line.split()[3] for line in host.check_output("ss -Htln").splitlines()]
     actual = [address for address in listening if address.endswith(":8500")]
-    assert actual == ["127.0.0.1:8500"], f"port 8500 is at {', '.join(actual) or 'no address'}"
+    assert actual == [], f"a program listens on Consul's usual HTTP port, at {', '.join(actual)}"
+    assert host.run("test -S %s", consul_agent.SOCKET).rc == 0, f"{consul_agent.SOCKET} is missing"
+    # Connecting to a socket requires write permission, as does replacing it.
+    wrong = host.check_output("find %s ! -user root -o -perm /022", consul_agent.SOCKET_DIR).split()
+    assert wrong == [], f"permissions too open: {', '.join(wrong)}"
 
 
 def test_keys_are_not_readable_without_a_token(host, site):
@@ -105,8 +125,8 @@ def test_gossip_is_encrypted_and_access_denied_by_default(host, site):
 def test_the_docker_and_minion_health_checks_pass(host, name, unit, minion):
     if unit == "salt-minion" and not minion:
         pytest.skip("this node has no minion")
-    result = host.run("python3 -I -c %s", HEALTH % (name, unit))
-    assert result.rc == 0, "the agent does not respond at 127.0.0.1:8500"
+    result = host.run("python3 -I -c %s %s %s", CLIENT + HEALTH, name, unit)
+    assert result.rc == 0, NO_RESPONSE
     status = result.stdout.strip()
     assert status == "passing", f"{unit} is {status}: see `journalctl -u rpiomega-consul-health`"
 
