@@ -9,8 +9,7 @@ from salt.exceptions import SaltException
 
 from omega.core import execution
 from omega.core import pillar as salt_pillar
-from omega.services import pinning
-from omega.swarm import minion
+from omega.swarm import data_labels, minion
 from omega.swarm.api import SwarmError
 from omega.swarm.stack import deployed
 
@@ -46,12 +45,9 @@ def deploy_stack(name, record, test=False, wait=True):
     engine = _engine()
     store = _store()
     site = salt_pillar.site(__pillar__)
-
-    def placement():
-        return pinning.Pinning(engine, store, pinning.Peers.of_minion(globals()), site)
-
+    peers = data_labels.Peers(__opts__, __salt__)
     transaction = deployed.Transaction(engine, store, name, deployed.parse(name, record).timeout, site, _read_records)
-    return transaction.deploy(record, salt_pillar.stack_records(__pillar__).get(name), placement, test, wait)
+    return transaction.deploy(record, salt_pillar.stack_records(__pillar__).get(name), peers, test, wait)
 
 
 @execution.errors

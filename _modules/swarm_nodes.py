@@ -14,9 +14,8 @@ from salt.exceptions import CommandExecutionError
 from omega.consul import client, engine_lock
 from omega.core import execution, files
 from omega.core import pillar as salt_pillar
-from omega.services import pinning
 from omega.site import nodes as site_nodes
-from omega.swarm import api, minion, probe, recover, tokens
+from omega.swarm import api, data_labels, minion, probe, recover, tokens
 from omega.swarm import removal as swarm_removal
 from omega.swarm.member import roles
 from omega.swarm.member import run as member_run
@@ -219,7 +218,7 @@ def _reconcile():
     site = _newest_site()
     engine = _engine()
     store = _store()
-    confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals()))
+    confirm = functools.partial(data_labels.confirm, engine, store, data_labels.Peers(__opts__, __salt__))
     runs = [
         tokens.WorkerTokenPublisher(engine, store, site),
         nodes_run.Reconciler(engine, store, site, gather=0, confirm_data=confirm),
@@ -298,8 +297,8 @@ def force_new_cluster(confirm):
     listens on its swarm port, and with autolock on.
 
     The lost managers are recorded in Consul and removed from the node list, and `swarm.member` rejects a board that
-    returns with its old state. Services with data on a lost node are pinned to that node, so that none starts with an
-    empty volume. The engine is restarted if it does not listen on the gossip port afterwards.
+    returns with its old state. Apps and stacks with data on a lost node wait for that node.
+    The engine is restarted if it does not listen on the gossip port afterwards.
 
     :param confirm: the swarm's ClusterID, as shown by `swarm.info`
     :return: dict: cluster_id, fence ({"old", "new"}), lost_managers (NodeIDs), removed (hostnames removed from the node
@@ -317,5 +316,4 @@ def force_new_cluster(confirm):
     engine = _engine()
     consul = functools.partial(client.from_salt, __opts__, __pillar__)
     restart = functools.partial(engine_lock.restart_unhealthy, __opts__["id"], consul, engine.base_url)
-    pin = functools.partial(pinning.pin_in_place, engine)
-    return recover.QuorumRecovery(engine, _store(), spec.others, restart=restart, pin=pin).run(confirm)
+    return recover.QuorumRecovery(engine, _store(), spec.others, restart=restart).run(confirm)

@@ -1,5 +1,5 @@
 """
-Drain nodes, rebalance services and move them with their volumes. Run these functions on a swarm manager.
+Drain nodes and rebalance services. Run these functions on a swarm manager.
 
 Part of the module `swarm`; see swarm.py for the conventions. The file's name must not contain "service": Salt would
 import it in search of its own module `service`.
@@ -7,13 +7,10 @@ import it in search of its own module `service`.
 
 from omega.core import execution
 from omega.core import pillar as salt_pillar
-from omega.services import pinning
 from omega.services.drain import Drain
 from omega.services.rebalance import Rebalance
-from omega.services.volume.move import VolumeMove, Workstation
-from omega.services.volume.restart import restart_abandoned
 from omega.site import nodes as site_nodes
-from omega.swarm import confinement, minion, owner
+from omega.swarm import confinement, data_labels, minion, owner
 from omega.swarm import maintenance as swarm_maintenance
 from omega.swarm.nodes.labels import ACTIVE, HELD, MAINTENANCE, MEMBER, REMOTE
 from omega.swarm.stack import deployed
@@ -137,8 +134,8 @@ def end_maintenance():
     End the maintenances that are due, and restart services. The managers' schedule calls this; it is safe at any time.
 
     A maintenance is due when it has expired, or when a node that was not ready at `swarm.undrain` is ready. The
-    restarted services are those of an abandoned volume move, those whose missing data has been restored, and those of
-    stacks with `restart_policy: on-failure` that a reboot stopped after more than an hour of uptime.
+    restarted services are those whose missing data has been restored, and those of stacks with
+    `restart_policy: on-failure` that a reboot stopped after more than an hour of uptime.
 
     This also calls `swarm.reconcile_nodes` if an active node is unknown or has another node's hostname, if a service
     lacks its constraint, or if a new node can be admitted.
@@ -157,9 +154,8 @@ def end_maintenance():
     try:
         if _needs_reconciling(engine, store):
             __salt__["swarm.reconcile_nodes"]()
-        restart_abandoned(engine, store)
         if engine.local().control:
-            pinning.confirm(engine, store, pinning.Peers.of_minion(globals()))
+            data_labels.confirm(engine, store, data_labels.Peers(__opts__, __salt__))
             for stack in sorted({*salt_pillar.stack_records(__pillar__), *deployed.names(store)}):
                 restart_stopped(engine, stack, SERVER_LIFETIME)
     finally:  # a service that cannot be restarted must not keep a node in maintenance
@@ -185,55 +181,3 @@ def _needs_reconciling(engine, store):
     is_held = any(node.hostname in remote and HELD in node.labels and MAINTENANCE not in node.labels for node in known)
     is_new = any(MEMBER not in node.labels and not owner.impersonated(published, node, names) for node in known)
     return bool(services.confine) or is_new or (is_held and not services.blocked)
-
-
-def _volume_move(volumes, source, target):
-    names = [str(name) for name in (volumes if isinstance(volumes, list) else [volumes])]
-    return VolumeMove(_engine(), _store(), names, source, target, salt_pillar.stack_records(__pillar__))
-
-
-@execution.errors_of_node
-def volume_plan(volumes, source, target):
-    """
-    Report which services would move with local volumes, and what prevents the move. Changes nothing.
-
-    :param volumes: a volume's name, or a list of names
-    :param source: name of the node that has the volumes
-    :param target: name of the node that receives them
-    :return: dict: moves (service names), refused ({service: reason}), on_target (the services are already constrained
-        to the target), bind_mounts (directories that stay on the source), images (that the target needs)
-    :raises CommandExecutionError: the swarm has no such node; the engine or Consul is unreachable
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        salt rpiomega-master swarm.volume_plan db_data rpiomega-2 rpiomega-3
-    """
-    return _volume_move(volumes, source, target).plan().to_json()
-
-
-@execution.errors_of_node
-def volume_move(volumes, source, target, pause=1800):
-    """
-    Stop the services of volumes for their final copy, and start them on the target node.
-
-    Only `rpiomega volume move` calls this: it copies the data, and signals when to stop and to start. Without its
-    heartbeat the function changes nothing, and returns after 90 seconds.
-
-    :param volumes: a volume's name, or a list of names
-    :param source: name of the node that has the volumes
-    :param target: name of the node that receives them
-    :param pause: maximum seconds for the final copy; afterwards the services restart on the source node
-    :return: True, once the caller has disconnected
-    :raises CommandExecutionError: the move failed; the services are running again, or the managers restart them within
-        5 minutes
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        rpiomega volume move db_data --to rpiomega-3
-    """
-    _volume_move(volumes, source, target).run(Workstation(), float(pause))
-    return True

@@ -24,10 +24,9 @@ import functools
 from omega.consul import client, engine_lock
 from omega.core import pillar as salt_pillar
 from omega.removal import node as removal_node
-from omega.services import pinning
 from omega.site import nodes as site_nodes
 from omega.swarm import absent as swarm_absent
-from omega.swarm import manager, minion, returns, tokens
+from omega.swarm import data_labels, manager, minion, returns, tokens
 from omega.swarm.api import WORKER
 from omega.swarm.member import loop, plan
 from omega.swarm.member import run as member_run
@@ -242,7 +241,7 @@ def nodes_managed(name, gather_timeout=20, timeout=manager.TIMEOUT):
     def create():
         engine = _engine()
         store = _store()
-        confirm = functools.partial(pinning.confirm, engine, store, pinning.Peers.of_minion(globals()))
+        confirm = functools.partial(data_labels.confirm, engine, store, data_labels.Peers(__opts__, __salt__))
         return nodes_run.Reconciler(engine, store, salt_pillar.site(__pillar__), gather_timeout, timeout, confirm)
 
     return returns.run_state(__opts__, name, create)

@@ -1,8 +1,7 @@
 """States for Docker Swarm stacks. They are part of the state module `swarm`: see swarm.py."""
 
 from omega.core import pillar as salt_pillar
-from omega.services import pinning
-from omega.swarm import minion, returns
+from omega.swarm import data_labels, minion, returns
 from omega.swarm.api import SwarmError
 from omega.swarm.stack import deployed
 from omega.swarm.stack import run as stack_run
@@ -32,8 +31,8 @@ def stack(
     A lock in Consul lets one manager deploy, and only if something would change. Manual changes to settings that the
     files define are reverted.
 
-    A service with a local volume or a writable bind mount is pinned to the node that has its data. A
-    stopped service with `restart_policy: on-failure` is restarted.
+    A service with a local volume or a writable bind mount must name the node that has its data, with the constraint
+    `node.hostname == NODE`. A stopped service with `restart_policy: on-failure` is restarted.
 
     A service runs only on nodes that `swarm.nodes_managed` has labelled, and on remote nodes only if it has the label
     `rpiomega.remote: allow`, or a constraint that selects them. A service that waits for an unavailable remote node is
@@ -74,12 +73,12 @@ def stack(
         engine = _engine()
         store = _store()
         site = salt_pillar.site(__pillar__)
-        placement = pinning.Pinning(engine, store, pinning.Peers.of_minion(globals()), site)
+        peers = data_labels.Peers(__opts__, __salt__)
         record = salt_pillar.stack_records(__pillar__).get(name)
         if compose is None and record:
-            return deployed.RecordDeployment(engine, store, name, deployed.parse(name, record), placement, site)
+            return deployed.RecordDeployment(engine, store, name, deployed.parse(name, record), peers, site)
         _refuse_deployed(name)
-        return stack_run.StackDeployment(engine, store, name, compose, _fetch, placement, site=site, **options)
+        return stack_run.StackDeployment(engine, store, name, compose, _fetch, peers, site=site, **options)
 
     return returns.run_state(__opts__, name, create_operation)
 

@@ -428,8 +428,11 @@ def test_the_site_file_puts_app_data_on_a_disk(cluster, project):
 
 @pytest.mark.parametrize("kind", ["app", "stack"])
 def test_a_missing_external_volume_is_not_created(cluster, project, kind):
+    deploy = "endpoint_mode: dnsrr"
+    if kind == "stack":
+        deploy += f", placement: {{constraints: [node.hostname == {cluster.master}]}}"
     app = project(f"external{kind}").write(
-        "services: {a: {<<: *idle, volumes: ['old:/data'], deploy: {endpoint_mode: dnsrr}}}\n"
+        f"services: {{a: {{<<: *idle, volumes: ['old:/data'], deploy: {{{deploy}}}}}}}\n"
         f"volumes: {{old: {{external: true, name: old{kind}}}}}"
     )
     assert app.deploy("--kind", kind, node="").returncode in (1, 2)

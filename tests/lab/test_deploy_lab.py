@@ -34,7 +34,7 @@ services:
     ports: [{published: "8090", target: 8000, mode: host}]
     configs: [{source: app, target: /app.py}]
     volumes: ["/srv/shop:/data"]
-    deploy: {endpoint_mode: dnsrr, placement: {max_replicas_per_node: 1}}
+    deploy: {endpoint_mode: dnsrr, placement: {constraints: [node.hostname == rpiomega-2]}}
   extra:
     image: python:3-slim
     command: python -m http.server 8091
@@ -89,7 +89,9 @@ class Shop(Cluster):
 @pytest.fixture(scope="module")
 def cluster(make_lab):
     name = os.environ.get("RPIOMEGA_LAB")
-    return Shop(state.existing(name)) if name else Shop(make_lab("deploy", 2, b2=True)).set_up()
+    shop = Shop(state.existing(name)) if name else Shop(make_lab("deploy", 2, b2=True)).set_up()
+    shop.on("rpiomega-2", "mkdir -p /srv/shop")
+    return shop
 
 
 def test_a_first_deployment_that_crashes_is_removed(cluster):
@@ -272,22 +274,22 @@ services:
     build: .
     stop_grace_period: 1s
     volumes: [data:/data]
-    deploy: {{endpoint_mode: dnsrr, placement: {{constraints: [node.role == {role}]}}}}
+    deploy: {{endpoint_mode: dnsrr, placement: {{constraints: [node.hostname == {node}]}}}}
 volumes: {{data: {{}}}}
 """
-ROLES = {"wiki": "worker", "notes": "manager"}
+NODES = {"wiki": "rpiomega-2", "notes": "rpiomega-master"}
 
 
 def deploy(cluster, folder, stack, version):
     (folder / "Dockerfile").write_text(DOCKERFILE)
-    (folder / "compose.yaml").write_text(BUILD_COMPOSE.format(stack=stack, role=ROLES[stack]))
+    (folder / "compose.yaml").write_text(BUILD_COMPOSE.format(stack=stack, node=NODES[stack]))
     (folder / "version").write_text(version)
     return cluster.rpiomega("deploy", str(folder / "compose.yaml"), "--yes").returncode
 
 
 def in_container(cluster, stack, command):
     """Run a command in the stack's container, on the node that must have it."""
-    node = cluster.master if ROLES[stack] == "manager" else cluster.names[1]
+    node = NODES[stack]
     container = f"$(docker ps -q --filter label=com.docker.swarm.service.name={stack}_web)"
     return cluster.on(node, f"docker exec {container} {command}")
 

@@ -63,8 +63,6 @@ COMMANDS = {
     f"maintenance {HOSTILE} --timeout 30": ROLES,
     f"maintenance {HOSTILE} --end --timeout 30": TEXT,
     "rebalance --timeout 30": TEXT,
-    f"volume move loot --to {HONEST} --dry-run": ALL,
-    f"volume move spare --to {HOSTILE} --dry-run": EACH_KIND,
     "backup init --admin-key-file {lab}/b2-admin": ROLES,
     f"backup now {HOSTILE}": TEXT + TYPES,
     f"backup drill {HOSTILE}": TEXT,
@@ -134,7 +132,6 @@ class HostileCluster(Cluster):
         bait.write_text(BAIT)
         self.must("deploy", str(bait), "--node", HOSTILE)
         self.on(HONEST, "docker volume create spare && echo data >/var/lib/docker/volumes/spare/_data/file")
-        self.on(HOSTILE, "docker volume create loot && echo data >/var/lib/docker/volumes/loot/_data/file")
         self.must("backup", "now")
         self.must("backup", "kit", "--out", self.kit)
         (self.lab.folder / "passphrase").touch(0o600)
@@ -205,20 +202,6 @@ def test_a_forged_snapshot_does_not_become_the_site_file(cluster, restic, tmp_pa
     assert done.returncode == 0, done.stderr
     assert HONEST in done.stdout, "the forged site file has no such node"
     assert [line for line in done.stdout.splitlines() if "2036-01-01" in line and MASTER in line] == []
-
-
-@pytest.mark.long
-def test_a_volume_from_the_worker_stays_inside_its_folder(cluster, tmp_path):
-    """The worker tells the truth here, so that the copy runs: its weapon is the volume's content."""
-    data = "/var/lib/docker/volumes/trap/_data"
-    cluster.on(HOSTILE, f"docker volume create trap && mkdir {data}/a && touch {data}/a/{MARKER}")
-    # An earlier, interrupted pass has left `a` as a link; now it is a folder with the marker.
-    staged = "/var/lib/docker/volumes/trap/.rpiomega-moving/data"
-    cluster.on(HONEST, f"docker volume create trap && mkdir -p {staged} && ln -s /tmp {staged}/a")
-    done = cluster.attack(f"volume move trap --to {HONEST} --yes", ("none", 0), tmp_path)
-    cluster.assert_unharmed(tmp_path, done)
-    assert done.returncode == 0, done.stderr
-    assert cluster.on(HONEST, f"ls {data}/a && docker volume rm trap").split() == [MARKER, "trap"]
 
 
 @pytest.mark.long

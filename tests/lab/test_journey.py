@@ -92,7 +92,7 @@ persistence_location /mosquitto/data/
 autosave_interval 1
 """,
 }
-# A stack with data, which is pinned and restored by other code than an app.
+# A stack with data, which names its node (VICTIM), and is restored by other code than an app.
 PINNED = """\
 services:
   store:
@@ -100,7 +100,7 @@ services:
     command: sleep infinity
     init: true
     volumes: [data:/data]
-    deploy: {endpoint_mode: dnsrr, placement: {constraints: [node.role == manager]}}
+    deploy: {endpoint_mode: dnsrr, placement: {constraints: [node.hostname == rpiomega-3]}}
 volumes: {data: {}}
 """
 
@@ -243,7 +243,6 @@ def project(cluster, name, files):
 def test_deploy(cluster):
     output = cluster.deploy(MONITOR)
     assert f":{household.PORT}" in output and f"https://{household.HOST_NAME}" in output, output
-    cluster.on(VICTIM, "docker volume create pinned_data")  # a service goes where its volume is
     cluster.must("deploy", project(cluster, "pinned", {"compose.yaml": PINNED}))
     cluster.must("exec", "store", "--", "touch", "/data/kept")
     rows = commands.parsed(cluster.rpiomega("ps", "--json"))

@@ -23,7 +23,7 @@ class Minion:
         """A file of a module with the names that Salt's loader gives it."""
         spec = importlib.util.spec_from_file_location(f"{self.name}_{folder}_{file}", ROOT / folder / f"{file}.py")
         module = importlib.util.module_from_spec(spec)
-        own = {name: functools.partial(self.call, name) for name in ("swarm.find_data", "swarm.create_data")}
+        own = {"swarm.find_data": functools.partial(self.call, "swarm.find_data")}
         files = {"cp.get_file": self._copied, "publish.publish": self._published, **own}
         module.__opts__ = {**self.options, "test": test}
         module.__pillar__ = self.site.pillar

@@ -18,7 +18,7 @@ from omega.core.service_data import VOLUME, Data
 from omega.recovery import consul as recovery_consul
 from omega.recovery import swarm as recovery_swarm
 from omega.restore.common import RestoreOptions
-from omega.swarm import check, maintenance
+from omega.swarm import check, data_labels
 from omega.swarm.api import Engine
 from omega.swarm.record import Store
 
@@ -80,16 +80,17 @@ class Unit:
         self.daemon.restart()
 
 
-def hand_made_database(engine, daemons, node):
-    """Start a service with a volume and no constraint on this node; return the volume."""
+def start_database(engine, daemons, node):
+    """Start a service with a volume and its data label on this node; return the volume."""
     for daemon in daemons:
         client = daemon.client(timeout=60)
         client.api.tag(tiny_image.build(client), stack_site.REPOSITORY, "1")
     container = ContainerSpec(stack_site.IMAGE, stack_site.SLEEP, mounts=["db:/data"], stop_grace_period=10**9)
-    engine.api.create_service(TaskTemplate(container, placement=[f"node.hostname=={node}"], networks=["host"]), "db")
+    data = Data(VOLUME, "db")
+    data_labels.set_labels(engine, engine.find(node).id, [data.label], "here")
+    engine.api.create_service(TaskTemplate(container, placement=[data.constraint], networks=["host"]), "db")
     until(lambda: [task for task in engine.listed("tasks") if task["Status"]["State"] == "running"], 60, "its task")
-    engine.update_service("db", maintenance.remove_constraints(f"node.hostname=={node}"))
-    return Data(VOLUME, "db")
+    return data
 
 
 @pytest.mark.long
@@ -103,7 +104,7 @@ def test_a_swarm_is_restored_from_one_managers_state(tmp_path, monkeypatch):
         engine = Engine(daemons["pi1"].base_url)
         cluster_id = engine.local().cluster_id
         engine.api.create_secret("word", b"x")
-        data = hand_made_database(engine, daemons, "pi2")
+        data = start_database(engine, daemons, "pi2")
         node = Node(tmp_path / "node", daemons["pi1"]).init()
         assert entry(node.run(["swarm"]), "swarm")["ok"]
         for daemon in daemons:

@@ -1,12 +1,11 @@
-"""A service with node-local data runs only where its data is: real engines, compose files without constraints.
+"""A service with node-local data runs only where its data is, with real engines.
 
-The engines share this machine's files, so a bind mount is on all of them: tests/unit/test_placement.py has those cases.
+The engines share this machine's files, so a bind mount is on all of them: tests/unit/test_stack_data.py has those.
 """
 
 import shutil
 import signal
 import subprocess
-import tempfile
 from pathlib import Path
 
 import pytest
@@ -19,7 +18,7 @@ from swarm_site import Site, until
 
 from omega.consul import client as consul_client
 from omega.core import overlay_mtu
-from omega.core.service_data import BIND, HERE, MISSING, VOLUME, Data
+from omega.core.service_data import HERE, MISSING, VOLUME, Data
 from omega.services import view
 from omega.swarm import network_mtu, probe
 from omega.swarm.api import Engine, SwarmError
@@ -31,7 +30,11 @@ consul = swarm_site.consul
 ROLES = {"pi1": "manager", "pi2": "worker", "pi3": "worker"}
 # As most servers do, it ends with exit code 0 at SIGTERM.
 SERVER = ["/bin/sh", "-c", "trap 'exit 0' TERM; /bin/sleep 1000 & wait"]
-ON_WORKERS = {"placement": {"constraints": ["node.role == worker"]}, "restart_policy": {"delay": "1s"}}
+
+
+def on(node):
+    """Return the `deploy` of a service that names its node."""
+    return {"placement": {"constraints": [f"node.hostname == {node}"]}, "restart_policy": {"delay": "1s"}}
 
 
 class Swarm:
@@ -101,58 +104,45 @@ def swarm(formed):
         formed.engine.remove("services", service["ID"])
 
 
-def test_services_are_pinned_with_their_data_and_the_others_are_untouched(swarm):
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
-        photos = Data(BIND, f"{folder}/photos")
-        stack = compose(
-            ["db", "cache", "own"],
-            db={"volumes": ["db:/data"]},
-            report={"volumes": ["db:/data:ro"]},
-            photos={"volumes": [f"{photos.source}:/data"]},
-            cache={"volumes": ["cache:/data"], "deploy": {"labels": {"rpiomega.data": "disposable"}}},
-            own={"volumes": ["own:/data"], "deploy": {"placement": {"constraints": ["node.hostname == pi2"]}}},
-        )
-        predicted = swarm.deploy("a", stack, test=True)
-        assert (predicted["result"], swarm.labelled(photos), Path(photos.source).exists()) == (None, {}, False)
-        swarm.deploy("a", stack)
-        assert swarm.nodes("a_db") == swarm.nodes("a_report") == list(swarm.labelled(Data(VOLUME, "a_db")))
-        assert swarm.nodes("a_photos") == list(swarm.labelled(photos)) != swarm.nodes("a_db")
-        pinned = [name for name in stack["services"] if swarm.service(f"a_{name}").pinned]
-        assert pinned == ["db", "report", "photos"]
-        assert swarm.service("a_cache").template["ContainerSpec"]["Labels"]["rpiomega.data"] == "disposable"
-        assert swarm.deploy("a", stack)["changes"] == {}
-        stack["services"]["own"]["deploy"]["placement"]["constraints"] = ["node.hostname == pi3"]
-        assert (swarm.deploy("a", stack, wait=True)["result"], swarm.nodes("a_own")) == (False, ["pi2"])
+def test_a_service_with_data_names_its_node_and_moves_only_with_its_data(swarm):
+    data = Data(VOLUME, "a_db")
+    cache = {"volumes": ["cache:/data"], "deploy": {"labels": {"rpiomega.data": "disposable"}}}
+    stack = compose(["db", "cache"], db={"volumes": ["db:/data"]}, cache=cache)
+    for test in (True, False):
+        assert swarm.deploy("a", stack, test=test)["result"] is False
+    assert swarm.engine.services() == []
 
+    stack["services"]["db"]["deploy"] = on("pi2")
+    assert swarm.deploy("a", stack, test=True)["result"] is None
+    assert swarm.labelled(data) == {}
+    swarm.deploy("a", stack)
+    assert swarm.labelled(data) == {"pi2": HERE}
+    assert swarm.service("a_cache").template["ContainerSpec"]["Labels"]["rpiomega.data"] == "disposable"
+    assert swarm.deploy("a", stack)["changes"] == {}
 
-def test_existing_data_decides_the_placement_and_two_copies_are_refused(swarm):
-    stack = compose(["db"], db={"volumes": ["db:/data"]})
-    swarm.volume("pi1", "b_db")  # an empty one does not count
-    for node in ("pi2", "pi3"):
-        (swarm.volume(node, "b_db") / "rows").write_text(node)
-    refused = swarm.deploy("b", stack, wait=True)
-    assert (refused["result"], refused["changes"], swarm.engine.services()) == (False, {}, [])
-    swarm.daemons["pi2"].client().api.remove_volume("b_db")
-    swarm.deploy("b", stack)
-    assert swarm.nodes("b_db") == ["pi3"]
+    stack["services"]["db"]["deploy"] = on("pi3")
+    assert swarm.deploy("a", stack, wait=True)["result"] is False
+    assert swarm.nodes("a_db") == ["pi2"]
+
+    # The move of docs/how-to/stacks.md.
+    subprocess.run(
+        ["docker", "-H", swarm.engine.base_url, "node", "update", "--label-rm", data.label, "pi2"], check=True
+    )
+    until(lambda: not swarm.nodes("a_db"), 60, "the service to stop")
+    assert swarm.deploy("a", stack, wait=True)["result"] is False
+    (swarm.volume("pi3", "a_db") / "rows").write_text("copied")
+    swarm.deploy("a", stack)
+    assert (swarm.mounted("pi3", "a_db", "/data") / "rows").read_text() == "copied"
 
 
 @pytest.mark.long
-def test_a_manually_deployed_stack_keeps_its_node_and_anonymous_volume(swarm, tmp_path):
-    stack = compose(["db"], db={"volumes": ["db:/data"], "cap_drop": ["NET_RAW"]}, app={"volumes": ["/state"]})
-    (tmp_path / "compose.yml").write_text(swarm_site.yaml.safe_dump(stack))
-    command = ["docker", "-H", swarm.engine.base_url, "stack", "deploy", "--resolve-image", "never", "-c"]
-    subprocess.run([*command, tmp_path / "compose.yml", "c"], check=True, capture_output=True)
-    until(lambda: swarm.nodes("c_db") and swarm.nodes("c_app"), 60, "the services to run")
-    (node,), task = swarm.nodes("c_app"), swarm.service("c_db").running_tasks()[0]["ID"]
-    (swarm.mounted(node, "c_app", "/state") / "note").write_text("kept")
-
-    swarm.deploy("c", stack)
-    assert (swarm.service("c_db").pinned, swarm.service("c_db").running_tasks()[0]["ID"]) == (True, task)
-    assert swarm.minion.call("swarm.drain", node)["waits"].keys() >= {"c_app"}
-    swarm.minion.call("swarm.undrain", node)
-    until(lambda: swarm.nodes("c_app") == [node], 60, "its next task")
-    assert (swarm.mounted(node, "c_app", "/state") / "note").read_text() == "kept"
+def test_an_anonymous_volume_outlasts_a_maintenance(swarm):
+    swarm.deploy("c", compose(app={"volumes": ["/state"], "deploy": on("pi2")}))
+    (swarm.mounted("pi2", "c_app", "/state") / "note").write_text("kept")
+    assert "c_app" in swarm.minion.call("swarm.drain", "pi2")["waits"]
+    swarm.minion.call("swarm.undrain", "pi2")
+    until(lambda: swarm.nodes("c_app") == ["pi2"], 60, "its next task")
+    assert (swarm.mounted("pi2", "c_app", "/state") / "note").read_text() == "kept"
 
 
 @pytest.mark.long
@@ -228,7 +218,7 @@ def test_the_probe_activates_a_node_runs_a_task_and_removes_it(swarm, remote):
 
 @pytest.mark.long
 def test_a_database_waits_for_its_dead_node_and_for_its_data_on_the_replacement(swarm):
-    stack, data = compose(["db"], db={"volumes": ["db:/data"], "deploy": ON_WORKERS}), Data(VOLUME, "e_db")
+    stack, data = compose(["db"], db={"volumes": ["db:/data"], "deploy": on("pi2")}), Data(VOLUME, "e_db")
     swarm.deploy("e", stack)
     (node,) = swarm.nodes("e_db")
     daemon = swarm.daemons[node]

@@ -40,7 +40,7 @@ services:
       rollback_config: {parallelism: 1}
       restart_policy: {condition: any, delay: 1s}
       resources: {limits: {memory: 50M}}
-      placement: {constraints: [node.role == manager]}
+      placement: {constraints: [node.hostname == pi1]}
   each:
     image: 127.0.0.1:1/tiny:1
     command: ["/bin/sleep", "1000"]

@@ -128,12 +128,13 @@ def test_host_paths_that_the_nodes_do_not_have_are_refused(site, minion, put, vo
 
 
 def test_paths_that_may_exist_on_the_nodes_are_accepted(site, minion, put, tmp_path):
+    head = HEAD + "    deploy: {mode: global}\n"
     volumes = "['/srv/html:/x', data:/y, '/var/run/docker.sock:/var/run/docker.sock', nfs:/z]"
     nfs = "volumes: {data: {}, nfs: {driver_opts: {type: nfs, o: 'addr=10.0.0.1,rw', device: ':/export'}}}\n"
-    folder = put({"c.yml": f"{HEAD}    volumes: {volumes}\n{nfs}"})
+    folder = put({"c.yml": f"{head}    volumes: {volumes}\n{nfs}"})
     # A path on the manager means the same as in a manual deploy, and PWD or HOME can be set explicitly.
-    (tmp_path / "c.yml").write_text(f"{HEAD}    volumes: ['./html:/x', '${{PWD}}/more:/y']\n")
-    given = put({"d.yml": f"{HEAD}    volumes: ['${{PWD}}/html:/x', '~/data:/y']\n    environment: ['A=${{HOME}}']\n"})
+    (tmp_path / "c.yml").write_text(f"{head}    volumes: ['./html:/x', '${{PWD}}/more:/y']\n")
+    given = put({"d.yml": f"{head}    volumes: ['${{PWD}}/html:/x', '~/data:/y']\n    environment: ['A=${{HOME}}']\n"})
     wanted = (
         (f"{folder}/c.yml", {}),
         (str(tmp_path / "c.yml"), {}),

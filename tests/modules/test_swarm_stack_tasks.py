@@ -80,7 +80,10 @@ BAD = {  # name: (service, what its clause is)
         shell("exit 0", "global", volumes=["/no/such:/x"]),
         r"0 of 2 .*invalid mount config.*exist: /no/such \(create /no/such on pi\d and on each other node",
     ),
-    "volume": (shell("exit 0", volumes=["late:/x"]), r"0 of 1 .*failed to mount local volume.*\(correct `driver_opts`"),
+    "volume": (
+        shell("exit 0", volumes=["late:/x"], labels={"rpiomega.data": "shared"}),
+        r"0 of 1 .*failed to mount local volume.*\(correct `driver_opts`",
+    ),
     "command": ({**shell("x"), "command": ["/bin/none"]}, r"0 of 1 .*/bin/none.*\(correct `command` or `entrypoint`"),
     "ill": (
         shell("sleep 99", "global", healthcheck={"test": ["CMD", "/bin/none"], "interval": "1s", "retries": 1}),

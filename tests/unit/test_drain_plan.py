@@ -269,3 +269,13 @@ def test_a_node_in_maintenance_keeps_what_holds_it_back():
         "hdd",
         False,
     )
+
+
+def test_only_the_supervisor_of_a_replicated_app_is_handed_over():
+    services = {app: service(f"{app}_supervisor", "a", template=volume()) for app in ("shop", "wiki", "stack")}
+    for app in ("shop", "wiki"):
+        services[app][0]["Spec"]["Labels"] = {"rpiomega.supervisor": app}
+    plan = plan_drain(view([node("a"), node("b")], *services.values()), "id-a", replicated={"shop", "stack"})
+    assert plan.handovers == {"shop_supervisor": "shop"}
+    assert list(plan.pauses) == ["shop_supervisor"]
+    assert list(plan.waits) == ["stack_supervisor", "wiki_supervisor"]

@@ -28,13 +28,14 @@ def module():
 def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(module, monkeypatch):
     ended = []
 
-    def restart_abandoned(engine, store):
+    def confirm(engine, store, peers):
         raise SwarmError("refused", "service db: its label cannot be read")
 
     monkeypatch.setattr(module, "_needs_reconciling", lambda engine, store: False)
-    monkeypatch.setattr(module, "_engine", lambda: None)
+    monkeypatch.setattr(module, "_engine", MagicMock)
     monkeypatch.setattr(module, "_store", lambda: None)
-    monkeypatch.setattr(module, "restart_abandoned", restart_abandoned)
+    module.__salt__ = {}
+    monkeypatch.setattr(module.data_labels, "confirm", confirm)
     monkeypatch.setattr(maintenance, "end_due", lambda engine, store: ended.append("rpiomega-3") or ended)
     with pytest.raises(CommandExecutionError, match="label cannot be read"):
         module.end_maintenance()
@@ -53,7 +54,7 @@ def test_the_schedule_reconciles_the_nodes_if_a_hostname_is_stolen(module, monke
     module.__salt__ = {"swarm.reconcile_nodes": reconcile}
     monkeypatch.setattr(module, "_engine", lambda: engine)
     monkeypatch.setattr(module, "_store", lambda: store)
-    for name in ("restart_abandoned", "pinning", "swarm_maintenance"):
+    for name in ("data_labels", "swarm_maintenance"):
         monkeypatch.setattr(module, name, MagicMock())
     module.end_maintenance()
     assert reconcile.call_count == calls

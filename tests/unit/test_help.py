@@ -40,7 +40,7 @@ def test_a_typo_gets_a_suggestion(typed, meant):
 
 
 def test_a_command_that_is_no_topic_shows_its_options():
-    assert run("volume", "move").stdout == CliRunner().invoke(main, ["volume", "move", "--help"]).stdout
+    assert run("rebalance").stdout == CliRunner().invoke(main, ["rebalance", "--help"]).stdout
 
 
 def test_a_narrow_terminal_cuts_no_table_cell_and_breaks_no_command():

@@ -2,29 +2,22 @@
 Which services run on remote nodes, when such a node is activated, and which networks are too large for the tunnel.
 """
 
-from types import SimpleNamespace
-
 import pytest
 import test_doctor
 import test_stack_state
 from test_drain_plan import node, service, view
-from test_placement import placed, spec
+from test_stack_data import spec
 
 from omega.core import overlay_mtu
 from omega.core.constraints import constraints_of, meets
 from omega.core.remote_placement import AT_HOME, LABEL, MEMBER, ON_MEMBERS
-from omega.docker import marks
-from omega.services import placement
 from omega.services.drain_plan import plan_drain
-from omega.services.pinning import Peers
 from omega.swarm import confinement
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.member.run import member_spec
 from omega.swarm.nodes import labels
+from omega.swarm.stack import data_rules
 from omega.swarm.stack.tasks import Convergence, Service
-from rpiomega.actions.volume import run as volume_run
-from rpiomega.actions.volume.plan import MoveRequest
-from rpiomega.errors import BadInput
 from rpiomega.health.doctor.evaluate import evaluate
 
 SITE = {
@@ -82,31 +75,21 @@ def test_a_service_runs_only_on_vouched_nodes_and_at_home_unless_it_asks(service
     ],
 )
 def test_warnings_about_local_data(service_spec, warns):
-    assert bool(placement.check_remote(service_spec, SITE)) == warns
+    assert bool(data_rules.check_remote(service_spec, SITE)) == warns
 
 
 @pytest.mark.parametrize("service_spec", [allowed(spec("s"), "true"), spec("s", "db:/x", constraints=[ONLY_REMOTE])])
 def test_an_unknown_label_value_and_data_on_any_remote_node_are_refused(service_spec):
     with pytest.raises(SwarmError) as error:
-        placement.check_remote(service_spec, SITE)
+        data_rules.check_remote(service_spec, SITE)
     assert error.value.kind == "refused"
-    assert placement.check_remote(service_spec, {"nodes": {"a": {}}}) == ""
+    assert data_rules.check_remote(service_spec, {"nodes": {"a": {}}}) == ""
 
 
-def test_a_remote_node_is_no_candidate_for_new_data_or_for_a_drain():
+def test_a_remote_node_is_no_candidate_for_a_drain():
     nodes = [node("a", **{LABEL: "true"}), node("b", **{LABEL: "false"})]
-    assert placed(confinement.confined(allowed(spec("s", "db:/x")), ["a"]), swarm=view(nodes)) == {"s": "b"}
     web = service("web", "b", template={"Placement": {"Constraints": [AT_HOME]}})
     assert list(plan_drain(view(nodes, web), "id-b").refused) == ["web"]
-
-
-def test_remote_nodes_are_not_surveyed_and_receive_no_volume():
-    module = {"__opts__": {"id": "a"}, "__pillar__": {"rpiomega": SITE}, "__salt__": {}}
-    assert Peers.of_minion(module).names == ["a"]
-    site = SimpleNamespace(nodes={"vps": SimpleNamespace(is_remote=True)})
-    session = SimpleNamespace(site=site, require_confirmable=lambda: None, require_swarm=lambda: None)
-    with pytest.raises(BadInput, match="vps"):
-        volume_run.move(session, MoveRequest(("db",), "vps"))
 
 
 # -- existing services --------------------------------------------------------------------------------------
@@ -127,7 +110,6 @@ def deployed(*mounts, on="home", state="running", update="", **changed):
         (deployed(Mode={"ReplicatedJob": {}}), [], True, 1),
         (deployed(state="complete", Mode={"GlobalJob": {}}), [], True, 1),
         (deployed(TaskTemplate={"ContainerSpec": {}}), [], True, 1),
-        (deployed(Labels={marks.MOVE: "{}"}), [], True, 1),
         (deployed(update="updating"), [], True, 1),
         (deployed(update="paused"), [], True, 1),
     ],

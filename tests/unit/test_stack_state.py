@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import pytest
 
 from omega.core.dockerd import STACK_NAME
-from omega.services.volume import markers as moves
 from omega.swarm import maintenance
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.stack import diff, routing, tasks
@@ -33,16 +32,12 @@ def spec(placement=None, mode=None, **template):
     }
 
 
-HELD = {
-    "maintenance": maintenance.add_constraint(maintenance.wait_constraint("n1")),
-    "volume": moves.stop(moves.MoveMarker(("data",), 7, 2, 9.0)),
-}
+waiting = maintenance.add_constraint(maintenance.wait_constraint("n1"))
 
 
-@pytest.mark.parametrize("why", HELD)
-def test_what_this_project_has_changed_for_a_while_is_no_change_by_hand(why):
+def test_what_this_project_has_changed_for_a_while_is_no_change_by_hand():
     """Taken for one, it was deployed away: a database started on another node, with an empty volume."""
-    now = HELD[why](spec())
+    now = waiting(spec())
     assert diff.service_differences(now, spec(), {}, {"n1"}) == {}
     changed = spec()
     changed["TaskTemplate"]["ContainerSpec"]["Image"] = "db:2@sha256:0"
@@ -51,7 +46,7 @@ def test_what_this_project_has_changed_for_a_while_is_no_change_by_hand(why):
 
 def test_a_constraint_that_was_left_after_a_maintenance_is_taken_away():
     """As `docker service rollback` leaves it: no node has that label any more, and the service would wait for ever."""
-    now = HELD["maintenance"](spec())
+    now = waiting(spec())
     assert list(diff.service_differences(now, spec(), {})) == ["TaskTemplate.Placement.Constraints"]
 
 
@@ -134,15 +129,13 @@ def test_only_an_image_pull_counts_as_progress(state, pulling):
 
 
 def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_deployed():
-    engine = Engine(HELD["maintenance"](spec()), spec(), "shutdown")
+    engine = Engine(waiting(spec()), spec(), "shutdown")
     convergence = Convergence(engine, "web", False)
     assert convergence.unfinished() == []
     assert convergence.warnings == ["service web_db waits for pi3, which is in maintenance"]
     stack = StackDeployment(engine, SimpleNamespace(node="pi1"), "web", [], None, None)
     with pytest.raises(SwarmError, match="rpiomega maintenance pi3 --end"):
-        stack._blocked_services()
-    engine.now["Spec"] = HELD["volume"](spec())
-    assert stack._blocked_services() == ["service web_db is stopped while its volume moves"]
+        stack._check_maintenance()
 
 
 @pytest.mark.parametrize(
@@ -166,13 +159,13 @@ def test_nodes_are_surveyed_once_and_the_lock_is_taken_only_for_changes(monkeypa
         events.append("lock")
         yield SimpleNamespace(check=lambda: None)
 
-    placement = SimpleNamespace(warnings=[], locate=lambda: events.append("survey") or {})
-    stack = StackDeployment(SimpleNamespace(close=lambda: None), None, "web", [{"a": 1}], None, placement, wait=False)
+    stack = StackDeployment(SimpleNamespace(close=lambda: None), None, "web", [{"a": 1}], None, None, wait=False)
     stubs = {
         "_preflight": lambda test: None,
         "_spec_changes": lambda: spec_changes,
         "_lock": lock,
-        "_wait_until_clear": lambda probe, failure: None,
+        "_check_maintenance": lambda: None,
+        "_data_changes": lambda: events.append("survey") or {},
         "_deploy": lambda planned: events.append("deploy"),
         "_verify_idempotent": lambda: None,
         "_restart_stopped": lambda test: {},

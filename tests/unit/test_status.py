@@ -725,11 +725,11 @@ def test_a_stopped_prometheus_and_a_failing_receiver_are_reported_for_the_monito
     assert "status code 403" in findings["b", "alert-delivery"].message
 
 
-def test_the_only_copy_of_a_missing_volume_is_offered_and_not_called_surplus(site, facts):
+def test_the_only_copy_of_a_missing_volume_is_not_called_surplus(site, facts):
     with_database(facts, label="missing", running=0, nodes=[])
     facts["w"]["volumes"], facts["b"]["volumes"] = [], ["shop_db"]
     findings = evaluate_facts(site, facts)[1]
-    assert (list(findings), "b has the volume shop_db" in findings["w", "service"].hint) == ([("w", "service")], True)
+    assert list(findings) == [("w", "service")]
 
 
 @pytest.mark.parametrize(("volumes", "lacks"), [(["other"], True), (["other", "shop_db"], False)])

@@ -45,19 +45,6 @@ def disconnected() -> bool:
     return True
 
 
-def job_id() -> str:
-    """Return the ID under which the caller can send signals to this job; empty outside a job."""
-    return os.path.basename(os.environ.get(FOLDER_VARIABLE, ""))
-
-
-def signal_time(name: str) -> int | None:
-    """Return when the caller last sent a signal (the step `call.Signal`), in nanoseconds since 1970; None if never."""
-    try:
-        return os.stat(os.path.join(os.environ[FOLDER_VARIABLE], f"signal-{name}")).st_mtime_ns
-    except (KeyError, FileNotFoundError):
-        return None
-
-
 def _append(event: dict[str, Any]) -> None:
     folder = os.environ.get(FOLDER_VARIABLE)
     if folder:

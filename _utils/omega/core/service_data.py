@@ -12,6 +12,7 @@ import hashlib
 import os
 import posixpath
 import re
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -195,9 +196,16 @@ def has_content(path: str) -> bool:
         return isinstance(error, NotADirectoryError)
 
 
+def create_command(data: Data) -> str:
+    """Return the shell command that creates an empty volume or directory."""
+    if data.path:
+        return shlex.join(["mkdir", "-p", data.path])
+    return shlex.join(["docker", "volume", "create", data.source])
+
+
 def missing_hint(data: Data, node: str) -> str:
     """Return the hint for data that is missing on its node."""
-    create = f"mkdir -p {data.path}" if data.path else f"docker volume create {data.source}"
+    create = create_command(data)
     return (
         f"`rpiomega restore volume {data.source} --node {node}`, or to start empty, on {node}: `sudo {create}`; its "
         "services start within 5 minutes, or at the next apply"

@@ -24,8 +24,7 @@ from omega.docker.service import Service
 from omega.recovery import source
 from omega.restore import fetch, swap
 from omega.restore.common import RestoreOptions, progress_callback
-from omega.services import pinning
-from omega.swarm import check
+from omega.swarm import check, data_labels
 from omega.swarm.api import Engine, LocalNode, describe
 from omega.swarm.record import PREFIX, READY, Store
 from omega.swarm.recover import QuorumRecovery, ensure_gossip
@@ -88,20 +87,16 @@ class SwarmRestore:
         local = self.engine.local()
         if local.state == "active" and not local.leaderless:
             report["actions"].append("this node was already the only manager and is the leader again")
-            self._pin(report)
+            data_labels.withhold_missing(self.engine)
             return self._verify(report)
         self.store.client.wait_ready(START_TIMEOUT)  # the Consul agent was restarted along with Docker
-        pin = functools.partial(self._pin, report)
-        survivor = QuorumRecovery(self.engine, self.store, self.managers, restart=self.service.restart, pin=pin)
+        withhold = functools.partial(data_labels.withhold_missing, self.engine)
+        survivor = QuorumRecovery(
+            self.engine, self.store, self.managers, restart=self.service.restart, on_leader=withhold
+        )
         report["actions"].append(f"remove {len(survivor.run(cluster_id)['lost_managers'])} lost managers")
         self.store.client.wait_ready(START_TIMEOUT)  # the recovery may have restarted Docker
         return report
-
-    def _pin(self, report: dict[str, Any]) -> None:
-        """Keep restored services from starting without their data. Swarm schedules tasks as soon as it has a leader."""
-        pinned = pinning.pin_in_place(self.engine)
-        report["actions"] += [f"pin service {name} to the node that had its data" for name in pinned]
-        pinning.withhold_missing(self.engine)
 
     def _verify(self, report: dict[str, Any]) -> dict[str, Any]:
         """Make sure that other nodes can join, then return the report."""

@@ -56,7 +56,6 @@ class Drain:
         self.timeout = timeout
         self.stop = stop
         self._updating: dict[str, str] = {}  # {ID of a service that is moving: start time of its previous update}
-        self._replicated: dict[str, str] = {}  # {supervisor on the node: its app}
 
     def run(self, test: bool = False) -> dict[str, Any]:
         """
@@ -98,17 +97,12 @@ class Drain:
         problem = problem or consul_quorum_problem(servers.read(self.store.client), self.name, drained.values())
         if problem:
             raise SwarmError("refused", f"{self.name} is needed for the quorum: {problem}")
-        plan = plan_drain(view, node.id, self.stop)
+        replicated = replicas.newest({self.store.node: replicas.read_status() or replicas.PoolState()})
+        plan = plan_drain(view, node.id, self.stop, replicated)
         if plan.refused:
             reasons = "; ".join(f"service {name}: {reason}" for name, reason in plan.refused.items())
             hint = "fix the cause, or stop these services with `rpiomega maintenance --stop` (in Salt: stop=True)"
             raise SwarmError("refused", f"{self.name} cannot be drained: {reasons}", hint)
-        # Pinned to the node, the supervisor of a replicated app could not follow a failover.
-        apps = replicas.newest({self.store.node: replicas.read_status() or replicas.PoolState()})
-        self._replicated = {name: app for name in plan.waits if (app := name.removesuffix("_supervisor")) in apps}
-        for name in self._replicated:
-            del plan.waits[name]
-            plan.pauses[name] = "it is replicated, and restarts on another manager with all its data"
         return node, records.get(self.name), plan
 
     def _write_record(self, lock: Lock, node: Node, previous: Maintenance | None) -> Maintenance:
@@ -126,7 +120,7 @@ class Drain:
 
     def _move_replicas(self, node: Node, plan: DrainPlan) -> None:
         """Hand the node's replicated apps over. With `stop`, an app that no other manager can take stays."""
-        for name, app in self._replicated.items():
+        for name, app in plan.handovers.items():
             job.progress(f"{self.name}: moving {app}")
             try:
                 replicas.call(self.name, "move", app)

@@ -7,10 +7,11 @@ services are interrupted, and the plan gives the reason.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.apps.naming import SUPERVISOR_LABEL
 from omega.consul.servers import Server
 from omega.core import constraints, quorum
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, LABEL
@@ -29,6 +30,7 @@ class DrainPlan:
     :param waits: are stopped until the node is back
     :param pauses: are stopped, then started on another node if possible
     :param refused: prevent the drain
+    :param handovers: {supervisor in `pauses`: its replicated app, which another manager takes over}
     :param ids: the IDs of all these services
     """
 
@@ -36,6 +38,7 @@ class DrainPlan:
     waits: dict[str, str] = field(default_factory=dict)
     pauses: dict[str, str] = field(default_factory=dict)
     refused: dict[str, str] = field(default_factory=dict)
+    handovers: dict[str, str] = field(default_factory=dict)
     ids: dict[str, str] = field(default_factory=dict)
 
     def to_json(self) -> dict[str, Any]:
@@ -43,17 +46,24 @@ class DrainPlan:
         return {"moves": self.moves, "waits": self.waits, "pauses": self.pauses}
 
 
-def plan_drain(view: SwarmView, node_id: str, stop: bool = False) -> DrainPlan:
+def plan_drain(view: SwarmView, node_id: str, stop: bool = False, replicated: Container[str] = ()) -> DrainPlan:
     """
     Return the plan for draining a node.
 
     :param stop: stop the services that no other node can run, instead of listing them as `refused`
+    :param replicated: the names of the replicated apps
     """
     plan = DrainPlan()
     loads = view.loads()
     for service in view.sorted_services():
-        if service.tasks_on(node_id):
-            plan.ids[service.name] = service.id
+        if not service.tasks_on(node_id):
+            continue
+        plan.ids[service.name] = service.id
+        app = service.spec.get("Labels", {}).get(SUPERVISOR_LABEL)
+        if app in replicated:  # waiting for the node, its supervisor could not follow a failover
+            plan.handovers[service.name] = app
+            plan.pauses[service.name] = "it is replicated, and restarts on another manager with all its data"
+        else:
             _classify(service, view, node_id, plan, loads, stop)
     return plan
 
@@ -71,7 +81,10 @@ def _classify(
     data = ", ".join(map(str, service.data))
     only_here = local == total
     if loss := _data_loss(service, only_here):
-        (plan.pauses if stop else plan.refused)[name] = loss
+        if stop:
+            plan.pauses[name] = loss
+        else:
+            plan.refused[name] = loss
         return
     for constraint in service.constraints:
         if constraints.names(constraint, view.raw_nodes[node_id]):
@@ -80,7 +93,18 @@ def _classify(
     if service.pinned or (only_here and any(item.kind != ANONYMOUS for item in service.data)):
         plan.waits[name] = f"its data is on this node: {data or ', '.join(map(str, service.mounts))}"
         return
-    stopped = "it" if only_here else f"{local} of {total} tasks"
+    _relocate(service, view, node_id, plan, loads, stop)
+
+
+def _relocate(
+    service: Service, view: SwarmView, node_id: str, plan: DrainPlan, loads: dict[str, NodeLoad], stop: bool
+) -> None:
+    """Like `_classify`, for a service that may leave the node."""
+    name = service.name
+    total = len(service.desired_tasks)
+    local = len(service.tasks_on(node_id))
+    data = ", ".join(map(str, service.data))
+    stopped = "it" if local == total else f"{local} of {total} tasks"
     restart = f"{stopped} must be stopped, then restarted elsewhere"
     rejections: list[str] = []
     unscheduled = 0
@@ -90,7 +114,10 @@ def _classify(
             unscheduled += 1
     if unscheduled == total:
         reason = f"no suitable node: {'; '.join(rejections) or 'the swarm has no other node'}"
-        (plan.waits if stop else plan.refused)[name] = reason
+        if stop:
+            plan.waits[name] = reason
+        else:
+            plan.refused[name] = reason
     elif unscheduled:
         plan.pauses[name] = f"only {total - unscheduled} of {total} tasks can run: {'; '.join(rejections)}"
     elif service.is_job:
@@ -110,7 +137,7 @@ def _data_loss(service: Service, only_here: bool) -> str:
     """Describe the data that a service loses if its tasks on a node stop; "" if it loses none."""
     anonymous = [item for item in service.data if item.kind == ANONYMOUS and len(service.desired_tasks) == 1]
     if anonymous and not service.is_job:
-        hint = f"deploy it with `rpiomega deploy` to keep the volume, or label it `{LABEL}={DISPOSABLE}`"
+        hint = f"copy the data to a named volume, or label it `{LABEL}={DISPOSABLE}`"
         return f"its next task would get an empty {', '.join(map(str, anonymous))} ({hint})"
     if service.data and only_here and not service.has_placement:
         return f"it has no `Placement`, so it would start elsewhere without {', '.join(map(str, service.data))}"

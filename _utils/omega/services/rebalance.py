@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 
 from omega.core import dockerd, job
 from omega.core.polling import NotYet, TimedOut, until
-from omega.docker import marks
 from omega.services import scheduler
 from omega.services.view import NodeLoad, Service, SwarmView, read_view
 from omega.swarm import maintenance
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
     from omega.consul.lock import Lock
     from omega.swarm.record import Store
 
-REPLICAS_LABEL = marks.SPREAD  # holds the original number of replicas while the service is scaled up
+REPLICAS_LABEL = "rpiomega.replicas"  # holds the original number of replicas while the service is scaled up
 MIN_SKEW = 2  # a task moves if its node has at least this many more of the service's tasks than another node
 
 

@@ -15,7 +15,6 @@ from omega.core import dockerd, remote_placement, service_data
 from omega.core.constraints import constraints_of
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, Node
-from omega.swarm.stack import diff
 from omega.swarm.stack.tasks import STOPPED, UPDATING, Service
 
 
@@ -70,8 +69,8 @@ def plan(services: Sequence[Service], remote: Collection[str], excluded: Collect
         missing = remote_placement.missing_constraint(service.spec, remote)
         if missing == remote_placement.AT_HOME and service_data.of_service(service.spec) and placed & {*excluded}:
             result.warnings.append(
-                f"service {service.name} has local data on a remote or unknown node, and stays there; move the data "
-                "with `rpiomega volume move`, or pin the service with the constraint `node.hostname == NODE`"
+                f"service {service.name} has local data on a remote or unknown node, and stays there; name that node "
+                "with the constraint `node.hostname == NODE`"
             )
         elif obstacle := _obstacle(service):
             result.blocked = True
@@ -91,8 +90,6 @@ def _obstacle(service: Service) -> str:
         return f"is a job, which an update would run again; {recreate}"
     if "Placement" not in service.spec["TaskTemplate"]:  # see omega.swarm.maintenance.add_constraint
         return f"has no `Placement`, so a rollback of the update would crash the managers; {recreate}"
-    if reason := diff.hold_reason(service.spec):
-        return f"{reason}; the managers add the constraint afterwards"
     if service.update in (*UPDATING, *STOPPED):
         # Another update would resume a paused update, and replace the spec to which a failed update rolls back.
         return (

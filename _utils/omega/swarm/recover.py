@@ -86,7 +86,7 @@ class QuorumRecovery:
     :param managers: {name: address} of the other managers in the site file
     :param timeout: seconds to wait until this manager is the leader
     :param restart: restarts this node's engine; returns an error message or None
-    :param pin: pins services with local data to their nodes before the swarm can reschedule them
+    :param on_leader: called as soon as this manager leads, which is when the swarm begins to schedule tasks
     """
 
     def __init__(
@@ -96,14 +96,14 @@ class QuorumRecovery:
         managers: Mapping[str, str],
         timeout: float = 120,
         restart: Restart = lambda: "no restart function is configured",
-        pin: Callable[[], object] = lambda: None,
+        on_leader: Callable[[], object] = lambda: None,
     ) -> None:
         self.engine = engine
         self.store = store
         self.managers = managers
         self.timeout = timeout
         self.restart = restart
-        self.pin = pin
+        self.on_leader = on_leader
 
     def run(self, confirm: str) -> dict[str, Any]:
         """
@@ -127,7 +127,7 @@ class QuorumRecovery:
                     self.store.reset_lost(lock, after, before.lost)
                 raise
             self._wait_until_leader(confirm)
-        self.pin()
+        self.on_leader()
         self.store.write_token(self.engine.worker_token(), confirm)
         self.engine.rotate_token(MANAGER)
         managers = [node["ID"] for node in self.engine.raw_nodes() if node["Spec"]["Role"] == MANAGER]

@@ -166,7 +166,7 @@ def restore_labels(engine: Engine, store: Store, name: str, labels: Collection[s
     """
     Give the successor of an evicted node its data labels, except those that another node has by now.
 
-    The labels are MISSING until a manager has confirmed the data (omega.services.pinning).
+    The labels are MISSING until a manager has confirmed the data (omega.swarm.data_labels).
 
     :raises SwarmError: "not_found" if the node has not joined
     """

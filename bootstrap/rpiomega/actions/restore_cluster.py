@@ -29,7 +29,7 @@ from rpiomega.remote.phases import AnyPhase, NodePhase, run_phases
 from rpiomega.remote.session import Session
 from rpiomega.site import Site, load
 
-FAILURE_HINT = "fix the cause, or add --skip-failed: a service that you pinned yourself then starts without that data"
+FAILURE_HINT = "fix the cause, or add --skip-failed: a service that you created by hand then starts without that data"
 NO_DATA = "all volumes, folders, swarm secrets and configs, and Consul's data: the site file has no backup.bucket"
 
 

@@ -199,7 +199,7 @@ def mount_problem(mount: dict[str, Any]) -> str:
     source = mount.get("source", "")
     if source == DOCKER_VOLUMES or mount.get("read_only") or not service_data.within(source, DOCKER_VOLUMES):
         return ""
-    return f"{source} is in Docker's own directory, where data is neither pinned nor backed up; use a named volume"
+    return f"{source} is in Docker's own directory, where data is not backed up; use a named volume"
 
 
 def bound_directory(volume: dict[str, Any]) -> str:

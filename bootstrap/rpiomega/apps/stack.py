@@ -105,27 +105,45 @@ def _problems(project: Project, service: dict[str, Any]) -> list[str]:
 def _service(service: dict[str, Any], volumes: dict[str, Any]) -> dict[str, Any]:
     """Return a service in the types of format 3, from which `docker compose config` deviates."""
     result = {key: value for key, value in without_extensions(service).items() if key in SUPPORTED}
-    result |= {key: service[key] for key in [routes.EXTENSION] if key in service}  # for omega.swarm.stack.routing
-    deploy = result["deploy"] = without_extensions(result.get("deploy", {}))
-    for resources in deploy.get("resources", {}).values():
-        resources.update({key: str(resources[key]) for key in ("cpus", "memory") if key in resources})
+    if routes.EXTENSION in service:  # for omega.swarm.stack.routing
+        result[routes.EXTENSION] = service[routes.EXTENSION]
+    deploy = without_extensions(result.get("deploy", {}))
+    result["deploy"] = deploy
     result["environment"] = {key: value for key, value in result.get("environment", {}).items() if value is not None}
     result["extra_hosts"] = [entry.replace("=", ":", 1) for entry in result.get("extra_hosts", [])]
-    result.get("healthcheck", {}).pop("start_interval", None)
-    for port in result.get("ports", []):
-        port.pop("host_ip", None)
-        port.update({"published": int(port["published"].partition("-")[0])} if "published" in port else {})
-    for reference in (*result.get("configs", []), *result.get("secrets", [])):
-        reference.update({"mode": int(reference["mode"], 8)} if isinstance(reference.get("mode"), str) else {})
+    _remove_newer_options(result)
+    _convert_numbers(result)
     mounts = result.get("volumes", [])
-    for mount in mounts:
-        for option in ("create_host_path", "selinux"):
-            mount.get("bind", {}).pop(option, None)
-        mount.update({"tmpfs": {"size": int(mount["tmpfs"]["size"])}} if "size" in mount.get("tmpfs", {}) else {})
     used = [volumes.get(mount.get("source"), {}) for mount in mounts if mount["type"] == "volume"]
     if external := ",".join(volume["name"] for volume in used if volume.get("external")):
         deploy.setdefault("labels", {})[record_store.EXTERNAL] = external
     return result
+
+
+def _remove_newer_options(service: dict[str, Any]) -> None:
+    """Remove the options that format 3 lacks."""
+    service.get("healthcheck", {}).pop("start_interval", None)
+    for port in service.get("ports", []):
+        port.pop("host_ip", None)
+    for mount in service.get("volumes", []):
+        for option in ("create_host_path", "selinux"):
+            mount.get("bind", {}).pop(option, None)
+
+
+def _convert_numbers(service: dict[str, Any]) -> None:
+    """Give each number the type, text or integer, that format 3 expects."""
+    for resources in service["deploy"].get("resources", {}).values():
+        for key in resources.keys() & {"cpus", "memory"}:
+            resources[key] = str(resources[key])
+    for port in service.get("ports", []):
+        if "published" in port:
+            port["published"] = int(port["published"].partition("-")[0])
+    for reference in service.get("configs", []) + service.get("secrets", []):
+        if isinstance(reference.get("mode"), str):
+            reference["mode"] = int(reference["mode"], 8)
+    for mount in service.get("volumes", []):
+        if "size" in mount.get("tmpfs", {}):
+            mount["tmpfs"] = {"size": int(mount["tmpfs"]["size"])}
 
 
 def _file(project: Project, stack: Stack, section: str, key: str) -> dict[str, Any]:

@@ -58,7 +58,6 @@ SECTIONS = {
         "upgrade": "Upgrade the nodes, one at a time.",
         "maintenance": "Drain a node for maintenance, or return it to service.",
         "rebalance": "Spread the tasks of services evenly over the nodes.",
-        "volume": "Move the volumes of stacks between nodes.",
         "backup": "Back up the nodes and the master, and test the backups.",
         "restore": "Restore apps, files, volumes, a node or the cluster from backups.",
     },

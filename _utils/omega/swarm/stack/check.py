@@ -157,16 +157,22 @@ def _avoids_managers(spec: dict[str, Any]) -> bool:
     return "worker" in required or "manager" in excluded
 
 
-def _port_conflicts(mutations: list[Mutation], services: list[dict[str, Any]]) -> list[str]:
-    """Return a message for each port that two services would publish after the deployment."""
+def _specs_after(mutations: list[Mutation], services: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the specs of all services that the swarm would have after the deployment."""
     replaced = {item.target for item in mutations if item.kind == "services" and item.verb != "create"}
     in_stack = {item.body.get("Name") for item in mutations if item.kind == "services"}
     # Also by name: a dry run holds no lock, so another manager may since have created a service that it would create.
     after = [item["Spec"] for item in services if item["ID"] not in replaced and item["Spec"]["Name"] not in in_stack]
     after += [item.body for item in mutations if item.kind == "services" and item.verb != "remove"]
+    return after
+
+
+def _port_conflicts(mutations: list[Mutation], services: list[dict[str, Any]]) -> list[str]:
+    """Return a message for each port that two services would publish after the deployment."""
+    in_stack = {item.body.get("Name") for item in mutations if item.kind == "services"}
     conflicts = []
     publishers = dict[tuple[int, str], list[tuple[str, str]]]()
-    for spec in after:
+    for spec in _specs_after(mutations, services):
         for port in _published(spec):
             number, protocol = _key(port)
             mode = port.get("PublishMode") or "ingress"

@@ -26,11 +26,13 @@ from omega.core.dockerd import STACK_NAME
 from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.swarm.api import Engine, SwarmError
+from omega.swarm.data_labels import Peers
 from omega.swarm.record import PREFIX, Store
 from omega.swarm.stack import built
-from omega.swarm.stack.run import Placement, StackDeployment, StackOperation, StackRemoval
+from omega.swarm.stack.data_guard import AppGuard
+from omega.swarm.stack.run import StackDeployment, StackOperation, StackRemoval
 from omega.swarm.stack.tasks import Convergence, CrashLoop, Service
-from omega.swarm.waits import RETRY_TIMEOUT
+from omega.swarm.waits import RETRY_TIMEOUT, retried
 
 if TYPE_CHECKING:
     from omega.consul.lock import Lock
@@ -76,7 +78,7 @@ class RecordDeployment(StackDeployment):
         store: Store,
         name: str,
         record: DeploymentRecord,
-        placement: Placement,
+        peers: Peers,
         site: dict[str, Any],
     ) -> None:
         self._content = built.with_current_registry(record.compose, site)
@@ -86,7 +88,7 @@ class RecordDeployment(StackDeployment):
             name,
             self._content,
             lambda source, path: "",  # the record has all files
-            placement,
+            peers,
             site=site,
             timeout=SUPERVISOR_TIMEOUT if record.app else record.timeout,
             prune=True,
@@ -97,6 +99,8 @@ class RecordDeployment(StackDeployment):
             private_values=record.private_values,
             contents={file: base64.b64decode(content) for file, content in record.files.items()},
         )
+        if record.node:  # only an app has one
+            self._guard = AppGuard(engine, store, peers, site, name, record.node)
         self.record = record
         self.modified = False
         self.failing: list[Service] = []
@@ -119,7 +123,7 @@ class RecordDeployment(StackDeployment):
             if lock is None:
                 self.changes = self._planned() or self._restart_stopped(test=True)
                 return
-            self._wait_until_clear(self._blocked_services, "services cannot be deployed")
+            retried(self._check_maintenance, self.engine)
             if planned := self._planned():
                 lock.check()
                 self.modified = True
@@ -191,21 +195,18 @@ class Transaction(StackOperation):
         self._site = site
         self._read_records = read_records
 
-    def deploy(
-        self, text: str, previous: str | None, placement: Callable[[], Placement], test: bool, wait: bool = True
-    ) -> dict[str, Any]:
+    def deploy(self, text: str, previous: str | None, peers: Peers, test: bool, wait: bool = True) -> dict[str, Any]:
         """
         Deploy a record and commit it, or roll back.
 
         :param previous: the record in this job's pillar; the diff must not show its private values either
-        :param placement: creates the placement for one deployment
         :param wait: commit only when the services are healthy
         """
         record = parse(self.name, text)
         with contextlib.suppress(SwarmError):  # a damaged record must not block its own replacement
             old_values = parse(self.name, previous).private_values if previous else []
             record = replace(record, private_values=record.private_values + old_values)
-        deployment = RecordDeployment(self.engine, self.store, self.name, record, placement(), self._site)
+        deployment = RecordDeployment(self.engine, self.store, self.name, record, peers, self._site)
         if test:
             deployment.deploy(None)
             return {"changes": deployment.changes, "warnings": deployment.warnings}
@@ -221,7 +222,7 @@ class Transaction(StackOperation):
                 failure = {"error": deployment.redact(str(error)), "logs": deployment.logs()}
                 if not deployment.modified:
                     return {**failure, "outcome": "nothing was changed"}
-                return {**failure, "outcome": self._roll_back(lock, existed, placement())}
+                return {**failure, "outcome": self._roll_back(lock, existed, peers)}
             self.store.client.put(COMMITS + self.name, {"time": record.created, "present": True})
             deployment.remove_old_versions()
         return {"changes": deployment.changes, "warnings": deployment.warnings, "services": self._endpoints()}
@@ -248,7 +249,7 @@ class Transaction(StackOperation):
         failure = SwarmError("timeout", f"stack {self.name}: the master's record was not updated")
         until(lambda: self._read_records().get(self.name) == text, COMMIT_TIMEOUT, "the record", failure=failure)
 
-    def _roll_back(self, lock: Lock, existed: bool, placement: Placement) -> str:
+    def _roll_back(self, lock: Lock, existed: bool, peers: Peers) -> str:
         """Return the stack to the master's record, and describe the outcome. `existed`: it had services before."""
         job.progress(f"the deployment of {self.name} failed: rolling back")
         try:
@@ -260,7 +261,7 @@ class Transaction(StackOperation):
             record = parse(self.name, text) if text else None
             if record is None or _is_outdated(self.store, self.name, record):
                 return "not rolled back: the master has no record of the previous version"
-            deployment = RecordDeployment(self.engine, self.store, self.name, record, placement, self._site)
+            deployment = RecordDeployment(self.engine, self.store, self.name, record, peers, self._site)
             deployment.deploy(lock)
             deployment.wait_healthy(interruptible=False)
             deployment.remove_old_versions()

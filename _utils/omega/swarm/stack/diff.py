@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 from omega.core import dockerd
 from omega.core.constraints import constraints_of
 from omega.core.mask import HIDDEN, masked
-from omega.docker import marks
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, SwarmError
 
@@ -27,27 +26,18 @@ _USER_MAPPINGS = ("Labels", "Sysctls", "Options", "DriverOpts")
 _SIGNIFICANT_ZERO = {"ContainerSpec": {"StopGracePeriod", "Init"}, "RestartPolicy": {"Delay"}}
 
 
-def hold_reason(spec: dict[str, Any]) -> str:
-    """Return why rpiomega has temporarily scaled a service to 0; "" if it has not."""
-    return "is stopped while its volume moves" if marks.MOVE in (spec.get("Labels") or {}) else ""
-
-
-def _without_temporary_changes(spec: dict[str, Any], scaled: bool, in_maintenance: Collection[str]) -> dict[str, Any]:
-    """Return a spec without rpiomega's temporary changes. If `scaled`, drop the replica count too."""
+def _without_maintenance(spec: dict[str, Any], in_maintenance: Collection[str]) -> dict[str, Any]:
+    """Return a spec without the temporary constraints for the nodes in maintenance."""
     spec = {"TaskTemplate": {}, **spec}  # the spec is empty if the service has just been removed
     kept = [
         constraint
         for constraint in constraints_of(spec)
         if not maintenance.is_constraint_for(constraint, in_maintenance)
     ]
-    result = maintenance.with_constraints(spec, kept) if kept != constraints_of(spec) else dict(spec)
-    result["Labels"] = {name: value for name, value in (spec.get("Labels") or {}).items() if name != marks.MOVE}
-    if scaled:
-        result.pop("Mode", None)
-    return result
+    return maintenance.with_constraints(spec, kept) if kept != constraints_of(spec) else spec
 
 
-def _with_defaults(spec: dict[str, Any], networks: dict[str, str]) -> dict[str, Any]:
+def _task_with_defaults(spec: dict[str, Any], networks: dict[str, str]) -> dict[str, Any]:
     task = dict(spec.get("TaskTemplate") or {})
     container = dict(task.get("ContainerSpec") or {})
     container.setdefault("Isolation", "default")
@@ -59,6 +49,11 @@ def _with_defaults(spec: dict[str, Any], networks: dict[str, str]) -> dict[str, 
         task["RestartPolicy"] = {**task["RestartPolicy"], "Condition": task["RestartPolicy"].get("Condition") or "any"}
     attached = task.get("Networks") or spec.get("Networks") or []
     task["Networks"] = [{**item, "Target": networks.get(item.get("Target"), item.get("Target"))} for item in attached]
+    return task
+
+
+def _with_defaults(spec: dict[str, Any], networks: dict[str, str]) -> dict[str, Any]:
+    task = _task_with_defaults(spec, networks)
     endpoint = dict(spec.get("EndpointSpec") or {})
     endpoint["Mode"] = endpoint.get("Mode") or "vip"
     endpoint["Ports"] = [_port(item) for item in endpoint.get("Ports") or []]
@@ -125,11 +120,8 @@ def service_differences(
     :param networks: {name: ID} of the engine's networks
     :param in_maintenance: NodeIDs of the nodes in maintenance
     """
-    scaled = bool(hold_reason(current))
-    old, new = (
-        _compact(_with_defaults(_without_temporary_changes(spec, scaled, in_maintenance), networks))
-        for spec in (current, sent)
-    )
+    old = _compact(_with_defaults(_without_maintenance(current, in_maintenance), networks))
+    new = _compact(_with_defaults(_without_maintenance(sent, in_maintenance), networks))
     differences = {}
     for path, before, after in _walk(old, new):
         if path[-1] == "Env":

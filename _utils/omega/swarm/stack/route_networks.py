@@ -32,17 +32,19 @@ def is_attached(engine: Engine, name: str) -> bool:
 
 def attach(engine: Engine, name: str, mtu: int) -> None:
     """Create a network, and start the update of Traefik. Hold the ingress's lock until a service uses the network."""
-    if not engine.network_id(name):
+    names = _names(engine)
+    if name not in names.values():
         # With this label, the removal of the ingress removes it.
         request = {"Name": name, "Driver": "overlay", "Labels": {STACK_NAME: INGRESS_STACK}}
         engine.create_network(overlay_mtu.with_default(request, mtu))
-    names = _names(engine)
+        names = _names(engine)
     specs = [service["Spec"] for service in engine.services()]
     for unused in names.keys() - _targets(specs):
         if names[unused] != name:
             with contextlib.suppress(SwarmError):  # a task may still be stopping; the next call tries again
                 engine.remove("networks", unused)
-    used = {engine.network_id(name), *_targets(spec for spec in specs if spec["Name"] != SERVICE)}
+    used = _targets(spec for spec in specs if spec["Name"] != SERVICE)
+    used.update(identity for identity in names if names[identity] == name)
     engine.update_service(SERVICE, lambda spec: _with_networks(spec, names, used))
 
 
@@ -57,7 +59,7 @@ def _targets(specs: Iterable[Spec]) -> set[str]:
     return {item["Target"] for spec in specs for item in spec["TaskTemplate"].get("Networks") or []}
 
 
-def _with_networks(spec: Spec, names: dict[str, str], used: Container[str | None]) -> Spec:
+def _with_networks(spec: Spec, names: dict[str, str], used: Container[str]) -> Spec:
     """Return Traefik's spec with exactly those of the stacks' networks whose IDs are in `used`."""
     fixed = [item for item in spec["TaskTemplate"]["Networks"] if item["Target"] not in names]
     of_stacks = [{"Target": identity} for identity in sorted(names) if identity in used]

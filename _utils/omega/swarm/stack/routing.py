@@ -108,8 +108,6 @@ class Routing:
         :param specs: the results of `routed`
         :param services: the swarm's current services
         """
-        if not self.enabled:
-            return
         others = [item["Spec"] for item in services if (item["Spec"].get("Labels") or {}).get(STACK_NAME) != self.stack]
         owners = {claim: (other["Name"], value) for other in others for claim, value in _claims(other).items()}
         for problem in routes.label_problems({spec["Name"]: spec.get("Labels") or {} for spec in specs}):
@@ -217,7 +215,9 @@ def _claims(spec: Spec) -> dict[str, dict[str, str]]:
     """
     labels = spec.get("Labels") or {}
     claims: dict[str, dict[str, str]] = {f"the name {host}": {} for host in sorted(routes.claimed_hosts(labels))}
-    for match in () if routes.is_disabled(labels) else filter(None, map(_DEFINITION.fullmatch, labels)):
+    if routes.is_disabled(labels):
+        return claims
+    for match in filter(None, map(_DEFINITION.fullmatch, labels)):
         definition = claims.setdefault(f"the {match[1].upper()} {match[2].lower()} {match[3]}", {})
         if match[2].lower() == "middleware":
             definition[match[0].lower()] = labels[match[0]]

@@ -9,8 +9,8 @@ from __future__ import annotations
 import contextlib
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from omega.consul import lock as consul_lock
 from omega.core import dockerd, job, overlay_mtu, routes
@@ -19,11 +19,13 @@ from omega.core.dockerd import STACK_NAME
 from omega.core.errors import line
 from omega.core.polling import InProgress, NotYet, TimedOut, until
 from omega.site import nodes as site_nodes
-from omega.swarm import maintenance, network_mtu
+from omega.swarm import confinement, maintenance, network_mtu
 from omega.swarm.api import Change, Engine, SwarmError, describe
+from omega.swarm.data_labels import Peers
 from omega.swarm.record import PREFIX, Store
-from omega.swarm.stack import check, diff, files, route_networks, routing
+from omega.swarm.stack import check, data_rules, diff, files, route_networks, routing
 from omega.swarm.stack.command import Command
+from omega.swarm.stack.data_guard import DataGuard
 from omega.swarm.stack.tasks import Convergence, restart_stopped
 from omega.swarm.waits import reconnecting, retried
 
@@ -76,17 +78,6 @@ def without_raw_sockets(spec: dict[str, Any]) -> dict[str, Any]:
         return spec
     container = {**container, "CapabilityDrop": [*dropped, "CAP_NET_RAW"]}
     return {**spec, "TaskTemplate": {**spec["TaskTemplate"], "ContainerSpec": container}}
-
-
-class Placement(Protocol):
-    """Keeps a stack's services with their data: omega.services.pinning.Pinning, which documents these methods."""
-
-    warnings: list[str]
-
-    def plan(self, specs: Sequence[dict[str, Any]]) -> None: ...
-    def locate(self) -> dict[str, dict[str, Any]]: ...
-    def pinned(self, spec: dict[str, Any]) -> dict[str, Any]: ...
-    def prepare(self) -> None: ...
 
 
 class StackOperation:
@@ -165,7 +156,7 @@ class StackDeployment(StackOperation):
         name: str,
         compose: files.Compose,
         fetch: Callable[[str, str], str],
-        placement: Placement,
+        peers: Peers,
         **options: Any,
     ) -> None:
         self._site = options.pop("site", None) or {}
@@ -175,7 +166,7 @@ class StackDeployment(StackOperation):
         self.fetch = fetch
         self.wait = options.pop("wait", True)
         self._command = Command(name, **options)
-        self._placement = placement
+        self._guard = DataGuard(engine, store, peers, self._site)
         self._mutations: list[Mutation] = []
         self._deployed_specs: dict[str | None, dict[str, Any]] = {}
         self._idle: list[str] = []
@@ -201,13 +192,13 @@ class StackDeployment(StackOperation):
             if self.changes:
                 return None, f"stack {self.name} would be deployed"
             return True, self._unchanged_comment(test)
-        # Locating data surveys all nodes, which is slow. If the specs change, do it only once, under the lock.
+        # Asking a node for its data is slow. If the specs change, do it only once, under the lock.
         if self._spec_changes() or self._data_changes():
             # The holder may be waiting for the ingress to restart.
             with self._lock(longer=INGRESS_TIMEOUT if self._routing.needs_network(self._specs()) else 0) as lock:
                 if reason := self._skip_reason():
                     return self._skipped(reason)
-                self._wait_until_clear(self._blocked_services, "services cannot be deployed")
+                retried(self._check_maintenance, self.engine)
                 planned = self._planned()  # another manager may have been faster
                 if planned:
                     lock.check()
@@ -246,29 +237,20 @@ class StackDeployment(StackOperation):
         ]
         return {f"task of {name}": {"old": "ended", "new": "started"} for name in names}
 
-    def _blocked_services(self) -> list[str]:
-        """
-        Return a message for each temporarily stopped service. A deployment would start it, so it must wait.
-
-        :raises SwarmError: "refused" if a service waits for a node in maintenance, which may take days
-        """
-        blocked = []
+    def _check_maintenance(self) -> None:
+        """Raise SwarmError ("refused") if a service waits for a node in maintenance, which may take days."""
         nodes = {node.id: node for node in self.engine.nodes()}
         in_maintenance = maintenance.node_ids(nodes.values())
         for service in self.engine.listed("services", {"label": f"{STACK_NAME}={self.name}"}):
             name = service["Spec"]["Name"]
-            reason = diff.hold_reason(service["Spec"])
             node_id = maintenance.awaited_node(constraints_of(service["Spec"]), in_maintenance)
             if node_id:
                 node = nodes[node_id].hostname or node_id
                 raise SwarmError(
                     "refused",
-                    f"stack {self.name} is not deployed: service {name} waits for {node}, where its data is; a "
-                    "deployment would start it on another node, without its data; run `rpiomega maintenance "
-                    f"{node} --end`, then apply again",
+                    f"stack {self.name} is not deployed: service {name} waits for {node}, which is in maintenance",
+                    f"run `rpiomega maintenance {node} --end`, then apply again",
                 )
-            blocked += [f"service {name} {reason}"] if reason else []
-        return blocked
 
     def _specs(self) -> list[dict[str, Any]]:
         """Return the services of the last dry run."""
@@ -283,7 +265,7 @@ class StackDeployment(StackOperation):
             self._deployed_specs = {service["Spec"]["Name"]: service["Spec"] for service in services}
             for identity, ports in check.moved_ports(self._mutations, services).items():
                 self.engine.update_service(identity, without_ports(ports))
-            self._placement.prepare()
+            self._guard.set_labels()
             with self._attached() if self._routing.needs_network(specs) else contextlib.nullcontext():
                 self._command.deploy(self.engine.base_url, self._rewrite)
         except SwarmError as error:
@@ -307,13 +289,17 @@ class StackDeployment(StackOperation):
 
     def _adapted(self, spec: dict[str, Any]) -> dict[str, Any]:
         if spec["Name"] == routing.SERVICE:
-            return route_networks.with_current(spec, self.engine)
-        return without_raw_sockets(self._routing.routed(spec))
+            spec = route_networks.with_current(spec, self.engine)
+        else:
+            spec = without_raw_sockets(self._routing.routed(spec))
+        spec = data_rules.with_named_volumes(spec)
+        spec = data_rules.with_container_labels(spec)
+        return confinement.confined(spec, self.remote)
 
     def _rewrite(self, kind: str, body: dict[str, Any]) -> dict[str, Any]:
         if kind == "services":
             body = with_platforms(body, self._deployed_specs.get(body.get("Name"), {}))
-            return self._placement.pinned(self._adapted(body))
+            return self._guard.guarded(self._adapted(body))
         # A network's MTU cannot be changed later, so it fits the tunnel even before the site has a remote node.
         return overlay_mtu.with_default(body, self.tunnel_mtu)
 
@@ -364,22 +350,25 @@ class StackDeployment(StackOperation):
         self._routing = routing.Routing(self.name, self._command.files.paths, self._site)
         for item in services:
             item.body = self._adapted(item.body)
-        self._routing.check([item.body for item in services], self.engine.services())
+        if self._routing.enabled:
+            self._routing.check([item.body for item in services], self.engine.services())
         self._warn(self._routing.warnings)
-        self._placement.plan([item.body for item in services])
+        self._guard.check([item.body for item in services])
         for item in services:
-            item.body = self._placement.pinned(item.body)
+            item.body = self._guard.guarded(item.body)
         self._warn(warnings)
         return self._command.redact(diff.planned(self._mutations, self.engine))
 
     def _data_changes(self) -> dict[str, dict[str, Any]]:
-        """Return where the data of the last dry run's services would be placed."""
-        changes = self._placement.locate()
-        self._warn(self._placement.warnings)
+        """Return the data labels that the last dry run's services still need."""
+        changes = self._guard.plan_labels()
+        self._warn(self._guard.warnings)
         return self._command.redact(changes)
 
     def _warn(self, messages: Iterable[str]) -> None:
-        self.warnings += [message for message in messages if message not in self.warnings]
+        for message in messages:
+            if message not in self.warnings:
+                self.warnings.append(message)
 
     def _verify_idempotent(self) -> None:
         remaining = self._planned()

@@ -215,12 +215,15 @@ def restart_stopped(
         for service in _services(engine, stack)
         if service.restarts_on_failure and service.ended(lifetime, before) and not service.one_shot
     ]
-    for service in () if test else stopped:
+    names = sorted(service.name for service in stopped)
+    if test:
+        return names
+    for service in stopped:
         # Derive the counter from the spec that was read, so that concurrent managers cause only one restart.
         count = service.spec["TaskTemplate"].get("ForceUpdate", 0) + 1
         with maintenance.unless_removed():
             engine.update_service(service.id, functools.partial(_forced, count=count))
-    return sorted(service.name for service in stopped)
+    return names
 
 
 def _forced(spec: dict[str, Any], count: int) -> dict[str, Any]:
@@ -309,6 +312,15 @@ class Service:
         """
         if not remote or not remote_placement.may_run_remotely(self.spec, remote):
             return []
+        if not self._lacks_nodes(missing):
+            return []
+        named = remote_placement.pinned_node(self.spec, remote)
+        eligible = {named} if named else set(remote)
+        available = {node.hostname for node in self._nodes.values() if node.ready and node.availability == "active"}
+        return sorted(eligible - available)
+
+    def _lacks_nodes(self, missing: int) -> bool:
+        """Return whether the `missing` tasks cannot run until another node is available."""
         tasks = [task for task in self.tasks if self.current(task)]
         # The scheduler explains in `Err` why no node is suitable.
         stuck = [
@@ -321,10 +333,8 @@ class Service:
             starting = [task for task in tasks if task.get("NodeID") and task["Status"]["State"] in STARTING]
             stuck += [task for task in starting if not self.node_ready(task["NodeID"])]
         elif not self.is_job and len(stuck) < missing:
-            return []  # other tasks are still starting
-        pinned = remote_placement.pinned_node(self.spec, remote)
-        available = {node.hostname for node in self._nodes.values() if node.ready and node.availability == "active"}
-        return sorted(({pinned} if pinned else set(remote)) - available) if stuck else []
+            return False  # other tasks are still starting
+        return bool(stuck)
 
     def node_ready(self, node_id: str) -> bool:
         """Whether a node is in the swarm and ready."""

@@ -113,7 +113,7 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
             cause = f"its {data} is on {node}, which the swarm lists as {holder.state}"
             return node, cause, f"rpiomega doctor {node}"
         if holder.data[data.label] == MISSING:
-            hint = _other_copy_hint(cluster, data, node) or service_data.missing_hint(data, node)
+            hint = service_data.missing_hint(data, node)
             hint = f"rpiomega restore app {name}; or to start empty: rpiomega rm {name} --volumes" if is_app else hint
             return node, f"its {data} is missing on {node}", hint
         facts = cluster.facts.get(node, ClusterStatus())
@@ -198,17 +198,6 @@ def _supervisor_image_hint(node: str) -> str:
     return f"the node builds it again within a minute; if it does not: {apply_hint(node)}"
 
 
-def _other_copy_hint(cluster: ClusterView, data: Data, holder: str) -> str:
-    """Return the hint for a missing volume if another node has a copy, as after `volume move`; otherwise ""."""
-    for node, facts in cluster.facts.items():
-        if node != holder and (copies := {data.source, f"{data.source}.moved"} & {*facts.volumes}):
-            return (
-                f"`rpiomega restore volume {data.source} --node {holder}`; if {holder} has no backup of it, {node} has "
-                f"the volume {min(copies)}: `rpiomega help maintenance a-node-died-after-a-move`"
-            )
-    return ""
-
-
 def _not_backed_up(cluster: ClusterView) -> Iterator[Finding]:
     """Yield a finding for each node that received service data after its last backup."""
     by_label = {data.label: data for service in cluster.services.values() for data in service.data if data.source}
@@ -254,7 +243,7 @@ def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
         data = Data(VOLUME, volume)
         holder = _holder(cluster, data) if any(data.label in service.pins for service in services) else None
         if holder and holder.data[data.label] == MISSING:
-            continue  # the other copy is the only one, and `_missing_tasks` offers it
+            continue  # the other copy is the only one
         with_data = {name for name, facts in cluster.facts.items() if volume in facts.volumes}
         in_use = {node.name for service in services for node in cluster.nodes_of(service)}
         if holder:
@@ -282,7 +271,7 @@ def _anonymous_volumes(cluster: ClusterView) -> Iterator[Finding]:
     for service, (node, paths) in sorted(writers.items()):
         message = f"{service} loses its data in {', '.join(sorted({*paths}))} when it restarts (anonymous volume)"
         hint = (
-            f"to keep the data, list `{paths[0]}` under its `volumes:` and run `rpiomega deploy`; "
+            f"to keep the data, copy it to a named volume, and mount that at `{paths[0]}`; "
             f"if it is disposable, add `{LABEL}: {DISPOSABLE}:{paths[0]}` to its `labels:`"
         )
         yield Finding(node, "anonymous-volume", "warning", message, hint)

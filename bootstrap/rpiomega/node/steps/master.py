@@ -29,7 +29,7 @@ ESSENTIAL = [
     "allow_minion_key_revoke",
     "minimum_auth_version",
 ]
-PEER_FUNCTIONS = "[swarm.find_data$, swarm.create_data$]"  # omega.services.pinning
+PEER_FUNCTIONS = "[swarm.find_data$]"  # omega.swarm.data_labels
 # What the owner creates in layout.SECRETS with sudo, and the master reads. "." is the folder itself.
 HAND_WRITTEN = (".", "b2", "b2/*", "monitoring", "monitoring/*", layout.DASHBOARD_PASSWORD)
 KEY_TIMEOUT = 90.0
@@ -130,7 +130,7 @@ class Master(Step[str]):
         text = CONFIG.format(secrets=layout.SECRETS, archives=MODULE_ARCHIVES)
         if self.managers:
             # Salt matches these patterns with re.match, which is not anchored at the end.
-            text += "# Managers ask the nodes where the data of a stack is.\npeer:\n"
+            text += "# Managers ask a node whether it has the data of an app or a stack.\npeer:\n"
             text += "".join(f"  '{re.escape(name)}$': {PEER_FUNCTIONS}\n" for name in self.managers)
         desired = [File(layout.MASTER_CONFIG, text)]
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")

@@ -19,7 +19,7 @@ from rpiomega.node.errors import StepError
 BLOCK = 1 << 20  # bytes
 # File timestamps come from a coarse clock that lags behind the system clock by a few milliseconds.
 CLOCK_SLACK = 50_000_000  # nanoseconds
-MANUAL_HINT = "move the volume manually: see `rpiomega help maintenance move-a-bind-mount`"
+MANUAL_HINT = "copy the data by hand with `rsync -aHAX --numeric-ids`"
 
 
 @dataclass(frozen=True)
