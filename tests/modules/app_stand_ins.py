@@ -1,0 +1,121 @@
+"""Stand-ins for what `app_site` lacks: Salt and the backups. test_swarm_stack*.py and test_backup_*.py test those."""
+
+import json
+import time
+from dataclasses import dataclass
+
+from omega.apps import naming
+from omega.apps.record_store import DeploymentRecord
+from omega.core import layout, service_data
+from omega.core.dockerd import STACK_NAME
+from rpiomega.backup import runs
+from rpiomega.errors import CallError, NodeError
+from rpiomega.remote.node import Node
+
+COMMIT = {"event": "progress", "what": "updating the record", "commit": True}
+CALL_OPTIONS = ("local", "detach", "timeout", "cleanup", "read_only")
+
+
+class Salt:
+    """A stand-in for `Node.call`. It deploys the supervisor with `docker stack deploy`, unless it `refuses`."""
+
+    def __init__(self, site):
+        self.site = site
+        self.refuses = False
+
+    def install(self, patch):
+        functions = {
+            "swarm.deploy_stack": self._deploy_stack,
+            "swarm.remove_stack": self._remove_stack,
+            "backup_restore.node": self.site.backups.restore,
+        }
+
+        def call(node, function, arguments=None, /, **keywords):
+            for option in CALL_OPTIONS:
+                keywords.pop(option, None)
+            return functions[function](node, **(arguments or {}), **keywords)
+
+        patch.setattr(Node, "call", call)
+
+    def _deploy_stack(self, node, name, record, test=False, wait=True):
+        if self.refuses:
+            return {"error": "the stand-in refuses", "outcome": "nothing was changed", "logs": {}}
+        if not test:
+            stack = DeploymentRecord.from_text(record).compose
+            constraint = f"node.labels.{naming.label_of(name)}=={service_data.HERE}"
+            stack["services"]["supervisor"]["deploy"].setdefault("placement", {"constraints": [constraint]})
+            self.site.master.run(f"docker stack deploy --resolve-image never -c - {name}", json.dumps(stack))
+            if wait:
+                self.site.wait(f"the supervisor of {name}", lambda: self._is_running(name))
+            node.on_event(COMMIT)
+        return {"changes": {}, "warnings": [], "services": {}}
+
+    def _is_running(self, name):
+        tasks = self.site.master.docker.tasks({"label": f"{STACK_NAME}={name}", "desired-state": "running"})
+        return any(task["Status"]["State"] == "running" for task in tasks)
+
+    def _remove_stack(self, node, name, timeout=300, test=False):
+        label = f"{STACK_NAME}={name}"
+        services = [service["Spec"]["Name"] for service in self.site.master.docker.services({"label": label})]
+        if not services:
+            raise CallError("not_found", f"there is no stack {name}", "")
+        if not test:
+            node.on_event(COMMIT)
+            for service in services:
+                self.site.master.docker.remove_service(service)
+            hosts = self.site.hosts.values()
+            self.site.wait("the supervisor to end", lambda: not any(host.containers(label) for host in hosts))
+        return {"removed": [f"service {service}" for service in services], "kept": {}}
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """A copy of a node's folder of apps."""
+
+    node: str
+    time: float
+    folder: str
+
+
+class Backups:
+    """A stand-in for the backup unit and `backup_restore.node`, with `cp`.
+
+    :ivar failure: what goes wrong: "backup", "restore", "part of the restore", or ""
+    """
+
+    def __init__(self, site):
+        self.site = site
+        self.snapshots = []
+        self.failure = ""
+
+    def install(self, patch):
+        patch.setattr(runs, "run", lambda session, row, job, results: self.back_up(row.name))
+
+    def back_up(self, node):
+        if self.failure == "backup":
+            raise NodeError("the stand-in's bucket is full", "", "backup")
+        snapshot = Snapshot(node, time.time(), f"/var/lib/snapshot-{len(self.snapshots)}")
+        self.site[node].run(f"cp -a {layout.APP_DATA}/ {snapshot.folder}")
+        self.snapshots.append(snapshot)
+
+    def restore(self, node, app, only, at=0, dry_run=False, **_options):
+        host = self.site[node.remote.name]
+        snapshot = self._newest(host, app, at or time.time())
+        folder = naming.folder_of(app)
+        assert f"volume {folder}" in only
+        report = {"what": app, "snapshot": "stand-in", "time": snapshot.time, "files": 1, "bytes": 1, "actions": []}
+        if dry_run:
+            return report
+        assert not host.containers(f"{naming.APP_LABEL}={app}"), "the app runs during its restore"
+        if self.failure == "restore":
+            raise CallError("failed", "the stand-in's bucket does not respond", "")
+        if self.failure == "part of the restore":
+            return {**report, "left": [{"name": folder, "why": "damaged", "hint": "", "failed": True}]}
+        host.run(f"rm -rf {folder}; cp -a {snapshot.folder}/{app} {folder}")
+        return report
+
+    def _newest(self, host, app, at):
+        for snapshot in reversed(self.snapshots):
+            if snapshot.node == host.name and snapshot.time <= at and host.path(f"{snapshot.folder}/{app}").exists():
+                return snapshot
+        raise CallError("not_found", f"no backup has {app}", "")

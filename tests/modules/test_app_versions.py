@@ -1,0 +1,197 @@
+"""`deploy`, `update` and `restore app` on a real engine: which version runs afterwards, and with which data."""
+
+import os
+import re
+import signal
+
+import app_site
+import pytest
+from app_project import Project
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with app_site.running(["pi1"], tmp_path_factory.mktemp("workstation")) as site:
+        yield site
+
+
+@pytest.fixture
+def app(site, name):
+    """A project that is not deployed yet."""
+    with Project(site, name[:13]) as project:
+        yield project
+
+
+@pytest.fixture(scope="module")
+def shared_app(site):
+    with Project(site, "shared") as project:
+        project.main["volumes"].append("./settings:/settings:ro")
+        project.write("settings", "first")
+        project.deploy()
+        yield project
+
+
+@pytest.fixture
+def deployed(shared_app):
+    """An app for tests after which the same version must run: version 1 of release a."""
+    shared_app.write("settings", "first")
+    shared_app.save("1")
+    shared_app.publish("a")
+    yield shared_app
+    assert shared_app.running() == "1 a"
+    assert shared_app.read("/settings") == "first"
+
+
+# -- deploy -------------------------------------------------------------------------------------------------
+
+
+def test_a_dry_run_changes_nothing(site, deployed):
+    writes = site.master.daemon.writes()
+    snapshots = list(site.backups.snapshots)
+    deployed.write("settings", "second")
+    deployed.publish("b")
+    deployed.deploy("--dry-run", version="2")
+    assert "->" in deployed.command("update", "--dry-run").stdout
+    assert site.master.daemon.writes() == writes
+    assert site.backups.snapshots == snapshots
+
+
+def test_the_same_project_restarts_nothing_although_its_tag_has_moved(deployed):
+    log = deployed.log()
+    deployed.publish("b")
+    deployed.deploy()
+    assert deployed.log() == log
+
+
+def test_a_failed_version_is_rolled_back_with_its_files(deployed):
+    log = deployed.log()
+    deployed.write("settings", "second")
+    assert "no such table" in deployed.deploy(version="broken", code=1).stderr
+    assert deployed.log() == [*log, "stop", "start broken a", "start 1 a"]
+    deployed.command("update")  # refuses unless the master and the node have the same version
+
+
+def test_a_version_that_is_not_ready_in_time_is_rolled_back(deployed):
+    deployed.deploy("--timeout=1", version="slow", code=1)
+    assert "start slow a" in deployed.log()
+
+
+def test_a_version_that_the_manager_refuses_is_rolled_back(site, deployed, monkeypatch):
+    monkeypatch.setattr(site.salt, "refuses", True)
+    monkeypatch.setitem(deployed.compose["services"], "job", deployed.service("true"))  # changes the supervisor
+    deployed.write("settings", "second")
+    deployed.deploy(version="2", code=1)
+    assert len(deployed.containers(stopped_too=True)) == 1
+    deployed.command("update")
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["Ctrl-C", "lost connection"])
+def test_an_interrupted_deployment_is_rolled_back(site, deployed, number):
+    deployed.write("settings", "second")
+    with site.process("deploy", deployed.save("slow"), "--allow=all") as process:
+        site.wait("the new version", lambda: deployed.log()[-1] == "start slow a")
+        process.send_signal(number)
+        assert process.wait(app_site.TIMEOUT) in (130, -signal.SIGKILL)
+    site.wait("the previous version", lambda: deployed.log()[-1] == "start 1 a")
+    deployed.command("start")  # waits for the end of the rollback
+
+
+def test_another_project_of_the_same_name_needs_consent(deployed, tmp_path, monkeypatch):
+    monkeypatch.setattr(deployed, "folder", tmp_path / deployed.name)
+    deployed.write("settings", "second")
+    deployed.deploy(version="2", code=2)
+    deployed.deploy(answer="no")
+    deployed.deploy("--kind=stack", "--yes", code=1)
+
+
+def test_a_failed_first_version_leaves_only_its_data(app):
+    app.deploy(version="broken", code=1)
+    assert app.containers(stopped_too=True) == []
+    assert app.log() == ["start broken a"]
+
+
+def test_files_follow_the_project_and_data_is_copied_once(app):
+    app.main["volumes"] += ["./db:/db", "./static:/static:ro", "./own.conf:/own.conf", "./plain.conf:/plain.conf"]
+    files = ["db/rows", "own.conf", "static/page", "plain.conf"]
+    for file in files:
+        app.write(file, "first")
+    os.chown(app.folder / "db/rows", 1234, 99)
+    (app.folder / "db/rows").chmod(0o640)
+    app.deploy()
+    assert app.host.run(f"stat -c '%u %g %a' {app.data}/project/db/rows") == "1234 99 640"
+    assert app.host.run(f"stat -c %a {app.data}") == "700"
+
+    app.run("echo app > /db/rows; echo app > /own.conf")
+    for file in files:
+        app.write(file, "second")
+    output = app.deploy().output
+    assert [app.read(f"/{file}") for file in files] == ["app", "app", "second", "second"]
+    assert f"pi1:{app.data}/project/db" in output
+    assert f"pi1:{app.data}/project/own.conf" in output
+
+
+# -- update and restore -------------------------------------------------------------------------------------
+
+
+def test_an_update_ends_after_a_failed_backup(site, deployed, monkeypatch):
+    monkeypatch.setattr(site.backups, "failure", "backup")
+    log = deployed.log()
+    deployed.publish("b")
+    deployed.command("update", code=1)
+    assert deployed.log() == log
+
+
+def test_an_update_fails_if_the_registry_lacks_the_tag(site, deployed):
+    del site.registry.tags[deployed.name]
+    deployed.command("update", code=1)
+
+
+def test_a_stopped_app_is_started_only_by_its_owner(deployed):
+    log = deployed.log()
+    deployed.command("stop")
+    deployed.publish("b")
+    deployed.command("update")
+    deployed.replace_supervisor()
+    assert deployed.row()["services"] == {"main": "stopped"}
+    assert deployed.log() == [*log, "stop"]
+    deployed.command("start")
+    deployed.command("restart")
+    assert deployed.log() == [*log, "stop", "start 1 a", "stop", "start 1 a"]
+
+
+def test_a_failed_update_is_rolled_back_and_names_the_restore_that_undoes_it(site, app):
+    app.deploy()
+    app.command("restore app", "--yes", code=1)  # no backup yet
+    app.publish("broken")
+    failure = app.command("update", code=1).stderr
+    assert app.log() == ["start 1 a", "stop", "start 1 broken", "start 1 a"]
+
+    app.publish("b", Volumes={"/new": {}})
+    app.command("update")
+    assert app.running() == "1 b"
+    app.run("echo kept > /new/file")
+    assert app.host.run(f"cat {app.data}/volumes/main_new/file") == "kept"
+    assert "->" not in app.command("update", "--dry-run").stdout
+
+    at = re.search(f"restore app {app.name} --at '(.*)'", failure)[1]
+    app.command("restore app", "--at", at, "--yes")
+    assert app.log() == ["start 1 a", "start 1 a"]
+    assert "->" in app.command("update", "--dry-run").stdout
+
+
+def test_a_restore_needs_consent(site, deployed):
+    site.backups.back_up("pi1")
+    deployed.run("echo newer >> /data/log")
+    deployed.command("restore app", "--dry-run", "--yes")
+    deployed.command("restore app", answer="no")
+    deployed.command("restore app", code=2)
+    assert deployed.log()[-1] == "newer"
+
+
+@pytest.mark.parametrize("failure", ["restore", "part of the restore"])
+def test_an_app_does_not_start_after_a_failed_restore(site, deployed, monkeypatch, failure):
+    site.backups.back_up("pi1")
+    monkeypatch.setattr(site.backups, "failure", failure)
+    deployed.command("restore app", "--yes", code=1)
+    assert deployed.containers() == []
+    deployed.command("start")
