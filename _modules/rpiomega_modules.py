@@ -1,11 +1,11 @@
 """Identify the version of the formula's modules on this node."""
 
-from omega.core import modules
+from omega.core import package
 
 
 def digest():
     """
-    Return a digest of this node's synced modules, for comparison with the pillar key ``rpiomega_modules``.
+    Return a digest of this node's synced modules, for comparison with the pillar key ``rpiomega_package:modules``.
 
     :return: a hexadecimal string that equals the pillar's if the modules are up to date
 
@@ -15,4 +15,4 @@ def digest():
 
         salt '*' rpiomega_modules.digest
     """
-    return modules.synced(__opts__["extension_modules"])
+    return package.modules_digest(__opts__["extension_modules"])

@@ -17,6 +17,7 @@ Roles are read from the site file, never from the ``pillar`` argument. That argu
 (``salt-call ... pillar=``), with which root on a worker could claim to be the master.
 """
 
+import dataclasses
 import json
 import os
 import sys
@@ -27,7 +28,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 from salt.exceptions import SaltRenderError
 
 from omega.apps import record_store
-from omega.core import layout, modules, wireguard
+from omega.core import layout, package, wireguard
 from omega.secrets import store as secrets_store
 from omega.site import check, file
 from omega.site import nodes as site_nodes
@@ -36,17 +37,16 @@ FORMULA = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 SCHEMA_FILE = os.path.join(FORMULA, "_pillar", "site_schema.json")
 
 
-def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archives="", programs=""):
+def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archives=""):
     """Return the secrets of ``minion_id``, generating them on first use.
 
     :param minion_id: the minion's ID, authenticated by its accepted key
     :param pillar: the pillar rendered so far; ignored, because the minion can forge it
     :param secrets: directory of the secret store, accessible only to its owner
     :param masters_site: for masterless runs, the path of a master's site file; the run is refused if this file exists
-    :param archives: a directory in ``file_roots`` that the master can write to, for the archive of the modules
-    :param programs: the same for the archive of the dashboard; default: ``archives``
-    :return: ``{"rpiomega_secrets": {...}, "rpiomega_modules": digest}``, or ``{}`` for an unknown minion. With an
-        ingress also ``rpiomega_programs`` (a digest). With remote nodes in the tunnel also ``rpiomega`` (their
+    :param archives: a directory in ``file_roots`` that the master can write to, for `omega.core.package`
+    :return: ``rpiomega_secrets``, ``rpiomega_package`` (a `PackageVersion`) and ``rpiomega_deputy`` (the monitoring
+        node's deputy, or ""); ``{}`` for an unknown minion. With remote nodes in the tunnel also ``rpiomega`` (their
         addresses) and ``rpiomega_wireguard`` (the minion's configuration)
     :raises SaltRenderError: the site file is missing or invalid (one line per problem), or the node was evicted
     """
@@ -95,9 +95,11 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
     roots = (__opts__.get("file_roots") or {}).get("base") or []
-    result = {"rpiomega_secrets": node_secrets, "rpiomega_modules": modules.served(roots, archives)}
-    if (site.get("ingress") or {}).get("address") and (programs or archives):
-        result["rpiomega_programs"] = modules.programs(FORMULA, programs or archives)
+    result = {
+        "rpiomega_secrets": node_secrets,
+        "rpiomega_package": dataclasses.asdict(package.publish(FORMULA, roots, archives)),
+        "rpiomega_deputy": site_nodes.monitoring_deputy(site),
+    }
     if connected:
         result.update(rpiomega={"nodes": connected}, rpiomega_wireguard=wireguard.render(site, peers, minion_id))
     return result

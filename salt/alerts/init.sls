@@ -1,5 +1,5 @@
 {#- The alert rules and Alertmanager, on the monitoring node; on its deputy only Alertmanager, for
-    _utils/omega/monitoring/watchdog.py. See docs/how-to/monitoring.md. -#}
+    omega.monitoring.watchdog. See docs/how-to/monitoring.md. -#}
 {% from 'rpiomega/map.jinja' import omega, packages with context %}
 {% import 'monitoring/package.jinja' as package with context %}
 {% set monitoring = omega.monitoring %}

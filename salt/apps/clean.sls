@@ -17,5 +17,4 @@ apps.clean:
       - {{ omega.consul.programs }}/supervisor.sh
       - {{ omega.consul.programs }}/supervisor-image
       - {{ omega.consul.programs }}/supervise-app
-      - {{ omega.consul.programs }}/omega
       - {{ omega.apps.versions }}

@@ -13,7 +13,7 @@ apps.image:
     - source: salt://apps/files/supervisor-image.sh
     - mode: '0755'
     - require:
-      - file: rpiomega.library
+      - rpiomega_library: rpiomega.library
   cmd.run:
     - name: {{ program }} {{ image }}
     - shell: /bin/sh

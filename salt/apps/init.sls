@@ -29,7 +29,7 @@ apps.supervisor:
         - source: salt://apps/files/supervise_app.py
     - mode: '0755'
     - require:
-      - file: rpiomega.library
+      - rpiomega_library: rpiomega.library
 
 {#- For the dashboard. A board without a clock knows the time of its boot only once it has reached a time server. #}
 {% for job, module, after_boot, interval in [
@@ -57,7 +57,7 @@ apps.{{ job }}:
     - name: rpiomega-{{ job }}.timer
     - enable: True
     - require:
-      - file: rpiomega.library
+      - rpiomega_library: rpiomega.library
     - watch:
       - file: apps.{{ job }}
 {% endfor %}

@@ -16,6 +16,7 @@ include:
   - backup.clean
   - repo.clean
   - consul.clean
+  - rpiomega.clean
   - b2.clean
   - registry.clean
   - image_cache.clean

@@ -28,7 +28,6 @@ consul.clean.files:
       - /etc/systemd/system/rpiomega-consul-health.service
       - /etc/systemd/system/rpiomega-consul-snapshot.service
       - /etc/systemd/system/rpiomega-consul-snapshot.timer
-      - {{ consul.programs }}/consul-health
       - {{ consul.config_dir }}
     - require:
       - service: consul.clean.units

@@ -11,8 +11,6 @@ dashboard.clean:
     - names:
       - /etc/systemd/system/rpiomega-facts.socket
       - /etc/systemd/system/rpiomega-facts@.service
-      - {{ omega.dashboard.programs }}
-      - {{ omega.dashboard.programs }}.zip
       - {{ omega.dashboard.settings }}
     - require:
       - service: dashboard.clean

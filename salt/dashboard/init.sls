@@ -1,11 +1,11 @@
 {#- https://CLUSTER.local on each manager, and on each node the facts that it shows. systemd starts both programs on
     demand; they are rpiomega.health.dashboard.household and .facts. -#}
 {% from 'rpiomega/map.jinja' import omega, node, roles with context %}
-{% set dashboard, is_manager = omega.dashboard, 'manager' in roles %}
-{% set digest = pillar.get('rpiomega_programs') %}
+{% set dashboard = omega.dashboard %}
+{% set is_manager = 'manager' in roles %}
 {% set units = '/etc/systemd/system/rpiomega-' %}
 
-{% if omega.ingress.address and digest %}
+{% if omega.ingress.address %}
 {% set entries = [] %}
 {% for name, entry in pillar.rpiomega.nodes.items() %}
 {% do entries.append({
@@ -17,39 +17,12 @@
 {% set receivers = [monitoring.heartbeat] + monitoring.alerts.values() | list %}
 include:
   - packages.dpkg
+  - rpiomega.library
   {%- if not is_manager and salt['file.file_exists'](units ~ 'dashboard.socket') %}
   - dashboard.page_clean
   {%- endif %}
 
-dashboard.archive:
-  file.managed:
-    - name: {{ dashboard.programs }}.zip
-    - source: salt://rpiomega-programs-{{ digest }}.zip
-    - makedirs: True
-    - mode: '0644'
-
-{#- The page's user cannot write bytecode, and a board needs seconds to compile. The last file marks a complete copy. #}
-{% set is_complete = 'test -e ' ~ dashboard.programs ~ '/' ~ digest %}
-dashboard.programs:
-  cmd.run:
-    - name: |
-        set -e
-        if {{ is_complete }}; then exit; fi
-        rm -rf {{ dashboard.programs }}
-        python3 -I -m zipfile --extract {{ dashboard.programs }}.zip {{ dashboard.programs }}
-        {%- if is_manager %}
-        python3 -I -m compileall -q {{ dashboard.programs }}/rpiomega/health
-        {%- endif %}
-        sync --file-system {{ dashboard.programs }}
-        touch {{ dashboard.programs }}/{{ digest }}
-        echo "changed=yes comment='Installed {{ dashboard.programs }}'"
-    - shell: /bin/sh
-    - umask: '022'
-    - stateful:
-      - test_name: {{ is_complete }} || echo "changed=yes comment='Would install {{ dashboard.programs }}'"
-    - require:
-      - file: dashboard.archive
-
+{#- A rpiomega.health.site_outline.SiteOutline. #}
 dashboard.settings:
   file.serialize:
     - name: {{ dashboard.settings }}
@@ -58,7 +31,7 @@ dashboard.settings:
     - dataset: {{ {
         'cluster': omega.cluster,
         'entries': entries,
-        'backup': {'bucket': omega.backup.bucket, 'max_age': omega.backup.max_age, 'drill': omega.backup.drill},
+        'backup': {'bucket': omega.backup.bucket, 'max_age': omega.backup.max_age, 'drill': {'every': omega.backup.drill.every}},
         'formula': {'remote': omega.formula.remote != ''},
         'ingress': {'address': ingress.address, 'domain': ingress.domain, 'dashboard': ingress.dashboard},
         'monitoring': {'receivers': receivers | select | list != []},
@@ -70,13 +43,40 @@ dashboard.settings:
 dashboard.units:
   file.managed:
     - names:
-      {%- for unit in ['facts.socket', 'facts@.service'] + ['dashboard.socket', 'dashboard.service'] * is_manager %}
-      - {{ units }}{{ unit }}:
-        - source: salt://dashboard/files/{{ unit }}
-      {%- endfor %}
+      - {{ units }}facts.socket:
+        - source: salt://dashboard/files/facts.socket
+      - {{ units }}facts@.service:
+        - source: salt://dashboard/files/facts@.service
+      {%- if is_manager %}
+      - {{ units }}dashboard.socket:
+        - source: salt://dashboard/files/dashboard.socket
+      - {{ units }}dashboard.service:
+        - source: salt://dashboard/files/dashboard.service
+      {%- endif %}
     - template: jinja
-    - context: {{ {'dashboard': dashboard, 'address': node.address, 'node': grains['id']} | json }}
+    - context:
+        programs: {{ omega.consul.programs }}
+        library: {{ omega.package.library | json }}
+        dashboard: {{ dashboard | json }}
+        address: {{ node.address }}
+        node: {{ grains['id'] | json }}
     - mode: '0644'
+    - require:
+      - rpiomega_library: rpiomega.library
+  module.run:
+    - service.systemctl_reload: []
+    - onchanges:
+      - file: dashboard.units
+
+dashboard.facts:
+  service.running:
+    - name: rpiomega-facts.socket
+    - enable: True
+    - require:
+      - file: dashboard.settings
+      - module: dashboard.units
+    - watch:
+      - file: dashboard.units
 
 {% if is_manager %}
 dashboard.packages:
@@ -95,31 +95,19 @@ dashboard.secrets:
     - show_changes: False
     - mode: '0600'
 
-{#- The next request starts it again. #}
-dashboard.restart:
-  cmd.run:
-    - name: systemctl daemon-reload && systemctl stop rpiomega-dashboard.service
-    - onchanges:
-      - cmd: dashboard.programs
+dashboard.page:
+  service.running:
+    - name: rpiomega-dashboard.socket
+    - enable: True
+    - require:
+      - pkg: dashboard.packages
+      - module: dashboard.units
+    - watch:
+      - rpiomega_library: rpiomega.library
       - file: dashboard.settings
       - file: dashboard.secrets
       - file: dashboard.units
 {% endif %}
-
-dashboard.sockets:
-  service.running:
-    - names: {{ (['rpiomega-facts.socket'] + ['rpiomega-dashboard.socket'] * is_manager) | json }}
-    - enable: True
-    - require:
-      - cmd: dashboard.programs
-      - file: dashboard.settings
-      {%- if is_manager %}
-      - pkg: dashboard.packages
-      - file: dashboard.secrets
-      - cmd: dashboard.restart
-      {%- endif %}
-    - watch:
-      - file: dashboard.units
 {% elif not omega.ingress.address and salt['file.file_exists'](dashboard.settings) %}
 include:
   - dashboard.clean

@@ -12,13 +12,13 @@ monitoring.clean.exporter:
 
 {{ package.removed('monitoring.clean.package', 'prometheus-node-exporter', packages) }}
 
-{#- init.sls includes this file while the collector's directory exists, so a failed removal is repeated. #}
+{#- init.sls includes this file while the collector's settings exist, so a failed removal is repeated. #}
 monitoring.clean.files:
   file.absent:
     - names:
       - /etc/systemd/system/rpiomega-node-exporter.service
       - {{ omega.monitoring.config_dir }}
-      - {{ omega.monitoring.collector_dir }}
+      - {{ omega.monitoring.collector_settings }}
     - require:
       - service: monitoring.clean.exporter
       - file: monitoring.clean.package

@@ -8,22 +8,10 @@
 
 include:
   - packages.dpkg
-  - rpiomega.library
-
-monitoring.collector.program:
-  file.managed:
-    - names:
-      {%- for module in ['collector.py', 'watchdog.py'] %}
-      - {{ monitoring.collector_dir }}/{{ module }}:
-        - source: salt://_utils/omega/monitoring/{{ module }}
-      {%- endfor %}
-    - makedirs: True
-    - dir_mode: '0755'
-    - mode: '0644'
 
 monitoring.collector.settings:
   file.serialize:
-    - name: {{ monitoring.collector_dir }}/settings.json
+    - name: {{ monitoring.collector_settings }}
     - serializer: json
     - dataset:
         output: {{ monitoring.text_dir }}/rpiomega.prom
@@ -50,15 +38,11 @@ monitoring.collector.settings:
           local-ca: /etc/rpiomega/local-ca/cert.pem
           acme: {{ omega.ingress.dynamic_dir }}/acme.yml
     - mode: '0644'
-    - require:
-      - file: monitoring.collector.program
 
 monitoring.collector:
   service.running:
     - name: rpiomega-consul-health
     - watch:
-      - file: rpiomega.library
-      - file: monitoring.collector.program
       - file: monitoring.collector.settings
 
 {{ package.installed('monitoring.exporter.package', 'prometheus-node-exporter', packages) }}

@@ -10,7 +10,7 @@ include:
   {%- elif salt['file.file_exists'](monitoring.config_dir ~ '/prometheus.yml') %}
   - monitoring.prometheus_clean
   {%- endif %}
-{% elif salt['file.directory_exists'](monitoring.collector_dir) %}
+{% elif salt['file.file_exists'](monitoring.collector_settings) %}
 include:
   - monitoring.clean
 {% endif %}

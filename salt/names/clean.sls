@@ -18,7 +18,6 @@ names.clean.files:
   file.absent:
     - names:
       - /etc/systemd/system/rpiomega-names.service
-      - /usr/local/lib/rpiomega/names
       - /etc/rpiomega/local-ca
     - require:
       - service: names.clean.service

@@ -1,6 +1,5 @@
-{#- Publishes each routed NAME.local by mDNS, and issues its certificate. See files/names.py. -#}
+{#- Publishes each routed NAME.local by mDNS, and issues its certificate. See omega.names.daemon. -#}
 {% from 'rpiomega/map.jinja' import omega, node, roles with context %}
-{% set program = '/usr/local/lib/rpiomega/names' %}
 {% set authority = '/etc/rpiomega/local-ca' %}
 {% set unit = '/etc/systemd/system/rpiomega-names.service' %}
 
@@ -8,6 +7,7 @@
 include:
   - packages.dpkg
   - keepalived
+  - rpiomega.library
 
 names.packages:
   pkg.installed:
@@ -33,26 +33,14 @@ names.ca.{{ part }}:
     - mode: '0600'
 {% endfor %}
 
-names.program:
-  file.managed:
-    - names:
-      - {{ program }}/names:
-        - source: salt://_utils/omega/names/daemon.py
-      {%- for module in ['local_api', 'routes', 'timer'] %}
-      - {{ program }}/omega/core/{{ module }}.py:
-        - source: salt://_utils/omega/core/{{ module }}.py
-      {%- endfor %}
-    - makedirs: True
-    - dir_mode: '0755'
-    - mode: '0644'
-
 names.unit:
   file.managed:
     - name: {{ unit }}
     - source: salt://names/files/names.service
     - template: jinja
     - context:
-        program: {{ program }}/names
+        programs: {{ omega.consul.programs }}
+        library: {{ omega.package.library | json }}
         address: {{ omega.ingress.address }}
         own_address: {{ node.address }}
         cluster: {{ omega.cluster | json }}
@@ -61,6 +49,7 @@ names.unit:
     - mode: '0644'
     - require:
       - ingress_address: keepalived.address
+      - rpiomega_library: rpiomega.library
 
 names.service:
   service.running:
@@ -71,7 +60,7 @@ names.service:
     - watch:
       - file: names.ca.cert
       - file: names.ca.key
-      - file: names.program
+      - rpiomega_library: rpiomega.library
       - file: names.unit
 {% elif salt['file.file_exists'](authority ~ '/key.pem') %}
 include:

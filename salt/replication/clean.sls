@@ -18,9 +18,7 @@ replication.clean.files:
     - names:
       - /etc/systemd/system/rpiomega-replication.service
       - /etc/systemd/system/rpiomega-fence.service
-      - {{ omega.consul.programs }}/replication
       - {{ omega.consul.programs }}/pool.sh
-      - {{ omega.consul.programs }}/omega/replication
       - {{ omega.replication.settings }}
     - require:
       - service: replication.clean.services

@@ -11,6 +11,7 @@ include:
   - packages.dpkg
   - apps
   - consul
+  - rpiomega.library
 
 replication.packages:
   pkg.installed:
@@ -18,30 +19,28 @@ replication.packages:
     - install_recommends: False
     - cache_valid_time: 900
 
-replication.library:
-  file.recurse:
-    - name: {{ programs }}/omega/replication
-    - source: salt://_utils/omega/replication
-    - include_pat: 'E@^[a-z]+\.py$'
-    - dir_mode: '0755'
-    - file_mode: '0644'
-
-replication.programs:
+replication.units:
   file.managed:
     - names:
-      - {{ programs }}/replication:
-        - source: salt://replication/files/replication.py
-      - {{ programs }}/pool.sh:
-        - source: salt://replication/files/pool.sh
-        - mode: '0755'
       - /etc/systemd/system/rpiomega-replication.service:
         - source: salt://replication/files/replication.service
       - /etc/systemd/system/rpiomega-fence.service:
         - source: salt://replication/files/fence.service
+    - template: jinja
+    - context:
+        programs: {{ omega.consul.programs }}
+        library: {{ omega.package.library | json }}
+    - mode: '0644'
     - require:
-      - file: rpiomega.library
+      - rpiomega_library: rpiomega.library
 
 replication.pool:
+  file.managed:
+    - name: {{ programs }}/pool.sh
+    - source: salt://replication/files/pool.sh
+    - mode: '0755'
+    - require:
+      - rpiomega_library: rpiomega.library
   cmd.run:
     - name: {{ programs }}/pool.sh {{ replication.size }}
     - stateful:
@@ -51,7 +50,7 @@ replication.pool:
     - require:
       - sls: apps
       - pkg: replication.packages
-      - file: replication.programs
+      - file: replication.pool
 
 replication.settings:
   file.serialize:
@@ -77,14 +76,14 @@ replication.version.{{ name }}:
       - service: replication.daemon
 {% endfor %}
 
+{#- A restart would kill the replicated apps. #}
 replication.fence:
   service.running:
     - name: rpiomega-fence
     - reload: True
     - watch:
-      - file: rpiomega.library
-      - file: replication.library
-      - file: replication.programs
+      - rpiomega_library: rpiomega.library
+      - file: replication.units
 
 replication.daemon:
   service.running:
@@ -95,9 +94,8 @@ replication.daemon:
       - service: replication.fence
       - consul_agent: consul.agent
     - watch:
-      - file: rpiomega.library
-      - file: replication.library
-      - file: replication.programs
+      - rpiomega_library: rpiomega.library
+      - file: replication.units
 {% elif salt['file.find'](replication.pool, name='live-*', mindepth=2, maxdepth=2) %}
 replication.in_use:
   test.fail_without_changes:

@@ -68,6 +68,9 @@ replication:
 b2:
   venv: /opt/rpiomega/b2
 
+# From the external pillar: omega.core.package.PackageVersion.
+package: {source: '', modules: '', library: ''}
+
 consul:
   config_dir: /etc/rpiomega/consul
   container: rpiomega-consul
@@ -98,10 +101,9 @@ dashboard:
   facts_port: 5494
   port: 5495
   settings: /etc/rpiomega/dashboard.json
-  programs: /usr/local/lib/rpiomega/dashboard
 
 monitoring:
-  deputy: ''                                        # see merge.jinja
+  deputy: ''                                        # from the external pillar
   deputy_port: 19090                                # Prometheus's API, for the deputy
   # Not node_exporter's usual 9100, which the owner's own exporter may use.
   exporter_port: 19100
@@ -109,7 +111,7 @@ monitoring:
   alertmanager: 127.0.0.1:9093
   config_dir: /etc/rpiomega/monitoring
   rules_dir: /etc/rpiomega/monitoring/rules
-  collector_dir: /usr/local/lib/rpiomega/metrics    # _utils/omega/monitoring/consul_health.py has the same path
+  collector_settings: /etc/rpiomega/metrics.json    # omega.monitoring.consul_health has the same path
   text_dir: /run/rpiomega-metrics                   # RuntimeDirectory of salt/consul/files/health.service
   storage: /var/lib/rpiomega/prometheus
   retention: {time: 30d, size: 500MB}

@@ -1,10 +1,11 @@
-{#- The packages that programs outside Salt import: the apps' supervisor, replication, and metrics. -#}
+{#- The code of the programs that run outside Salt: see omega.core.library.
+
+    A daemon's unit has the library's digest in a comment. So its state restarts the daemon even if another run, such as
+    `state.apply apps`, has installed the new code. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 
 rpiomega.library:
-  file.recurse:
-    - name: {{ omega.consul.programs }}/omega
-    - source: salt://_utils/omega
-    - include_pat: 'E@^(core|apps)/.*\.py$'
-    - dir_mode: '0755'
-    - file_mode: '0644'
+  rpiomega_library.installed:
+    - name: {{ omega.consul.programs }}
+    - source: {{ omega.package.source | json }}
+    - digest: {{ omega.package.library | json }}

@@ -46,7 +46,7 @@ systemctl daemon-reload; systemctl start {PROMETHEUS}"""
 # Prints the sectors that the device has written (the kernel's Documentation/block/stat.rst), and the size of the log.
 COUNTERS = f"""sync -f {HISTORY} && awk '{{print $7}}' /sys/dev/block/$(mountpoint -d {HISTORY})/stat &&
 du -sb /proc/$(systemctl show -P MainPID {PROMETHEUS})/root{HISTORY}/wal | cut -f1"""
-COLLECTOR = "/usr/local/lib/rpiomega/metrics"
+COLLECTOR = "/etc/rpiomega/metrics.json"
 HEALTH = "rpiomega-consul-health"
 SERVERS = {"Prometheus": "rpiomega-prometheus", "Alertmanager": "rpiomega-alertmanager"}
 

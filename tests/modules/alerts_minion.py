@@ -8,6 +8,8 @@ import sys
 import formula_minion
 import salt.loader
 
+from omega.site import nodes as site_nodes
+
 NODES = {
     "pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]},
     "pi2": {"address": "10.0.0.2", "roles": ["manager"]},
@@ -24,6 +26,7 @@ class Minion:
         self.root = root
         opts = formula_minion.options(root)
         pillar = {"rpiomega": {"cluster": "omega", "nodes": NODES, "monitoring": monitoring}}
+        pillar["rpiomega_deputy"] = site_nodes.monitoring_deputy(pillar["rpiomega"])
         pillar["rpiomega_secrets"] = {} if secrets is None else {"alerts": secrets}
         opts.update(id=name, pillar=pillar, grains={**grains, "id": name})
         self.functions = salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))

@@ -5,19 +5,19 @@ import http.server
 import itertools
 import json
 import os
-import runpy
 import socket
 import subprocess
 import threading
 import types
 from unittest import mock
 
-import formula_minion
 import pytest
 from alerts_minion import NODES, Minion, alertmanager_command
 
 from omega.core import local_api
 from omega.core.polling import until
+from omega.monitoring import watchdog
+from omega.monitoring.settings import DeputySettings
 from omega.site import nodes as site_nodes
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
@@ -102,11 +102,9 @@ def test_alertmanager_accepts_the_settings_of_email_and_telegram(alertmanager):
 
 
 @pytest.fixture
-def watchdog():
-    """The globals of watchdog.py, on a node that has just booted."""
-    names = runpy.run_path(str(formula_minion.ROOT / "_utils/omega/monitoring/watchdog.py"))["run"].__globals__
-    names["events"] = types.SimpleNamespace(uptime=lambda: 60, record=lambda *_: None)
-    return names
+def booted(monkeypatch):
+    """The watchdog's node has just booted."""
+    monkeypatch.setattr(watchdog, "events", types.SimpleNamespace(uptime=lambda: 60, record=lambda *_: None))
 
 
 @pytest.mark.parametrize(
@@ -117,27 +115,34 @@ def watchdog():
         ('level=error msg="Error loading config"', False),
     ],
 )
-def test_only_a_damaged_history_is_set_aside_if_prometheus_does_not_start(watchdog, tmp_path, log, is_set_aside):
+def test_only_a_damaged_history_is_set_aside_if_prometheus_does_not_start(
+    booted, monkeypatch, tmp_path, log, is_set_aside
+):
     (history := tmp_path / "history").mkdir()
-    watchdog["process"] = types.SimpleNamespace(run=lambda *argv: subprocess.CompletedProcess(argv, 0, log))
-    watchdog["prometheus"] = types.SimpleNamespace(query=mock.Mock(side_effect=ConnectionError), FRESH_SAMPLES="")
-    watchdog["NOTIFICATION_LOG"] = str(tmp_path / "nflog")
-    repair = watchdog["Repair"](str(history))
+    monkeypatch.setattr(
+        watchdog, "process", types.SimpleNamespace(run=lambda *argv: subprocess.CompletedProcess(argv, 0, log))
+    )
+    monkeypatch.setattr(
+        watchdog, "prometheus", types.SimpleNamespace(query=mock.Mock(side_effect=ConnectionError), FRESH_SAMPLES="")
+    )
+    monkeypatch.setattr(watchdog, "NOTIFICATION_LOG", str(tmp_path / "nflog"))
+    repair = watchdog.Repair(str(history))
     repair.step(0)
     assert history.exists()
-    repair.step(watchdog["REPAIR_AFTER"])
+    repair.step(watchdog.REPAIR_AFTER)
     assert [path.name for path in tmp_path.iterdir()] == ["history.unusable" if is_set_aside else "history"]
 
 
 @pytest.fixture
-def deputy(watchdog, alertmanager, receiver, tmp_path):
+def deputy(booted, monkeypatch, alertmanager, receiver, tmp_path):
     """`deputy(state, seconds)` lets the deputy watch pi1 while that is "ok", "broken" or "off"; returns its alerts."""
     address = alertmanager({"alerts": {"webhook": "url"}}, {"webhook": f"{receiver.url}/ok/webhook"}).address
-    settings = {"cluster": "omega", "node": "pi1", "address": "pi1", "port": 1, "alertmanager": address}
-    watcher, clock = watchdog["Deputy"](settings, tmp_path / "rpiomega.prom"), itertools.count(step=15)
+    settings = DeputySettings(cluster="omega", node="pi1", address="pi1", port=1, alertmanager=address)
+    watcher, clock = watchdog.Deputy(settings, tmp_path / "rpiomega.prom"), itertools.count(step=15)
 
     def watch(state, seconds):
-        watchdog.update(has_fresh_samples=lambda _: state == "ok", is_up=lambda *_: state != "off")
+        monkeypatch.setattr(watchdog, "has_fresh_samples", lambda _: state == "ok")
+        monkeypatch.setattr(watchdog, "is_up", lambda *_: state != "off")
         for _ in range(seconds // 15):
             watcher.step(next(clock))
         return [alert["labels"]["alertname"] for alert in watcher.request()]

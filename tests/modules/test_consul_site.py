@@ -2,14 +2,12 @@
 
 import concurrent.futures
 import contextlib
-import importlib.util
 import os
 import signal
 import subprocess
 import sys
 import threading
 import time
-from pathlib import Path
 
 import pytest
 from consul_server import wait_voters
@@ -21,8 +19,8 @@ from omega.consul import client as consul_client
 from omega.consul import lock as consul_lock
 from omega.consul import servers as consul_servers
 from omega.consul import tokens as consul_tokens
+from omega.monitoring import consul_health
 
-FEEDER = str(Path(__file__).resolve().parents[2] / "_utils/omega/monitoring/consul_health.py")
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
 SERVERS = ("pi1", "pi2", "pi3")
 MASTER, MANAGER, WORKER = ["master", "manager"], ["manager"], ["worker"]
@@ -58,10 +56,7 @@ def site():
 @pytest.fixture
 def feeder():
     """The program that feeds the checks, as a module; the systemd unit runs the same file."""
-    spec = importlib.util.spec_from_file_location("consul_health", FEEDER)
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
+    return consul_health
 
 
 def dig(agent, name):
@@ -180,7 +175,14 @@ def test_the_feeder_reports_with_the_nodes_own_token(site, tmp_path):
     agent, systemctl = site["pi2"], tmp_path / "systemctl"
     systemctl.write_text('#!/bin/sh\n[ "$2" = docker ] && echo active || echo failed\n')
     systemctl.chmod(0o755)
-    command = ["env", f"PATH={tmp_path}:{os.environ['PATH']}", sys.executable, "-I", FEEDER, str(agent.config)]
+    command = [
+        "env",
+        f"PATH={tmp_path}:{os.environ['PATH']}",
+        sys.executable,
+        "-m",
+        consul_health.__name__,
+        str(agent.config),
+    ]
     with subprocess.Popen([*agent.keeper.enter("net"), *command], stdout=subprocess.PIPE, text=True) as feeder:
         try:
             until(lambda: status_of(agent, "docker").get("pi2") == "passing", "the engine of this machine is well")

@@ -7,7 +7,6 @@ import contextlib
 import http.server
 import json
 import os
-import runpy
 import shutil
 import socketserver
 import subprocess
@@ -22,6 +21,7 @@ import yaml
 
 from omega.core import routes
 from omega.core.polling import until
+from omega.names.daemon import fallback_routers
 from omega.swarm.stack.routing import Routing
 from rpiomega_lab import ingress
 
@@ -191,7 +191,6 @@ def traefik(network, render, tmp_path_factory):
     folder = tmp_path_factory.mktemp("traefik")
     specs = service_specs(folder)
     states, _ = render()
-    fallback_routers = runpy.run_path(str(formula_minion.ROOT / "_utils/omega/names/daemon.py"))["fallback_routers"]
     public_rules = ["Host(`public-down.local`)", "Host(`a.local`) && Path(`/{{ fail }}`)"]
     public_rules += [rule for spec in specs for rule in routes.public_rules(spec)]
     files = {name: states[f"ingress.{name}"]["dataset"] for name in ("access", "middlewares")}

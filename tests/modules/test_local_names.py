@@ -15,11 +15,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omega.core import arp, pki
+from omega.names import certificates, daemon, mdns
 from omega.secrets.store import Store
 from rpiomega.actions.ca import fetch_certificate
 from rpiomega.errors import Refused
 
-names = types.SimpleNamespace(**runpy.run_path(str(formula_minion.ROOT / "_utils/omega/names/daemon.py")))
 SITE = {
     "ingress": {"address": "10.0.0.20"},
     "nodes": {
@@ -66,15 +66,15 @@ def test_only_managers_of_a_site_with_ingress_get_the_cas_key_and_the_dashboards
 
 def test_a_certificate_is_valid_for_its_name_and_within_apples_limit(authority):
     now = int(time.time())
-    certificate, _ = names.issue("shop.local", authority, now)
+    certificate, _ = certificates.issue("shop.local", authority, now)
     assert verify(authority, certificate, "-verify_hostname", "shop.local", "-attime", str(now - 600)).returncode == 0
     assert verify(authority, certificate, "-verify_hostname", "blog.local").returncode != 0
-    assert verify(authority, certificate, "-attime", str(now + 824 * names.DAY)).returncode != 0
+    assert verify(authority, certificate, "-attime", str(now + 824 * certificates.DAY)).returncode != 0
 
 
 @pytest.mark.parametrize("name", ["example.org", "shop.local.example.org", "a.local,IP:10.0.0.1", "a.local,IP:fd00::1"])
 def test_the_ca_cannot_vouch_for_other_names_or_addresses(authority, name):
-    certificate, _ = names.issue(name, authority, time.time())
+    certificate, _ = certificates.issue(name, authority, time.time())
     assert "subtree violation" in verify(authority, certificate).stderr
 
 
@@ -89,7 +89,7 @@ def test_the_limits_hold_for_a_client_that_ignores_those_of_a_root(authority):
             builder = builder.add_extension(extension.value, extension.critical)
     key = serialization.load_pem_private_key((authority / "key.pem").read_bytes(), None)
     (authority / "bare.pem").write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
-    chains = [names.issue(name, authority, time.time())[0] for name in ("shop.local", "bank.example.com")]
+    chains = [certificates.issue(name, authority, time.time())[0] for name in ("shop.local", "bank.example.com")]
     assert [verify(authority, chain, root="bare.pem").returncode == 0 for chain in chains] == [True, False]
     assert key.public_key() != root.public_key()
     assert [path.name for path in authority.iterdir() if "PRIVATE KEY" in path.read_text()] == ["key.pem"]
@@ -97,10 +97,10 @@ def test_the_limits_hold_for_a_client_that_ignores_those_of_a_root(authority):
 
 def test_certificates_follow_the_names_and_leave_other_files(authority, tmp_path):
     directory = tmp_path / "dynamic"
-    names.update_certificates({"shop.local", "blog.local"}, authority, directory, time.time())
+    certificates.update_certificates({"shop.local", "blog.local"}, authority, directory, time.time())
     (directory / "other.yml").touch()
     before = (directory / "shop.local.yml").read_text()
-    names.update_certificates({"shop.local"}, authority, directory, time.time())
+    certificates.update_certificates({"shop.local"}, authority, directory, time.time())
     assert sorted(path.name for path in directory.iterdir()) == ["other.yml", "shop.local.yml"]
     assert (directory / "shop.local.yml").read_text() == before
     assert (directory / "shop.local.yml").stat().st_mode & 0o777 == 0o600
@@ -109,25 +109,25 @@ def test_certificates_follow_the_names_and_leave_other_files(authority, tmp_path
 @pytest.mark.parametrize("issued_in_days", [-300, 30], ids=["expires soon", "clock was ahead"])
 def test_a_certificate_is_renewed(authority, tmp_path, issued_in_days):
     path, now = tmp_path / "shop.local.yml", time.time()
-    names.update_certificates({"shop.local"}, authority, tmp_path, now + issued_in_days * names.DAY)
+    certificates.update_certificates({"shop.local"}, authority, tmp_path, now + issued_in_days * certificates.DAY)
     before = certificate_in(path)
-    names.update_certificates({"shop.local"}, authority, tmp_path, now)
+    certificates.update_certificates({"shop.local"}, authority, tmp_path, now)
     assert certificate_in(path) != before
     assert verify(authority, certificate_in(path)).returncode == 0
 
 
 def test_a_new_ca_replaces_the_certificates(store, authority, tmp_path):
-    names.update_certificates({"shop.local"}, authority, tmp_path, time.time())
+    certificates.update_certificates({"shop.local"}, authority, tmp_path, time.time())
     store.delete_local_ca()
     store.local_ca_for(SITE, "manager")
     assert verify(authority, certificate_in(tmp_path / "shop.local.yml")).returncode != 0
-    names.update_certificates({"shop.local"}, authority, tmp_path, time.time())
+    certificates.update_certificates({"shop.local"}, authority, tmp_path, time.time())
     assert verify(authority, certificate_in(tmp_path / "shop.local.yml")).returncode == 0
 
 
 def test_only_local_names_are_published():
     labels = {"traefik.http.routers.shop.rule": "Host(`shop.local`) || Host(`shop.example.org`)"}
-    assert names.local_names([{"Spec": {"Labels": labels}}, {"Spec": {}}]) == {"shop.local"}
+    assert daemon.local_names([{"Spec": {"Labels": labels}}, {"Spec": {}}]) == {"shop.local"}
 
 
 HEADER, SHOP = bytes.fromhex("1234 0000 0002 0000 0000 0000"), b"\x04SHOP\x05local\0"
@@ -141,13 +141,13 @@ def test_a_query_for_aaaa_gets_an_nsec_record_with_only_the_type_a():
     multicast = bytes.fromhex("0000 8400 0000 0001 0000 0000") + name + bytes.fromhex("002f 8001 00000078") + data
     question = bytes.fromhex("1234 8400 0001 0001 0000 0000") + name + bytes.fromhex("001c 0001")
     legacy = question + name + bytes.fromhex("002f 0001 0000000a") + data
-    assert [names.denial(A_AND_AAAA, {"shop.local"}, is_legacy) for is_legacy in (False, True)] == [multicast, legacy]
-    assert names.denial(A_AND_AAAA, {"blog.local"}, False) == names.denial(multicast, {"shop.local"}, False) == b""
+    assert [mdns.denial(A_AND_AAAA, {"shop.local"}, is_legacy) for is_legacy in (False, True)] == [multicast, legacy]
+    assert mdns.denial(A_AND_AAAA, {"blog.local"}, False) == mdns.denial(multicast, {"shop.local"}, False) == b""
 
 
 @given(st.binary(max_size=40) | st.just(b"\xc0\x0c"), st.integers(0, len(A_AND_AAAA)))
 def test_no_packet_ends_the_denials(noise, position):
-    assert isinstance(names.denial(A_AND_AAAA[:position] + noise, {"shop.local"}, False), bytes)
+    assert isinstance(mdns.denial(A_AND_AAAA[:position] + noise, {"shop.local"}, False), bytes)
 
 
 def session_with(answer):

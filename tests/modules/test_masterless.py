@@ -29,7 +29,7 @@ def call(tmp_path):
     shutil.copy(ROOT / "pillar/site.example.sls", tree / "pillar/site.sls")
     minion = tree / "masterless/minion"
     text = minion.read_text()
-    for path in ("/etc/rpiomega/secrets", "/srv/rpiomega/pillar/site.sls"):
+    for path in ("/etc/rpiomega/secrets", "/srv/rpiomega/pillar/site.sls", "/srv/rpiomega/served"):
         assert path in text
         text = text.replace(path, f"{tmp_path}/{path.split('/')[-1]}")
     text += f"root_dir: {tmp_path}/root\n"

@@ -17,7 +17,7 @@ OURS = [
     "rpiomega/modules.sls",
     "_modules/rpiomega_modules.py",
     "_modules/rpiomega_job.py",
-    "_utils/omega/core/modules.py",
+    "_utils/omega/core/package.py",
 ]
 STATE = """
 import probe_words
@@ -101,7 +101,7 @@ def test_modules_are_fetched_one_by_one_if_the_archive_is_damaged(node):
 
 def test_differing_modules_are_resynced_and_obsolete_ones_removed(node):
     node.apply()
-    strange = node.extmods / "utils/strange.py"
+    strange = node.extmods / "utils/omega/strange.py"
     strange.write_text("")
     (node.extmods / "utils/probe_words.py").write_text("")  # as a power cut leaves it
     assert node.apply() == ("first", True)

@@ -15,7 +15,7 @@ NODES = {
 }
 PACKAGES = ["prometheus", "prometheus-node-exporter"]
 DROP_INS = [f"/etc/systemd/system/{name}.service.d/rpiomega.conf" for name in PACKAGES]
-INSTALLED = ["/etc/rpiomega/monitoring/prometheus.yml", "/usr/local/lib/rpiomega/metrics"]
+INSTALLED = ["/etc/rpiomega/monitoring/prometheus.yml", "/etc/rpiomega/metrics.json"]
 PROGRAMS = [f"/usr/bin/{name}" for name in PACKAGES]
 
 

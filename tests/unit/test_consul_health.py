@@ -1,25 +1,15 @@
 """The program that feeds a node's checks: when it reports, and what it writes to the journal, on the card."""
 
-import importlib.util
 import itertools
 import json
-from pathlib import Path
 
 import pytest
 
-PROGRAM = Path(__file__).resolve().parents[2] / "_utils/omega/monitoring/consul_health.py"
+from omega.monitoring import consul_health as program
 
 
 @pytest.fixture
-def program():
-    spec = importlib.util.spec_from_file_location("consul_health", PROGRAM)
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-@pytest.fixture
-def clock(program, monkeypatch):
+def clock(monkeypatch):
     """Seconds since the program's start; only its own sleep makes them pass, and ends it after 200."""
 
     class Clock:
@@ -36,7 +26,7 @@ def clock(program, monkeypatch):
     return made
 
 
-def test_reports_wait_for_the_servers_and_continue_after_losing_them(program, clock, tmp_path, monkeypatch):
+def test_reports_wait_for_the_servers_and_continue_after_losing_them(clock, tmp_path, monkeypatch):
     (tmp_path / "consul.json").write_text(json.dumps({"checks": [{"id": "docker", "token": "t"}]}))
     reported, lines, reached = [], [], range(7, 60)
     monkeypatch.setattr(program, "probe", lambda unit: ("passing", "well"))
@@ -56,7 +46,7 @@ def test_reports_wait_for_the_servers_and_continue_after_losing_them(program, cl
     assert max(after - before for before, after in itertools.pairwise([*reported, clock.now])) < 20
 
 
-def test_a_partially_failing_agent_is_logged_once(program, tmp_path, monkeypatch, capsys):
+def test_a_partially_failing_agent_is_logged_once(tmp_path, monkeypatch, capsys):
     checks = [{"id": unit, "token": "t"} for unit in ("docker", "salt-minion")]
     (tmp_path / "consul.json").write_text(json.dumps({"checks": checks}))
     rounds = iter(range(3))

@@ -31,6 +31,14 @@ RAW_SHELL = {
     # A blank board may have no Python.
     "actions/replace/board.py",
 }
+ON_SYSTEM_PYTHON = (
+    "bootstrap/rpiomega/node",
+    "_utils/omega/apps",
+    "_utils/omega/core",
+    "_utils/omega/monitoring",
+    "_utils/omega/names",
+    "_utils/omega/replication",
+)
 ON_MINIONS = {"docker", "omega", "packaging", "salt"}
 
 
@@ -46,7 +54,7 @@ def imported(file):
 def test_board_code_uses_only_the_standard_library():
     found = {
         (file.name, name.partition(".")[0])
-        for folder in ("bootstrap/rpiomega/node", "_utils/omega/core", "_utils/omega/apps", "_utils/omega/replication")
+        for folder in ON_SYSTEM_PYTHON
         for file in (ROOT / folder).rglob("*.py")
         for name in imported(file)
         if name.partition(".")[0] not in {"omega", "rpiomega", *sys.stdlib_module_names}

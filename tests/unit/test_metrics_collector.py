@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 
 from omega.backup import state as backup_state
+from omega.monitoring.settings import MonitoringSettings
 
 ROOT = Path(__file__).resolve().parents[2]
 PINNED = "node.labels.rpiomega.volume.db==here"
-WORKER = {"manager": False, "ingress": "", "backup_max_age": 0, "drill_max_age": 0, "certificates": {}}
 
 
 @pytest.fixture
@@ -30,9 +30,9 @@ def collector(tmp_path):
     return module
 
 
-def metrics(collector, **settings):
+def metrics(collector, node="a", **settings):
     """Return {series without the prefix: value}. Every metric must be in the reference."""
-    text, _ = collector.collect(WORKER | settings)
+    text, _ = collector.collect(MonitoringSettings(node, output="", **settings))
     documented = (ROOT / "docs/reference/metrics.md").read_text()
     assert [name for name in re.findall(r"^\w+", text, re.MULTILINE) if f"`{name}`" not in documented] == []
     samples = (line.split(" ") for line in text.splitlines())

@@ -98,8 +98,8 @@ def test_a_repository_around_the_package_is_not_taken_for_its_checkout(rpiomega,
 
 def test_every_command_can_be_imported_and_the_agent_is_that_of_the_checkout(python, tmp_path):
     program = "from rpiomega.commands import cli; from rpiomega.remote import agent; "
-    program += "dict(cli.main.commands); print(agent._digest())"
-    assert run(python, "-c", program, cwd=tmp_path).strip() == agent._digest()
+    program += "dict(cli.main.commands); print(agent.launcher(False))"
+    assert run(python, "-c", program, cwd=tmp_path).strip() == agent.launcher(False).strip()
 
 
 def test_an_installed_rpiomega_finds_its_site_from_any_folder_and_shows_the_manual(rpiomega, folder):

@@ -17,7 +17,7 @@ DATA_DIR = "/var/lib/consul"
 CA, CERT, KEY = "tls/ca.pem", "tls/cert.pem", "tls/key.pem"
 FILES = ("consul.json", CA, CERT, KEY)
 BOOTSTRAP = "bootstrap.json"
-# The systemd units that have a TTL check. _utils/omega/monitoring/consul_health.py reports their status every 10 s.
+# The systemd units that have a TTL check. omega.monitoring.consul_health reports their status every 10 s.
 CHECKED_UNITS = ("docker", "salt-minion")
 CHECK_TTL = "30s"
 # How long agents try to reconnect to a failed node. After Consul's default of 72 h they forget each other for good

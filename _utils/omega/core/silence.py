@@ -9,7 +9,7 @@ TEXT_DIR = "/run/rpiomega-metrics"  # monitoring.text_dir in salt/rpiomega/defau
 
 
 def deputy(monitor: str, managers: Iterable[str]) -> str:
-    """Return the manager that sends an alert when the monitoring node fails, or "". merge.jinja has the same rule."""
+    """Return the manager that sends an alert when the monitoring node fails, or ""."""
     return min((name for name in managers if name != monitor), default="") if monitor else ""
 
 

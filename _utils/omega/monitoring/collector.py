@@ -1,13 +1,14 @@
 """
 Collect the rpiomega_* metrics for node_exporter's textfile collector. `rpiomega help metrics` describes them.
 
-`run` is a thread of _utils/omega/monitoring/consul_health.py, which saves the memory of a second interpreter. Each source
+`run` is a thread of `omega.monitoring.consul_health`, which saves the memory of a second interpreter. Each source
 yields samples as (name, labels, value). A source that fails yields nothing more. Standard library only.
 """
 
+from __future__ import annotations
+
 import functools
 import glob
-import importlib
 import json
 import os
 import re
@@ -15,11 +16,15 @@ import shutil
 import subprocess
 import threading
 import time
+from collections.abc import Iterator
 from datetime import datetime, timezone
 from pathlib import Path
+from typing import Any
 
 from omega.apps import naming, replicas, runtime
 from omega.core import constraints, consul_agent, dockerd, local_api, quorum, urls
+from omega.monitoring import watchdog
+from omega.monitoring.settings import MonitoringSettings, read_settings
 
 INTERVAL = 15.0  # seconds
 PROBE_INTERVAL = 60.0  # each request may add a line to the log of its app
@@ -37,15 +42,36 @@ MAINTENANCE_LABEL = "rpiomega.maintenance"  # omega.swarm.nodes.labels.MAINTENAN
 CONDITIONS = ("under_voltage", "frequency_capped", "throttled", "soft_temperature_limit")
 SINCE_BOOT_SHIFT = 16
 SECTOR_BYTES = 512
-probes = {"at": -PROBE_INTERVAL, "problems": {}}  # the last result of `urls.probe`
+
+Sample = tuple[str, dict[str, str], float]  # name without the prefix, labels, value
+DockerObject = dict[str, Any]  # a node, service or spec of the Engine API
 
 
-def output_of(*command, stdin=""):
+class UrlProbes:
+    """Requests the URLs of services at most once in PROBE_INTERVAL."""
+
+    def __init__(self) -> None:
+        self._probed_at = -PROBE_INTERVAL
+        self._problems: dict[str, str] = {}
+
+    def problems(self, specs: dict[str, DockerObject], ingress: str) -> dict[str, str]:
+        """Return a recent result of `urls.probe`, which may be that for other services."""
+        now = time.monotonic()
+        if now - self._probed_at >= PROBE_INTERVAL:
+            self._problems = urls.probe(specs, ingress)
+            self._probed_at = now
+        return self._problems
+
+
+_url_probes = UrlProbes()
+
+
+def output_of(*command: str, stdin: str = "") -> str:
     """Run a program and return its output. Raise OSError or SubprocessError if it fails."""
     return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT, check=True).stdout
 
 
-def get(address, path, token=""):
+def get(address: str, path: str, token: str = "") -> Any:
     """Return the decoded response of Docker or Consul. Raise OSError unless the status is 200."""
     response = local_api.request(address, "GET", path, TIMEOUT, token=token)
     if response.status != 200:
@@ -53,7 +79,7 @@ def get(address, path, token=""):
     return response.data
 
 
-def power(settings):
+def power(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the firmware's throttling conditions, or only the kernel's under-voltage alarm without vcgencmd."""
     if shutil.which("vcgencmd"):
         mask = int(output_of("vcgencmd", "get_throttled").partition("=")[2], 16)
@@ -66,7 +92,7 @@ def power(settings):
             yield "throttled", {"condition": "under_voltage"}, int(alarm.read_text())
 
 
-def system(settings):
+def system(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield whether a reboot is pending, and the state of the root file system."""
     yield "reboot_required", {}, REBOOT_REQUIRED.exists()
     mounts = [line.split() for line in MOUNTS.read_text(errors="replace").splitlines()]
@@ -81,13 +107,13 @@ def system(settings):
         yield "root_written_bytes_total", {}, int((disk / "stat").read_text().split()[6]) * SECTOR_BYTES
 
 
-def backups(settings):
+def backups(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the limits and the last results of backups and restore drills, from the file of omega.backup.state."""
-    if not settings["backup_max_age"]:
+    if not settings.backup_max_age:
         return
-    yield "backup_max_age_seconds", {}, settings["backup_max_age"]
-    if settings["drill_max_age"]:
-        yield "drill_max_age_seconds", {}, settings["drill_max_age"]
+    yield "backup_max_age_seconds", {}, settings.backup_max_age
+    if settings.drill_max_age:
+        yield "drill_max_age_seconds", {}, settings.drill_max_age
     state = json.loads(BACKUP_STATE.read_text()) if BACKUP_STATE.exists() else {}
     for job, success, result in (("backup", "success", "last"), ("drill", "proven", "drill")):
         if state.get(success):
@@ -97,37 +123,40 @@ def backups(settings):
 
 
 @functools.lru_cache(maxsize=256)
-def expiry(pem):
+def expiry(pem: str) -> float:
     """Return the Unix time at which a certificate expires."""
     text = output_of("openssl", "x509", "-noout", "-enddate", stdin=pem).strip()
     return datetime.strptime(text, "notAfter=%b %d %H:%M:%S %Y GMT").replace(tzinfo=timezone.utc).timestamp()
 
 
-def read_certificate(path):
+def read_certificate(path: str) -> str:
     """Return the first certificate of a PEM file, or of a file for Traefik, which is JSON."""
     text = Path(path).read_text()
     if path.endswith(".yml"):
         text = json.loads(text)["tls"]["certificates"][0]["certFile"]
-    return re.search("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----", text)[0]
+    match = re.search("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----", text)
+    if not match:
+        raise ValueError(f"{path} has no certificate")
+    return match[0]
 
 
-def certificates(settings):
+def certificates(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the earliest expiry of each kind of certificate that this node has."""
-    for name, pattern in settings["certificates"].items():
+    for name, pattern in settings.certificates.items():
         times = [expiry(read_certificate(path)) for path in glob.glob(pattern)]
         if times:
             yield "certificate_expiry_timestamp_seconds", {"certificate": name}, min(times)
 
 
-def raft(name, available, voters):
+def raft(name: str, available: int, voters: int) -> Iterator[Sample]:
     """Yield the quorum metrics of the swarm or of Consul."""
     yield "quorum_margin", {"raft": name}, quorum.failure_tolerance(available, voters)
     yield "quorum_voters", {"raft": name}, voters
 
 
-def consul(settings):
+def consul(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield Consul's quorum. Both requests work without a leader."""
-    token = json.loads(Path(settings["consul_config"]).read_text())["acl"]["tokens"]["agent"]
+    token = json.loads(Path(settings.consul_config).read_text())["acl"]["tokens"]["agent"]
     servers = get(consul_agent.URL, "/v1/operator/raft/configuration?stale", token)["Servers"]
     voters = [server["Address"].rpartition(":")[0] for server in servers if server["Voter"]]
     members = get(consul_agent.URL, "/v1/agent/members", token)
@@ -135,19 +164,19 @@ def consul(settings):
     yield from raft("consul", len(alive.intersection(voters)), len(voters))
 
 
-def hostname(node):
+def hostname(node: DockerObject) -> str:
     """Return the hostname of a swarm node, which is its name in the site file."""
     return (node.get("Description") or {}).get("Hostname", "")
 
 
-def pinned_node(spec, nodes):
+def pinned_node(spec: DockerObject, nodes: list[DockerObject]) -> str:
     """Return the only node that satisfies a service's placement constraints, or ""."""
     rules = constraints.constraints_of(spec)
     eligible = {hostname(node) for node in nodes if all(constraints.meets(rule, node) for rule in rules)}
     return eligible.pop() if len(eligible) == 1 else ""
 
 
-def swarm(settings):
+def swarm(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the swarm's quorum, its nodes in maintenance, and the tasks of each service; the leader also its URLs."""
     # A connection to the socket would start a stopped dockerd.
     if not DOCKER_PID_FILE.exists():
@@ -165,35 +194,45 @@ def swarm(settings):
     for node in nodes:
         if (node["Spec"].get("Labels") or {}).get(MAINTENANCE_LABEL) == node["ID"]:
             yield "maintenance", {"maintenance_node": hostname(node)}, 1
+    leaders = [hostname(node) for node in managers if node["ManagerStatus"].get("Leader")]
+    is_leader = leaders == [settings.node]
+    yield from swarm_services(nodes, settings.ingress if is_leader else "")
+
+
+def swarm_services(nodes: list[DockerObject], ingress: str) -> Iterator[Sample]:
+    """Yield the tasks of each service, and whether its URLs answer at the address `ingress`, unless that is ""."""
     services = get(dockerd.SOCKET, "/services?status=true")
     all_tasks = get(dockerd.SOCKET, "/tasks")
-    running = {}
+    running_specs = {}
     labels_of = {}
     for service in services:
         name = naming.name_of(service)
         tasks = dockerd.tasks_of(service, all_tasks)
+        running_tasks = dockerd.running_tasks(tasks, nodes)
         labels_of[name] = {"service": name, "pinned_node": pinned_node(service["Spec"], nodes)}
-        yield "service_running_tasks", labels_of[name], (number := len(dockerd.running_tasks(tasks, nodes)))
+        yield "service_running_tasks", labels_of[name], len(running_tasks)
         yield "service_desired_tasks", labels_of[name], dockerd.desired_tasks(service, tasks)
-        running |= {name: service["Spec"]} if number else {}
-    leaders = [hostname(node) for node in managers if node["ManagerStatus"].get("Leader")]
-    if settings["ingress"] and leaders == [settings["node"]]:
-        if time.monotonic() - probes["at"] >= PROBE_INTERVAL:
-            probes.update(at=time.monotonic(), problems=urls.probe(running, settings["ingress"]))
-        for name in probes["problems"].keys() & running.keys():
-            yield "service_answers", labels_of[name], not probes["problems"][name]
+        if running_tasks:
+            running_specs[name] = service["Spec"]
+    if not ingress:
+        return
+    for name, problem in _url_probes.problems(running_specs, ingress).items():
+        if name in running_specs:
+            yield "service_answers", labels_of[name], not problem
 
 
-def apps(settings):
+def apps(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield whether each app of this node runs undisturbed; once its supervisor has started it, its failures."""
-    for name, app in (runtime.states() if DOCKER_PID_FILE.exists() else {}).items():
+    if not DOCKER_PID_FILE.exists():
+        return
+    for name, app in runtime.states().items():
         yield "app_should_answer", {"app": name}, app.should_answer
         if os.path.isdir(naming.gate_of(name)):
             failing = [service for service in app.services.values() if service.state in runtime.FAILING]
             yield "app_failing_services", {"app": name}, len(failing)
 
 
-def replication(settings):
+def replication(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the state of this node's pool, and of the replicated apps whose primary it is."""
     if not (pool := replicas.read_status()):
         return
@@ -207,16 +246,16 @@ def replication(settings):
                     yield f"replication_{metric}_age_seconds", {"service": name}, round(age)
 
 
-def series(name, labels):
+def series(name: str, labels: dict[str, str]) -> str:
     """Return a metric's name and labels in Prometheus's text format. Unusual characters become underscores."""
     pairs = [(key, re.sub(r"[^A-Za-z0-9_.-]", "_", value[:MAX_LABEL_LENGTH])) for key, value in labels.items()]
     return f"rpiomega_{name}{{" + ",".join(f'{key}="{value}"' for key, value in pairs if value) + "}"
 
 
-def collect(settings):
+def collect(settings: MonitoringSettings) -> tuple[str, dict[str, str]]:
     """Return the content of the text file, and {source: error message} of the sources that failed."""
     sources = [power, system, backups, certificates, apps]
-    if settings["manager"]:
+    if settings.manager:
         sources += [consul, swarm, replication]
     values = {}
     errors = {}
@@ -229,12 +268,12 @@ def collect(settings):
     return "".join(f"{key} {value}\n" for key, value in sorted(values.items())), errors
 
 
-def run():
-    """Rewrite the text file forever, with the settings beside this module. Log only changes."""
-    settings = json.loads(Path(__file__).with_name("settings.json").read_text())
-    output = Path(settings["output"])
-    last_errors = {}
-    threading.Thread(target=importlib.import_module("watchdog").run, args=(settings,), daemon=True).start()
+def run(settings_file: Path) -> None:
+    """Rewrite the text file forever, and run the watchdog. Log only changes."""
+    settings = read_settings(settings_file)
+    output = Path(settings.output)
+    last_errors: dict[str, str] = {}
+    threading.Thread(target=watchdog.run, args=(settings,), daemon=True).start()
     while True:
         text, errors = collect(settings)
         try:

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """
 Report the health of dockerd and salt-minion to the local Consul agent.
 
@@ -6,11 +5,12 @@ The agent runs in a container and may not run scripts, so it has TTL checks, whi
 report. systemd is queried before docker.sock, because a connection to the socket would start a stopped dockerd.
 While monitoring is on, a second thread collects metrics. Standard library only.
 
-Usage: consul_health.py CONFIG_DIR  (the directory with the agent's consul.json)
+Usage: python3 -m omega.monitoring.consul_health CONFIG_DIR  (the directory with the agent's consul.json)
 """
 
+from __future__ import annotations
+
 import http.client
-import importlib
 import json
 import pathlib
 import socket
@@ -18,6 +18,7 @@ import subprocess
 import sys
 import threading
 import time
+from dataclasses import dataclass, field
 
 from omega.core import consul_agent, local_api
 
@@ -29,12 +30,12 @@ VALIDATION_WINDOW = 15.0
 TIMEOUT = 3.0
 PROBE_TIMEOUT = 10.0  # for systemd and dockerd: a busy node must not be removed from DNS
 DOCKER_SOCKET = "/var/run/docker.sock"
-COLLECTOR_DIR = pathlib.Path("/usr/local/lib/rpiomega/metrics")  # installed by salt/monitoring
+COLLECTOR_SETTINGS = pathlib.Path("/etc/rpiomega/metrics.json")  # exists while monitoring is on
 # A critical check removes all services of the node from DNS, which is appropriate only if Docker is down.
 FAILURE_STATUS = {"docker": "critical", "salt-minion": "warning"}
 
 
-def unit_state(unit):
+def unit_state(unit: str) -> str:
     """Return a unit's systemd state: active, inactive, failed, activating, ..."""
     process = subprocess.run(
         ["systemctl", "is-active", unit], stdout=subprocess.PIPE, text=True, timeout=PROBE_TIMEOUT, check=False
@@ -42,7 +43,7 @@ def unit_state(unit):
     return process.stdout.strip() or "unknown"
 
 
-def ping_docker():
+def ping_docker() -> str:
     """Ping the Docker Engine's API; return an error message or an empty string."""
     connection = http.client.HTTPConnection("localhost", timeout=PROBE_TIMEOUT)
     connection.sock = socket.socket(socket.AF_UNIX)
@@ -58,7 +59,7 @@ def ping_docker():
         connection.close()
 
 
-def probe(unit):
+def probe(unit: str) -> tuple[str, str]:
     """Return (Consul check status, output) for a unit. The check has the name of the unit."""
     try:
         state = unit_state(unit)
@@ -70,7 +71,7 @@ def probe(unit):
     return (FAILURE_STATUS[unit], problem) if problem else ("passing", f"{unit}.service is active")
 
 
-def request(method, path, token, body=None):
+def request(method: str, path: str, token: str, body: str | None = None) -> None:
     """Send a request to the local agent; raise OSError unless the status is 200."""
     agent = local_api.UnixConnection(consul_agent.SOCKET, TIMEOUT)
     try:
@@ -82,12 +83,12 @@ def request(method, path, token, body=None):
         agent.close()
 
 
-def report(check, token, status, output):
+def report(check: str, token: str, status: str, output: str) -> None:
     """Update a TTL check."""
     request("PUT", f"/v1/agent/check/update/{check}", token, json.dumps({"Status": status, "Output": output}))
 
 
-def token_problem(token):
+def token_problem(token: str) -> str:
     """
     Return why Consul's servers do not accept `token` yet, or an empty string.
 
@@ -101,46 +102,82 @@ def token_problem(token):
     return ""
 
 
-def collect_metrics():
-    """Run _utils/omega/monitoring/collector.py forever. In its own thread, it cannot delay or end the reports."""
-    sys.path[:0] = [str(COLLECTOR_DIR), str(COLLECTOR_DIR.parent)]  # the second has salt/rpiomega/library.sls
-    importlib.import_module("collector").run()
+@dataclass(frozen=True)
+class TtlCheck:
+    """A check in the agent's configuration: the unit after which it is named, and the token that may update it."""
+
+    unit: str
+    token: str = field(repr=False)
 
 
-def main(config_dir):
-    """Probe the units and report their status forever. Log only changes."""
-    config = pathlib.Path(config_dir) / "consul.json"
-    logged = {}
-    last_accepted = None
+class HealthReporter:
+    """Updates the TTL checks of the agent whose consul.json is `config`. Logs only changes."""
 
-    def log_change(name, text):
-        if logged.get(name) != text:
-            logged[name] = text
-            print(f"{name}: {text}", flush=True)
+    def __init__(self, config: pathlib.Path):
+        self._config = config
+        self._logged: dict[str, str] = {}
+        self._last_accepted: float | None = None
 
+    def step(self, now: float) -> float:
+        """Report once, at the monotonic time `now`. Return the seconds from then to the next report."""
+        checks = self._read_checks()
+        if not checks:
+            return INTERVAL
+        must_validate = self._last_accepted is None or now - self._last_accepted < VALIDATION_WINDOW
+        problem = token_problem(checks[0].token) if must_validate else ""
+        if not problem:
+            problem = self._report_all(checks)
+        if problem:
+            self._log_change("agent", f"rejects the reports: {problem}")
+            return RETRY_INTERVAL
+        if must_validate:
+            self._log_change("agent", "accepts the reports")
+        self._last_accepted = now
+        return INTERVAL
+
+    def _read_checks(self) -> list[TtlCheck]:
+        try:
+            config = json.loads(self._config.read_text(encoding="utf-8"))
+        except (OSError, ValueError) as error:
+            self._log_change("configuration", str(error))
+            return []
+        return [TtlCheck(check["id"], check["token"]) for check in config.get("checks", [])]
+
+    def _report_all(self, checks: list[TtlCheck]) -> str:
+        """Probe and report each unit. Return the first error of the agent, or ""."""
+        problems = []
+        for check in checks:
+            status, output = probe(check.unit)
+            self._log_change(check.unit, f"{status}, {output}")
+            try:
+                report(check.unit, check.token, status, output)
+            except (OSError, http.client.HTTPException) as error:
+                problems.append(f"{check.unit}: {error}")
+        return problems[0] if problems else ""
+
+    def _log_change(self, subject: str, text: str) -> None:
+        if self._logged.get(subject) != text:
+            self._logged[subject] = text
+            print(f"{subject}: {text}", flush=True)
+
+
+def collect_metrics() -> None:
+    """Run the collector forever. In its own thread, it cannot delay or end the reports."""
+    from omega.monitoring import collector  # only here: a node without monitoring saves its memory
+
+    collector.run(COLLECTOR_SETTINGS)
+
+
+def main(config_dir: str) -> None:
+    """Probe the units and report their status forever."""
+    reporter = HealthReporter(pathlib.Path(config_dir, "consul.json"))
     while True:
         started = time.monotonic()
-        try:
-            checks = json.loads(config.read_text(encoding="utf-8")).get("checks", [])
-        except (OSError, ValueError) as error:
-            log_change("configuration", str(error))
-            checks = []
-        validate = last_accepted is None or started - last_accepted < VALIDATION_WINDOW
-        problem = token_problem(checks[0]["token"]) if validate and checks else ""
-        for check in [] if problem else checks:
-            status, output = probe(check["id"])
-            log_change(check["id"], f"{status}, {output}")
-            try:
-                report(check["id"], check["token"], status, output)
-            except (OSError, http.client.HTTPException) as error:
-                problem = problem or f"{check['id']}: {error}"
-        if checks and (problem or validate):
-            log_change("agent", f"rejects the reports: {problem}" if problem else "accepts the reports")
-        last_accepted = started if checks and not problem else last_accepted
-        time.sleep(max(0.0, (RETRY_INTERVAL if problem else INTERVAL) - (time.monotonic() - started)))
+        interval = reporter.step(started)
+        time.sleep(max(0.0, started + interval - time.monotonic()))
 
 
 if __name__ == "__main__":
-    if COLLECTOR_DIR.is_dir():
+    if COLLECTOR_SETTINGS.exists():
         threading.Thread(target=collect_metrics, daemon=True).start()
     main(sys.argv[1])

@@ -5,29 +5,49 @@ On the monitoring node, `Repair` sets a history aside that keeps Prometheus from
 sends an alert through its own Alertmanager when Prometheus has no fresh samples. Standard library only.
 """
 
+from __future__ import annotations
+
 import datetime
 import math
 import socket
 import time
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from omega.core import events, files, local_api, process, prometheus
+from omega.monitoring.settings import DeputySettings, MonitoringSettings
 
-INTERVAL, TIMEOUT = 15.0, 5.0  # seconds, like all times here
-UNIT, ALERTMANAGER_UNIT = "rpiomega-prometheus", "rpiomega-alertmanager"
+INTERVAL = 15.0  # seconds, like all times here
+TIMEOUT = 5.0
+UNIT = "rpiomega-prometheus"
+ALERTMANAGER_UNIT = "rpiomega-alertmanager"
 NOTIFICATION_LOG = "/var/lib/private/rpiomega-alertmanager/nflog"
 REPAIR_AFTER = 240.0  # a board without a clock is behind until it has reached a time server
 FUTURE = 10 * 365 * 86400
 BOOT_TIME = SILENCE = 600.0  # as in salt/alerts/files/rules.yml.jinja
 ALERT_LIFETIME = 3600.0  # unless it is sent again
-# Name -> (how long its condition must hold, summary, next step). Slow boards need minutes to load a history.
+
+Alert = dict[str, Any]  # of Alertmanager's API
+
+
+@dataclass(frozen=True)
+class AlertRule:
+    """An alert of the deputy. `pending`: how long its condition must hold."""
+
+    pending: float
+    summary: str
+    hint: str
+
+
+# Slow boards need minutes to load a history.
 ALERTS = {
-    "NodeDown": (120.0, "{node} is down, and with it the monitoring", "check its power and network"),
-    "MonitoringDown": (600.0, "The monitoring on {node} does not work", "rpiomega status"),
+    "NodeDown": AlertRule(120.0, "{node} is down, and with it the monitoring", "check its power and network"),
+    "MonitoringDown": AlertRule(600.0, "The monitoring on {node} does not work", "rpiomega status"),
 }
 
 
-def has_fresh_samples(address=""):
+def has_fresh_samples(address: str = "") -> bool:
     """Return whether Prometheus answers, and stores what it scrapes."""
     try:
         return bool(prometheus.query(prometheus.FRESH_SAMPLES, address))
@@ -38,18 +58,18 @@ def has_fresh_samples(address=""):
 class Repair:
     """Watches the Prometheus of this node, whose history is in the directory `history`."""
 
-    def __init__(self, history):
+    def __init__(self, history: str):
         self.history = history
         self.since = math.inf
 
-    def step(self, now):
+    def step(self, now: float) -> None:
         """Check once. `now`: the monotonic time."""
         self.since = math.inf if has_fresh_samples() else min(self.since, now)
         if now - self.since >= REPAIR_AFTER and (cause := self.cause()):
             self.set_aside(cause)
             self.since = math.inf
 
-    def cause(self):
+    def cause(self) -> str:
         """Return what is wrong with the history, or "" if the problem is another, such as a full card."""
         try:
             # Prometheus rejects every sample that is older than its newest.
@@ -60,11 +80,12 @@ class Repair:
             is_card = any(error in log for error in ("no space left", "read-only file system", "input/output error"))
             return "is damaged" if "opening storage failed" in log and not is_card else ""
 
-    def set_aside(self, cause):
+    def set_aside(self, cause: str) -> None:
         """Restart Prometheus with an empty history. Only the last unusable one is kept."""
         process.run(["systemctl", "stop", UNIT, ALERTMANAGER_UNIT], 300)
         try:
-            files.remove_tree(kept := f"{self.history}.unusable")
+            kept = f"{self.history}.unusable"
+            files.remove_tree(kept)
             Path(self.history).rename(kept)
             files.remove(NOTIFICATION_LOG)  # its entries from the future would hold back the heartbeat
             events.record(f"The monitoring's history {cause}; it is now in {kept}", "warning")
@@ -74,40 +95,64 @@ class Repair:
 
 
 class Deputy:
-    """Watches the monitoring node. `settings`: see salt/monitoring/exporter.sls; `metrics`: the collector's file."""
+    """Watches the monitoring node. `metrics`: the path of the collector's file."""
 
-    def __init__(self, settings, metrics):
+    def __init__(self, settings: DeputySettings, metrics: str):
         self.settings = settings
         self.metrics = Path(metrics)
-        self.since = {}  # name of an alert -> since when its condition holds
-        self.has_worked = self.is_silenced = self.is_in_maintenance = False
+        self.since: dict[str, float] = {}  # name of an alert -> since when its condition holds
+        self.has_worked = False
+        self.is_silenced = False
+        self.is_in_maintenance = False
 
-    def step(self, now):
+    def step(self, now: float) -> None:
         """Check once. `now`: the monotonic time."""
-        node, address, port = (self.settings[key] for key in ("node", "address", "port"))
-        works = has_fresh_samples(f"http://{address}:{port}")
-        failing = [] if works else ["MonitoringDown"] if is_up(address, port) else ALERTS
+        failing = self.failing_rules()
         self.since = {name: self.since.get(name, now) for name in failing}
-        self.has_worked |= works
-        is_excused = self.is_planned(node, works) or not (self.has_worked or (events.uptime() or 0) > BOOT_TIME)
+        works = not failing
+        if works:
+            self.has_worked = True
+        is_planned = self.is_planned(self.settings.node, works)
+        may_be_booting = not self.has_worked and (events.uptime() or 0) <= BOOT_TIME
         # Alertmanager has the state, so a restart of this program neither repeats an alert nor loses its end.
         active = [alert for alert in self.request() if alert["labels"]["alertname"] in ALERTS]
-        due = [name for name, since in self.since.items() if now - since >= ALERTS[name][0]]
-        if not active and due and not is_excused:
-            summary, hint = (text.format(node=node) for text in ALERTS[due[0]][1:])
-            labels = {"alertname": due[0], "node": node, "severity": "critical", "since": f"{time.time():.0f}"}
-            labels["cluster"] = self.settings["cluster"]
-            active = [{"labels": labels, "annotations": {"summary": summary, "next": hint}}]
-            events.record(f"Alert: {summary}", "error")
+        due = [name for name, since in self.since.items() if now - since >= ALERTS[name].pending]
         if active:
-            start, end = (
-                datetime.datetime.fromtimestamp(time.time() + offset, datetime.timezone.utc).isoformat()
-                for offset in (-1, 0 if works else ALERT_LIFETIME)
-            )
-            times = {"startsAt": start, "endsAt": end}  # Alertmanager keeps the first start
-            self.request([{key: alert[key] for key in ("labels", "annotations")} | times for alert in active])
+            self.send(active, lifetime=0 if works else ALERT_LIFETIME)
+        elif due and not is_planned and not may_be_booting:
+            self.fire(due[0])
 
-    def is_planned(self, node, works):
+    def failing_rules(self) -> list[str]:
+        """Return the names of the alerts whose condition holds now."""
+        if has_fresh_samples(f"http://{self.settings.address}:{self.settings.port}"):
+            return []
+        if is_up(self.settings.address, self.settings.port):
+            return ["MonitoringDown"]
+        return ["NodeDown", "MonitoringDown"]
+
+    def fire(self, name: str) -> None:
+        """Record and send a new alert."""
+        rule = ALERTS[name]
+        summary = rule.summary.format(node=self.settings.node)
+        labels = {
+            "alertname": name,
+            "cluster": self.settings.cluster,
+            "node": self.settings.node,
+            "severity": "critical",
+            "since": f"{time.time():.0f}",
+        }
+        events.record(f"Alert: {summary}", "error")
+        self.send([{"labels": labels, "annotations": {"summary": summary, "next": rule.hint}}], ALERT_LIFETIME)
+
+    def send(self, alerts: list[Alert], lifetime: float) -> None:
+        """Keep alerts firing for `lifetime` seconds; 0 resolves them."""
+        now = datetime.datetime.now(datetime.timezone.utc)
+        start = now - datetime.timedelta(seconds=1)  # Alertmanager keeps the first start
+        end = now + datetime.timedelta(seconds=lifetime)
+        times = {"startsAt": start.isoformat(), "endsAt": end.isoformat()}
+        self.request([{"labels": alert["labels"], "annotations": alert["annotations"], **times} for alert in alerts])
+
+    def is_planned(self, node: str, works: bool) -> bool:
         """Return whether a node is in maintenance, or was silenced (omega.core.silence) and has not returned."""
         metrics = files.read(str(self.metrics)) or ""
         silence = self.metrics.with_name(f"silence-{node}.prom")
@@ -117,16 +162,16 @@ class Deputy:
         self.is_silenced = is_recent or (self.is_silenced and not works)
         return self.is_silenced or self.is_in_maintenance
 
-    def request(self, alerts=None):
+    def request(self, alerts: list[Alert] | None = None) -> list[Alert]:
         """Post alerts to this node's Alertmanager, or return those that it has. Raise OSError."""
         method = "POST" if alerts else "GET"
-        response = local_api.request(self.settings["alertmanager"], method, "/api/v2/alerts", 2 * TIMEOUT, alerts)
+        response = local_api.request(self.settings.alertmanager, method, "/api/v2/alerts", 2 * TIMEOUT, alerts)
         if response.status != 200:
             raise OSError(f"Alertmanager: {response.message}")
         return response.data
 
 
-def is_up(address, port):
+def is_up(address: str, port: int) -> bool:
     """Return whether a node accepts or refuses a connection."""
     try:
         socket.create_connection((address, port), TIMEOUT).close()
@@ -135,12 +180,13 @@ def is_up(address, port):
     return True
 
 
-def run(settings):
+def run(settings: MonitoringSettings) -> None:
     """Do this node's part forever, if it has one. Log only changes."""
-    if "history" in settings:
-        watcher = Repair(settings["history"])
-    elif "deputy" in settings:
-        watcher = Deputy(settings["deputy"], settings["output"])
+    watcher: Repair | Deputy
+    if settings.history:
+        watcher = Repair(settings.history)
+    elif settings.deputy:
+        watcher = Deputy(settings.deputy, settings.output)
     else:
         return
     last_error = ""
@@ -152,5 +198,6 @@ def run(settings):
         except Exception as failure:  # noqa: BLE001 - nothing may end the thread
             error = f"{type(failure).__name__}: {failure}"
         if error != last_error:
-            print(f"watchdog: {(last_error := error) or 'works again'}", flush=True)
+            last_error = error
+            print(f"watchdog: {error or 'works again'}", flush=True)
         time.sleep(max(started + INTERVAL - time.monotonic(), 1))

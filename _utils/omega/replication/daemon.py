@@ -205,3 +205,7 @@ def main() -> None:
     threading.Thread(target=server.serve_forever, args=[3600], daemon=True).start()
     stop.wait()
     server.daemon.shut_down()
+
+
+if __name__ == "__main__":
+    main()

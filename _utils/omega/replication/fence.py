@@ -77,10 +77,15 @@ def _stop(*_: object) -> None:
     sys.exit()
 
 
+def _reload(*_: object) -> None:
+    """Run the library's current version of this module in the same process, as the unit starts it."""
+    os.execv(sys.executable, [sys.executable, "-BEs", "-m", "omega.replication.fence"])
+
+
 def main() -> None:
     """Watch the leases forever. SIGHUP loads the program again without touching an app."""
     signal.signal(signal.SIGTERM, _stop)
-    signal.signal(signal.SIGHUP, lambda *_: os.execv(sys.executable, [sys.executable, "-IB", *sys.argv]))
+    signal.signal(signal.SIGHUP, _reload)
     systemd = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     fenced = set[str]()
     while True:
@@ -91,3 +96,7 @@ def main() -> None:
         fenced = {app for app in expired if app in fenced or fence(app)}
         systemd.sendto(b"READY=1\nWATCHDOG=1", os.environ["NOTIFY_SOCKET"].replace("@", "\0"))  # sd_notify(3)
         time.sleep(INTERVAL)
+
+
+if __name__ == "__main__":
+    main()

@@ -12,7 +12,7 @@ from omega.core.schema import Matches
 from rpiomega.node.board import Board
 
 BARE = "/srv/rpiomega/formula.git"
-PACKAGE = "bootstrap/rpiomega"  # the master sends parts of it to the nodes: see omega.core.modules.programs
+PACKAGE = "bootstrap/rpiomega"  # the master sends it to the nodes, for the dashboard: see omega.core.package
 VERSION_FILE = f"{PACKAGE}/__init__.py"
 # What the master needs of the source tree. setup.py puts the same into the wheel.
 PATHS = ("salt", "_modules", "_states", "_pillar", "_utils", "pillar/top.sls", PACKAGE)

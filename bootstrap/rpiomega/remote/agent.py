@@ -1,26 +1,24 @@
 """Runs the agent (`rpiomega.node`) on a board over SSH: sends a job, and reads events. Used by `Node`.
 
 The board caches the agent in memory (see `rpiomega.node.__main__`), and asks for the zipapp only if it lacks this
-version.
+version. The agent cannot come from the master's package (`omega.core.package`): it works before Salt exists and while
+Salt is broken, and must have the workstation's version.
 """
 
 from __future__ import annotations
 
 import functools
-import hashlib
-import io
 import json
 import shlex
 import subprocess
 import time
-import zipfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import omega
 import rpiomega
-from omega.core import apt_rules, layout
+from omega.core import apt_rules, layout, package
 from omega.core.process import last_line
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.step import Step
@@ -65,7 +63,7 @@ $become python3 -I "$folder/node.pyz" "$CACHED"
 def launcher(install: bool) -> str:
     """Return the script that starts the agent; `install`: install Python if it is missing."""
     variables = {
-        "CACHED": f"{layout.AGENT_CACHE}/{_digest()}",
+        "CACHED": f"{layout.AGENT_CACHE}/{package.digest(_sources())}",
         "INSTALL": "yes" if install else "no",
         "ENVIRONMENT": " ".join(f"{name}={value}" for name, value in apt_rules.ENVIRONMENT.items()),
         "DPKG": " ".join(apt_rules.DPKG),
@@ -78,34 +76,21 @@ def launcher(install: bool) -> str:
 
 
 @functools.cache
-def _sources() -> dict[str, bytes]:
-    """Return the agent's files by their path in the zipapp."""
-    package = Path(rpiomega.__file__).parent
+def _sources() -> package.Files:
+    """Return the agent's files: `rpiomega.node`, and the packages that the rules in setup.cfg let it import."""
+    workstation = Path(rpiomega.__file__).parent
     formula = Path(omega.__file__).parent
-    paths = {"__main__.py": package / "node" / "__main__.py"}
-    for root, folder in ((package, "node"), (formula, "core"), (formula, "apps")):
-        paths[f"{root.name}/__init__.py"] = root / "__init__.py"
-        for path in sorted((root / folder).rglob("*.py")):
-            paths[f"{root.name}/{path.relative_to(root)}"] = path
-    return {name: path.read_bytes() for name, path in paths.items()}
-
-
-def _digest() -> str:
-    """Return the version of the agent: a hash of its files."""
-    digest = hashlib.sha256()
-    for name, content in _sources().items():
-        digest.update(f"{name} {len(content)}\n".encode() + content)
-    return digest.hexdigest()[:32]
+    files = {"__main__.py": (workstation / "node" / "__main__.py").read_bytes()}
+    for root, folder in ((workstation, "node"), (formula, "core"), (formula, "apps")):
+        files[f"{root.name}/__init__.py"] = (root / "__init__.py").read_bytes()
+        files |= package.read_tree(root / folder, f"{root.name}/{folder}/", (".py",))
+    return files
 
 
 @functools.cache
 def zipapp() -> bytes:
     """Return the agent as a reproducible zipapp."""
-    buffer = io.BytesIO()
-    with zipfile.ZipFile(buffer, "w") as archive:
-        for name, content in _sources().items():
-            archive.writestr(zipfile.ZipInfo(name), content, zipfile.ZIP_DEFLATED)
-    return buffer.getvalue()
+    return package.pack(_sources())
 
 
 def pipe(remote: Remote, job: dict[str, Any]) -> subprocess.Popen[bytes]:

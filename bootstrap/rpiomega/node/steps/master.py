@@ -33,7 +33,7 @@ PEER_FUNCTIONS = "[swarm.find_data$]"  # omega.swarm.data_labels
 # What the owner creates in layout.SECRETS with sudo, and the master reads. "." is the folder itself.
 HAND_WRITTEN = (".", "b2", "b2/*", "monitoring", "monitoring/*", layout.DASHBOARD_PASSWORD)
 KEY_TIMEOUT = 90.0
-# In the master's cache, which its user can write to. See omega.core.modules.
+# In the master's cache, which its user can write to. See omega.core.package.
 MODULE_ARCHIVES = "/var/cache/salt/master/rpiomega"
 CONFIG = """# Written by rpiomega's bootstrap.
 file_roots:

@@ -1,0 +1,40 @@
+"""The settings of the collector and the watchdog, which salt/monitoring/exporter.sls writes."""
+
+import json
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Optional
+
+from omega.core import schema
+
+
+@dataclass(frozen=True)
+class DeputySettings:
+    """The monitoring node's name, the address and port of its Prometheus, and the URL of the deputy's Alertmanager."""
+
+    cluster: str
+    node: str
+    address: str
+    port: int
+    alertmanager: str
+
+
+@dataclass(frozen=True)
+class MonitoringSettings:
+    """What a node measures and watches."""
+
+    node: str
+    output: str  # the file that node_exporter reads
+    manager: bool = False
+    ingress: str = ""  # its address
+    consul_config: str = ""  # the path of the agent's consul.json
+    backup_max_age: int = 0  # seconds; 0 without backups
+    drill_max_age: int = 0  # seconds; 0 without drills
+    certificates: dict[str, str] = field(default_factory=dict)  # kind -> glob pattern of its files
+    history: str = ""  # Prometheus's directory, on the monitoring node
+    deputy: Optional[DeputySettings] = None  # on its deputy
+
+
+def read_settings(path: Path) -> MonitoringSettings:
+    """Return the settings in a JSON file. Raise OSError or ValueError."""
+    return schema.decode(MonitoringSettings, json.loads(path.read_text(encoding="utf-8")), str(path))
