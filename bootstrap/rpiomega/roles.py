@@ -2,29 +2,39 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from rpiomega.site.board import Node
-    from rpiomega.site.remote import Cloud
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 
-class Roles:
-    """A mixin for a site with the attributes `nodes` and `all_nodes`."""
+class SiteNode(Protocol):
+    """What `Roles` reads of a node."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def roles(self) -> Sequence[str]: ...
+
+    @property
+    def is_remote(self) -> bool: ...
+
+    @property
+    def cloud(self) -> object: ...
+
+
+NodeT = TypeVar("NodeT", bound=SiteNode)
+
+
+class Roles(Generic[NodeT]):
+    """A mixin for a site with the attribute `nodes`: `Site` on the workstation, and `SiteOutline` on a node."""
 
     if TYPE_CHECKING:
-        nodes: dict[str, Node]
 
         @property
-        def all_nodes(self) -> dict[str, Node]: ...
+        def nodes(self) -> dict[str, NodeT]: ...
 
     @property
-    def cloud_nodes(self) -> dict[str, Cloud]:
-        """Return node -> its cloud settings, for the cloud nodes with or without an instance."""
-        return {name: node.cloud for name, node in self.all_nodes.items() if node.cloud}
-
-    @property
-    def home_nodes(self) -> dict[str, Node]:
+    def home_nodes(self) -> dict[str, NodeT]:
         """Return the nodes that are not remote."""
         return {name: node for name, node in self.nodes.items() if not node.is_remote}
 
@@ -34,12 +44,12 @@ class Roles:
         return [name for name, node in self.nodes.items() if not node.cloud]
 
     @property
-    def master(self) -> Node:
+    def master(self) -> NodeT:
         """Return the node that runs the Salt master."""
         return next(node for node in self.nodes.values() if "master" in node.roles)
 
     @property
-    def managers(self) -> list[Node]:
+    def managers(self) -> list[NodeT]:
         """Return the swarm managers in file order."""
         return [node for node in self.nodes.values() if "manager" in node.roles]
 

@@ -18,6 +18,7 @@ from omega.apps.naming import folder_of
 from omega.core import events, local_api, schema
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, NodeError
+from rpiomega.health import site_outline
 from rpiomega.health.dashboard import apps, facts, gauges, login, page, server, timeline, workstation
 from rpiomega.health.finding import grouped
 from rpiomega.health.status.evaluate import evaluate
@@ -45,7 +46,7 @@ def test_the_page_has_every_node_and_the_findings_of_status(down):
     assert bool(shown["findings"]) == bool(findings) == bool(down)
     assert [finding.message for finding in findings if finding.message not in shown["findings"]] == []
     assert [name for name in data.ROLES if name not in shown["nodes"]] == []
-    assert page.summarize(snapshot.cluster, findings, []).severity == ("error" if down else "ok")
+    assert page.summarize(snapshot.cluster, findings, down, []).severity == ("error" if down else "ok")
 
 
 @pytest.mark.parametrize("down", [["pi-2"], ["pi-1"], ["pi-4"], ["pi-2", "pi-4"]])
@@ -64,7 +65,7 @@ def test_a_finding_that_nodes_share_is_one_row_with_one_command():
 
 def test_the_summary_tells_the_quorum_margins_apart():
     clusters = [data.snapshot(down).cluster for down in ([], ["pi-4"], ["pi-2"], ["pi-1", "pi-2"])]
-    healthy, no_worker, no_margin, no_quorum = (page.summarize(cluster, [], []).margin for cluster in clusters)
+    healthy, no_worker, no_margin, no_quorum = (page.summarize(cluster, [], [], []).margin for cluster in clusters)
     assert healthy == no_worker and len({healthy, no_margin, no_quorum}) == 3
 
 
@@ -96,9 +97,9 @@ def test_a_backup_counts_only_for_the_data_that_it_contains():
 
 
 def test_the_tiles_follow_a_dead_board_and_outlast_the_quorum():
-    states = {name: tile.state for name, tile in tiles(data.snapshot(["pi-2"])).items()}
+    states = {name: tile.state.value for name, tile in tiles(data.snapshot(["pi-2"])).items()}
     assert states == {"dns": "Running", "notes": "Down", "shop": "Down"}
-    assert [tile.state for tile in tiles(data.snapshot(["pi-1", "pi-3"])).values()] == ["Running"]
+    assert [tile.state.value for tile in tiles(data.snapshot(["pi-1", "pi-3"])).values()] == ["Running"]
 
 
 def test_a_failed_task_of_an_app_is_a_finding_of_the_apps_node():
@@ -123,7 +124,7 @@ def test_an_app_whose_url_fails_is_down_unless_its_node_explains_that(app, state
     reported["pi-2"]["apps"]["notes"] |= app
     snapshot = data.snapshot(reported=reported)
     errors = [finding.node for finding in evaluate(snapshot.cluster) if finding.severity == "error"]
-    assert (tiles(snapshot)["notes"].state, errors) == (state, [] if app else ["pi-2"])
+    assert (tiles(snapshot)["notes"].state.value, errors) == (state, [] if app else ["pi-2"])
 
 
 def test_the_events_of_a_night_are_in_order_and_each_is_listed_once():
@@ -386,11 +387,13 @@ def test_the_households_page_needs_the_password_once():
 def household(tmp_path, monkeypatch):
     """`household(answers)` returns the snapshot of a manager whose nodes send these bytes; the others are off."""
     site = data.site()
-    entries = [{**node.model_dump(), "is_remote": False} for node in site.nodes.values()]
-    settings = site.model_dump(include={"cluster", "backup", "formula", "ingress", "swarm"})
-    (tmp_path / "site.json").write_text(
-        json.dumps(settings | {"entries": entries, "monitoring_node": "", "monitoring_deputy": ""})
-    )
+    backup = {"bucket": True, "max_age": True, "drill": {"every"}}
+    ingress = {"address", "domain", "dashboard"}
+    outline = site.model_dump(include={"cluster": True, "backup": backup, "ingress": ingress, "swarm": {"enabled"}})
+    keys = [field.name for field in dataclasses.fields(site_outline.NodeOutline)]
+    outline["entries"] = [{key: getattr(node, key) for key in keys} for node in site.nodes.values()]
+    outline.update(formula={"remote": False}, monitoring={"receivers": False}, monitoring_node="", monitoring_deputy="")
+    (tmp_path / "site.json").write_text(json.dumps(outline))
 
     def take(answers):
         def connect(address, _timeout):
@@ -403,7 +406,7 @@ def household(tmp_path, monkeypatch):
             return ours
 
         monkeypatch.setattr(socket, "create_connection", connect)
-        snapshot = facts.take(facts.read_site(tmp_path / "site.json"))
+        snapshot = facts.take(site_outline.read_outline(tmp_path / "site.json"))
         snapshot.cluster.now = data.NOW
         return snapshot
 

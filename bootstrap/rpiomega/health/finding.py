@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from rpiomega.site import Site
+    from rpiomega.health.site_outline import AnySite
 
 # Severity -> its style, the most severe first.
 SEVERITIES = {"error": "bold red", "warning": "yellow", "note": "dim"}
@@ -80,7 +80,7 @@ def apply_hint(*nodes: str) -> str:
     return " ".join(["rpiomega apply", *nodes])
 
 
-def up_hint(site: Site, nodes: list[str]) -> str:
+def up_hint(site: AnySite, nodes: list[str]) -> str:
     """Return the command that sets up new nodes: the boards among `nodes`, or else the cloud nodes."""
-    boards = [name for name in nodes if name not in site.cloud_nodes]
+    boards = [name for name in nodes if not site.all_nodes[name].cloud]
     return f"rpiomega up {' '.join(boards)}" if boards else f"rpiomega cloud up {' '.join(nodes)}"

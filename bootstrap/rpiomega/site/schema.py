@@ -17,14 +17,14 @@ from rpiomega.site.firewall import Firewall
 from rpiomega.site.ingress import Ingress
 from rpiomega.site.maintenance import Cache, Journal, Replication, Time, Upgrades
 from rpiomega.site.monitoring import Monitoring
-from rpiomega.site.remote import Wireguard
+from rpiomega.site.remote import Cloud, Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
 from rpiomega.site.values import Name, Section
 
 __all__ = ["Consul", "Node", "Site"]
 
 
-class Site(Section, Roles):
+class Site(Section, Roles[Node]):
     """The settings under the top-level key of the site file."""
 
     cluster: Name = Field(description="Cluster name.")
@@ -71,6 +71,11 @@ class Site(Section, Roles):
     def all_nodes(self) -> dict[str, Node]:
         """Return all entries of the file: `nodes`, and the cloud nodes that have no instance."""
         return self._entries | self.nodes
+
+    @property
+    def cloud_nodes(self) -> dict[str, Cloud]:
+        """Return node -> its cloud settings, for the cloud nodes with or without an instance."""
+        return {name: node.cloud for name, node in self.all_nodes.items() if node.cloud}
 
     @property
     def default_ranges(self) -> address_ranges.AddressRanges:

@@ -6,25 +6,25 @@ import math
 from dataclasses import dataclass
 
 from omega.apps import replicas
-from omega.apps.runtime import FAILING, STARTING, AppState
+from omega.apps.runtime import AppState
 from omega.core import routes
 from omega.core.service_data import ANONYMOUS
 from rpiomega.health.status import replication, services
+from rpiomega.health.status.service_state import State, state_of, state_of_containers
 from rpiomega.health.status.view import ClusterView
 from rpiomega.node.steps.services import Service
 from rpiomega.remote import report
 
-# State -> severity. A stack has the first of these states that one of its services has.
-STATES = {
-    "Down": "error",
-    "Not answering": "error",
-    "Failing": "error",
-    "Starting": "warning",
-    "Degraded": "warning",
-    "Busy": "warning",
-    "In maintenance": "off",
-    "Running": "ok",
-    "Stopped": "off",
+SEVERITIES = {
+    State.DOWN: "error",
+    State.NOT_ANSWERING: "error",
+    State.FAILING: "error",
+    State.STARTING: "warning",
+    State.DEGRADED: "warning",
+    State.BUSY: "warning",
+    State.IN_MAINTENANCE: "off",
+    State.RUNNING: "ok",
+    State.STOPPED: "off",
 }
 
 
@@ -32,13 +32,12 @@ STATES = {
 class Tile:
     """An app or stack.
 
-    :param state: a key of STATES
     :param addresses: its URLs, or else its published ports as ADDRESS:PORT
     :param details: label -> text, for what is known of it
     """
 
     name: str
-    state: str
+    state: State
     addresses: list[str]
     details: dict[str, str]
     has_update: bool
@@ -46,7 +45,7 @@ class Tile:
     @property
     def severity(self) -> str:
         """Return ``ok``, ``warning``, ``error``, or ``off`` if it is not meant to run."""
-        return STATES[self.state]
+        return SEVERITIES[self.state]
 
 
 def tiles(cluster: ClusterView) -> list[Tile]:
@@ -60,13 +59,12 @@ def tiles(cluster: ClusterView) -> list[Tile]:
         apps = {name: (node, app) for node, facts in cluster.facts.items() for name, app in facts.apps.items()}
         for name, (node, app) in sorted(apps.items()):
             details = _details(cluster, name, [node], app.release, app.deployed, [])
-            result.append(Tile(name, _app_state(app), [], details, app.is_outdated))
+            result.append(Tile(name, state_of_containers(app), [], details, app.is_outdated))
     return result
 
 
 def _tile(cluster: ClusterView, name: str, parts: dict[str, Service]) -> Tile:
-    holders = [node for part in parts.values() for node in cluster.swarm_nodes if node.data.keys() & part.pins]
-    nodes = sorted({node.name for part in parts.values() for node in cluster.nodes_of(part) or holders})
+    nodes = _node_names(cluster, parts)
     main = max(parts.values(), key=lambda part: (bool(part.urls), bool(part.ports)))
     app = cluster.app_on(nodes[0], name) if main.app_services and nodes else AppState()
     if main.app_services:
@@ -75,38 +73,30 @@ def _tile(cluster: ClusterView, name: str, parts: dict[str, Service]) -> Tile:
     else:
         release = main.image.rpartition("/")[2].replace(":", " ")
         deployed = max(part.updated for part in parts.values())
-    state = min((_state(cluster, key, part, app) for key, part in parts.items()), key=list(STATES).index)
-    ports = [port for service in app.services.values() for port in service.ports if ":" not in port]
-    ports += [f"{port.number}/{port.protocol}" for part in parts.values() for port in part.ports]
-    node = cluster.site.nodes.get(nodes[0]) if nodes else None
+    states = [state_of(cluster, key, part, app) for key, part in parts.items()]
+    state = min(states, key=list(State).index)
     addresses = [url for part in parts.values() for url in part.urls]
-    if node and not addresses:
-        addresses = [f"{node.host if node.is_remote else node.address}:{port.removesuffix('/tcp')}" for port in ports]
+    if nodes and not addresses:
+        addresses = _published_ports(cluster, nodes[0], parts, app)
     data = [data.source for part in parts.values() for data in part.data if data.kind != ANONYMOUS]
     return Tile(name, state, addresses, _details(cluster, name, nodes, release, deployed, data), app.is_outdated)
 
 
-def _state(cluster: ClusterView, name: str, service: Service, app: AppState) -> str:
-    running = cluster.running_tasks(service)
-    nodes = [node.name for node in cluster.nodes_of(service)]
-    if any(services.waits_for_maintenance(service, record) for record in cluster.maintenance.values()):
-        return "In maintenance"
-    if not service.desired:
-        return "Stopped"
-    if running <= 0 or name in replication.without_primary(cluster) or all(map(cluster.may_be_lost, nodes or [""])):
-        return "Starting" if app.version and not (app.problem or service.error) else "Down"
-    if services.is_silent(cluster, name, service):
-        return "Not answering"
-    if service.silent and app.is_busy:
-        return "Busy"
-    return "Degraded" if running < service.desired or service.crash_looping else _app_state(app)
+def _node_names(cluster: ClusterView, parts: dict[str, Service]) -> list[str]:
+    """Return the nodes that run the services, or that have the data of those that do not run."""
+    holders = [node for part in parts.values() for node in cluster.swarm_nodes if node.data.keys() & part.pins]
+    return sorted({node.name for part in parts.values() for node in cluster.nodes_of(part) or holders})
 
 
-def _app_state(app: AppState) -> str:
-    states = {service.state for service in app.services.values()}
-    if states & {*FAILING}:
-        return "Busy" if app.is_busy else "Failing"
-    return "Starting" if STARTING in states else "Stopped" if app.is_stopped else "Running"
+def _published_ports(cluster: ClusterView, node_name: str, parts: dict[str, Service], app: AppState) -> list[str]:
+    """Return ADDRESS:PORT for the ports that are published on all addresses of a node."""
+    node = cluster.site.nodes.get(node_name)
+    if not node:
+        return []
+    ports = [port for service in app.services.values() for port in service.ports if ":" not in port]
+    ports += [f"{port.number}/{port.protocol}" for part in parts.values() for port in part.ports]
+    address = node.host if node.is_remote else node.address
+    return [f"{address}:{port.removesuffix('/tcp')}" for port in ports]
 
 
 def _details(
@@ -132,9 +122,15 @@ def _backup(cluster: ClusterView, nodes: list[str], data: list[str]) -> str:
     for node, backup in cluster.backups.items():  # after a move, the previous node has the last backup
         last = backup.state.get("last") or {}
         success = backup.state.get("success") or 0
-        # A run that failed before it had a plan does not say what the earlier ones have saved.
-        saved = services.covered_by(last, "groups") if last.get("groups") else {*data} if node in nodes else set()
-        for source in saved & {*data} if success else ():
+        if not success:
+            continue
+        if last.get("groups"):
+            saved = services.covered_by(last, "groups")
+        elif node in nodes:  # a run that failed before it had a plan does not say what the earlier ones have saved
+            saved = set(data)
+        else:
+            continue
+        for source in saved.intersection(data):
             ages[source] = min(ages.get(source, math.inf), backup.now - success)
     if ages.keys() == {*data}:
         return f"{report.age(max(ages.values()))} ago"

@@ -13,44 +13,27 @@ import socket
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
 from omega.core import schema
 from omega.core.errors import Failure
 from rpiomega.errors import NodeError, Refused
 from rpiomega.health.dashboard.gauges import READ_HISTORY
 from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.site_outline import SiteOutline, read_outline
 from rpiomega.health.status import query
 from rpiomega.node.board import Board
 from rpiomega.node.step import Step
 from rpiomega.node.steps.cluster import ReadClusterStatus
 from rpiomega.node.steps.history import History, ReadHistory
-from rpiomega.roles import Roles
 
-if TYPE_CHECKING:
-    from rpiomega.site import Site
-
-SETTINGS = "/etc/rpiomega/dashboard.json"
 PORT = 5494  # dashboard.facts_port in salt/rpiomega/defaults.yaml
-CONNECT_TIMEOUT, TIMEOUT = 3.0, 60.0  # seconds; after the leader's death, a manager answers when there is a new one
+CONNECT_TIMEOUT = 3.0  # seconds
+TIMEOUT = 60.0  # seconds; after the leader's death, a manager answers when there is a new one
 MAX_BYTES = 2 << 20
 
 
-class _PillarSite(SimpleNamespace, Roles):
-    """The part of a `Site` that the evaluation and the page read."""
-
-
-def read_site(path: str = SETTINGS) -> Site:
-    """Return the site, as far as Salt has written it to a file."""
-    with open(path, encoding="utf-8") as file:
-        site = _PillarSite(**vars(json.load(file, object_hook=lambda values: SimpleNamespace(**values))))
-    entries: dict[str, Any] = {node.name: node for node in site.entries}
-    vars(site).update(all_nodes=entries, nodes={name: node for name, node in entries.items() if node.address})
-    return cast("Site", site)
-
-
-def take(site: Site) -> Snapshot:
+def take(site: SiteOutline) -> Snapshot:
     """Query all nodes at once."""
     with ThreadPoolExecutor(len(site.nodes)) as pool:
         answers = {name: pool.submit(_ask, site, name) for name in site.nodes}
@@ -61,7 +44,7 @@ def take(site: Site) -> Snapshot:
     return Snapshot(cluster, history) if isinstance(history, History) else Snapshot(cluster, history_error=history)
 
 
-def answer(site: Site, name: str) -> dict[str, dict[str, Any]]:
+def answer(site: SiteOutline, name: str) -> dict[str, dict[str, Any]]:
     """Run this node's steps; return step name -> ``{"result": ...}`` or ``{"error": [message, hint]}``."""
 
     def run(step: Step[Any]) -> dict[str, Any]:
@@ -76,11 +59,14 @@ def answer(site: Site, name: str) -> dict[str, dict[str, Any]]:
         return dict(zip([step.step_name for step in steps], pool.map(run, steps)))
 
 
-def _steps(site: Site, name: str) -> list[Step[Any]]:
-    return [*query.steps(site, name), *[READ_HISTORY] * (name == site.monitoring_node)]
+def _steps(site: SiteOutline, name: str) -> list[Step[Any]]:
+    steps = query.steps(site, name)
+    if name == site.monitoring_node:
+        steps.append(READ_HISTORY)
+    return steps
 
 
-def _ask(site: Site, name: str) -> query.Results:
+def _ask(site: SiteOutline, name: str) -> query.Results:
     """Return the validated results of a node. Its history may be a NodeError; any other error is raised."""
     data = _receive(name, site.nodes[name].address)
     results = query.Results()
@@ -124,8 +110,13 @@ def _receive(name: str, address: str) -> bytes:
     return data
 
 
-if __name__ == "__main__":
-    _site = read_site()
+def main(name: str) -> None:
+    """Write the facts of this node, which has this name, to the connection, if a manager has opened it."""
+    site = read_outline()
     # The firewall has the same rule, but may be switched off. systemd.socket(5) sets the variable.
-    if os.environ["REMOTE_ADDR"] in [node.address for node in _site.managers]:
-        json.dump(answer(_site, sys.argv[1]), sys.stdout)
+    if os.environ["REMOTE_ADDR"] in [node.address for node in site.managers]:
+        json.dump(answer(site, name), sys.stdout)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

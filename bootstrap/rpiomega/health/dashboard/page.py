@@ -23,7 +23,8 @@ from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.remote import report
 
 BACKUP_DAYS = 30
-REFRESH_INTERVAL, RELOAD_INTERVAL = 15, 10  # seconds: of the dashboard, and of the page of an unavailable app
+REFRESH_INTERVAL = 15  # seconds
+RELOAD_INTERVAL = 10  # seconds, for the page of an unavailable app
 
 
 def _asset(name: str) -> Markup:
@@ -103,6 +104,9 @@ def render(snapshot: Snapshot, live: bool) -> str:
     """
     cluster = snapshot.cluster
     findings = evaluate(cluster)
+    groups = grouped(findings)
+    causes = [cause for cause, _ in groups]
+    offline = [finding.node for finding in findings if finding.check == "unreachable"]
     tiles = apps.tiles(cluster)
     nodes = [_node_row(snapshot, name) for name in cluster.site.all_nodes]
     measured = {name for node in nodes for name, gauge in node.current.items() if gauge.value is not None}
@@ -112,9 +116,9 @@ def render(snapshot: Snapshot, live: bool) -> str:
         refresh_interval=REFRESH_INTERVAL,
         snapshot=snapshot,
         cluster=cluster,
-        summary=summarize(cluster, findings, tiles),
+        summary=summarize(cluster, causes, offline, tiles),
         tiles=tiles,
-        findings=grouped(findings),
+        findings=groups,
         events=timeline.entries(snapshot),
         event_days=timeline.DAYS,
         metrics={name: metric for name, metric in gauges.METRICS.items() if name in measured},
@@ -135,14 +139,16 @@ def notice(kind: str, host: str, **values: object) -> str:
     return _TEMPLATES.get_template(f"{kind}.html").render(host=host, reload_interval=RELOAD_INTERVAL, **values)
 
 
-def summarize(cluster: ClusterView, findings: list[Finding], tiles: list[apps.Tile]) -> Summary:
-    """Return the state of the cluster in one sentence, and its failure tolerance in another."""
+def summarize(cluster: ClusterView, causes: list[Finding], offline: list[str], tiles: list[apps.Tile]) -> Summary:
+    """Return the state of the cluster in one sentence, and its failure tolerance in another.
+
+    :param causes: the first finding of each group that the page lists
+    :param offline: the names of the nodes that are unreachable and should not be
+    """
     if not cluster.facts and not cluster.busy:
         return Summary("error", "No node is reachable.", "")
-    causes = [finding for finding, _ in grouped(findings)]
     errors = [finding for finding in causes if finding.severity == "error"]
     warnings = [finding for finding in causes if finding.severity == "warning"]
-    offline = [finding.node for finding in findings if finding.check == "unreachable"]
     down = [tile.name for tile in tiles if tile.severity == "error"]
     outages = [
         f"{names[0]} is {state}" if len(names) == 1 else f"{report.count(len(names), noun)} are {state}"

@@ -12,7 +12,7 @@ from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import age
 
 if TYPE_CHECKING:
-    from rpiomega.site import Site
+    from rpiomega.health.site_outline import AnySite
 
 HOUR, DAY = 3600, 86400
 MAX_CLOCK_SKEW = HOUR  # a time stamp further in the future is an error
@@ -28,7 +28,7 @@ TIMERS = {
 }
 
 
-def check(name: str, facts: BackupState | None, site: Site) -> Iterator[Finding]:
+def check(name: str, facts: BackupState | None, site: AnySite) -> Iterator[Finding]:
     """Yield the findings about a node's backups.
 
     :param facts: None if the node was not queried
@@ -74,7 +74,7 @@ def drill_hint(name: str, result: dict[str, Any]) -> str:
     return steps(hints, "rpiomega backup status --json") or repeat
 
 
-def _timers(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
+def _timers(name: str, facts: BackupState, site: AnySite) -> Iterator[Finding]:
     required = [BACKUP_TIMER]
     if site.backup.drill.every in DRILL_INTERVALS:
         required.append(DRILL_TIMER)
@@ -93,7 +93,7 @@ def _timers(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
         yield Finding(name, "backup-timer", "error", f"{timer} is {state}: {TIMERS[timer]}", hint)
 
 
-def _last_backup(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
+def _last_backup(name: str, facts: BackupState, site: AnySite) -> Iterator[Finding]:
     last = facts.state.get("last") or {}
     succeeded_at = facts.state.get("success") or 0
     failed = bool(last) and not last.get("ok")
@@ -141,7 +141,7 @@ def _future_date(name: str, check: str, subject: str, timestamp: float, command:
     return Finding(name, check, "error", message, f"rpiomega doctor {name}, then {command}")
 
 
-def _last_drill(name: str, facts: BackupState, site: Site) -> Iterator[Finding]:
+def _last_drill(name: str, facts: BackupState, site: AnySite) -> Iterator[Finding]:
     drill = facts.state.get("drill") or {}
     passed_at = facts.state.get("proven")
     interval = DRILL_INTERVALS.get(site.backup.drill.every)

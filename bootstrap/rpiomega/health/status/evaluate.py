@@ -12,6 +12,7 @@ from rpiomega import __version__, revision
 from rpiomega.health.doctor import backup, storage
 from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
 from rpiomega.health.status import remote, replication, services
+from rpiomega.health.status.service_state import waits_for_maintenance
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.alerts import NO_SAMPLES_HINT, MonitoringHealth
 from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
@@ -122,9 +123,7 @@ def _caused_by_maintenance(cluster: ClusterView, finding: Finding) -> bool:
 def _maintenance(cluster: ClusterView) -> Iterator[Finding]:
     for name, record in cluster.maintenance.items():
         stopped = [
-            service_name
-            for service_name, service in cluster.services.items()
-            if services.waits_for_maintenance(service, record)
+            service_name for service_name, service in cluster.services.items() if waits_for_maintenance(service, record)
         ]
         waiting = f"; services waiting for this node: {', '.join(stopped)}" if stopped else ""
         if record.get("state") == "ending" and name in cluster.unreachable and name not in cluster.busy:

@@ -13,12 +13,12 @@ from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
 from rpiomega.node.steps.tunnel import ProbeTunnel
 
 if TYPE_CHECKING:
-    from rpiomega.site import Site
+    from rpiomega.health.site_outline import AnySite
 
 Results = dict[type, Any]  # by the class of the step
 
 
-def steps(site: Site, name: str) -> list[Step[Any]]:
+def steps(site: AnySite, name: str) -> list[Step[Any]]:
     """Return the steps for a node. None of them changes anything."""
     result: list[Step[Any]] = [ReadClusterStatus(site.ingress.address)]
     if site.backup.bucket and name in site.backed_up:
@@ -35,7 +35,7 @@ def refuse_busy(name: str, facts: ClusterStatus) -> None:
         raise Refused("busy", f"the node is up, but so busy that {facts.busy} has not responded", hint)
 
 
-def compose(site: Site, results: dict[str, Results], errors: dict[str, NodeError]) -> view.ClusterView:
+def compose(site: AnySite, results: dict[str, Results], errors: dict[str, NodeError]) -> view.ClusterView:
     """Return the cluster view for the results and the errors of the nodes."""
 
     def results_of(step: type[Step[Any]]) -> dict[str, Any]:

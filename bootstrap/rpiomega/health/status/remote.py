@@ -33,11 +33,13 @@ def explained(findings: list[Finding]) -> set[tuple[str, str]]:
 
 def _without_instance(cluster: ClusterView, name: str) -> Iterator[Finding]:
     hint = f"rpiomega cloud down {name}, or for a new instance: rpiomega cloud up {name}"
+    cloud = cluster.site.all_nodes[name].cloud
     if instance := cluster.instances.get(name):
         yield Finding(name, "instance", "warning", f"its instance {instance.id} is {instance.state}", hint)
     elif not cluster.is_member(name):
         return
-    elif error := cluster.provider_errors.get(cluster.site.cloud_nodes[name].provider):
+    elif cloud and cloud.provider in cluster.provider_errors:
+        error = cluster.provider_errors[cloud.provider]
         yield Finding(name, "instance", "warning", f"cannot find its instance: {error.message}", error.hint)
     else:
         message = "its instance has ended: the lifetime is over, or the provider has reclaimed it"

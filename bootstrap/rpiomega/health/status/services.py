@@ -10,7 +10,7 @@ from omega.apps.runtime import FAILING, RUNNING, STOPPED, ServiceState
 from omega.core import service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.finding import Finding, apply_hint
-from rpiomega.health.status import replication
+from rpiomega.health.status.service_state import Symptom, symptoms_of
 from rpiomega.health.status.view import ClusterView, NodeEntry
 from rpiomega.node import crashes
 from rpiomega.node.steps.cluster import ClusterStatus
@@ -23,13 +23,8 @@ NO_SUPERVISOR_IMAGE = "the supervisor's image is missing"
 
 def check(cluster: ClusterView) -> Iterator[Finding]:
     """Yield the findings of all services."""
-    explained = replication.without_primary(cluster)
     for name, service in cluster.services.items():
-        waits = any(waits_for_maintenance(service, record) for record in cluster.maintenance.values())
-        if not (waits or name in explained):
-            yield from _missing_tasks(cluster, name, service)
-            yield from _app_services(cluster, name, service)
-            yield from _silent(cluster, name, service)
+        yield from _symptoms(cluster, name, service)
         yield from _unpinned_data(cluster, name, service)
     yield from _supervisor_images(cluster)
     yield from _volume_copies(cluster)
@@ -37,19 +32,24 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
     yield from _anonymous_volumes(cluster)
 
 
-def waits_for_maintenance(service: Service, record: dict[str, str]) -> bool:
-    """Return whether a service is stopped until the maintenance with this record ends."""
-    return bool(service.awaited_node) and service.awaited_node == record.get("node_id")
+def _symptoms(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
+    """Yield a finding for each symptom of a service, and those about the containers of an app."""
+    symptoms = symptoms_of(cluster, name, service)
+    if symptoms & {Symptom.AWAITS_MAINTENANCE, Symptom.NO_PRIMARY}:
+        return  # the findings about the maintenance and about replication name the service
+    if symptoms & {Symptom.NO_TASK, Symptom.TOO_FEW_TASKS}:
+        yield _missing_tasks(cluster, name, service)
+    if Symptom.CRASH_LOOP in symptoms:
+        node, cause, hint = _diagnose_tasks(cluster, name, service)
+        yield Finding(node, "service", "warning", f"{name} keeps restarting: {cause}", hint)
+    yield from _app_services(cluster, name, service)
+    if Symptom.NO_ANSWER in symptoms:
+        yield _no_answer(cluster, name, service)
 
 
-def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
-    """Yield a finding if a service runs fewer tasks than desired, or is about to do so again."""
+def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Finding:
+    """Return the finding for a service that runs fewer tasks than desired."""
     running = cluster.running_tasks(service)
-    if running >= service.desired:
-        if running and service.crash_looping:
-            node, cause, hint = _diagnose_tasks(cluster, name, service)
-            yield Finding(node, "service", "warning", f"{name} keeps restarting: {cause}", hint)
-        return
     node, cause, hint = _diagnose(cluster, name, service)
     message = f"{name} is degraded ({running} of {service.desired} tasks)" if running > 0 else f"{name} is down"
     # A service that is moving off a node in maintenance may have no task for a moment.
@@ -57,22 +57,15 @@ def _missing_tasks(cluster: ClusterView, name: str, service: Service) -> Iterato
     severity = "warning" if running or may_be_moving else "error"
     # Without an error of its own, a service lacks tasks because a node has left.
     offline = min(cluster.unreachable, default="") if not cause or cause.startswith(NO_NODE) else ""
-    yield Finding(node, "service", severity, f"{message}: {cause}" if cause else message, hint, offline)
+    return Finding(node, "service", severity, f"{message}: {cause}" if cause else message, hint, offline)
 
 
-def is_silent(cluster: ClusterView, name: str, service: Service) -> bool:
-    """Return whether a service runs, but its URL fails, and nothing that is known of its containers explains that."""
-    apps = [cluster.app_on(node.name, name) for node in cluster.nodes_of(service) if service.app_services]
-    return bool(service.silent and cluster.running_tasks(service) > 0 and all(app.should_answer for app in apps))
-
-
-def _silent(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
-    if is_silent(cluster, name, service):
-        nodes = [node.name for node in cluster.nodes_of(service)] or [cluster.reporting_manager]
-        message = f"{name} is down: it runs, but does not answer at {service.silent}"
-        hint = f"rpiomega logs {name}, then rpiomega restart {name}"
-        # While a node is offline, the likely cause is a task or a database on that node.
-        yield Finding(nodes[0], "service", "error", message, hint, min(cluster.unreachable, default=""))
+def _no_answer(cluster: ClusterView, name: str, service: Service) -> Finding:
+    nodes = [node.name for node in cluster.nodes_of(service)] or [cluster.reporting_manager]
+    message = f"{name} is down: it runs, but does not answer at {service.silent}"
+    hint = f"rpiomega logs {name}, then rpiomega restart {name}"
+    # While a node is offline, the likely cause is a task or a database on that node.
+    return Finding(nodes[0], "service", "error", message, hint, min(cluster.unreachable, default=""))
 
 
 def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:

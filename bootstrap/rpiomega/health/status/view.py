@@ -21,7 +21,7 @@ from rpiomega.node.steps.services import Service
 
 if TYPE_CHECKING:
     from rpiomega.cloud.driver import CloudError, Instance
-    from rpiomega.site import Site
+    from rpiomega.health.site_outline import AnySite
 
 
 @dataclass
@@ -64,7 +64,7 @@ class NodeEntry(SwarmNode):
 class ClusterView:
     """The state of the cluster. `facts` and `backups` are by reachable node; `unreachable` has the others' errors."""
 
-    site: Site
+    site: AnySite
     facts: dict[str, ClusterStatus]
     unreachable: dict[str, NodeError]
     backups: dict[str, BackupState] = field(default_factory=dict)
@@ -180,7 +180,7 @@ class ClusterView:
 
 
 def compose(
-    site: Site,
+    site: AnySite,
     facts: dict[str, ClusterStatus],
     unreachable: dict[str, NodeError],
     backups: dict[str, BackupState] | None = None,

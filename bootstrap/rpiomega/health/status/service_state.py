@@ -1,0 +1,98 @@
+"""The state of a swarm service or an app. The findings of `status` and the dashboard's tiles both follow from it."""
+
+from __future__ import annotations
+
+import enum
+
+from omega.apps.runtime import FAILING, STARTING, AppState
+from rpiomega.health.status import replication
+from rpiomega.health.status.view import ClusterView
+from rpiomega.node.steps.services import Service
+
+
+class Symptom(enum.Enum):
+    """A reason why a service does not work as deployed."""
+
+    AWAITS_MAINTENANCE = enum.auto()
+    NO_PRIMARY = enum.auto()
+    NO_TASK = enum.auto()
+    TOO_FEW_TASKS = enum.auto()
+    CRASH_LOOP = enum.auto()
+    NO_ANSWER = enum.auto()
+
+
+class State(enum.Enum):
+    """A service in one word. A stack has the first of these states that one of its services has."""
+
+    DOWN = "Down"
+    NOT_ANSWERING = "Not answering"
+    FAILING = "Failing"
+    STARTING = "Starting"
+    DEGRADED = "Degraded"
+    BUSY = "Busy"
+    IN_MAINTENANCE = "In maintenance"
+    RUNNING = "Running"
+    STOPPED = "Stopped"
+
+
+def waits_for_maintenance(service: Service, record: dict[str, str]) -> bool:
+    """Return whether a service is stopped until the maintenance with this record ends."""
+    return bool(service.awaited_node) and service.awaited_node == record.get("node_id")
+
+
+def symptoms_of(cluster: ClusterView, name: str, service: Service) -> set[Symptom]:
+    """Return the symptoms of a service. A maintenance or a missing primary explains all others, and comes alone."""
+    if any(waits_for_maintenance(service, record) for record in cluster.maintenance.values()):
+        return {Symptom.AWAITS_MAINTENANCE}
+    if name in replication.without_primary(cluster):
+        return {Symptom.NO_PRIMARY}
+    running = cluster.running_tasks(service)
+    if running <= 0:
+        return {Symptom.NO_TASK} if service.desired else set()
+    symptoms = set()
+    if running < service.desired:
+        symptoms.add(Symptom.TOO_FEW_TASKS)
+    elif service.crash_looping:
+        symptoms.add(Symptom.CRASH_LOOP)
+    if service.silent and _should_answer(cluster, name, service):
+        symptoms.add(Symptom.NO_ANSWER)
+    return symptoms
+
+
+def _should_answer(cluster: ClusterView, name: str, service: Service) -> bool:
+    """Return whether nothing that is known of a service's containers explains that its URL fails."""
+    if not service.app_services:
+        return True
+    return all(cluster.app_on(node.name, name).should_answer for node in cluster.nodes_of(service))
+
+
+def state_of(cluster: ClusterView, name: str, service: Service, app: AppState) -> State:
+    """Return the state of a service. `app`: what its node reports, if the service supervises an app; else empty."""
+    symptoms = symptoms_of(cluster, name, service)
+    if Symptom.AWAITS_MAINTENANCE in symptoms:
+        return State.IN_MAINTENANCE
+    if not service.desired:
+        return State.STOPPED
+    # Swarm lists the tasks of a dead node as running until it has missed the node's heartbeats.
+    nodes = cluster.nodes_of(service)
+    nodes_are_lost = bool(nodes) and all(cluster.may_be_lost(node.name) for node in nodes)
+    if nodes_are_lost or symptoms & {Symptom.NO_TASK, Symptom.NO_PRIMARY}:
+        is_starting = app.version and not app.problem and not service.error
+        return State.STARTING if is_starting else State.DOWN
+    if Symptom.NO_ANSWER in symptoms:
+        return State.NOT_ANSWERING
+    if service.silent and app.is_busy:
+        return State.BUSY
+    if symptoms & {Symptom.TOO_FEW_TASKS, Symptom.CRASH_LOOP}:
+        return State.DEGRADED
+    return state_of_containers(app)
+
+
+def state_of_containers(app: AppState) -> State:
+    """Return the state of an app from its node's report alone, which needs no quorum."""
+    states = {service.state for service in app.services.values()}
+    if states.intersection(FAILING):
+        return State.BUSY if app.is_busy else State.FAILING
+    if STARTING in states:
+        return State.STARTING
+    return State.STOPPED if app.is_stopped else State.RUNNING
