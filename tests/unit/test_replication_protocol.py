@@ -169,5 +169,5 @@ def test_no_claim_without_a_copy_or_permission(copy, may_claim):
         (False, 1, "x", False),
     ],
 )
-def test_only_a_fresh_copy_on_a_fit_standby_takes_over_by_itself(is_manual, copy_age, problem, is_automatic):
-    assert (protocol.failover_obstacle(is_manual, copy_age, problem, Timing()) == "") == is_automatic
+def test_only_a_fresh_copy_on_a_healthy_standby_takes_over_by_itself(is_manual, copy_age, problem, is_automatic):
+    assert (protocol.failover_blocker(is_manual, copy_age, problem, Timing()) == "") == is_automatic

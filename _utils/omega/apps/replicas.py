@@ -25,7 +25,8 @@ PORT = 5492  # replication.port in salt/rpiomega/defaults.yaml
 SETTINGS = "/etc/rpiomega/replication.json"  # node: this node's name; managers: {name: address}
 STATUS = "/run/rpiomega/replication.json"
 CERTIFICATES = "/etc/rpiomega/consul/tls"
-AUTO, MANUAL = "auto", "manual"  # `AppVersion.replicate`
+AUTO = "auto"  # these two are the modes of `AppVersion.replicate`
+MANUAL = "manual"
 MAX_LAG = 300.0  # seconds: an older copy takes over only on the owner's command
 FULL = 0.85  # the share of a pool from which it counts as full
 CONNECT_TIMEOUT = 5.0  # seconds
@@ -73,14 +74,25 @@ class PoolState:
 
 def newest(pools: Mapping[str, PoolState]) -> dict[str, ReplicaState]:
     """Return the most current state of each replicated app among the managers', preferably that of its primary."""
-    seen = [(app, node, state) for node, pool in pools.items() for app, state in pool.apps.items()]
-    seen.sort(key=lambda item: (item[2].epoch, item[1] == item[2].primary, item[1] == item[2].standby))
-    return {app: state for app, state in {app: state for app, _, state in seen}.items() if state.primary}
+    apps = {app for pool in pools.values() for app in pool.apps}
+    states = {app: _newest_state(pools, app) for app in sorted(apps)}
+    return {app: state for app, state in states.items() if state.primary}
 
 
 def on_standby(pools: Mapping[str, PoolState], app: str) -> ReplicaState:
-    """Return what the standby of an app reports of it; an empty state if it reports nothing."""
-    return pools.get(newest(pools)[app].standby, PoolState()).apps.get(app, ReplicaState())
+    """Return what the standby of an app of `newest` reports of it; an empty state if it reports nothing."""
+    standby = _newest_state(pools, app).standby
+    return pools.get(standby, PoolState()).apps.get(app, ReplicaState())
+
+
+def _newest_state(pools: Mapping[str, PoolState], app: str) -> ReplicaState:
+    reports = {node: pool.apps[app] for node, pool in pools.items() if app in pool.apps}
+
+    def rank(node: str) -> tuple[int, bool, bool]:
+        state = reports[node]
+        return state.epoch, node == state.primary, node == state.standby
+
+    return reports[max(reports, key=rank)]
 
 
 def read_status() -> PoolState | None:
@@ -91,7 +103,8 @@ def read_status() -> PoolState | None:
     if written is None or lease.now() - written > STATUS_LIFETIME:
         return PoolState("rpiomega-replication is not running")
     for app in status["apps"].values():  # an age must not understate what a takeover loses
-        app["copy_age"] = None if app["copy_age"] is None else app["copy_age"] + lease.now() - written
+        if app["copy_age"] is not None:
+            app["copy_age"] += lease.now() - written
     state: PoolState = schema.decode(PoolState, status, STATUS)
     return state
 
@@ -147,12 +160,12 @@ def call(
     node: str, operation: str, app: str, timeout: float | None = None, stream: Iterable[bytes] = (), **arguments: Any
 ) -> Any:
     """
-    Call a method of an app's `omega.replication.replica.Replica` on a manager, and return its result.
+    Run an operation of `omega.replication.daemon.Daemon.execute` for an app on a manager, and return its result.
 
     :param node: "" for this node
     :param timeout: seconds for the response; None: as long as the peer is alive
     :param stream: sent after the request, as blocks with a length of four bytes. An empty block marks the end
-    :raises ReplicationError: the method has failed, or the daemon is unreachable
+    :raises ReplicationError: the operation has failed, or the daemon is unreachable
     """
     site = settings()
     node = node or site["node"]

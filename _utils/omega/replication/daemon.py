@@ -16,9 +16,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from typing import IO, Any
 
-from omega.apps import lease, record_store, replicas
+from omega.apps import lease, record_store, replicas, runtime
 from omega.apps.replicas import PoolState, ReplicationError
-from omega.apps.runtime import App
 from omega.core import files, layout, process
 from omega.core.errors import Failure
 from omega.replication import host, pool, records
@@ -30,6 +29,10 @@ MOUNT_POOL = "/usr/local/lib/rpiomega/pool.sh"
 TIMING_VARIABLE = "RPIOMEGA_REPLICATION_TIMING"  # for tests: fields of `Timing` as JSON
 MAX_REQUEST = 1 << 24  # bytes
 LOG_INTERVAL = 3600  # seconds between two lines about the same error
+# A primary calls these on another manager, so their errors name the node.
+PEER_OPERATIONS = ("offer", "receive", "prepare", "snapshots")
+# After any other operation the status is written at once, because the caller may read it next.
+QUERIES = ("ping", "offer", "snapshots")
 log = logging.getLogger(__name__)
 
 
@@ -46,7 +49,8 @@ class Daemon:
         """Return an app's Replica; the first call starts its loops."""
         with self._lock:
             if name not in self._replicas:
-                replica = self._replicas[name] = Replica(name, self.node, self.timing)
+                replica = Replica(name, self.node, self.timing)
+                self._replicas[name] = replica
                 _repeat(name, replica.member.ping, self.timing.tick)
                 _repeat(name, replica.follow, self.timing.tick, replica.member.changed)
                 _repeat(name, replica.maintain, self.timing.tick / 5)
@@ -57,16 +61,16 @@ class Daemon:
         self._report()
         for name in replicas.primaries():
             self.replica(name)
-        for name in os.listdir(layout.APP_VERSIONS) if os.path.isdir(layout.APP_VERSIONS) else ():
-            if (version := App(name).installed()) and version.replicate:
-                self.replica(name)
+        for version in runtime.versions():
+            if version.replicate:
+                self.replica(version.name)
         _repeat("pool", self._report, self.timing.tick)
         _repeat("records", self._read, self.timing.tick)
 
     def shut_down(self) -> None:
         """If the node is shutting down, let each primary send its last writes. A mere restart changes nothing."""
         if process.run(["systemctl", "is-system-running"], 10).stdout.strip() == "stopping":
-            threads = [threading.Thread(target=_attempt, args=[each.shut_down]) for each in self._all()]
+            threads = [threading.Thread(target=_attempt, args=[each.primary.shut_down]) for each in self._all()]
             for thread in threads:
                 thread.start()
             for thread in threads:
@@ -77,18 +81,26 @@ class Daemon:
         if not record_store.NAME.fullmatch(app):
             raise ReplicationError("refused", "invalid name of an app")
         replica = self.replica(app)
-        methods: list[Callable[..., Any]] = [replica.copy, replica.move, replica.take_over, replica.await_primary]
-        methods += [replica.snapshots, replica.prepare, replica.delete]
-        methods += [replica.volume.enable, replica.volume.disable, replica.volume.checkpoint, replica.volume.rewind]
-        operations: dict[str, Callable[..., Any]] = {method.__name__: method for method in methods} | {
+        operations: dict[str, Callable[..., Any]] = {
+            "enable": replica.volume.enable,
+            "disable": replica.volume.disable,
+            "checkpoint": replica.volume.checkpoint,
+            "rewind": replica.volume.rewind,
+            "copy": replica.primary.copy,
+            "move": replica.primary.move,
+            "snapshots": replica.standby.snapshots,
+            "prepare": replica.standby.prepare,
+            "offer": functools.partial(replica.standby.offer, sender),
+            "receive": functools.partial(replica.standby.receive, sender, _blocks(reader)),
             "ping": functools.partial(replica.member.answer, sender),
-            "offer": functools.partial(replica.offer, sender),
-            "receive": functools.partial(replica.receive, sender, _blocks(reader)),
+            "take_over": replica.take_over,
+            "await_primary": replica.await_primary,
+            "delete": replica.delete,
         }
         if operation != "ping" and (problem := pool.problem()):
             raise ReplicationError("pool", problem, "rpiomega status")
         result = operations[operation](**arguments)
-        if operation != "ping":
+        if operation not in QUERIES:
             self._report()
         return result
 
@@ -103,7 +115,8 @@ class Daemon:
             for name, record in found.items():
                 if record.primary or os.path.isdir(f"{layout.POOL}/{name}"):
                     self.replica(name)
-            for replica in (known := self._all()):
+            known = self._all()
+            for replica in known:
                 replica.member.observe(found.get(replica.name, Record()), asked)
             for replica in known:
                 _attempt(replica.decide)
@@ -127,15 +140,17 @@ def _repeat(subject: str, action: Callable[[], object], interval: float, wake: t
     """Call `action` in a new thread every `interval` seconds, or when `wake` is set."""
 
     def loop(event: threading.Event) -> None:
-        logged = ("", 0.0)
+        last_error = ""
+        logged_at = 0.0
         while True:
             started = time.monotonic()
             try:
                 action()
             except (Failure, OSError) as error:
-                if str(error) != logged[0] or started - logged[1] > LOG_INTERVAL:
+                if str(error) != last_error or started - logged_at > LOG_INTERVAL:
                     log.warning("%s: %s", subject, error)
-                    logged = str(error), started
+                    last_error = str(error)
+                    logged_at = started
             event.wait(started + interval - time.monotonic())
             event.clear()
 
@@ -154,7 +169,8 @@ def _blocks(reader: IO[bytes]) -> Iterator[bytes]:
 class _Server(socketserver.ThreadingTCPServer):
     """Serves only managers, because `btrfs receive` trusts its input."""
 
-    allow_reuse_address = daemon_threads = True
+    allow_reuse_address = True
+    daemon_threads = True
     request_queue_size = 64
     daemon: Daemon
 
@@ -182,9 +198,10 @@ class _Server(socketserver.ThreadingTCPServer):
         try:
             return {"result": self.daemon.execute(sender, operation, app, arguments, reader)}
         except (Failure, OSError) as error:
-            kind, message, hint = (getattr(error, key, "") for key in ("kind", "message", "hint"))
-            is_peer = operation in ("offer", "receive", "prepare", "snapshots")
-            return {"error": [kind, f"{self.daemon.node}: " * is_peer + (message or str(error)), hint]}
+            message = getattr(error, "message", "") or str(error)
+            if operation in PEER_OPERATIONS:
+                message = f"{self.daemon.node}: {message}"
+            return {"error": [getattr(error, "kind", ""), message, getattr(error, "hint", "")]}
 
 
 def _crash(arguments: Any) -> None:

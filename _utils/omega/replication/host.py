@@ -18,20 +18,24 @@ _ALSO_RUNS = {"arm64": "arm", "amd64": "386"}
 
 def problem() -> str:
     """Return why this node can run no replicated app, or "". Asking Docker's socket would start a stopped dockerd."""
+    if pool_problem := pool.problem():
+        return pool_problem
     pid = (files.read(dockerd.PID_FILE) or "").strip()
     if not (pid and os.path.isdir(f"/proc/{pid}")):
-        return pool.problem() or "Docker is not running"
-    return pool.problem() or ("" if fence.can_fence() else "containerd's bundles are not where the fence expects them")
+        return "Docker is not running"
+    if not fence.can_fence():
+        return "containerd's bundles are not where the fence expects them"
+    return ""
 
 
 def prepare(app: App, version: AppVersion) -> str:
     """Pull the images of a version; return why this node could not run it, or "". Raise AppError."""
     if _own_node()["Spec"]["Availability"] != "active":
         return "it is in maintenance"
-    return next(_obstacles(app, version), "")
+    return next(_missing_requirements(app, version), "")
 
 
-def _obstacles(app: App, version: AppVersion) -> Iterator[str]:
+def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
     for path in version.paths():
         if not (within(path, app.folder) or os.path.exists(path)):
             yield f"it does not have {path}"
@@ -65,9 +69,9 @@ def take_label(app: str) -> None:
     key = naming.label_of(app)
     for node in sorted(engine("GET", "/nodes"), key=lambda node: node["ID"] == own):
         current = node["Spec"].get("Labels") or {}
-        labels = {name: value for name, value in current.items() if name != key} | (
-            {key: HERE} if node["ID"] == own else {}
-        )
+        labels = {name: value for name, value in current.items() if name != key}
+        if node["ID"] == own:
+            labels[key] = HERE
         if labels != current:
             path = f"/nodes/{node['ID']}/update?version={node['Version']['Index']}"
             engine("POST", path, {**node["Spec"], "Labels": labels})

@@ -1,8 +1,7 @@
-"""Run `omega.replication.protocol` for all apps of this manager: the reads, the writes, the pings and the leases."""
+"""Run `omega.replication.protocol` for one app of this manager: the reads, the writes, the pings and the leases."""
 
 from __future__ import annotations
 
-import contextlib
 import secrets
 import threading
 from collections.abc import Callable
@@ -81,19 +80,32 @@ class Member:
 
     def ping(self) -> None:
         """As a healthy primary, tell the standby so, and renew the lease by its answer."""
-        view = self.view
+        record = self.record
         asked = lease.now()
-        if view.record and view.record.primary == self.node and view.record.standby and self.is_healthy():
-            arguments = {"token": view.record.token, "is_shutting_down": self.is_shutting_down}
-            with contextlib.suppress(ReplicationError):
-                if replicas.call(view.record.standby, "ping", self.app, self.timing.tick, (), **arguments):
-                    self._renew(view.record.token, asked)
+        if record.primary != self.node or not record.standby or not self.is_healthy():
+            return
+        try:
+            is_answered = replicas.call(
+                record.standby,
+                "ping",
+                self.app,
+                timeout=self.timing.tick,
+                token=record.token,
+                is_shutting_down=self.is_shutting_down,
+            )
+        except ReplicationError:  # a read of the record renews the lease too
+            return
+        if is_answered:
+            self._renew(record.token, asked)
 
     def answer(self, sender: str, token: str, is_shutting_down: bool) -> bool:
         """Take a ping; return whether it renews the sender's lease."""
         with self._lock:
             if sender == self.record.primary:
-                self.view = replace(self.view, heard=lease.now() + self.timing.reboot * is_shutting_down)
+                heard = lease.now()
+                if is_shutting_down:
+                    heard += self.timing.reboot
+                self.view = replace(self.view, heard=heard)
             return protocol.answers(self.view, token)
 
     def _renew(self, token: str, asked: float) -> None:

@@ -33,7 +33,8 @@ TIMEOUT = 600.0  # seconds for a command of btrfs, which may wait for a slow car
 COPY_TIMEOUT = 7 * 86400.0
 BLOCK = 1 << 17  # bytes
 RESERVE = 0.1  # the share of the pool that copies leave to this node's own apps
-FULL_RETRY, FREED = 3600.0, 50e6  # a stream that did not fit is tried again after so many seconds, or freed bytes
+FULL_RETRY = 3600.0  # seconds after which a stream that was too large is tried again
+FREED = 50e6  # bytes: it is tried earlier once so much more is free
 FULL_HINT = "increase `replication.size`, or delete the kept snapshots that `rpiomega status` lists"
 
 
@@ -73,10 +74,10 @@ def copy_tree(source: str, target: str, free: float, stop: Callable[[], object])
     """
     size = int(process.run(["du", "--summarize", "--block-size=1", f"{source}/"], COPY_TIMEOUT).stdout.split()[0])
     if size > free:
-        place, hint = (
-            ("the pool", FULL_HINT) if target.startswith(layout.POOL) else (layout.APP_DATA, "free some space")
-        )
-        raise ReplicationError("pool", f"its {size / 1e6:.0f} MB exceed the {free / 1e6:.0f} MB left in {place}", hint)
+        shortage = f"its {size / 1e6:.0f} MB exceed the {free / 1e6:.0f} MB left"
+        if target.startswith(layout.POOL):
+            raise ReplicationError("pool", f"{shortage} in the pool", FULL_HINT)
+        raise ReplicationError("pool", f"{shortage} in {layout.APP_DATA}", "free some space")
     rsync = ["rsync", "-aHAXS", "--numeric-ids", "--delete", f"{source}/", f"{target}/"]
     process.run(rsync, COPY_TIMEOUT)  # fails if the app deletes a file meanwhile
     stop()
@@ -96,7 +97,9 @@ class AppPool:
     def __init__(self, app: str) -> None:
         self.app = app
         self.folder = f"{layout.POOL}/{app}"
-        self._did_not_fit = (-math.inf, 0.0)  # when a stream was aborted, and the `spare_bytes` before it
+        # Of the last stream that was too large: when it was aborted, and the `spare_bytes` before it.
+        self._overflow_at = -math.inf
+        self._overflow_spare = 0.0
 
     def path(self, name: str) -> str:
         """Return the path of an entry."""
@@ -125,7 +128,7 @@ class AppPool:
 
     def version(self, snapshot: str) -> str:
         """Return the text of the version that wrote a snapshot; "" before the app's first version was ready."""
-        return files.read(self.path(f"version-{snapshot[-12:]}")) or ""
+        return files.read(self.path(_version_entry(snapshot))) or ""
 
     def created(self, snapshot: str) -> float:
         """Return the Unix time at which this node took or received a snapshot."""
@@ -159,11 +162,13 @@ class AppPool:
     def clone(self, source: str, name: str, read_only: bool = True) -> None:
         """Replace an entry with a snapshot of the subvolume at the path `source`."""
         self.delete(name)
-        run("btrfs", "subvolume", "snapshot", *["-r"] * read_only, source, self.path(name))
+        options = ["-r"] if read_only else []
+        run("btrfs", "subvolume", "snapshot", *options, source, self.path(name))
 
     def begin_snapshot(self, source: str, version: str) -> str:
         """Take a snapshot, and return the name that `commit` gives it. `version`: the text of its `AppVersion`."""
-        name = f"{int(self.newest[:8] or 0) + 1:08}-{secrets.token_hex(3)}-{naming.digest(version)}"
+        serial = int(self.newest[:8] or 0) + 1
+        name = f"{serial:08}-{secrets.token_hex(3)}-{naming.digest(version)}"
         self._prepare(name, version)
         self.clone(source, f"{name}.new")
         return name
@@ -171,8 +176,13 @@ class AppPool:
     def commit(self, name: str, keep: Collection[str] = ()) -> None:
         """Mark a snapshot as complete, and delete the others, except `keep`."""
         os.rename(self.path(f"{name}.new"), self.path(name))
-        kept = {name, *keep}
-        self.delete(*{*self.names(), *self.names("version-.*")} - kept - {f"version-{each[-12:]}" for each in kept})
+        needed = set()
+        for snapshot in (name, *keep):
+            needed.add(snapshot)
+            needed.add(_version_entry(snapshot))
+        entries = self.names() + self.names("version-.*")
+        obsolete = [entry for entry in entries if entry not in needed]
+        self.delete(*obsolete)
 
     def keep_live(self) -> str:
         """Turn the writable subvolume into a kept snapshot, and return its path."""
@@ -200,8 +210,10 @@ class AppPool:
 
     def require_space(self) -> None:
         """Raise ReplicationError if the next stream would not fit. Each attempt wears the card."""
-        when, spare = self._did_not_fit
-        if spare_bytes() <= (spare + FREED if lease.now() - when < FULL_RETRY else 0):
+        needed = 0.0
+        if lease.now() - self._overflow_at < FULL_RETRY:
+            needed = self._overflow_spare + FREED
+        if spare_bytes() <= needed:
             raise ReplicationError("pool", "the pool is full", FULL_HINT)
 
     def receive(self, name: str, version: str, stream: Iterable[bytes]) -> None:
@@ -213,7 +225,8 @@ class AppPool:
                 assert program.stdin
                 for block in stream:
                     if spare_bytes() <= 0:
-                        self._did_not_fit = lease.now(), spare
+                        self._overflow_at = lease.now()
+                        self._overflow_spare = spare
                         raise ReplicationError("pool", "the pool is full", FULL_HINT)
                     program.stdin.write(block)
             self.sync()
@@ -225,7 +238,12 @@ class AppPool:
         os.makedirs(self.folder, 0o700, exist_ok=True)
         self.delete(*self.names(rf"{SNAPSHOT.pattern}\.new"))
         if self.version(name) != version:
-            files.write(self.path(f"version-{name[-12:]}"), version, 0o600)
+            files.write(self.path(_version_entry(name)), version, 0o600)
+
+
+def _version_entry(snapshot: str) -> str:
+    digest = snapshot.rpartition("-")[2]
+    return f"version-{digest}"
 
 
 @functools.lru_cache(maxsize=32)

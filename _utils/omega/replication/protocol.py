@@ -116,7 +116,7 @@ def next_record(view: View, now: float, timing: Timing, copy: str, may_claim: bo
     Return the record that a healthy node writes next, with a new token; None if it writes nothing.
 
     :param copy: this node's newest snapshot, or ""
-    :param may_claim: see `failover_obstacle`
+    :param may_claim: see `failover_blocker`
     """
     record = view.record
     if record and record.primary == view.node:
@@ -140,7 +140,7 @@ def handed_over(record: Record, node: str, base: str) -> Record:
     return Record(record.epoch + 1, node, record.primary, base=base, index=record.index)
 
 
-def failover_obstacle(is_manual: bool, copy_age: float | None, problem: str, timing: Timing) -> str:
+def failover_blocker(is_manual: bool, copy_age: float | None, problem: str, timing: Timing) -> str:
     """
     Return why a standby would not take over by itself, or "".
 
@@ -154,4 +154,6 @@ def failover_obstacle(is_manual: bool, copy_age: float | None, problem: str, tim
         return "the standby has restarted since the last copy"
     if copy_age > timing.max_lag:
         return f"the copy is more than {timing.max_lag / 60:g} minutes behind"
-    return problem
+    if problem:
+        return f"the standby cannot run it: {problem}"
+    return ""

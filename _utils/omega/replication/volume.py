@@ -56,7 +56,8 @@ class Volume:
             elif is_primary and not self.pool.live:
                 self._promote(record)
             elif not is_primary and self._restored_mode():  # its backups would pass it off as current
-                log.warning("%s: the older data of a backup is kept in %s", name, self._set_aside())
+                kept = self._set_aside()
+                log.warning("%s: the older data of a backup is kept in %s", name, kept)
                 self.app.remove(None)
             if self.pool.live and lease.is_held(name) and not replicas.is_mounted(name):
                 self._mount()
@@ -140,8 +141,10 @@ class Volume:
             raise ReplicationError("refused", f"a disk is mounted at {disks[0]}", "set the node's `app_data` instead")
         os.makedirs(folder, 0o700, exist_ok=True)
         try:
-            pool.copy_tree(folder, imported := self.pool.create("import.new"), pool.spare_bytes(), self.stop)
-            self.pool.commit(base := self.pool.begin_snapshot(imported, self._installed_with(mode)))
+            imported = self.pool.create("import.new")
+            pool.copy_tree(folder, imported, pool.spare_bytes(), self.stop)
+            base = self.pool.begin_snapshot(imported, self._installed_with(mode))
+            self.pool.commit(base)
         finally:
             self.pool.delete("import.new")
         self.pool.sync()
@@ -174,22 +177,26 @@ class Volume:
         if os.path.isdir(naming.gate_of(self.app.name)):  # the app runs on a plain folder
             fence.fence(self.app.name)
         if service_data.has_content(self.app.folder):
-            log.warning("%s: the folder's former content is kept in %s", self.app.name, self._set_aside())
+            kept = self._set_aside()
+            log.warning("%s: the folder's former content is kept in %s", self.app.name, kept)
         os.makedirs(self.app.folder, 0o700, exist_ok=True)
         pool.run("mount", "--bind", self.pool.live, self.app.folder)
         files.remove(self.app.error_file)  # wakes a supervisor that waits for the lease
 
     def _set_aside(self) -> str:
-        os.rename(self.app.folder, moved := files.free_name(f"{self.app.folder}.moved"))
+        moved = files.free_name(f"{self.app.folder}.moved")
+        os.rename(self.app.folder, moved)
         return moved
 
     def _retire(self, record: Record) -> None:
+        """Remove the app from a former primary. Delete its data only if the new primary has started from all of it."""
         self.fence()
         self.app.remove(self.app.installed())
         if record.base and self.pool.is_current(record.base) and not self.pool.nested():
             self.pool.delete(os.path.basename(self.pool.live))
         else:
-            log.warning("%s: the writes that were not copied are kept in %s", self.app.name, self.pool.keep_live())
+            kept = self.pool.keep_live()
+            log.warning("%s: the writes that were not copied are kept in %s", self.app.name, kept)
         with contextlib.suppress(OSError):  # a backup would save the empty directory
             os.rmdir(self.app.folder)
         files.remove(lease.path(self.app.name))

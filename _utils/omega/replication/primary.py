@@ -1,0 +1,246 @@
+"""The primary of an app sends snapshots, chooses the standby, and hands the app over in a planned move."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from omega.apps import lease, naming, replicas
+from omega.apps.replicas import ReplicationError
+from omega.core import files
+from omega.core.errors import Failure
+from omega.replication import protocol
+from omega.replication.transfer import TransferState
+from omega.replication.volume import Volume
+
+MAX_NESTED_SHOWN = 3
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """
+    A snapshot to send.
+
+    :param parent: the newest snapshot that both nodes have, or ""
+    :param version: the text of the `AppVersion` that wrote the data
+    :param complete_at: a value of `lease.now`; the snapshot has all earlier writes
+    """
+
+    name: str
+    parent: str
+    version: str
+    complete_at: float
+
+    @property
+    def is_new(self) -> bool:
+        """Whether there is anything to send. An idle app only confirms the parent, which spares both cards."""
+        return self.name != self.parent
+
+
+class Primary:
+    """The operations of the node that runs an app. On any other node, `copy` and `move` are refused."""
+
+    def __init__(self, volume: Volume, transfer: TransferState) -> None:
+        self.volume = volume
+        self.transfer = transfer
+        self.app = volume.app
+        self.member = volume.member
+        self.pool = volume.pool
+        self._failing_since: float | None = None
+
+    def copy(self) -> str:
+        """
+        Send the changes to the standby. Replace a standby that has failed for too long.
+
+        :return: the standby's name
+        :raises Failure: no manager that could run the app has a current copy; of the kind "busy" during a deployment
+        """
+        with self.transfer.lock:
+            standby = self._require_primary().standby
+            try:
+                standby = self._update_or_replace(standby)
+            except ReplicationError as error:
+                if error.kind != "busy":
+                    self.transfer.problem = error.message
+                raise
+            nested = self.pool.nested()[:MAX_NESTED_SHOWN]
+            self.transfer.problem = "; ".join(f"{path!a} is a subvolume, which is not copied" for path in nested)
+            self.forget_failures()
+            return standby
+
+    def move(self, target: str = "", avoid: Sequence[str] = ()) -> str:
+        """
+        Stop the app, and hand it over with all its data.
+
+        :param target: by default the standby, or else any manager that can run the app
+        :param avoid: the managers that are no default target
+        :return: the new primary, once Swarm pins the app there
+        :raises Failure: unless the record was written, the app continues on this node
+        """
+        with self.transfer.lock:
+            standby = self._require_primary().standby
+            if target:
+                candidates = [target]
+            else:
+                managers = [standby, *self._other_managers(standby)]
+                candidates = [node for node in managers if node and node not in avoid]
+            # Most of the data is sent while the app still runs.
+            node = self._seed(candidates)
+            with self.app.locked():
+                self._hand_over(node)
+        replicas.call(node, "await_primary", self.app.name)
+        return node
+
+    def shut_down(self) -> None:
+        """At the node's shutdown: stop the app, send its last writes, and ask the standby to wait for a reboot."""
+        self.member.is_shutting_down = True
+        standby = self.member.record.standby
+        if not (self.app.is_leased() and standby):
+            return
+        self.member.ping()
+        with self.transfer.lock, self.app.locked():
+            self._stop_and_send(standby)
+            self.member.ping()
+
+    def forget_failures(self) -> None:
+        """Let the standby fail for all of `Timing.replace_standby` again before it is replaced."""
+        self._failing_since = None
+
+    def _require_primary(self) -> protocol.Record:
+        record = self.member.record
+        node = self.member.node
+        if record.primary != node or self.pool.live_epoch != record.epoch:
+            raise ReplicationError("refused", f"{node} does not have the data of {self.app.name}", "rpiomega status")
+        return record
+
+    def _hand_over(self, node: str) -> None:
+        try:
+            snapshot = self._stop_and_send(node)
+            with self.volume.lock, self.member.consul:
+                record = protocol.handed_over(self._require_primary(), node, snapshot.name)
+                # The new primary starts at once, so this node's lease must end before the write.
+                self.member.write(record, before=self.volume.fence)
+        except Failure:
+            self.volume.fence()  # the supervisor starts the app again when the lease is back
+            raise
+
+    # -- choosing the standby ------------------------------------------------------------------------------
+
+    def _update_or_replace(self, standby: str) -> str:
+        """Send the changes to the standby, if there is one, or else to its successor. Return the receiver."""
+        errors = []
+        if standby:
+            try:
+                problem = self._send_while_running(standby)
+                _require_no_problem(standby, problem)
+                return standby
+            except ReplicationError as error:
+                if error.kind == "busy":
+                    raise
+                errors.append(error)
+
+        if self._failing_since is None:
+            self._failing_since = lease.now()
+        is_overdue = lease.now() - self._failing_since > self.member.timing.replace_standby
+        if standby in replicas.settings()["managers"] and not is_overdue:
+            raise _combined(errors)
+
+        node = self._seed(self._other_managers(standby), errors)
+        with self.member.consul:
+            self.member.write(protocol.with_standby(self._require_primary(), node))
+        log.info("%s: %s is the standby", self.app.name, node)
+        return node
+
+    def _other_managers(self, standby: str) -> list[str]:
+        """Return the managers without a role, beginning after this node, so that the copies are spread."""
+        own = self.member.node
+        names = sorted(replicas.settings()["managers"], key=lambda name: (name < own, name))
+        return [name for name in names if name not in (own, standby)]
+
+    def _seed(self, nodes: Sequence[str], earlier_errors: Sequence[ReplicationError] = ()) -> str:
+        """Send a copy to the first manager that could run the app, and return its name; else raise all errors."""
+        errors = list(earlier_errors)
+        for node in nodes:
+            try:
+                problem = replicas.call(node, "prepare", self.app.name, version=self._version())
+                _require_no_problem(node, problem)
+                self._send_while_running(node)
+                return node
+            except ReplicationError as error:
+                errors.append(error)
+        raise _combined(errors)
+
+    # -- sending -------------------------------------------------------------------------------------------
+
+    def _send_while_running(self, node: str) -> str:
+        """Bring a manager's copy up to date; return why that manager could not run the app, or ""."""
+        their_snapshots = replicas.call(node, "offer", self.app.name)
+        # During a deployment, the data may already belong to a version that is not installed yet.
+        with self.app.locked(wait=False):
+            snapshot = self._take_snapshot(their_snapshots)
+        return self._send(node, snapshot)
+
+    def _stop_and_send(self, node: str) -> Snapshot:
+        """Stop the app, and send a manager the snapshot with its last writes. The caller holds the app's lock."""
+        self.volume.stop()
+        their_snapshots = replicas.call(node, "offer", self.app.name)
+        snapshot = self._take_snapshot(their_snapshots)
+        self._send(node, snapshot)
+        return snapshot
+
+    def _take_snapshot(self, their_snapshots: Sequence[str]) -> Snapshot:
+        """Return a new snapshot, or the newest common one if neither the data nor the version has changed."""
+        now = lease.now()
+        with self.volume.lock:
+            self._require_primary()
+            version = self._version()
+            common = set(their_snapshots) & set(self.pool.names())
+            parent = max(common, default="")
+            if parent.endswith(naming.digest(version)) and self.pool.is_current(parent):
+                name = parent
+            else:
+                name = self.pool.begin_snapshot(self.pool.live, version)
+        return Snapshot(name, parent, version, complete_at=now)
+
+    def _send(self, node: str, snapshot: Snapshot) -> str:
+        """Call `Standby.receive` on a manager, and return its result."""
+        try:
+            with contextlib.closing(self.pool.send(snapshot.name, snapshot.parent)) as stream:
+                problem: str = replicas.call(
+                    node,
+                    "receive",
+                    self.app.name,
+                    stream=stream if snapshot.is_new else (),
+                    name=snapshot.name,
+                    parent=snapshot.parent,
+                    version=snapshot.version,
+                    age=lease.now() - snapshot.complete_at,
+                )
+        except Failure:
+            self.pool.delete(f"{snapshot.name}.new")
+            raise
+        if snapshot.is_new:
+            self.pool.commit(snapshot.name)
+        self.transfer.complete_at = snapshot.complete_at
+        return problem
+
+    def _version(self) -> str:
+        version = files.read(self.app.version_file)
+        if not version:
+            raise ReplicationError("busy", f"{self.app.name} has no version yet", "rpiomega deploy")
+        return version
+
+
+def _require_no_problem(node: str, problem: str) -> None:
+    if problem:
+        raise ReplicationError("refused", f"{node} cannot run it: {problem}", "see `rpiomega help replication`")
+
+
+def _combined(errors: Sequence[ReplicationError]) -> ReplicationError:
+    if not errors:
+        return ReplicationError("refused", "there is no other manager", "rpiomega status")
+    distinct_messages = dict.fromkeys(error.message for error in errors)
+    return ReplicationError("refused", "; ".join(distinct_messages), errors[0].hint)

@@ -1,0 +1,153 @@
+"""The standby of an app receives snapshots, keeps the images ready, and decides whether it may take over."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterable
+
+from omega.apps import lease
+from omega.apps.replicas import MANUAL, ReplicationError
+from omega.apps.runtime import AppError
+from omega.apps.version import AppVersion
+from omega.core.polling import until
+from omega.replication import host, protocol
+from omega.replication.pool import SNAPSHOT
+from omega.replication.transfer import TransferState
+from omega.replication.volume import Volume
+
+
+class Standby:
+    """The operations of a manager that does not run an app. The record names it only after it has received a copy."""
+
+    def __init__(self, volume: Volume, transfer: TransferState) -> None:
+        self.volume = volume
+        self.transfer = transfer
+        self.app = volume.app
+        self.member = volume.member
+        self.pool = volume.pool
+        self._is_forced = False
+        self._offered_at = lease.now()
+
+    # -- receiving -----------------------------------------------------------------------------------------
+
+    def snapshots(self) -> list[str]:
+        """Return the names of this node's snapshots, oldest first."""
+        return self.pool.names()
+
+    def prepare(self, version: str) -> str:
+        """Pull the images of an `AppVersion`'s text; return why this node could not run it, or "". Raise AppError."""
+        self.transfer.problem = host.problem() or host.prepare(self.app, AppVersion.from_text(version))
+        return self.transfer.problem
+
+    def prepare_newest(self) -> None:
+        """Call `prepare` for the version of the newest snapshot, so that a takeover needs no registry."""
+        version = self.pool.version(self.pool.newest)
+        if version:
+            with contextlib.suppress(AppError):  # the swarm may be electing a leader
+                self.prepare(version)
+
+    def offer(self, sender: str) -> list[str]:
+        """Return `snapshots` if this node would accept a stream from `sender`; otherwise raise ReplicationError."""
+        if self.member.record.primary != sender or self.member.record.claimed:
+            self.member.refresh()
+        self.volume.follow()  # a former primary first compares its data with the common snapshot
+        self._require_sender(sender)
+        self._offered_at = lease.now()
+        return self.snapshots()
+
+    def receive(self, sender: str, stream: Iterable[bytes], name: str, parent: str, version: str, age: float) -> str:
+        """
+        Store the snapshot `name`, unless this node has it.
+
+        :param sender: the name in the certificate of the calling manager
+        :param stream: of `btrfs send`: the difference to the snapshot `parent`, or all data if that is ""
+        :param version: the text of the `AppVersion` that wrote the data
+        :param age: seconds since the snapshot had all of the app's writes
+        :return: why this node could not run the app, or ""
+        :raises ReplicationError: the sender is not the primary, or the stream is incomplete or too large
+        """
+        complete_at = lease.now() - age
+        self._require_sender(sender)
+        if not SNAPSHOT.fullmatch(name):
+            raise ReplicationError("refused", "invalid name of a snapshot")
+        with self.transfer.lock:
+            if name not in self.snapshots():
+                self.pool.require_space()
+                self.pool.receive(name, version, stream)
+                # A stream may take hours. After a takeover, the commit would delete the promoted snapshot.
+                self._require_sender(sender)
+                # If the response is lost, the primary has only the parent.
+                self.pool.commit(name, keep=[parent])
+                self.pool.sync()
+            self.transfer.complete_at = complete_at
+            self._offered_at = lease.now()
+        return self.transfer.problem
+
+    def _require_sender(self, sender: str) -> None:
+        record = self.member.record
+        if problem := host.problem():
+            raise ReplicationError("pool", problem, "rpiomega status")
+        if record.primary != sender or record.claimed or self.pool.live:
+            raise ReplicationError("refused", f"it does not take {sender} for the primary", "rpiomega status")
+
+    def delete_unused_copy(self) -> None:
+        """Delete the snapshots if the record gives this node no role. Writable and kept subvolumes stay."""
+        with self.transfer.lock, self.volume.lock:
+            record = self.member.record
+            if not record.index:  # not read yet, or Consul has lost the key
+                return
+            if self.member.node in (record.primary, record.standby):
+                return
+            was_offered_recently = lease.now() - self._offered_at <= self.member.timing.replace_standby
+            if record.primary and was_offered_recently:  # this node may be about to become the standby
+                return
+            self.pool.delete(*self.pool.names("(?!kept-|live-).*"))
+
+    # -- taking over ---------------------------------------------------------------------------------------
+
+    def reported_copy_age(self) -> float | None:
+        """Return the copy's age in seconds for the status. After a restart, the wall clock gives an estimate."""
+        age = self.transfer.copy_age()
+        newest = self.pool.newest
+        if age is None and newest:
+            with contextlib.suppress(ReplicationError):
+                return time.time() - self.pool.created(newest)
+        return age
+
+    def failover_blocker(self) -> str:
+        """Return why this node would not take over by itself, or ""."""
+        version = ""
+        if self.member.record.standby == self.member.node:
+            version = self.pool.version(self.pool.newest)
+        if not version:
+            return "the standby has no copy"
+        is_manual = AppVersion.from_text(version).replicate == MANUAL
+        problem = host.problem() or self.transfer.problem
+        return protocol.failover_blocker(is_manual, self.transfer.copy_age(), problem, self.member.timing)
+
+    def may_claim(self) -> bool:
+        """Return whether this node may claim the record once the primary is silent."""
+        return self._is_forced or not self.failover_blocker()
+
+    def force_failover(self) -> None:
+        """
+        Ignore the `failover_blocker`, and wait until the record names this node. The protocol's waits still apply.
+
+        :raises ReplicationError: this node is not the standby, or the primary is alive
+        """
+        node = self.member.node
+        record = self.member.refresh()
+        if record.primary == node:
+            return
+        if record.standby != node or not self.pool.newest:
+            raise ReplicationError("refused", f"{node} has no copy of {self.app.name}", "rpiomega status")
+        hint = "if it is running, repair its connection to the standby; otherwise see `rpiomega status`"
+        failure = ReplicationError("refused", f"{record.primary} has not given up {self.app.name}", hint)
+        timing = self.member.timing
+        timeout = timing.reboot + timing.silence + timing.takeover + 4 * timing.tick
+        self._is_forced = True
+        try:
+            until(lambda: self.member.record.primary == node, timeout, failure=failure)
+        finally:
+            self._is_forced = False
