@@ -58,9 +58,10 @@ def up(client: docker.DockerClient, lab: Lab, report: Report) -> Lab:
         nodes = dict(zip(names, started, strict=True))
         if lab.machines:  # only SSH shows whether a machine has booted
             state.write_ssh(lab, {name: pi.wait_host_keys(lab, name, nodes[name]) for name in lab.machines})
-        for arch in machine.foreign_architectures(lab) if lab.registry else []:
-            card = image.ensure_card(client, lab.release, report, lab.stack, arch)
-            registry.add_platform(client, lab, card, arch, report)
+        if lab.registry:
+            for arch in machine.foreign_architectures(lab):
+                card = image.ensure_card(client, lab.release, report, lab.stack, arch)
+                registry.add_platform(client, lab, card, arch, report)
         states = dict(zip(names, pool.map(lambda n: pi.wait_booted(lab, n, nodes[n]), names), strict=True))
         if lab.cloud:
             nodes |= _start_cloud(client, lab, list(nodes.values()), report)
@@ -102,21 +103,15 @@ def bring_up(
     if arch and not vm:
         raise LabError("containers have this machine's architecture", "add --vm")
     lab = state.load(name) or Lab(name)
-    existing = lab.node_names() if lab.subnet else []
-    if release and lab.subnet and release != lab.release:
-        raise LabError(f"lab {name} runs {lab.release}: run `rpiomega lab down --name {name}` first")
-    if stack and lab.subnet and stack != lab.stack:
-        raise LabError(f"lab {name} uses {lab.stack}: run `rpiomega lab down --name {name}` first")
+    existing = []
+    if lab.subnet:
+        _refuse_rebuild(lab, nodes, release, stack)
+        existing = lab.node_names()
     lab.release = release or lab.release
     lab.stack = stack or lab.stack
-    if nodes and lab.subnet and nodes < lab.nodes:
-        raise LabError(f"lab {name} cannot shrink to {nodes} nodes: run `rpiomega lab down --name {name}` first")
     lab.nodes = nodes or lab.nodes
     if vm:
-        arch = arch or binary.architecture()
-        lab.machines |= {node: arch for node in lab.node_names() if node not in existing}
-        if arch not in lab.machines.values():
-            raise LabError(f"--vm applies to new nodes, and lab {name} gets none", f"add --nodes {lab.nodes + 1}")
+        _add_machines(lab, existing, arch or binary.architecture())
     served = set(lab.vendor.split())
     if docker == "vendor":
         served.add("docker")
@@ -132,6 +127,24 @@ def bring_up(
     client = engine.connect()
     engine.check_routable(client)
     return up(client, lab, report)
+
+
+def _refuse_rebuild(lab: Lab, nodes: int | None, release: str | None, stack: str | None) -> None:
+    """Raise LabError for options that an existing lab cannot adopt."""
+    hint = f"run `rpiomega lab down --name {lab.name}` first"
+    if release and release != lab.release:
+        raise LabError(f"lab {lab.name} runs {lab.release}: {hint}")
+    if stack and stack != lab.stack:
+        raise LabError(f"lab {lab.name} uses {lab.stack}: {hint}")
+    if nodes and nodes < lab.nodes:
+        raise LabError(f"lab {lab.name} cannot shrink to {nodes} nodes: {hint}")
+
+
+def _add_machines(lab: Lab, existing: list[str], arch: str) -> None:
+    """Declare the lab's new nodes to be virtual machines."""
+    lab.machines |= {node: arch for node in lab.node_names() if node not in existing}
+    if arch not in lab.machines.values():
+        raise LabError(f"--vm applies to new nodes, and lab {lab.name} gets none", f"add --nodes {lab.nodes + 1}")
 
 
 def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str, list[archives.Archive]]:

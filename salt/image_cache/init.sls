@@ -1,7 +1,11 @@
 {#- A pull-through cache on the master, which rpiomega/map.jinja adds to Docker's mirrors. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set cache = omega.image_cache %}
-{% set method = 'none' if not omega.cache.images else 'container' if omega.cache.image else 'package' %}
+{% if omega.cache.images %}
+{%   set method = 'container' if omega.cache.image else 'package' %}
+{% else %}
+{%   set method = 'none' %}
+{% endif %}
 {% set drop_in = '/etc/systemd/system/docker-registry.service.d/rpiomega.conf' %}
 {% set has_config = salt['file.file_exists'](cache.config) %}
 

@@ -10,7 +10,13 @@
 {% set known = salt['file.read'](upgrades.config) if salt['file.file_exists'](upgrades.config) else '' %}
 {% set decided = 'APT::Periodic' in known %}
 {% set present = 'was there before' in known if decided else salt['file.file_exists']('/usr/bin/unattended-upgrade') %}
-{% set periodic = '1' if upgrades.security else '0' if decided and not present else '' %}
+{% if upgrades.security %}
+{%   set periodic = '1' %}
+{% elif decided and not present %}
+{%   set periodic = '0' %}
+{% else %}
+{%   set periodic = '' %}
+{% endif %}
 
 include:
   - packages.dpkg

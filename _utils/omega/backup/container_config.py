@@ -55,7 +55,10 @@ def pid_of(info: Mapping[str, Any]) -> int:
     A Docker daemon in its own PID namespace reports a different PID (NSpid in proc_pid_status(5)).
     """
     reported = str(info["State"]["Pid"])
-    for pid in (reported, *filter(str.isdigit, os.listdir("/proc"))) if reported != "0" else ():
+    if reported == "0":
+        return 0
+    all_pids = filter(str.isdigit, os.listdir("/proc"))
+    for pid in (reported, *all_pids):
         with contextlib.suppress(OSError):
             numbers = (files.read(f"/proc/{pid}/status") or "").partition("NSpid:")[2].partition("\n")[0].split()
             if reported in numbers and info["Id"] in (files.read(f"/proc/{pid}/cgroup") or ""):

@@ -126,9 +126,7 @@ def gather(
     root = ""
     manager = False
     fstab = read_fstab()
-    # The folder of a replicated app is no disk of its own: a new card gets it as a plain directory.
-    replicated = {os.path.realpath(naming.folder_of(app)) for app in replicas.primaries()}
-    mounts = {point: kind for point, kind in _resolve_automounts(mounted(), fstab).items() if point not in replicated}
+    mounts = _disk_mounts(fstab)
     if client is not None:
         with engine.api_errors("cannot list Docker's volumes and containers"):
             info = client.info()
@@ -156,6 +154,13 @@ def gather(
         autolocked=bool(root and dockerd.autolocked(root)),
         engine_problem=engine_problem,
     )
+
+
+def _disk_mounts(fstab: Mapping[str, tuple[str, list[str]]]) -> dict[str, str]:
+    """Return {mount point: file system type}."""
+    # The folder of a replicated app is no disk of its own: a new card gets it as a plain directory.
+    replicated = {os.path.realpath(naming.folder_of(app)) for app in replicas.primaries()}
+    return {point: kind for point, kind in _resolve_automounts(mounted(), fstab).items() if point not in replicated}
 
 
 def volume_path(volume: Volume) -> str:

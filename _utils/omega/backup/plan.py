@@ -73,33 +73,24 @@ def _plan_files(draft: PlanDraft) -> None:
     """Add the group `files`, without the paths that volume groups save."""
     facts = draft.facts
     settings = draft.settings
-    requested = [path for path in settings.paths if path not in MASTER_PATHS or not settings.master]
-    config_dir = "/etc/rpiomega"  # written by the states, so it is included by default
-    if not any(within(config_dir, path) for path in requested) and facts.path_info(config_dir).kind == "folder":
-        requested.append(config_dir)
     saved: list[str] = []
     exclude = [*settings.exclude, *ALWAYS_EXCLUDED]
-    for path in requested:
+    for path in _requested_paths(draft):
         info = facts.path_info(path)
         real = info.real or path  # for a symlink, the target's disk matters
         above, below = facts.unmounted(real)
-        fs_type = facts.file_system_type(real)
-        for point in [above] if above else below:
-            cause = f"{point} is in /etc/fstab but is not mounted"
-            draft.failed.append(FailedItem(f"files:{path if above else point}", "hot", cause, mount_hint(point)))
-            exclude.append(escape_pattern(point))
         if above:
+            draft.failed.append(_not_mounted(path, above))
+            exclude.append(escape_pattern(above))
             continue
-        hint = "remove it from `backup.paths`, or add it to `backup.exclude` if it is /home or /etc"
-        if fs_type != "overlay" and (reason := unsupported_reason(fs_type)):  # the root file system may be an overlay
-            draft.failed.append(FailedItem(f"files:{path}", "hot", f"{path} is {reason}", hint))
-        elif info.kind == "missing":
-            hint = "correct `backup.paths` in the site file; use `nodes.NAME.backup.paths` for a path on one node"
-            draft.failed.append(FailedItem(f"files:{path}", "hot", f"{path} does not exist", hint))
-        elif info.problem:
-            draft.failed.append(FailedItem(f"files:{path}", "hot", f"cannot read {path}: {info.problem}"))
+        for point in below:
+            draft.failed.append(_not_mounted(point, point))
+            exclude.append(escape_pattern(point))
+        if failure := _unreadable(facts, path):
+            draft.failed.append(failure)
         elif any(within(real, other) for other in draft.separate):
-            saved += [path] if info.real else []  # only the symlink; a volume group saves the data
+            if info.real:
+                saved.append(path)  # only the symlink; a volume group saves the data
         elif info.empty:
             reason = "empty (mounted file system without files)" if path in facts.mounts else "empty"
             draft.skipped.append(SkippedItem(path, reason))
@@ -116,6 +107,35 @@ def _plan_files(draft: PlanDraft) -> None:
         exclude.append(escape_pattern(facts.docker_root))
     if saved:
         draft.groups.insert(0, BackupGroup("files", "hot", tuple(saved), exclude=tuple(dict.fromkeys(exclude))))
+
+
+def _requested_paths(draft: PlanDraft) -> list[str]:
+    """Return the paths that the group `files` should contain."""
+    settings = draft.settings
+    requested = [path for path in settings.paths if path not in MASTER_PATHS or not settings.master]
+    config_dir = "/etc/rpiomega"  # written by the states, so it is included by default
+    if not any(within(config_dir, path) for path in requested) and draft.facts.path_info(config_dir).kind == "folder":
+        requested.append(config_dir)
+    return requested
+
+
+def _not_mounted(path: str, point: str) -> FailedItem:
+    return FailedItem(f"files:{path}", "hot", f"{point} is in /etc/fstab but is not mounted", mount_hint(point))
+
+
+def _unreadable(facts: BackupFacts, path: str) -> FailedItem | None:
+    """Return why a path cannot be backed up, or None."""
+    info = facts.path_info(path)
+    fs_type = facts.file_system_type(info.real or path)
+    if fs_type != "overlay" and (reason := unsupported_reason(fs_type)):  # the root file system may be an overlay
+        hint = "remove it from `backup.paths`, or add it to `backup.exclude` if it is /home or /etc"
+        return FailedItem(f"files:{path}", "hot", f"{path} is {reason}", hint)
+    if info.kind == "missing":
+        hint = "correct `backup.paths` in the site file; use `nodes.NAME.backup.paths` for a path on one node"
+        return FailedItem(f"files:{path}", "hot", f"{path} does not exist", hint)
+    if info.problem:
+        return FailedItem(f"files:{path}", "hot", f"cannot read {path}: {info.problem}")
+    return None
 
 
 def _add_required_group(draft: PlanDraft, facts: BackupFacts, name: str, paths: list[str]) -> None:

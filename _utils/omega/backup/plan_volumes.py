@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from omega.apps.naming import APP_LABEL, SUPERVISOR_LABEL
 from omega.backup import catalog
@@ -41,6 +41,15 @@ _Database = tuple[tuple[str, ...], str, str]  # see `_database_key`
 _Users = dict[str, tuple[Container, ...]]  # {volume name: the containers that mount it}
 
 
+@dataclass(frozen=True)
+class _ReadyVolume:
+    """A volume that can be backed up."""
+
+    volume: Volume
+    mode: str
+    warnings: tuple[str, ...]
+
+
 def plan_volumes(draft: PlanDraft) -> None:
     """Add each volume and bind mount to the draft: in a group, as skipped or as failed."""
     facts = draft.facts
@@ -48,7 +57,7 @@ def plan_volumes(draft: PlanDraft) -> None:
     users = {
         volume.name: tuple(item for item in facts.containers if volume.name in item.volumes) for volume in facts.volumes
     }
-    ready: list[tuple[Volume, str, tuple[str, ...]]] = []
+    ready: list[_ReadyVolume] = []
     for volume in sorted(facts.volumes, key=lambda item: item.name):
         path = volume_path(volume)
         containers = users[volume.name]
@@ -70,7 +79,7 @@ def plan_volumes(draft: PlanDraft) -> None:
         elif problem := _volume_problem(volume, mode, facts, draft):
             draft.failed.append(FailedItem(_group_name(volume), mode, *problem))
         else:
-            ready.append((volume, mode, (*warnings, *_location_warnings(volume, draft))))
+            ready.append(_ReadyVolume(volume, mode, (*warnings, *_location_warnings(volume, draft))))
             if is_bind(volume.name):
                 draft.binds[volume.name] = volume.disk
     _add_volume_groups(ready, users, draft)
@@ -150,38 +159,59 @@ def _volume_problem(volume: Volume, mode: str, facts: BackupFacts, draft: PlanDr
     return (f"{point} is in /etc/fstab but is not mounted", mount_hint(point)) if point else None
 
 
-def _add_volume_groups(ready: list[tuple[Volume, str, tuple[str, ...]]], users: _Users, draft: PlanDraft) -> None:
-    """Add the groups for the volumes to back up, given as (volume, mode, warnings)."""
-    facts = draft.facts
-    for volume, mode, warnings in [*ready]:
-        for disk in _disks_below(volume, facts, draft) if is_bind(volume.name) and mode != "dump" else ():
-            if not any(volume_path(other) == disk.path for other, _, _ in ready):
-                ready.append((disk, mode, warnings))
-                users[disk.name] = users[volume.name]
-    draft.separate = [
-        volume_path(member) for member, _, _ in ready if not within(volume_path(member), facts.docker_root)
-    ]
-    # Data below a bind mount gets its own snapshot if it has a different mode or is on a different disk.
-    kinds = {volume_path(member): (mode, mount_point(volume_path(member), facts.mounts)) for member, mode, _ in ready}
-    separate = {path: [sub for sub in paths_below(path, draft.separate) if kinds[sub] != kinds[path]] for path in kinds}
+def _add_volume_groups(ready: list[_ReadyVolume], users: _Users, draft: PlanDraft) -> None:
+    """Add the groups for the volumes to back up."""
+    _add_nested_disks(ready, users, draft)
+    paths = [volume_path(item.volume) for item in ready]
+    draft.separate = [path for path in paths if not within(path, draft.facts.docker_root)]
+    separate = _separate_subpaths(ready, draft)
     for mode in ("dump", "pause", "hot"):
-        for joined in _connected_volumes(
-            [member for member, member_mode, _ in ready if member_mode == mode], {} if mode == "hot" else users
-        ):
-            group_warnings = tuple(
-                dict.fromkeys(message for volume, _, messages in ready if volume in joined for message in messages)
-            )
+        volumes = [item.volume for item in ready if item.mode == mode]
+        for joined in _connected_volumes(volumes, {} if mode == "hot" else users):
+            warnings = _warnings_of(joined, ready)
             if mode == "dump":
-                _add_dump_groups(joined, users, group_warnings, draft)
+                _add_dump_groups(joined, users, warnings, draft)
                 continue
-            # restic cannot exclude a directory from one path of a snapshot and include it as another path.
-            excluded = {path for volume in joined for path in separate[volume_path(volume)]}
-            depth = {member.name: sum(within(volume_path(member), path) for path in excluded) for member in joined}
-            for level in sorted({*depth.values()}):
-                _add_group(
-                    [member for member in joined if depth[member.name] == level], mode, users, group_warnings, draft
-                )
+            for members in _split_by_depth(joined, separate):
+                _add_group(members, mode, users, warnings, draft)
     draft.groups = [replace(group, exclude=_excludes(group, separate, draft)) for group in draft.groups]
+
+
+def _add_nested_disks(ready: list[_ReadyVolume], users: _Users, draft: PlanDraft) -> None:
+    """Extend `ready` and `users` by the disks that are mounted below a bind mount."""
+    binds = [item for item in ready if is_bind(item.volume.name) and item.mode != "dump"]
+    for bind in binds:
+        for disk in _disks_below(bind.volume, draft.facts, draft):
+            if not any(volume_path(other.volume) == disk.path for other in ready):
+                ready.append(replace(bind, volume=disk))
+                users[disk.name] = users[bind.volume.name]
+
+
+def _separate_subpaths(ready: list[_ReadyVolume], draft: PlanDraft) -> dict[str, list[str]]:
+    """Return {a volume's path: the paths below it that get their own snapshot, for another mode or disk}."""
+    kinds = {}
+    for item in ready:
+        path = volume_path(item.volume)
+        kinds[path] = (item.mode, mount_point(path, draft.facts.mounts))
+    return {path: [sub for sub in paths_below(path, draft.separate) if kinds[sub] != kinds[path]] for path in kinds}
+
+
+def _warnings_of(volumes: list[Volume], ready: list[_ReadyVolume]) -> tuple[str, ...]:
+    messages = [message for item in ready if item.volume in volumes for message in item.warnings]
+    return tuple(dict.fromkeys(messages))
+
+
+def _split_by_depth(volumes: list[Volume], separate: dict[str, list[str]]) -> list[list[Volume]]:
+    """Group volumes by the number of excluded directories that contain them.
+
+    restic cannot exclude a directory from one path of a snapshot and include it as another path.
+    """
+    excluded = {path for volume in volumes for path in separate[volume_path(volume)]}
+    levels: dict[int, list[Volume]] = {}
+    for volume in volumes:
+        depth = sum(within(volume_path(volume), path) for path in excluded)
+        levels.setdefault(depth, []).append(volume)
+    return [levels[depth] for depth in sorted(levels)]
 
 
 def _disks_below(bind: Volume, facts: BackupFacts, draft: PlanDraft) -> list[Volume]:
@@ -238,13 +268,8 @@ def _add_dump_groups(members: list[Volume], users: _Users, warnings: tuple[str, 
     A database's dump replaces the volumes that no other database uses. A volume that several databases share, such as
     one with certificates, is in none of their dumps, so its files are saved.
     """
-    databases: dict[_Database, set[str]] = {}  # {database: its volumes}; a service's tasks count once
-    for item in {item.id: item for volume in members for item in users[volume.name]}.values():
-        if item.labels.get(f"{LABEL}.dump") and item.status == "running":
-            databases.setdefault(_database_key(item), set()).update(item.volumes)
-    holders = {
-        volume.name: [database for database, names in databases.items() if volume.name in names] for volume in members
-    }
+    databases = _running_databases(members, users)
+    holders = {volume.name: _databases_using(volume, databases) for volume in members}
     shared = [volume for volume in members if len(holders[volume.name]) > 1]
     others = [volume for volume in members if not holders[volume.name] and not is_anonymous(volume.name)]
     if not databases or (len(databases) == 1 and not others):
@@ -255,21 +280,41 @@ def _add_dump_groups(members: list[Volume], users: _Users, warnings: tuple[str, 
         if not exclusive:  # all its volumes are shared: the first unclaimed volume names the group
             exclusive = [volume for volume in shared if volume.name in databases[database]][:1]
             shared = [volume for volume in shared if volume not in exclusive]
-        containers = {
-            volume.name: tuple(item for item in users[volume.name] if _belongs_to(item, database))
-            for volume in exclusive
-        }
-        if exclusive:
-            _add_group(exclusive, "dump", containers, warnings, draft)
-        else:
-            volumes = ", ".join(database[0])
-            message = f"dump command `{database[1]}` was not run: other dumps cover all its volumes ({volumes})"
-            draft.failed.append(FailedItem(f"dump:{volumes}", "dump", message, "give the database its own volume"))
+        _add_database_group(database, exclusive, users, warnings, draft)
     for volume in shared:
         message = f"several containers with a dump command share volume {volume.name}, so its files are also backed up"
         _add_group([volume], "hot", users, (*warnings, message), draft)
     for volume in others:
         _add_group([volume], "dump", users, warnings, draft)
+
+
+def _running_databases(members: list[Volume], users: _Users) -> dict[_Database, set[str]]:
+    """Return {database: its volumes}. The tasks of a service count once."""
+    databases: dict[_Database, set[str]] = {}
+    for volume in members:
+        for item in users[volume.name]:
+            if item.labels.get(f"{LABEL}.dump") and item.status == "running":
+                databases.setdefault(_database_key(item), set()).update(item.volumes)
+    return databases
+
+
+def _databases_using(volume: Volume, databases: dict[_Database, set[str]]) -> list[_Database]:
+    return [database for database, names in databases.items() if volume.name in names]
+
+
+def _add_database_group(
+    database: _Database, volumes: list[Volume], users: _Users, warnings: tuple[str, ...], draft: PlanDraft
+) -> None:
+    """Add the group in which a database's dump replaces `volumes`; without volumes, record a failure."""
+    if not volumes:
+        names = ", ".join(database[0])
+        message = f"dump command `{database[1]}` was not run: other dumps cover all its volumes ({names})"
+        draft.failed.append(FailedItem(f"dump:{names}", "dump", message, "give the database its own volume"))
+        return
+    containers = {
+        volume.name: tuple(item for item in users[volume.name] if _belongs_to(item, database)) for volume in volumes
+    }
+    _add_group(volumes, "dump", containers, warnings, draft)
 
 
 def _database_key(container: Container) -> _Database:
@@ -290,13 +335,8 @@ def _is_app_folder(volume: Volume) -> bool:
 
 
 def _add_group(members: list[Volume], mode: str, users: _Users, warnings: tuple[str, ...], draft: PlanDraft) -> None:
-    # A supervisor mounts the folder of its app only to be pinned, and a pause would interrupt the app's routes.
-    writers = [item for volume in members for item in users[volume.name] if SUPERVISOR_LABEL not in item.labels]
-    containers = tuple({item.id: item for item in writers}.values())
-    # An app's folder is restored as a whole, and Compose then creates the volumes in it.
-    folders = [volume_path(volume) for volume in members if _is_app_folder(volume)]
-    members = [volume for volume in members if not any(paths_below(path, [volume_path(volume)]) for path in folders)]
-    members.sort(key=lambda volume: not _is_app_folder(volume))
+    containers = _writers(members, users)
+    members = _app_folders_first(members)
     name = _group_name(members[0])
     if mode != "dump":
         all_paths = dict.fromkeys(map(volume_path, members))
@@ -329,3 +369,20 @@ def _add_group(members: list[Volume], mode: str, users: _Users, warnings: tuple[
                 warnings=warnings,
             )
         )
+
+
+def _writers(volumes: list[Volume], users: _Users) -> tuple[Container, ...]:
+    """Return the containers that may write to the volumes, each once."""
+    # A supervisor mounts the folder of its app only to be pinned, and a pause would interrupt the app's routes.
+    writers = [item for volume in volumes for item in users[volume.name] if SUPERVISOR_LABEL not in item.labels]
+    return tuple({item.id: item for item in writers}.values())
+
+
+def _app_folders_first(volumes: list[Volume]) -> list[Volume]:
+    """Return the apps' folders, then the volumes outside them.
+
+    An app's folder is restored as a whole, and Compose then creates the volumes in it.
+    """
+    folders = [volume_path(volume) for volume in volumes if _is_app_folder(volume)]
+    outermost = [volume for volume in volumes if not any(paths_below(path, [volume_path(volume)]) for path in folders)]
+    return sorted(outermost, key=lambda volume: not _is_app_folder(volume))

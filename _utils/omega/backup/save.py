@@ -91,10 +91,11 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
     parent = _latest_snapshot(context, item.name)
     context.progress.at("survey", item.name)
     extra = {"swarm": raft.prepare(context.client)} if item.name == "swarm" else None
-    scan = manifest.scan(paths, catalog.time_of(parent) if parent else 0.0, item.exclude)
+    parent_time = catalog.time_of(parent) if parent else None
+    scan = manifest.scan(paths, parent_time or 0.0, item.exclude)
     # Mode `pause` continues below even without containers, to detect a container that starts during the backup.
     if item.mode == "hot" or context.client is None:
-        _force_reread(item, catalog.time_of(parent) if parent else None)
+        _force_reread(item, parent_time)
         _write_manifest(context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra)
         problem = _exclude_problem(context, item, paths, scan["counts"])
         return _report_entry(item, _backup(context, item, paths, parent, scan["counts"]["bytes"]), problem)
@@ -103,7 +104,7 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
     if scan["changed"] > PRECOPY_THRESHOLD and item.containers:
         context.progress.at("prepare", item.name, scan["counts"]["bytes"])
         precopy = _precopy(context, item, paths, parent)
-    _force_reread(item, started if precopy else catalog.time_of(parent) if parent else None)
+    _force_reread(item, started if precopy else parent_time)
     journal = context.dirs.pause_journal
     volumes = [volume.name for volume in item.volumes]
     for attempts_left in reversed(range(LOCK_ATTEMPTS)):

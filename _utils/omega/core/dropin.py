@@ -118,11 +118,20 @@ def _check_setting(path: str, key: str, value: str, parsed: list[tuple[str, list
         for other, new in assigned:
             if other != key:
                 continue
-            effective = [*effective, new] if new and name in _LISTS else [new] if new else []
-            set_by = set_by if name in _LISTS and file == path else file
-    in_effect = value in effective if name in _LISTS else value == (effective[-1] if effective else "")
+            if not new:  # an empty assignment resets the setting
+                effective = []
+            elif name in _LISTS:
+                effective.append(new)
+            else:
+                effective = [new]
+            if name not in _LISTS or file != path:
+                set_by = file
+    last = effective[-1] if effective else ""
+    in_effect = value in effective if name in _LISTS else value == last
+    if in_effect:
+        return []
     # `set_by` is the last file that sets the key; for a list, the last file other than the drop-in.
-    return [] if in_effect else [Override(name, value, " ".join(effective), set_by if set_by != path else "")]
+    return [Override(name, value, " ".join(effective), set_by if set_by != path else "")]
 
 
 # -- apt ---------------------------------------------------------------------------------------------------

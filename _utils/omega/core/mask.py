@@ -32,8 +32,10 @@ def texts_in(value: Any) -> Iterator[str]:
     """Yield all string values in decoded JSON."""
     if isinstance(value, str):
         yield value
-    elif isinstance(value, (dict, list)):
-        for item in value.values() if isinstance(value, dict) else value:
+    elif isinstance(value, dict):
+        yield from texts_in(list(value.values()))
+    elif isinstance(value, list):
+        for item in value:
             yield from texts_in(item)
 
 

@@ -177,8 +177,13 @@ def _current(data: bytes, offset: int) -> tuple[int, int, int]:
     tag = data[offset] & 0x3F
     octets = data[offset + 1 : offset + 6]
     first = octets[0] if octets else 0
-    length_octets = 1 if first < 192 else 2 if first < 224 else 5 if first == 255 else 0
-    if not length_octets:
+    if first < 192:
+        length_octets = 1
+    elif first < 224:
+        length_octets = 2
+    elif first == 255:
+        length_octets = 5
+    else:
         raise KeyFileError("it contains a packet of partial length")
     if len(octets) < length_octets:
         raise KeyFileError("it ends in the middle of a packet")

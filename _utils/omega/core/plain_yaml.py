@@ -57,8 +57,11 @@ def _merged(node: Any) -> list[str]:
     """Return the keys that `<<` adds to a mapping, each once for every merged mapping that has it."""
     own = {key.value for key, _ in node.value}
     merged = list[str]()
-    for value in (value for key, value in node.value if key.tag == MERGE):
-        for mapping in value.value if value.id == "sequence" else [value]:
+    for key, value in node.value:
+        if key.tag != MERGE:
+            continue
+        mappings = value.value if value.id == "sequence" else [value]
+        for mapping in mappings:
             if mapping.id == "mapping":
                 merged += {key.value for key, _ in mapping.value} | {*_merged(mapping)}
     return [name for name in merged if name not in own]

@@ -70,7 +70,8 @@ def _communicate(process: subprocess.Popen[str], stdin: str | None, timeout: flo
             stdout, stderr = process.communicate(stdin, remaining)
             return Result(process.returncode, stdout, stderr)
         except subprocess.TimeoutExpired:
-            stdin, remaining = None, timer.remaining(timeout)  # only the first call may have input
+            stdin = None  # only the first call may have input
+            remaining = timer.remaining(timeout)
             if remaining <= 0:
                 raise
 

@@ -112,9 +112,9 @@ def _running(
         hint = f"remove or rename it (`docker rename {name} {name}-old`), then apply again"
         cause = "a container of that name exists and is not managed by rpiomega"
         return {**ret, "result": False, "comment": f"{name}: {cause}; {hint}"}
+    action = "replace" if existing else "create"
     if not local_image:
         if test:
-            action = "replace" if existing else "create"
             changes = {name: _change(action, existing, spec)}
             return {**ret, "result": None, "changes": changes, "comment": f"{name}: would {action} the container"}
         return {**ret, "result": False, "comment": f"{name}: image {spec['image']} is not on this node"}
@@ -122,7 +122,8 @@ def _running(
     up_to_date = existing is not None and existing.labels.get(LABEL) == spec_hash
     if up_to_date and existing and existing.status == "running":
         return ret
-    action = "start" if up_to_date else "replace" if existing else "create"
+    if up_to_date:
+        action = "start"
     ret = {**ret, "changes": {name: _change(action, existing, spec)}}
     if test:
         return {**ret, "result": None, "comment": f"{name}: would {action} the container"}

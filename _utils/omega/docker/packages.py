@@ -133,11 +133,7 @@ def plan(
         if name not in installed or (target and installed[name] != target):
             changeset.install[name] = target
     for name in runtime:
-        newer = state.get("newer", {}).get(name)
-        if newer and engine not in changeset.install:
-            held = name in state["held"] and name not in own_holds
-            newer = None if held else _same_major(installed[name], newer, state["offered"].get(name, []))
-        if newer:
+        if newer := _runtime_update(name, state, own_holds, with_engine=engine in changeset.install):
             changeset.install[name] = newer
     _refuse_downgrade(changeset, engine, state, allow_downgrade)
     already_held = set(state["held"])
@@ -145,14 +141,34 @@ def plan(
     # Installing a held package may release its hold, so set it again.
     changeset.hold = sorted(to_hold - already_held | (to_hold & set(changeset.install)))
     changeset.unhold = sorted((set(own_holds) & already_held) - to_hold - set(changeset.remove))
-    for name, target in changeset.install.items():
-        changeset.changes[name] = {"old": installed.get(name, ""), "new": target or "latest"}
-    changeset.changes.update({name: {"old": installed[name], "new": ""} for name in changeset.remove})
-    changeset.changes.update(
-        {f"{name} hold": {"old": False, "new": True} for name in changeset.hold if name not in already_held}
-    )
-    changeset.changes.update({f"{name} hold": {"old": True, "new": False} for name in changeset.unhold})
+    changeset.changes = _describe_changes(changeset, state)
     return changeset
+
+
+def _runtime_update(name: str, state: dict[str, Any], own_holds: Sequence[str], with_engine: bool) -> str | None:
+    """Return the version to which a package of the runtime is upgraded, if any."""
+    newer: str | None = state.get("newer", {}).get(name)
+    if not newer or with_engine:
+        return newer
+    if name in state["held"] and name not in own_holds:
+        return None
+    return _same_major(state["installed"][name], newer, state["offered"].get(name, []))
+
+
+def _describe_changes(changeset: PackagePlan, state: dict[str, Any]) -> dict[str, Any]:
+    """Return a plan as the `changes` of a Salt state."""
+    installed = state["installed"]
+    changes: dict[str, Any] = {}
+    for name, target in changeset.install.items():
+        changes[name] = {"old": installed.get(name, ""), "new": target or "latest"}
+    for name in changeset.remove:
+        changes[name] = {"old": installed[name], "new": ""}
+    for name in changeset.hold:
+        if name not in state["held"]:
+            changes[f"{name} hold"] = {"old": False, "new": True}
+    for name in changeset.unhold:
+        changes[f"{name} hold"] = {"old": True, "new": False}
+    return changes
 
 
 def _same_major(current: str, newer: str, offered: list[str]) -> str | None:

@@ -91,24 +91,31 @@ def restore_file(
                 renamed, reserved = destinations.protect(target, restored_path)
                 notes = notes + renamed
                 preserved = preserved + reserved
-            notes += [] if to else ssh_keys.merge(target, restored_path)
-            if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
-                # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
-                swap.apply_renames(swap.plan_renames(restored_path, target, report.kept, preserved))
-                report.kept = report.kept if os.path.lexists(report.kept) else ""
-                report.actions += notes
-            elif report.kept and swap.identical(restored_path, target):
-                report.kept = ""
-                report.actions = [f"skip {target}: matches the backup"]
-            else:
-                swap.into_place(restored_path, target, report.kept or None)
-                report.actions += notes
+            if not to:
+                notes += ssh_keys.merge(target, restored_path)
+            _move_into_place(restored_path, report, preserved, notes)
         finally:
             files.remove_tree(staging)
         if not to:
             state.clear_restore_failure(dirs.state_file, path)
     report.seconds = round(time.monotonic() - start, 1)
     return report
+
+
+def _move_into_place(restored_path: str, report: RestoreReport, preserved: list[str], notes: list[str]) -> None:
+    """Replace the report's target, except the paths `preserved`. Report the `notes`, unless nothing differs."""
+    target = report.target
+    if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
+        # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
+        swap.apply_renames(swap.plan_renames(restored_path, target, report.kept, preserved))
+        report.kept = report.kept if os.path.lexists(report.kept) else ""
+        report.actions += notes
+    elif report.kept and swap.identical(restored_path, target):
+        report.kept = ""
+        report.actions = [f"skip {target}: matches the backup"]
+    else:
+        swap.into_place(restored_path, target, report.kept or None)
+        report.actions += notes
 
 
 def _refuse_in_use(client: DockerClient, target: str, preserved: list[str]) -> None:

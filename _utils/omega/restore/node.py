@@ -210,9 +210,11 @@ class NodeRestore:
                 if path in self.only:
                     self.only.add(real)
                 board_paths += self._restore_directory(snapshot, real)
-        for path in () if self.only else board_paths:
+        if self.only:
+            return
+        for path in board_paths:
             self._skip_path(path, "specific to the old board; copy what you need")
-        for path in () if self.only else remaining:
+        for path in remaining:
             self._skip_path(path, "not in `backup.paths`")
 
     def _restore_directory(self, snapshot: dict[str, Any], path: str) -> list[str]:

@@ -44,7 +44,8 @@ def clear_staging(target: str) -> str:
 
 def kept_path(target: str, timestamp: str) -> str:
     """Return an unused path for the previous version of `target`: next to it, or inside a mount point."""
-    return files.free_name(f"{target}{'/' * is_mount_point(target)}{KEPT}{timestamp}")
+    prefix = f"{target}/" if is_mount_point(target) else target
+    return files.free_name(f"{prefix}{KEPT}{timestamp}")
 
 
 def refuse_mounts(target: str) -> None:

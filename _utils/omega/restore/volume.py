@@ -335,7 +335,8 @@ def _restore_dump(
         folders = {}
         targets = {}
         for number, volume in enumerate(volumes):
-            _refuse_mounts(volume.name, target := current.get(volume.name) or _future_data_path(client, volume))
+            target = current.get(volume.name) or _future_data_path(client, volume)
+            _refuse_mounts(volume.name, target)
             staging = f"{swap.staging_dir(target)}-{number}"
             files.remove_tree(staging)
             os.makedirs(staging, mode=0o700)
@@ -347,9 +348,15 @@ def _restore_dump(
     for volume in volumes:
         data = current.get(volume.name)
         requested = volume.name == (backup.volume and backup.volume.name)
-        kept = report.kept if requested else swap.kept_path(data, catalog.file_timestamp(time.time())) if data else ""
+        if requested:
+            kept = report.kept
+        elif data:
+            kept = swap.kept_path(data, catalog.file_timestamp(time.time()))
+        else:
+            kept = ""
         data = _install(client, volume, folders[volume.name], kept, dirs, preserved[volume.name])
-        report.target = data if requested else report.target
+        if requested:
+            report.target = data
 
 
 def _refuse_unmounted_disk(volume: Volume) -> None:

@@ -108,8 +108,7 @@ class Engine:
             return SwarmError("timeout", f"{what}: the managers timed out committing the change ({message}); {hint}")
         if explain:
             local = self.local()
-            kind = "no_leader" if local.leaderless else local.state if local.state != "active" else ""
-            kind = kind or ("" if local.control else "not_manager")
+            kind = _unavailable_kind(local)
             if kind and error.status_code in (406, 500, 503):
                 return SwarmError(kind, f"{what}: {describe(local)}")
         return SwarmError("api", f"{what}: {message}")
@@ -378,3 +377,12 @@ def _retry_conflicts(update: Callable[[], T]) -> T:
                 raise
         time.sleep(0.1 * attempt)
     return update()
+
+
+def _unavailable_kind(local: LocalNode) -> str:
+    """Return the kind of error that explains why a node cannot serve a manager's requests; "" if it can."""
+    if local.leaderless:
+        return "no_leader"
+    if local.state not in ("active", ""):
+        return local.state
+    return "" if local.control else "not_manager"

@@ -55,7 +55,9 @@ class LocalNode:
     @property
     def role(self) -> str:
         """Role as far as the engine knows it; empty outside of a swarm."""
-        return "" if self.state != "active" else MANAGER if self.control else WORKER
+        if self.state != "active":
+            return ""
+        return MANAGER if self.control else WORKER
 
 
 @dataclass(frozen=True)

@@ -155,13 +155,17 @@ class QuorumRecovery:
         if locks or locks is None:
             why = "autolock is on" if locks else f"cannot read the autolock state in {local.data_root}"
             _refuse(f"{why}, and force-new-cluster breaks a locked swarm (moby#36852): restore a manager instead")
+        return local, self._other_managers(info, local)
+
+    def _other_managers(self, info: dict[str, Any], local: LocalNode) -> list[tuple[str, str]]:
+        """Return the managers that the engine, Consul and the site file know."""
         peers = (info.get("Swarm") or {}).get("RemoteManagers") or []
         others = [(peer["NodeID"], peer["Addr"]) for peer in peers if peer["NodeID"] != local.node_id]
         for name, entry in self.store.snapshot().published.items():
             # Only the site's managers count: a worker could name any NodeID and any address that answers.
-            if name in self.managers and entry.cluster_id == confirm and entry.role_now == MANAGER:
+            if name in self.managers and entry.cluster_id == local.cluster_id and entry.role_now == MANAGER:
                 others.append((entry.node_id, check.with_port(entry.address)))
-        return local, others + [("", check.with_port(address)) for address in self.managers.values()]
+        return others + [("", check.with_port(address)) for address in self.managers.values()]
 
     def _record(self, confirm: str) -> SwarmRecord:
         record = self.store.record()

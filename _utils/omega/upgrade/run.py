@@ -152,18 +152,25 @@ class RollingUpgrade:
             if node.changes or node.reboot_reason:
                 problems += preflight.check_node(name, facts[name], time.time(), self.request.backup)
         steps = self._plan_ingress() + plan.steps(nodes, bool(journal.get("rebalance")))
+        preview_errors = self._add_downtimes(steps)
+        # Previews fail while another node is drained, but that node is undrained first.
+        if not any(node.drained for node in nodes):
+            problems += preview_errors
+        boot_ids = {node.name: facts[node.name]["boot_id"] for node in nodes if node.reboot_reason}
+        restarting = {node.name for node in nodes if node.engine_restarts}
+        dropping = {name: facts[name] for name in self.names if summaries[name].drops_old_api}
+        return UpgradePlan(steps, problems, boot_ids, restarting, self._api_warnings(dropping))
+
+    def _add_downtimes(self, steps: list[UpgradeStep]) -> list[UpgradeError]:
+        """Set the downtime of each drain in `steps` from a preview; return the errors of the previews."""
+        errors = []
         for index, step in enumerate(steps):
             if step.action == plan.DRAIN:
                 try:
                     steps[index] = replace(step, downtime=self._preview_drain(step.node))
                 except UpgradeError as error:
-                    # Previews fail while another node is drained, but that node is undrained first.
-                    if not any(node.drained for node in nodes):
-                        problems.append(error)
-        boot_ids = {node.name: facts[node.name]["boot_id"] for node in nodes if node.reboot_reason}
-        restarting = {node.name for node in nodes if node.engine_restarts}
-        dropping = {name: facts[name] for name in self.names if summaries[name].drops_old_api}
-        return UpgradePlan(steps, problems, boot_ids, restarting, self._api_warnings(dropping))
+                    errors.append(error)
+        return errors
 
     def _plan_ingress(self) -> list[UpgradeStep]:
         if plan.TRAEFIK not in self.request.components:

@@ -114,36 +114,45 @@ def check_removal(request: RemovalRequest, facts: RemovalFacts) -> None:
         if facts.swarm.get("data") and not request.force_dead:
             raise Refused("data", _describe_data(facts), MOVE_DATA_HINT)
         return
-    entries = facts.swarm.get("entries", [])
-    signs_of_life = []
-    if any(entry["state"] == "ready" for entry in entries):
-        signs_of_life.append("the swarm reports it as ready")
-    if facts.consul["consul"] == "alive":
-        signs_of_life.append("Consul reports it as alive")
-    evidence = " and ".join(signs_of_life)
+    evidence = _signs_of_life(facts)
 
     if request.replace:
         hint = "switch the old board off, then run the same command again"
         if facts.responds:
             raise Refused("responds", "the old board is still running: its minion responds", hint)
-        if signs_of_life:
+        if evidence:
             raise Refused("alive", f"the old board seems to be running: {evidence}", hint)
-    # A replaced manager keeps its swarm entry until the new board has joined, so that quorum is not affected.
-    quorum_problems = [] if request.replace else [entry["refused"] for entry in entries]
-    for problem in [*quorum_problems, facts.consul["refused"]]:
-        if problem:
-            raise Refused("quorum", f"cannot remove the node: {problem}", QUORUM_HINT)
+    _check_quorums(request, facts)
     if facts.responds and facts.swarm.get("data") and not request.reset:
         raise Refused("data", _describe_data(facts), MOVE_DATA_HINT)
     if request.replace or facts.responds:
         return
-    if signs_of_life:
+    if evidence:
         hint = "start salt-minion on the node, or switch the board off and add --force-dead; if stolen: --compromised"
         raise Refused("alive", f"the node's minion does not respond, but {evidence}", hint)
     has_left = not facts.swarm.get("published") and facts.consul["consul"] in ("absent", "left")
     if not has_left and not request.force_dead:
         hint = "switch it on so that it can leave gracefully; if it is permanently lost, add --force-dead"
         raise Refused("unreachable", "the node does not respond", hint)
+
+
+def _signs_of_life(facts: RemovalFacts) -> str:
+    """Describe which of the swarm and Consul report the node as up; "" if neither does."""
+    entries = facts.swarm.get("entries", [])
+    signs = []
+    if any(entry["state"] == "ready" for entry in entries):
+        signs.append("the swarm reports it as ready")
+    if facts.consul["consul"] == "alive":
+        signs.append("Consul reports it as alive")
+    return " and ".join(signs)
+
+
+def _check_quorums(request: RemovalRequest, facts: RemovalFacts) -> None:
+    # A replaced manager keeps its swarm entry until the new board has joined, so that quorum is not affected.
+    quorum_problems = [] if request.replace else [entry["refused"] for entry in facts.swarm.get("entries", [])]
+    for problem in [*quorum_problems, facts.consul["refused"]]:
+        if problem:
+            raise Refused("quorum", f"cannot remove the node: {problem}", QUORUM_HINT)
 
 
 def _describe_data(facts: RemovalFacts) -> str:

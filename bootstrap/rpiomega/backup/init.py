@@ -185,17 +185,29 @@ class BackupSetup:
         states = {spec.file: "" for spec in specs if spec.file in stored.keys}
         if self.rotate_all:
             states["recovery"] = ""
-        node_prefix = f"rpiomega-{self.site.cluster}-node-"
-        at_b2 = {key["name"].removeprefix(node_prefix) for key in bucket_keys if key["name"].startswith(node_prefix)}
-        for name in sorted({*stored.generations, *at_b2}):
+        for name, keys in self._keys_of_former_nodes(bucket_keys, stored, only).items():
+            obsolete += keys
             path = key_path(name)
-            if name in self.site.nodes or (only and path not in only):
-                continue
-            obsolete += [key for key in bucket_keys if key["name"] == node_prefix + name]
             if path not in stored.keys and name in stored.generations:  # it left without `rpiomega remove`
                 self.secrets.generations.setdefault(name, stored.generations[name] + 1)
             if stored.keys.get(path) != DELETED:
                 states[path] = DELETED
+        self._commit_keys(obsolete, states)
+
+    def _keys_of_former_nodes(
+        self, bucket_keys: list[ApplicationKey], stored: BackupSecretsResult, only: Collection[str]
+    ) -> dict[str, list[ApplicationKey]]:
+        """Return {name: its keys} of the nodes that the master or B2 knows, but the site file does not."""
+        prefix = f"rpiomega-{self.site.cluster}-node-"
+        at_b2 = {key["name"].removeprefix(prefix) for key in bucket_keys if key["name"].startswith(prefix)}
+        former = {}
+        for name in sorted({*stored.generations, *at_b2} - self.site.nodes.keys()):
+            if not only or key_path(name) in only:
+                former[name] = [key for key in bucket_keys if key["name"] == prefix + name]
+        return former
+
+    def _commit_keys(self, obsolete: list[ApplicationKey], states: dict[str, str]) -> None:
+        """Write the new secrets, delete the obsolete keys, and record the `states` of the key files."""
         if (self.secrets.files or self.secrets.generations) and not self.dry_run:
             self._report(f"write the secrets to {self.site.master.name}")
             self.master.step(self.secrets)

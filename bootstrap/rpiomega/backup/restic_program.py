@@ -48,7 +48,10 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
     say(f"this machine has no {REQUIREMENT}: downloading it to {cached}")
     causes = []
     is_macos = platform.system() == "Darwin"
-    for source in (_from_vendor,) if is_macos else (_from_vendor, _from_debian):
+    sources = [_from_vendor]
+    if not is_macos:
+        sources.append(_from_debian)
+    for source in sources:
         try:
             cached.parent.mkdir(parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=cached.parent) as folder:

@@ -30,7 +30,9 @@ def ls() -> None:
     registered = RegisteredSites.read()
     table = Table("NAME", "SITE FILE", box=None, pad_edge=False)
     for name, file in registered.sites.items():
-        table.add_row(name + " *" * (name == registered.current), f"{file}{'' if file.exists() else ' (missing)'}")
+        label = f"{name} *" if name == registered.current else name
+        location = str(file) if file.exists() else f"{file} (missing)"
+        table.add_row(label, location)
     terminal.console().print(table)
 
 

@@ -155,7 +155,9 @@ def running(board: Board, units: dict[str, dict[str, Any]], progress: dict[str, 
     if not locked(board):
         return ""
     what = progress.get("what", "")
-    return what if what in ("drill", "restore") else "backup" if progress else "restore"
+    if what in ("drill", "restore"):
+        return str(what)
+    return "backup" if progress else "restore"
 
 
 def locked(board: Board) -> bool:

@@ -114,19 +114,9 @@ class Bootstrap:
         row.advance(1, STAGES)
         row.start("ssh")
         remote = self.preflight.passed(row.name)
-        membership = self.preflight.memberships.get(row.name)
-        if membership and membership.architecture and not membership.swarm:  # a member has its image already
-            upload.check_consul_archive(self.session, membership.architecture)
-        if (master := self.preflight.memberships.get(self.site.master.name)) and not self.site.formula.remote:
-            revision.refuse_downgrade(master.formula_version)
-        if node.cloud and not (self.options.new_instances or (membership and membership.node)):
-            raise NodeError("the set-up of this instance was interrupted", f"rpiomega cloud up {node.name}")
+        self._check_board(node)
         is_master = node is self.site.master
         static = self.site.network.manage and not node.is_remote
-        if membership:
-            warn_about_memory(self.session, row.name, membership)
-        if is_master and membership:
-            warn_about_pool(self.session, membership)
         row.advance(2, STAGES)
         outcomes = self._run_steps(remote, row, self._first_steps(node))
         row.notes += self._other_firewalls.admit_nodes()
@@ -159,6 +149,20 @@ class Bootstrap:
             self._remote_minions[row.name] = minion
         else:
             self.fingerprints[row.name] = self._run_steps(remote, row, [minion])[Minion].result
+
+    def _check_board(self, node: SiteNode) -> None:
+        """Raise if the preflight's facts forbid the bootstrap of a node, and warn about scarce resources."""
+        membership = self.preflight.memberships.get(node.name)
+        if membership and membership.architecture and not membership.swarm:  # a member has its image already
+            upload.check_consul_archive(self.session, membership.architecture)
+        if (master := self.preflight.memberships.get(self.site.master.name)) and not self.site.formula.remote:
+            revision.refuse_downgrade(master.formula_version)
+        if node.cloud and not (self.options.new_instances or (membership and membership.node)):
+            raise NodeError("the set-up of this instance was interrupted", f"rpiomega cloud up {node.name}")
+        if membership:
+            warn_about_memory(self.session, node.name, membership)
+        if node is self.site.master and membership:
+            warn_about_pool(self.session, membership)
 
     def _install_master(self, remote: Remote, row: Row, inventory: Inventory) -> str:
         """Install Salt, the formula and the site file, and start the master; return its fingerprint."""

@@ -243,7 +243,9 @@ def _served(site: Site, name: str, data: Membership, new_master: bool, leaving: 
             yield f"{name} is the master of this cluster, but the site file gives that role to {site.master.name}", hint
         return
     yield from admins.conflicts(site, data.site)
-    for removed, entry in nodes.items() if isinstance(nodes, dict) else ():
+    if not isinstance(nodes, dict):
+        return
+    for removed, entry in nodes.items():
         if removed not in site.all_nodes and removed in data.accepted and removed not in leaving:
             command = "cloud down" if isinstance(entry, dict) and entry.get("cloud") else "remove"
             hint = f"run `rpiomega {command} {removed}`, or add the node to the site file again"

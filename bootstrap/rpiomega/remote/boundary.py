@@ -209,7 +209,8 @@ def _check_depth(value: Any, depth: int) -> None:
     if isinstance(value, (dict, list)):
         if not depth:
             raise invalid(f"more than {MAX_DEPTH} levels of nesting")
-        for item in value.values() if isinstance(value, dict) else value:
+        children = value.values() if isinstance(value, dict) else value
+        for item in children:
             _check_depth(item, depth - 1)
 
 

@@ -149,11 +149,7 @@ def _translate(detail: dict[str, Any], unquoted: str | None) -> Problem:
     value = detail["input"]
     context = detail.get("ctx", {})
     if error_type == "extra_forbidden":
-        name, _, rest = str(key[-1]).partition(":")
-        known = list(_spec_at(key[:-1])["keys"])
-        if rest and name in known:
-            return Problem(key, "missing_space", f"missing space after `{name}:`", f"write `{name}: {mask.key(rest)}`")
-        return Problem(key, "unknown_key", "unknown key", _suggestion(str(key[-1]), known))
+        return _unknown_key(key)
     if error_type == "missing":
         return Problem(key, "missing", "missing", "add this required key")
     if error_type == "value_error":
@@ -170,12 +166,26 @@ def _translate(detail: dict[str, Any], unquoted: str | None) -> Problem:
     if error_type == "too_short":
         return Problem(key, "empty", "empty", "add at least one entry")
     if error_type in _EXPECTED:
-        hint = "expected a string or an integer" if detail.get("union") else f"expected {_EXPECTED[error_type]}"
-        if error_type == "string_type":
-            hint += _quote_hint(value, None if _spec_at(key).get("sensitive") else unquoted)
-        return Problem(key, "type", "no value" if value is None else f"{_display(value, key)} has the wrong type", hint)
+        return _wrong_type(key, detail, unquoted)
     kind = "range" if error_type in ("greater_than_equal", "less_than_equal") else "type"
     return Problem(key, kind, f"{_display(value)}: {detail['msg'][0].lower()}{detail['msg'][1:]}")
+
+
+def _unknown_key(key: tuple[Any, ...]) -> Problem:
+    name, _, rest = str(key[-1]).partition(":")
+    known = list(_spec_at(key[:-1])["keys"])
+    if rest and name in known:
+        return Problem(key, "missing_space", f"missing space after `{name}:`", f"write `{name}: {mask.key(rest)}`")
+    return Problem(key, "unknown_key", "unknown key", _suggestion(str(key[-1]), known))
+
+
+def _wrong_type(key: tuple[Any, ...], detail: dict[str, Any], unquoted: str | None) -> Problem:
+    error_type = detail["type"]
+    value = detail["input"]
+    hint = "expected a string or an integer" if detail.get("union") else f"expected {_EXPECTED[error_type]}"
+    if error_type == "string_type":
+        hint += _quote_hint(value, None if _spec_at(key).get("sensitive") else unquoted)
+    return Problem(key, "type", "no value" if value is None else f"{_display(value, key)} has the wrong type", hint)
 
 
 def _quote_hint(value: object, unquoted: str | None) -> str:

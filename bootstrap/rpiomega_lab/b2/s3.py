@@ -19,7 +19,7 @@ from b2sdk.v3 import FileRetentionSetting, FileSimulator, KeySimulator, Retentio
 from rpiomega_lab.b2.signature import Refused
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
     from email.message import Message
 
     from rpiomega_lab.b2.service import Account, Bucket
@@ -107,18 +107,14 @@ class Front:
         prefix = query.get("prefix", "")
         delimiter = query.get("delimiter", "")
         limit = min(int(query.get("max-keys", 1000)), 1000)
-        after = query.get("continuation-token") or query.get("start-after") or query.get("marker", "")
         versions = "versions" in query
-        after = query.get("key-marker", "") if versions else after
         quote = (lambda text: urllib.parse.quote(text, safe="/")) if query.get("encoding-type") == "url" else escape
         entries: list[str] = []
         groups: list[str] = []
         last = ""
         truncated = False
-        for name in sorted({name for name, _ in bucket.file_name_and_id_to_file if name.startswith(prefix)}):
-            head, cut, _ = name[len(prefix) :].partition(delimiter or "\0")
-            group = prefix + head + cut if cut else ""
-            if name <= after or (group and (group in groups or (after and group <= after))):
+        for name, group in _names_after(bucket, prefix, delimiter, _marker(query)):
+            if group in groups:
                 continue
             files = bucket.versions(name)
             shown = files if versions else [file for file in files[:1] if file.is_visible()]
@@ -137,13 +133,11 @@ class Front:
         inner += [f"<IsTruncated>{str(truncated).lower()}</IsTruncated>"]
         if query.get("encoding-type"):
             inner.append("<EncodingType>url</EncodingType>")
-        if versions:
-            if truncated:
-                inner.append(f"<NextKeyMarker>{quote(last)}</NextKeyMarker>")
-            return _xml("ListVersionsResult", "".join(inner))
-        token = "NextContinuationToken" if "list-type" in query else "NextMarker"
         if truncated:
-            inner.append(f"<{token}>{quote(last)}</{token}>")
+            element = _next_marker_element(query)
+            inner.append(f"<{element}>{quote(last)}</{element}>")
+        if versions:
+            return _xml("ListVersionsResult", "".join(inner))
         if "list-type" in query:
             inner.append(f"<KeyCount>{len(entries) + len(groups)}</KeyCount>")
         return _xml("ListBucketResult", "".join(inner))
@@ -339,6 +333,28 @@ def _entry(file: FileSimulator, quote: Callable[[str], str], versions: bool, lat
     inner += f"<ETag>{escape(_etag(file))}</ETag><Size>{len(file.data_bytes)}</Size>"
     inner += "<StorageClass>STANDARD</StorageClass>"
     return f"<Version>{inner}</Version>" if versions else f"<Contents>{inner}</Contents>"
+
+
+def _marker(query: dict[str, str]) -> str:
+    """Return the name after which a listing continues."""
+    if "versions" in query:
+        return query.get("key-marker", "")
+    return query.get("continuation-token") or query.get("start-after") or query.get("marker", "")
+
+
+def _next_marker_element(query: dict[str, str]) -> str:
+    if "versions" in query:
+        return "NextKeyMarker"
+    return "NextContinuationToken" if "list-type" in query else "NextMarker"
+
+
+def _names_after(bucket: Bucket, prefix: str, delimiter: str, marker: str) -> Iterator[tuple[str, str]]:
+    """Yield each file name that a listing has yet to cover, with its common prefix or ""."""
+    for name in sorted({name for name, _ in bucket.file_name_and_id_to_file if name.startswith(prefix)}):
+        head, cut, _ = name[len(prefix) :].partition(delimiter or "\0")
+        group = prefix + head + cut if cut else ""
+        if (group or name) > marker:
+            yield name, group
 
 
 def _stored(file: FileSimulator) -> Reply:

@@ -41,8 +41,11 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
             hint = f"copy what you need ({GUIDE}), then: rpiomega ssh {node} -- sudo btrfs subvolume delete {path}"
             yield Finding(node, "replica-kept", "note", f"writes that {app} no longer has are kept in {path}", hint)
     for app, state in replicas.newest(pools).items():
-        for finding in _running(app, state) if state.leased else [_down(app, state, replicas.on_standby(pools, app))]:
-            yield replace(finding, cause=state.standby * state.leased)  # after a failover, that is the old primary
+        if state.leased:
+            for finding in _running(app, state):
+                yield replace(finding, cause=state.standby)  # after a failover, that is the old primary
+        else:
+            yield _down(app, state, replicas.on_standby(pools, app))
 
 
 def _running(app: str, state: ReplicaState) -> Iterator[Finding]:

@@ -203,6 +203,7 @@ def compose(
 
 
 def _add_swarm(cluster: ClusterView) -> None:
+    """Set the swarm's ID, nodes and quorum. If the managers disagree, prefer the recorded swarm, then the largest."""
     managers = cluster.managers
     for name, facts in cluster.facts.items():
         # Without a leader the engine does not report the ID of its swarm.
@@ -213,6 +214,11 @@ def _add_swarm(cluster: ClusterView) -> None:
     cluster.cluster_id = recorded if recorded in sizes or not sizes else sizes.most_common(1)[0][0]
     node_lists = [facts.nodes for facts in managers.values() if sizes and facts.swarm.cluster_id == cluster.cluster_id]
     cluster.swarm_nodes = [_identify(cluster, node) for node in next((nodes for nodes in node_lists if nodes), [])]
+    _add_swarm_quorum(cluster)
+
+
+def _add_swarm_quorum(cluster: ClusterView) -> None:
+    recorded = cluster.record.get("cluster_id")
     if cluster.swarm_nodes:
         voters = [node for node in cluster.swarm_nodes if node.manager]
         cluster.swarm = Quorum(len(voters), sum(node.reachable for node in voters))
@@ -223,7 +229,7 @@ def _add_swarm(cluster: ClusterView) -> None:
         return  # workers know nothing about the quorum
     elif recorded or any(facts.swarm.state not in ("", "inactive") for facts in cluster.facts.values()):
         # Without a leader no manager lists the nodes: use the number of managers in the site file.
-        up = sum(facts.swarm.cluster_id in ("", cluster.cluster_id) for facts in managers.values())
+        up = sum(facts.swarm.cluster_id in ("", cluster.cluster_id) for facts in cluster.managers.values())
         cluster.swarm = Quorum(max(len(cluster.site.managers), up), up)
 
 
@@ -256,9 +262,14 @@ def _add_consul(cluster: ClusterView, agents: list[Consul]) -> None:
     cluster.members = best.members
     names = {member.address: name for name, member in cluster.members.items()}
     cluster.consul_leader = names.get(address, address)
+    cluster.consul = _consul_quorum(cluster, [names.get(peer, peer) for peer in best.peers])
+
+
+def _consul_quorum(cluster: ClusterView, peers: list[str]) -> Quorum:
+    """Return the quorum of Raft's peers or, if those are unknown, of the servers that gossip lists."""
     servers = [name for name, member in cluster.members.items() if member.server and member.state != "left"]
-    voters = [names.get(peer, peer) for peer in best.peers] or servers
+    voters = peers or servers
     up = {name for name in voters if cluster.members.get(name, Member()).state == "alive"}
     if not cluster.consul_leader:  # gossip needs some time to notice that a server is off
         up -= cluster.unreachable.keys() - cluster.busy
-    cluster.consul = Quorum(len(voters), len(up))
+    return Quorum(len(voters), len(up))

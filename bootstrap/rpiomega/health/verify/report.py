@@ -30,7 +30,9 @@ def text(out: Console, results: dict[str, NodeResult], verbose: bool = False) ->
             line(f"  failed: {check.state}: {check.description}")
             line(f"    cause: {check.message}")
             line(f"    hint:  {check.hint}")
-        for check in node.checks if verbose else []:
+        if not verbose:
+            continue
+        for check in node.checks:
             if check.result != "failed":
                 reason = f" ({check.message})" if check.message else ""
                 line(f"  {check.result}: {check.state}: {check.description}{reason}")

@@ -58,8 +58,9 @@ class Netplan(Stack):
         for path, text in texts.items():
             network = netplan_edit.value(netplan_edit.load(text, path), "network")
             for kind, definitions in getattr(network, "value", ()):
-                for name, _ in definitions.value if isinstance(definitions.value, list) else ():
-                    kinds[getattr(name, "value", "")] = kind.value
+                if isinstance(definitions.value, list):
+                    for name, _ in definitions.value:
+                        kinds[getattr(name, "value", "")] = kind.value
         # NetworkManager's file for a wireless network is named NAME-SSID.
         matching = [name for name in kinds if generated == name or generated.startswith(f"{name}-")]
         name = max(matching, key=len, default="")

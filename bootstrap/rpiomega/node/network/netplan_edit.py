@@ -76,7 +76,7 @@ def _check_duplicates(node: Any, path: str, way: list[str]) -> None:
     netplan merges duplicates, whereas `value` returns only the last.
     """
     seen: set[str] = set()
-    for key, item in node.value if _mapping(node) else ():
+    for key, item in _pairs(node):
         if way and key.value != way[0]:
             continue
         if key.value in seen:
@@ -84,12 +84,18 @@ def _check_duplicates(node: Any, path: str, way: list[str]) -> None:
             raise StepError(f"{path} line {line}: `{key.value}` is a duplicate key", "merge the two entries")
         seen.add(key.value)
         _check_duplicates(item, path, way[1:])
-    for item in [] if way else _items(node):
-        _check_duplicates(item, path, [])
+    if not way:
+        for item in _items(node):
+            _check_duplicates(item, path, [])
 
 
 def _items(node: Any) -> list[Any]:
     return node.value if getattr(node, "id", "") == "sequence" else []
+
+
+def _pairs(node: Any) -> list[tuple[Any, Any]]:
+    """Return the keys and values of a mapping; nothing for any other node."""
+    return list(node.value) if _mapping(node) else []
 
 
 def _drop(node: Any, key: str) -> None:
@@ -241,7 +247,7 @@ def _check_wifi_mode(definition: Definition) -> None:
     """Raise StepError if the interface is not a Wi-Fi client, for example an access point."""
     for path, node in definition.nodes.items():
         points = value(node, "access-points")
-        for name, point in points.value if _mapping(points) else ():
+        for name, point in _pairs(points):
             mode = value(point, "mode")
             if mode is not None and mode.value != "infrastructure":
                 cause = f"{path}: {definition.name} has mode={mode.value} in {name.value}, so it is not a Wi-Fi client"

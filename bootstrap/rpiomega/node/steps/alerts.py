@@ -54,7 +54,11 @@ class ReadMonitoringHealth(Step[MonitoringHealth]):
     has_alertmanager: bool
 
     def result(self) -> MonitoringHealth:
-        units = [PROMETHEUS_UNIT] * self.has_prometheus + [UNIT] * self.has_alertmanager
+        units = []
+        if self.has_prometheus:
+            units.append(PROMETHEUS_UNIT)
+        if self.has_alertmanager:
+            units.append(UNIT)
         states = self.board.shell.run(["systemctl", "is-active", *units]).output.split()
         stopped = [unit for unit, state in zip(units, states) if state not in ("active", "reloading")]
         return MonitoringHealth(

@@ -166,7 +166,8 @@ class ReadClusterStatus(Step[ClusterStatus]):
             nodes, error = api.docker(self.board, "/nodes")
             swarm = dataclasses.replace(swarm, error=swarm.error or error)
             is_leader = any(node.leader and node.id == swarm.node_id for node in map(_node, nodes or []))
-            deployed = services.read(self.board, nodes, self.ingress * is_leader) if nodes else None
+            ingress = self.ingress if is_leader else ""
+            deployed = services.read(self.board, nodes, ingress) if nodes else None
         folders = [info["DockerRootDir"]] if (info or {}).get("DockerRootDir") else []
         version = formula_tree.version(self.board)
         return ClusterStatus(

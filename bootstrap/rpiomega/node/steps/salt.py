@@ -54,8 +54,9 @@ class Salt(Step[Optional[Packed]]):
 
     def apply(self) -> None:
         # Running services use the old code.
-        for unit in (MINION, MASTER) if self.master else (MINION,):
-            service.restart_later(self.board, unit)
+        service.restart_later(self.board, MINION)
+        if self.master:
+            service.restart_later(self.board, MASTER)
         self._installer.apply()
         if isinstance(self._installer, salt_onedir.Onedir):
             self.notes += self._installer.notes

@@ -205,24 +205,22 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
     spec = entry["Spec"]
     own = dockerd.tasks_of(entry, tasks)
     running = dockerd.running_tasks(own, nodes)
-    errors = [(task["Status"]["Err"], _changed(task)) for task in own if task["Status"].get("Err")]
-    if own and own[-1]["Status"]["State"] == "complete" and own[-1]["DesiredState"] != "running":
-        errors.append((ENDED, _changed(own[-1])))
+    error, error_time = _last_error(own)
     waits = [constraint for constraint in constraints_of(spec) if constraint.startswith(MAINTENANCE_CONSTRAINT)]
     pins = service_data.pinned_labels(spec)
     is_global = service_data.is_global(spec)
     app_services = re.findall("[^,]+", (spec.get("Labels") or {}).get(naming.SERVICES_LABEL, ""))
     # Each move of a replicated app kills its supervisor, which says nothing about the one on the next node.
-    here = [list(group) for _, group in itertools.groupby(own, lambda task: task.get("NodeID"))][-1] if own else []
+    recent = _tasks_on_last_node(own) if app_services else own
     return Service(
         running=len(running),
         desired=dockerd.desired_tasks(entry, own),
         nodes=sorted({task["NodeID"] for task in running}),
-        error=errors[-1][0][:MAX_ERROR] if errors else "",
-        error_time=errors[-1][1] if errors else 0.0,
+        error=error[:MAX_ERROR],
+        error_time=error_time,
         pulling={task["NodeID"]: _changed(task) for task in own if task["Status"]["State"] == "preparing"},
         app_services=app_services,
-        crash_looping=dockerd.is_crash_looping(here if app_services else own, time.time()),
+        crash_looping=dockerd.is_crash_looping(recent, time.time()),
         awaited_node=waits[0].removeprefix(MAINTENANCE_CONSTRAINT) if waits else "",
         data=service_data.of_service(spec),
         pins=pins,
@@ -235,12 +233,32 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         public=sorted(routes.public_names(spec.get("Labels") or {})),
         image=(spec["TaskTemplate"].get("ContainerSpec") or {}).get("Image", "").partition("@")[0],
         updated=rfc3339.seconds(entry["UpdatedAt"]) if "UpdatedAt" in entry else 0.0,
-        ports=[
-            Port(port["PublishedPort"], port["Protocol"], port.get("PublishMode") != "host")
-            for port in (entry.get("Endpoint") or {}).get("Ports") or []
-            if port.get("PublishedPort")
-        ],
+        ports=_published_ports(entry),
     )
+
+
+def _last_error(tasks: list[dict[str, Any]]) -> tuple[str, float]:
+    """Return the newest error of a service's tasks and its Unix time, or ("", 0)."""
+    if tasks and tasks[-1]["Status"]["State"] == "complete" and tasks[-1]["DesiredState"] != "running":
+        return ENDED, _changed(tasks[-1])
+    for task in reversed(tasks):
+        if error := task["Status"].get("Err"):
+            return error, _changed(task)
+    return "", 0.0
+
+
+def _tasks_on_last_node(tasks: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the tasks since the service last changed its node."""
+    stays = [list(group) for _, group in itertools.groupby(tasks, lambda task: task.get("NodeID"))]
+    return stays[-1] if stays else []
+
+
+def _published_ports(entry: dict[str, Any]) -> list[Port]:
+    return [
+        Port(port["PublishedPort"], port["Protocol"], port.get("PublishMode") != "host")
+        for port in (entry.get("Endpoint") or {}).get("Ports") or []
+        if port.get("PublishedPort")
+    ]
 
 
 def _changed(task: dict[str, Any]) -> float:
