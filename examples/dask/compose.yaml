@@ -1,7 +1,7 @@
 # Dask (https://docs.dask.org) with a worker on each node. `rpiomega help computing` walks through it.
 #
 #   rpiomega deploy examples/dask/compose.yaml
-#   rpiomega exec dask_scheduler -- python primes.py
+#   rpiomega exec dask scheduler -- python primes.py
 #
 # Whoever reaches the scheduler can run any code on all nodes, so no port is published.
 x-dask: &dask

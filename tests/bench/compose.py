@@ -75,7 +75,7 @@ def computing(meter: Meter, section: Section) -> None:
     )
     lifecycle.bring_up(lambda line: None, lab.name, None, None, cpus=DASK_CPUS)
     try:
-        job = ["exec", "dask_scheduler", "--site", str(lab.site_file), "--", "python", "primes.py"]
+        job = ["exec", "dask", "scheduler", "--site", str(lab.site_file), "--", "python", "primes.py"]
         output = "\n".join(line for _, line in meter.run([*meter.program, *job]))
     finally:
         lifecycle.bring_up(lambda line: None, lab.name, None, None, cpus=0)

@@ -363,7 +363,7 @@ def test_r10_the_data_through_all_operations(fault, cluster):
         return cluster.run(row["nodes"][0], CHECKSUM).out
 
     def uploads():
-        return cluster.rpiomega("exec", "uploads", "--", "sh", "-c", "cat /data/* | sha256sum").stdout
+        return cluster.rpiomega("exec", APP, "uploads", "--", "sh", "-c", "cat /data/* | sha256sum").stdout
 
     fault.touched.update(cluster.names)
     fault.undo_later("replication", cluster.deploy)
@@ -414,11 +414,11 @@ def test_r10_a_failed_update_a_shutdown_and_a_removal(fault, cluster):
     fault.undo_later("the app", lambda: cluster.rpiomega("rm", "notebook", "--volumes", "--yes", check=False))
     first, data = "rpiomega-2", "volumes/data/schema"
     cluster.rpiomega("deploy", str(project), "--node", first)
-    cluster.rpiomega("exec", "notebook", "--", "sh", "-c", "echo old > /data/schema")
+    cluster.rpiomega("exec", "notebook", "main", "--", "sh", "-c", "echo old > /data/schema")
     fault.begins("an update whose new version changes the data and fails; `shutdown`; `rm`")
     registry.publish_release(engine.connect(), cluster.lab, "eclipse-mosquitto:2", f"echo {release} > $out/release")
     assert cluster.rpiomega("update", "notebook", "--no-backup", check=False).returncode == 1
-    assert cluster.rpiomega("exec", "notebook", "--", "cat", "/data/schema").stdout == "old\n"
+    assert cluster.rpiomega("exec", "notebook", "main", "--", "cat", "/data/schema").stdout == "old\n"
     assert cluster.run(first, f"cat {layout.POOL}/notebook/kept-*/{data}").out == "migrated"
 
     fault.undo_later("the node", lambda: fault.power_on(first))

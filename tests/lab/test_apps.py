@@ -54,7 +54,7 @@ class Project:
         return done.stdout
 
     def run(self, service, script):
-        return self.cluster.must("exec", f"{self.name}_{service}", "--", "sh", "-c", script).strip()
+        return self.cluster.must("exec", self.name, service, "--", "sh", "-c", script).strip()
 
     def row(self):
         return commands.parsed(self.cluster.rpiomega("ps", self.name, "--json"))[0]

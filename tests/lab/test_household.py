@@ -159,15 +159,15 @@ def test_an_app_calls_one_that_is_deployed_later_and_a_sensor_needs_no_tls(clust
     statuses = [cluster.plain(*url) for url in (["sensor.local"], ["sensor.local", "/ping"], ["login.local"])]
     assert statuses == [200, 404, 301]
     for caller, url in (("login", "https://sensor.local"), ("sensor", "https://login.local")):
-        assert cluster.must("exec", f"{caller}_web", "--", "python", "-c", FETCH, url).strip() == "200"
+        assert cluster.must("exec", caller, "web", "--", "python", "-c", FETCH, url).strip() == "200"
     assert cluster.must("run", "login", "web", "--", "python", "-c", FETCH, "https://login.local").strip() == "200"
     lookup = "import socket, sys; socket.getaddrinfo(sys.argv[1], 443)"
-    assert cluster.rpiomega("exec", "login_web", "--", "python", "-c", lookup, "printer.local").returncode == 1
+    assert cluster.rpiomega("exec", "login", "web", "--", "python", "-c", lookup, "printer.local").returncode == 1
     assert cluster.deploy_web(cluster.lab.name).returncode == 2, "the dashboard has this name"
 
 
 def test_an_app_that_runs_but_does_not_answer_is_down_and_a_stopped_one_is_not(cluster):
-    cluster.must("exec", "login_web", "--", "touch", "/tmp/hang")
+    cluster.must("exec", "login", "web", "--", "touch", "/tmp/hang")
     cluster.must("stop", "sensor")
     for method in ("GET", "PUT"):
         assert 'http-equiv="refresh"' in cluster.unavailable("login.local", method)

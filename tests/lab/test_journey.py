@@ -244,7 +244,7 @@ def test_deploy(cluster):
     output = cluster.deploy(MONITOR)
     assert f":{household.PORT}" in output and f"https://{household.HOST_NAME}" in output, output
     cluster.must("deploy", project(cluster, "pinned", {"compose.yaml": PINNED}))
-    cluster.must("exec", "store", "--", "touch", "/data/kept")
+    cluster.must("exec", "pinned", "store", "--", "touch", "/data/kept")
     rows = commands.parsed(cluster.rpiomega("ps", "--json"))
     assert [(row["name"], row["kind"], len(row["nodes"])) for row in rows[:3]] == [
         ("household", "app", 1),
@@ -306,7 +306,9 @@ def test_build_and_rollback(cluster):
     assert deploy_shop(cluster, SHOP_PROGRAM.format(2)).returncode == 0
     wait_for_shop(cluster, 2)
     fetch = "import urllib.request; print(urllib.request.urlopen('https://shop.local').read())"
-    assert "version 2" in cluster.must("exec", "notes", "--", "python", "-c", fetch), "an older app knows the name"
+    assert "version 2" in cluster.must("exec", "household", "notes", "--", "python", "-c", fetch), (
+        "an older app knows the name"
+    )
 
 
 def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
@@ -352,7 +354,7 @@ def check_programs(cluster):
     assert "Boards" in categories(cluster)
     subscribe = f"mosquitto_sub -h {cluster.lab.node_address(MONITOR)} -t door -C 1 -W 20"
     script = f"head -c 1 /dev/ttyUSB0 && cat /release && {subscribe}"
-    assert cluster.must("exec", "broker", "--", "sh", "-c", script).split() == ["\0new", "open"]
+    assert cluster.must("exec", "mosquitto", "broker", "--", "sh", "-c", script).split() == ["\0new", "open"]
 
 
 @needs_ca
@@ -404,7 +406,7 @@ def test_back_up_and_restore_an_app(cluster):
         remote.run_everywhere(cluster.lab, f"systemctl is-active {timer}.timer")
 
     mistake = "import sqlite3; sqlite3.connect('/data/notes.db', isolation_level=None).execute('DELETE FROM entries')"
-    cluster.must("exec", "notes", "--", "python", "-c", mistake)
+    cluster.must("exec", "household", "notes", "--", "python", "-c", mistake)
     with pytest.raises(engine.LabError, match="notes lacks"):
         household.check(cluster.lab)
     cluster.must("restore", "app", household.APP, "--yes")
@@ -459,9 +461,9 @@ def test_ps_logs_exec_and_ssh(cluster):
         )
         return done.returncode, done.stdout
 
-    assert attach("exec", "household_db", "--", "psql", "-U", "postgres", "-At", stdin="SELECT 6 * 7") == (0, "42\n")
+    assert attach("exec", "household", "db", "--", "psql", "-U", "postgres", "-At", stdin="SELECT 6 * 7") == (0, "42\n")
     other = cluster.running("web")[-1]
-    assert attach("exec", "front_web", "--node", other, stdin="exit 7") == (7, "")
+    assert attach("exec", "front", "web", "--node", other, stdin="exit 7") == (7, "")
     assert attach("ssh", other, "--", "hostname; exit 3") == (3, f"{other}\n")
 
 
@@ -602,7 +604,7 @@ def test_a_stolen_manager_is_evicted_and_replaced(cluster):
     assert renewed(cluster, VICTIM, before) == {"repository", "password", "aws"}
     household.check(cluster.lab)
     assert cluster.node_of("db") == VICTIM
-    cluster.must("exec", "store", "--", "test", "-e", "/data/kept")
+    cluster.must("exec", "pinned", "store", "--", "test", "-e", "/data/kept")
 
     old_ca = cluster.lab.ca_file.read_text()
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
@@ -646,7 +648,7 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     household.check_by_name(cluster.lab)  # the devices still trust the CA
     wait_for_shop(cluster, 2)
     check_programs(cluster)
-    cluster.must("exec", "store", "--", "test", "-e", "/data/kept")
+    cluster.must("exec", "pinned", "store", "--", "test", "-e", "/data/kept")
     cluster.must("backup", "init", *cluster.admin_key)
     assert sites.load(home / "site/site.sls").nodes == sites.load(cluster.lab.site_file).nodes
     assert cluster.swarm_id() == swarm

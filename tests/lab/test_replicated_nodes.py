@@ -62,7 +62,7 @@ def roles(cluster, app=APP):
 
 
 def write(cluster, text, app=APP):
-    cluster.must("exec", app, "--", "sh", "-c", f"echo {text} > /data/note")
+    cluster.must("exec", app, "main", "--", "sh", "-c", f"echo {text} > /data/note")
 
 
 def served_by(cluster, node, app=APP, path="note"):

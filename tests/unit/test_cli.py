@@ -103,6 +103,19 @@ def test_the_summaries_in_help_are_those_of_the_commands():
     assert {command.name: command.get_short_help_str(120) for command in cli.main.commands.values()} == listed
 
 
+@pytest.mark.parametrize("name", sorted({*cli.main.commands} - {"lab", "init"}))  # `init --site` names its output
+def test_connection_options_come_last_in_a_section_of_their_own(name):
+    connection = {"--site", "--ssh-config", "--log-dir", "--jobs", "--wait"}
+    option = re.compile(r"^  (?:-\w, )?(--[a-z-]+)", re.M)
+    subcommands = getattr(cli.main.commands[name], "commands", {})
+    for words in [[name, subcommand] for subcommand in subcommands] or [[name]]:
+        shown = CliRunner().invoke(cli.main, [*words, "--help"]).stdout
+        first, _, last = shown.partition("Connection options:")
+        assert "--help" in option.findall(first)
+        assert connection.isdisjoint(option.findall(first)), words
+        assert connection.issuperset(option.findall(last)), words
+
+
 def test_help_imports_no_subcommand_and_no_large_library():
     program = "import sys; from rpiomega.commands import cli; cli.main(['--help'], standalone_mode=False); "
     program += "print(*sys.modules, file=sys.stderr)"

@@ -184,9 +184,11 @@ def test_another_manager_is_queried_if_the_first_fails(manager, listed):
         (("logs", "shop_wbe"), 2, "shop_web"),
         (("logs", "shop"), 2, "rpiomega ps shop"),
         (("ps", "shpo"), 2, "`shop`"),
-        (("exec", "db"), 1, "shop_db"),
-        (("exec", "console"), 1, "id-stranger"),
-        (("exec", "shop_web", "--node", "m"), 1, "far, w"),
+        (("exec", "shop", "db"), 1, "shop_db"),
+        (("exec", "blog", "console"), 1, "id-stranger"),
+        (("exec", "shop", "web", "--node", "m"), 1, "far, w"),
+        (("exec", "shop_web", "--", "ls"), 2, "blog, shop"),
+        (("exec", "shop", "--", "ls"), 2, "db"),
         (("ssh", "offline"), 2, "off-line"),
     ],
 )
@@ -263,7 +265,7 @@ def test_the_remote_command_ends_with_logs(start, tmp_path, end, code):
     ],
 )
 def test_exec_prefers_a_task_at_home_and_passes_input_and_exit_code(start, arguments, expected):
-    process = start("exec", "shop_web", *arguments, docker="cat; exit 7")
+    process = start("exec", "shop", "web", *arguments, docker="cat; exit 7")
     stdout, stderr = process.communicate(b"\0\xff\r\n", timeout=60)
     assert (process.returncode, stdout) == (7, f"{expected}\n".encode() + b"\0\xff\r\n"), stderr
 
@@ -271,7 +273,7 @@ def test_exec_prefers_a_task_at_home_and_passes_input_and_exit_code(start, argum
 def test_exec_requests_a_terminal_if_it_has_one(start, tmp_path):
     primary, secondary = os.openpty()
     with open(primary, "rb") as screen, open(secondary, "rb") as terminal:
-        process = start("exec", "shop_web", stdin=terminal, stdout=terminal)
+        process = start("exec", "shop", "web", stdin=terminal, stdout=terminal)
         assert (process.communicate(timeout=60)[1], process.returncode) == (b"", 0)
         assert b" --tty " in screen.readline()
     assert (tmp_path / "ssh-arguments").read_text().startswith("-t ")

@@ -161,9 +161,13 @@ def rows(session: Session, swarm: Swarm, name: str | None = None) -> list[dict[s
     pools: dict[str, PoolState] = {}
 
     def query(row: Row) -> None:
-        steps: list[Step[Any]] = [ReadApps(), *[ReadPool()] * bool(session.site.replication.size)]
-        states[row.name], *pool = (each.result for each in session.node(row.name, row, wait=0).steps(steps, True))
-        pools[row.name] = pool[0] if pool and pool[0] else PoolState()
+        steps: list[Step[Any]] = [ReadApps()]
+        if session.site.replication.size:
+            steps.append(ReadPool())
+        outcomes = session.node(row.name, row, wait=0).steps(steps, dry_run=True)
+        states[row.name] = outcomes[ReadApps].result
+        if session.site.replication.size:
+            pools[row.name] = outcomes[ReadPool].result or PoolState()
 
     up = swarm.node_names(node_id for node_id, node in swarm.nodes.items() if not node.down)
     if nodes := {*apps.values()} & {*up}:
@@ -204,21 +208,16 @@ def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | 
     supervisor = swarm.apps[name]
     now = time.time()
     services = {key: app.services.get(key, ServiceState(DOWN)) for key in supervisor.app_services}
-    status = [
-        f"{key}: {state.state}"
-        + f" for {report.age(now - state.since)}" * bool(state.since)
-        + f": {state.error}" * bool(state.error)
-        for key, state in services.items()
-        if state.state not in (RUNNING, FINISHED)
-    ]
-    causes = {
-        f"waits for {node}, which is in maintenance": supervisor.awaited_node,
-        f"{node or 'its node'} does not respond": on_node is None,
-        f"its data is missing on {node}": swarm.holder(name)[1],
-        f"pulling on {node} for {report.age(now - app.pulling)}": app.pulling,
-        app.problem: app.problem,
-        STOPPED: {state.state for state in services.values()} - {FINISHED} == {STOPPED},
-    }
+    if supervisor.awaited_node:
+        status = f"waits for {node}, which is in maintenance"
+    elif on_node is None:
+        status = f"{node or 'its node'} does not respond"
+    elif swarm.holder(name)[1]:
+        status = f"its data is missing on {node}"
+    elif app.pulling:
+        status = f"pulling on {node} for {report.age(now - app.pulling)}"
+    else:
+        status = app.problem or _describe_services(services, now)
     address = swarm.site.nodes[node].address if node in swarm.site.nodes else node
     ports = [port.removesuffix("/tcp") for state in services.values() for port in state.ports]
     return _row(swarm, name) | {
@@ -227,8 +226,25 @@ def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | 
         "nodes": [node] if node else [],
         "ports": [port if ":" in port else f"{address}:{port}" for port in ports],
         "services": {key: state.state for key, state in services.items()},
-        "status": next((cause for cause, applies in causes.items() if applies), "; ".join(status)),
+        "status": status,
     }
+
+
+def _describe_services(services: dict[str, ServiceState], now: float) -> str:
+    """Describe the services of an app that neither run nor have finished."""
+    if {state.state for state in services.values()} - {FINISHED} == {STOPPED}:
+        return STOPPED
+    descriptions = []
+    for name, state in services.items():
+        if state.state in (RUNNING, FINISHED):
+            continue
+        description = f"{name}: {state.state}"
+        if state.since:
+            description += f" for {report.age(now - state.since)}"
+        if state.error:
+            description += f": {state.error}"
+        descriptions.append(description)
+    return "; ".join(descriptions)
 
 
 def _published_ports(swarm: Swarm, service: ServiceDetails) -> Iterator[str]:
@@ -238,7 +254,8 @@ def _published_ports(swarm: Swarm, service: ServiceDetails) -> Iterator[str]:
     at_home = [node for node in running if not node.is_remote] or [site.nodes[swarm.manager.name]]
     for port in service.state.ports:
         suffix = "" if port.protocol == "tcp" else f"/{port.protocol}"
-        for node in at_home[:1] if port.on_all_nodes else running:
+        nodes = at_home[:1] if port.on_all_nodes else running
+        for node in nodes:
             yield f"{node.host if node.is_remote else node.address}:{port.number}{suffix}"
 
 
@@ -254,6 +271,17 @@ def _data_location(swarm: Swarm, service: Service, data: Data) -> dict[str, Any]
     return {"kind": data.kind, "source": data.source, "target": data.target, "nodes": nodes, "missing": missing}
 
 
+@dataclass(frozen=True)
+class _LogSource:
+    """The `command` that prints the logs of `name` on `remote`. They come from `nodes`, of which some may be `down`."""
+
+    name: str
+    remote: Remote
+    command: list[str]
+    nodes: list[str]
+    down: Sequence[str] = ()
+
+
 def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> Generator[bytes, None, None]:
     """Yield the log lines of an app, or of all containers of a service. They are untrusted: print them with `log_text`.
 
@@ -264,28 +292,43 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
     :raises Refused: ``incomplete_logs``
     """
     swarm = read_swarm(session)
-    options = [*options, *["--follow"] * follow]
+    if follow:
+        options = [*options, "--follow"]
     supervised = swarm.supervised_by(name)
     key, app_service = swarm.resolve(supervised or name)
-    service = swarm.services[key]
-    remote = swarm.manager
-    if key in swarm.apps and not supervised:
-        remote = session.node(swarm.holder(key)[0] or swarm.app_node(key)).remote
-        down = []
-        name = name if app_service else key
-        nodes = [remote.name]
-        command = [*_compose(key), "logs", *options, *filter(None, [app_service])]
+    if supervised:
+        source = _task_logs(swarm, name, swarm.services[key], options)
+    elif key in swarm.apps:
+        source = _app_logs(session, swarm, key, app_service, options)
     else:
-        node_ids = {task.node_id for task in service.tasks}
-        name = name if supervised else key
-        nodes = swarm.node_names(node_ids)
-        down = swarm.node_names(each for each in node_ids if each in swarm.nodes and swarm.nodes[each].down)
-        session.warn(*(f"warning: {node} is down: the logs of its tasks are missing" for node in down))
-        # With a terminal, Docker refuses any other format.
-        command = ["docker", "service", "logs", *options, *["--raw"] * service.tty, name]
-    timeout = LOG_TIMEOUT_NODE_DOWN if down else LOG_TIMEOUT
+        source = _task_logs(swarm, key, swarm.services[key], options)
+    for node in source.down:
+        session.warn(f"warning: {node} is down: the logs of its tasks are missing")
+    yield from _read_logs(session, swarm, source, follow)
 
-    process = remote.start(remote.as_root(LOG_SCRIPT.format(command=shell(*command))), read_only=True)
+
+def _app_logs(session: Session, swarm: Swarm, app: str, service: str, options: Sequence[str]) -> _LogSource:
+    remote = session.node(swarm.holder(app)[0] or swarm.app_node(app)).remote
+    command = [*_compose(app), "logs", *options]
+    if service:
+        return _LogSource(f"{app}_{service}", remote, [*command, service], [remote.name])
+    return _LogSource(app, remote, command, [remote.name])
+
+
+def _task_logs(swarm: Swarm, name: str, service: ServiceDetails, options: Sequence[str]) -> _LogSource:
+    node_ids = {task.node_id for task in service.tasks}
+    down = [node_id for node_id in node_ids if node_id in swarm.nodes and swarm.nodes[node_id].down]
+    command = ["docker", "service", "logs", *options]
+    if service.tty:  # with a terminal, Docker refuses any other format
+        command.append("--raw")
+    return _LogSource(name, swarm.manager, [*command, name], swarm.node_names(node_ids), swarm.node_names(down))
+
+
+def _read_logs(session: Session, swarm: Swarm, source: _LogSource, follow: bool) -> Iterator[bytes]:
+    remote = source.remote
+    incomplete = f"the logs of {source.name} are incomplete"
+    timeout = LOG_TIMEOUT_NODE_DOWN if source.down else LOG_TIMEOUT
+    process = remote.start(remote.as_root(LOG_SCRIPT.format(command=shell(*source.command))), read_only=True)
     output = boundary.Output(process, remote.name, math.inf if follow else timeout, sys.maxsize)
     lacks_only_former_nodes = False
     try:
@@ -300,8 +343,8 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
     except SshError as error:
         if error.kind != "timeout":
             raise
-        cause = f"no output for {timeout:.0f} s from {', '.join(down or nodes)}"
-        raise Refused("incomplete_logs", f"the logs of {name} are incomplete: {cause}", "rpiomega status") from None
+        cause = f"no output for {timeout:.0f} s from {', '.join(source.down or source.nodes)}"
+        raise Refused("incomplete_logs", f"{incomplete}: {cause}", "rpiomega status") from None
     finally:
         remote.hang_up()
         output.abort()
@@ -310,7 +353,7 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
         raise classify(output.stderr.decode(errors="replace"), remote.at, session.pool.settings)
     if process.returncode and not lacks_only_former_nodes:
         cause = f"Docker on {remote.name} exited with code {process.returncode}"
-        raise Refused("incomplete_logs", f"the logs of {name} are incomplete: {cause}", "see the last line of output")
+        raise Refused("incomplete_logs", f"{incomplete}: {cause}", "see the last line of output")
 
 
 def _compose(app: str, file: str = "") -> list[str]:
@@ -351,37 +394,77 @@ def choose_task(swarm: Swarm, name: str, node: str | None = None) -> tuple[str, 
     return min(candidates, key=lambda pair: (nodes[pair[0]].is_remote, "manager" not in nodes[pair[0]].roles, pair[0]))
 
 
+def _require_service(swarm: Swarm, name: str, service: str) -> None:
+    """Raise BadInput unless `name` is an app or a stack that has this service."""
+    if name in swarm.apps:
+        services = swarm.apps[name].app_services
+    elif name in swarm.stacks:
+        services = [key.removeprefix(f"{name}_") for key, each in swarm.services.items() if each.state.stack == name]
+    else:
+        deployed = ", ".join(sorted({*swarm.apps, *swarm.stacks})) or "none"
+        raise BadInput(f"there is no app or stack {name}", f"name one, then its service; deployed: {deployed}")
+    if service not in services:
+        raise BadInput(f"{name} has no service {service}", f"choose one of {', '.join(services)}")
+
+
+def _compose_options(user: str | None, terminal: bool) -> list[str]:
+    """Return the options of ``docker compose exec`` and ``docker compose run``."""
+    options = []
+    if not terminal:
+        options.append("-T")
+    if user:
+        options.append(f"--user={user}")
+    return options
+
+
+def _docker_options(user: str | None, terminal: bool) -> list[str]:
+    """Return the options of ``docker exec``."""
+    options = ["--interactive"]
+    if terminal:
+        options.append("--tty")
+    if user:
+        options.append(f"--user={user}")
+    return options
+
+
 def execute(
-    session: Session, name: str, command: Sequence[str], node: str | None, user: str | None, terminal: bool
+    session: Session,
+    name: str,
+    service: str,
+    command: Sequence[str],
+    node: str | None,
+    user: str | None,
+    terminal: bool,
 ) -> int:
     """Run a command in a container of a service, with this program's standard streams; return its exit code.
 
+    :param name: an app or a stack
+    :param service: as its Compose file names it
     :param node: the node whose task to use; default: see `choose_task`
     :param user: USER[:GROUP] in the container; default: that of the service
     :param terminal: allocate a pseudo-terminal
+    :raises BadInput: there is no such app, stack or service
+    :raises Refused: ``no_node``, ``no_task``
     """
     swarm = read_swarm(session)
-    options = [f"--user={user}"] if user else []
-    key, app_service = swarm.resolve(name)
-    if key in swarm.apps:
-        node = swarm.app_node(key)
-        app_service = _app_service(swarm, key, app_service)
-        docker = [*_compose(key), "exec", *["-T"] * (not terminal), *options, app_service]
+    _require_service(swarm, name, service)
+    if name in swarm.apps:
+        node = swarm.app_node(name)
+        docker = [*_compose(name), "exec", *_compose_options(user, terminal), service]
     else:
-        node, task = choose_task(swarm, key, node)
-        docker = ["docker", "exec", "--interactive", *["--tty"] * terminal, *options, task.container]
-    return _attach(
-        swarm.manager if node == swarm.manager.name else session.node(node).remote, [*docker, *command], terminal
-    )
+        node, task = choose_task(swarm, f"{name}_{service}", node)
+        docker = ["docker", "exec", *_docker_options(user, terminal), task.container]
+    remote = swarm.manager if node == swarm.manager.name else session.node(node).remote
+    return _attach(remote, [*docker, *command], terminal)
 
 
 def run(session: Session, app: str, service: str, command: Sequence[str], user: str | None, terminal: bool) -> int:
     """Run a command in a new container of an app's service, like `execute`. It starts no other service."""
     swarm = read_swarm(session)
-    options = [*["-T"] * (not terminal), *([f"--user={user}"] if user else [])]
+    _require_service(swarm, app, service)
     remote = session.node(swarm.app_node(app)).remote
     compose = _compose(app, naming.running_file_of(app))
-    docker = [*compose, "run", "--rm", "--no-deps", *options, _app_service(swarm, app, service)]
+    docker = [*compose, "run", "--rm", "--no-deps", *_compose_options(user, terminal), service]
     return _attach(remote, [*docker, *command], terminal)
 
 

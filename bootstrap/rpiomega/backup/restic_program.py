@@ -48,7 +48,7 @@ def path(say: Callable[[str], object] = lambda line: None) -> str:
     say(f"this machine has no {REQUIREMENT}: downloading it to {cached}")
     causes = []
     is_macos = platform.system() == "Darwin"
-    sources = [_from_vendor]
+    sources: list[Callable[[Path], str]] = [_from_vendor]
     if not is_macos:
         sources.append(_from_debian)
     for source in sources:

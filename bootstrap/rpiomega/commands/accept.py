@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import click
-
 from rpiomega.commands import options
 from rpiomega.provision.accept import accept as accept_keys
 from rpiomega.remote import terminal
 from rpiomega.remote.session import Session
 
 
-@click.command()
+@options.command()
 @options.nodes
 @options.connection()
 @options.pass_session

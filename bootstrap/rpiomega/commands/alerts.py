@@ -9,7 +9,7 @@ from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
 
-@click.group()
+@click.group(cls=options.SectionedGroup)
 def alerts() -> None:
     """Test the delivery of alerts."""
 

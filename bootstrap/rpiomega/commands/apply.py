@@ -13,7 +13,7 @@ from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
 
-@click.command()
+@options.command()
 @options.nodes
 @options.connection(wait=10)
 @options.dry_run
@@ -30,7 +30,7 @@ def apply(session: Session, nodes: tuple[str, ...], downgrade: bool) -> None:
     states.print_result(session, action.apply(session, session.select(nodes), downgrade), started)
 
 
-@click.command()
+@options.command()
 @options.nodes
 @options.connection()
 @click.option("--reboot", is_flag=True, help="Reboot the boards that need it, and wait for them.")

@@ -24,7 +24,7 @@ from rpiomega.remote.session import Session
 QUERY_WAIT = 5.0  # seconds to wait for SSH: a dead node must not delay the result of the others
 
 
-@click.group()
+@click.group(cls=options.SectionedGroup)
 def backup() -> None:
     """Back up the nodes and the master, and test the backups."""
 

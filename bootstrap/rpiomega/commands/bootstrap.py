@@ -17,7 +17,7 @@ from rpiomega.remote.bulk import Bulk
 from rpiomega.remote.session import Session
 
 
-@click.command()
+@options.command()
 @options.nodes
 @options.connection()
 @options.dry_run

@@ -24,7 +24,7 @@ Trust it on each device:
   Chrome (Linux)  chrome://certificate-manager > Local certificates > Installed by you > Import"""
 
 
-@click.command()
+@options.command()
 @options.connection()
 @click.option(
     "--out",

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import click
-
 from rpiomega.commands import options
 from rpiomega.remote import report
 from rpiomega.remote.session import Session
 from rpiomega.site import checks
 
 
-@click.command()
+@options.command()
 @options.site
 @options.pass_session
 def check(session: Session) -> None:

@@ -18,7 +18,7 @@ from rpiomega.remote import report
 from rpiomega.remote.session import Session
 
 
-@click.group()
+@click.group(cls=options.SectionedGroup)
 def cloud() -> None:
     """Add AWS and Google Cloud instances as workers, and delete them."""
 

@@ -14,7 +14,7 @@ from rpiomega.health.dashboard import page, workstation
 from rpiomega.remote.session import Session
 
 
-@click.command()
+@options.command()
 @click.option("--port", type=click.IntRange(0, 65535), default=8314, show_default=True, help="0: any free port.")
 @click.option("--no-open", is_flag=True, help="Do not open a browser.")
 @click.option(

@@ -16,7 +16,7 @@ from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
 
-class _DeployCommand(click.Command):
+class _DeployCommand(options.SectionedCommand):
     """Accepts --replicate without a mode, also before a file."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -70,7 +70,7 @@ def deploy(
     run.deploy(session, compose.load(files, name, env_files, profiles), request)
 
 
-@click.command()
+@options.command()
 @click.argument("names", nargs=-1, metavar="[APP|STACK]...")
 @click.option("--no-backup", is_flag=True, help="Do not back up the nodes first.")
 @options.timeout
@@ -86,7 +86,7 @@ def update(session: Session, names: tuple[str, ...], no_backup: bool, timeout: i
     update_action.update(session, names, timeout, not no_backup)
 
 
-@click.command()
+@options.command()
 @click.argument("app")
 @click.option("--to", "target", required=True, type=options.NODE, help="The target node.")
 @options.timeout
@@ -104,7 +104,7 @@ def move(session: Session, app: str, target: str, timeout: int) -> None:
     move_action.move(session, app, session.select_one(target), timeout)
 
 
-@click.command()
+@options.command()
 @click.argument("name", metavar="APP|STACK")
 @click.option("--volumes", is_flag=True, help="Also delete the app's folder, or the stack's volumes.")
 @options.timeout

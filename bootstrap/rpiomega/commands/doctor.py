@@ -13,7 +13,7 @@ from rpiomega.health.doctor.run import diagnose
 from rpiomega.remote.session import Session
 
 
-@click.command()
+@options.command()
 @options.nodes
 @options.connection(wait=0)
 @options.as_json

@@ -12,7 +12,7 @@ from rpiomega.provision.firstboot import settings, write
 from rpiomega.remote.session import Session, require_board
 
 
-@click.command()
+@options.command()
 @click.argument("node", type=options.NODE)
 @options.site
 @click.option("-o", "--output", type=click.Path(path_type=Path, file_okay=False), required=True,

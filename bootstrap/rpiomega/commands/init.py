@@ -24,7 +24,7 @@ DEFAULT_PREFIX = 24
 NAME_TAKEN_HINT = "choose another cluster name (--cluster)"
 
 
-@click.command()
+@options.command()
 @options.new_site
 @click.option("--host", "hosts", multiple=True, metavar="ADDRESS", help="Current address of a board; repeatable.")
 @click.option("--scan", "use_scan", is_flag=True, help="Use all boards that a scan finds.")

@@ -21,7 +21,7 @@ def _duration(_context: click.Context, _parameter: click.Parameter, value: str) 
         raise click.BadParameter(f"{value} is not a duration: write 2h, 90m or 1d12h") from None
 
 
-@click.command()
+@options.command()
 @click.argument("node", type=options.NODE)
 @options.connection()
 @options.dry_run

@@ -2,7 +2,7 @@
 
 The options store their values in the session in click's context, so a command takes one argument for all of them::
 
-    @click.command()
+    @options.command()
     @options.connection()
     @options.dry_run
     @options.pass_session
@@ -32,17 +32,48 @@ from rpiomega.site import selection
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-def pass_session(command: Callable[..., None]) -> Callable[..., None]:
+class ConnectionOption(click.Option):
+    """An option that says which cluster to reach and how, rather than what to do there."""
+
+
+class SectionedCommand(click.Command):
+    """A command whose --help lists the connection options last, in a section of their own."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write each section that has an option."""
+        sections: dict[str, list[tuple[str, str]]] = {"Options": [], "Connection options": []}
+        for parameter in self.get_params(ctx):
+            if isinstance(parameter, click.Option) and (record := parameter.get_help_record(ctx)):
+                title = "Connection options" if isinstance(parameter, ConnectionOption) else "Options"
+                sections[title].append(record)
+        for title, records in sections.items():
+            if records:
+                with formatter.section(title):
+                    formatter.write_dl(records)
+
+
+class SectionedGroup(click.Group):
+    """A group of `SectionedCommand`s."""
+
+    command_class = SectionedCommand
+
+
+def command(name: str | None = None, **settings: Any) -> Callable[[Callable[..., Any]], click.Command]:
+    """Like `click.command`, for a `SectionedCommand`."""
+    return click.command(name, cls=SectionedCommand, **settings)
+
+
+def pass_session(function: Callable[..., None]) -> Callable[..., None]:
     """Pass the session as the command's first argument, and close the session when the command ends."""
 
-    @functools.wraps(command)
+    @functools.wraps(function)
     def with_session(**parameters: Any) -> None:
         for number in (signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, signal.default_int_handler)  # stop in order, as after Ctrl-C
         # A core dump would contain the secrets that some commands handle.
         resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
         with click.get_current_context().ensure_object(Session) as session:
-            command(session, **parameters)
+            function(session, **parameters)
 
     return with_session
 
@@ -53,6 +84,10 @@ def _store(context: click.Context, parameter: click.Parameter, value: object) ->
 
 def _session_option(*declarations: str, **settings: Any) -> Callable[[Command], Command]:
     return click.option(*declarations, callback=_store, expose_value=False, **settings)
+
+
+def _connection_option(*declarations: str, **settings: Any) -> Callable[[Command], Command]:
+    return _session_option(*declarations, cls=ConnectionOption, **settings)
 
 
 class _NodeName(click.types.StringParamType):
@@ -103,9 +138,9 @@ _site_option = functools.partial(
     expose_value=False,
     shell_complete=_sites,
 )
-site = _site_option(help="A site's name, folder or file; default: the current site.")
+site = _site_option(cls=ConnectionOption, help="A site's name, folder or file; default: the current site.")
 new_site = _site_option("new_site", help="Write to this folder or file instead, and do not register the site.")
-ssh_config = _session_option("--ssh-config", type=EXISTING_FILE, help="An ssh_config to use instead of yours.")
+ssh_config = _connection_option("--ssh-config", type=EXISTING_FILE, help="An ssh_config to use instead of yours.")
 dry_run = _session_option("--dry-run", is_flag=True, help="Show what would change; change nothing.")
 yes = _session_option("--yes", is_flag=True, help="Do not ask for confirmation.")
 as_json = _session_option("--json", "as_json", is_flag=True, help="Print JSON on standard output.")
@@ -127,19 +162,19 @@ def connection(wait: float = Session.wait) -> Callable[[Command], Command]:
     decorators: list[Callable[[Command], Command]] = [
         site,
         ssh_config,
-        _session_option("--log-dir", type=folder, envvar="RPIOMEGA_LOGS", help="The folder for the nodes' logs."),
-        _session_option(
+        _connection_option("--log-dir", type=folder, envvar="RPIOMEGA_LOGS", help="The folder for the nodes' logs."),
+        _connection_option(
             "--jobs", "-j", type=click.IntRange(1), default=Session.jobs, show_default=True, help="Nodes in parallel."
         ),
-        _session_option(
+        _connection_option(
             "--wait", type=click.FloatRange(0), default=wait, show_default=True, help="Seconds to wait for SSH."
         ),
     ]
 
-    def decorate(command: Command) -> Command:
+    def decorate(function: Command) -> Command:
         for decorator in reversed(decorators):
-            command = decorator(command)
-        return command
+            function = decorator(function)
+        return function
 
     return decorate
 

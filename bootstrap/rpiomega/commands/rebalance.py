@@ -9,7 +9,7 @@ from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
 
-@click.command()
+@options.command()
 @options.connection()
 @options.dry_run
 @options.as_json

@@ -18,7 +18,7 @@ from rpiomega.remote.session import Session
 from rpiomega.site.values import Name
 
 
-@click.command()
+@options.command()
 @click.argument("name", metavar="NODE", type=options.NODE)
 @options.connection()
 @options.dry_run

@@ -12,7 +12,7 @@ from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
 
-@click.command()
+@options.command()
 @click.argument("name", metavar="NODE", type=options.NODE)
 @options.connection()
 @options.dry_run

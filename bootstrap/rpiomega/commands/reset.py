@@ -11,7 +11,7 @@ from rpiomega.remote.session import Session
 from rpiomega.site import Node, Site
 
 
-@click.command()
+@options.command()
 @options.nodes
 @options.connection()
 @options.dry_run

@@ -18,7 +18,7 @@ from rpiomega.remote import report
 from rpiomega.remote.session import Session
 
 
-@click.group()
+@click.group(cls=options.SectionedGroup)
 def restore() -> None:
     """Restore apps, files, volumes, a node or the cluster from backups."""
 

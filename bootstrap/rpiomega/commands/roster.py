@@ -11,7 +11,7 @@ from rpiomega.remote.ssh_config import ISOLATION, NO_MULTIPLEXING
 from rpiomega.site.roster import roster as build_roster
 
 
-@click.command()
+@options.command()
 @options.site
 @options.pass_session
 def roster(session: Session) -> None:

@@ -27,7 +27,7 @@ def _network(_context: click.Context, _parameter: click.Parameter, values: tuple
     return list(values)
 
 
-@click.command()
+@options.command()
 @options.site
 @click.option("--network", "networks", multiple=True, callback=_network, metavar="NET",
               help="The network to scan, such as 192.168.1.0/24; default: this machine's networks.")  # fmt: skip

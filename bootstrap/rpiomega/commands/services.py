@@ -20,7 +20,7 @@ WAIT = 5  # seconds to wait for SSH
 MAX_ERROR = 120  # characters in the table
 
 
-@click.command()
+@options.command()
 @click.argument("name", required=False, metavar="[APP|STACK|SERVICE]")
 @options.connection(wait=WAIT)
 @options.as_json
@@ -80,7 +80,7 @@ def _data_cell(data: dict[str, Any], task_nodes: list[str]) -> str:
     return f"{text} (missing)" if data["missing"] else text
 
 
-@click.command()
+@options.command()
 @click.argument("service", metavar="APP|SERVICE")
 @click.option("--follow", "-f", is_flag=True, help="Print new lines until Ctrl-C.")
 @click.option("--tail", "-n", type=click.IntRange(0), metavar="N", help="Only the last N lines of each container.")
@@ -106,24 +106,27 @@ def logs(session: Session, service: str, follow: bool, tail: int | None, since: 
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-@click.command("exec")
+@options.command("exec")
+@click.argument("app")
 @click.argument("service")
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @click.option("--node", type=options.NODE, help="Use the task on this node; default: preferably one at home.")
 @click.option("--user", "-u", metavar="USER[:GROUP]", help="The user in the container.")
 @options.connection(wait=WAIT)
 @options.pass_session
-def execute(session: Session, service: str, command: tuple[str, ...], node: str | None, user: str | None) -> None:
+def execute(
+    session: Session, app: str, service: str, command: tuple[str, ...], node: str | None, user: str | None
+) -> None:
     """Run a command in a container of a service.
 
-    The default command is `sh`. It gets a terminal if standard input and output are terminals. Exits with the command's
-    exit code.
+    APP is an app or a stack. The default command is `sh`. It gets a terminal if standard input and output are
+    terminals. Exits with the command's exit code.
     """
     node = session.select_one(node) if node else None
-    sys.exit(services.execute(session, service, command or ["sh"], node, user, _has_terminal()))
+    sys.exit(services.execute(session, app, service, command or ["sh"], node, user, _has_terminal()))
 
 
-@click.command()
+@options.command()
 @click.argument("app")
 @click.argument("service")
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
@@ -140,7 +143,7 @@ def run(session: Session, app: str, service: str, command: tuple[str, ...], user
 
 
 def _control(action: str, done: str, description: str) -> click.Command:
-    @click.command(action, help=description)
+    @options.command(action, help=description)
     @click.argument("app")
     @click.argument("names", nargs=-1, metavar="[SERVICE]...")
     @options.timeout
@@ -162,7 +165,7 @@ stop = _control(
 )
 
 
-@click.command()
+@options.command()
 @click.argument("node", type=options.NODE)
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @options.connection(wait=WAIT)

@@ -10,7 +10,7 @@ from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
 
 
-@click.command()
+@options.command()
 @options.nodes
 @options.connection()
 @options.dry_run

@@ -15,7 +15,7 @@ from rpiomega.site import load, selection
 from rpiomega.site.selection import RegisteredSites
 
 
-@click.group()
+@click.group(cls=options.SectionedGroup)
 def site() -> None:
     """List the registered sites, and choose the current one.
 

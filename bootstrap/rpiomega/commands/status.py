@@ -18,7 +18,7 @@ from rpiomega.remote.session import Session
 WATCH_INTERVAL = 5.0  # seconds
 
 
-@click.command()
+@options.command()
 @options.nodes
 @options.connection(wait=5)
 @options.as_json

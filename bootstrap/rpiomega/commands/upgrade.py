@@ -11,7 +11,7 @@ from rpiomega.remote.session import Session
 COMPONENTS = ("docker", "consul", "traefik", "b2", "os", "all")
 
 
-@click.command()
+@options.command()
 @click.argument("component", type=click.Choice(COMPONENTS), default="all")
 @options.connection()
 @options.dry_run

@@ -12,7 +12,7 @@ from rpiomega.health.verify.run import run_checks
 from rpiomega.remote.session import Session
 
 
-@click.command()
+@options.command()
 @options.nodes
 @options.connection(wait=15)
 @options.as_json
