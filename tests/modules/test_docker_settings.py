@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from omega.core.engine_fit import problems
+from omega.core.engine_compatibility import problems
 from omega.docker.choice import resolve
 from omega.docker.config import ConfigError, parse
 

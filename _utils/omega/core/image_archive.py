@@ -1,4 +1,4 @@
-"""Check that a `docker save` archive fits a node's architecture. Docker loads any image, and fails when it runs it."""
+"""Check the architecture of a `docker save` archive. Docker loads any image, and fails when it runs it."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from omega.core import engine_fit, files, layout, mask
+from omega.core import engine_compatibility, files, layout, mask
 from omega.docker import choice, config, data, engine, store
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class Settings:
 
     def _check_compatibility(self, swarm: bool) -> None:
         """Raise ConfigError for a setting that the cluster cannot run with."""
-        for key, reason, hint in engine_fit.problems(self.desired, swarm=swarm):
+        for key, reason, hint in engine_compatibility.problems(self.desired, swarm=swarm):
             where = f"docker.daemon.{key} in the site file" if key in self.managed else f"{key} in {self.path}"
             raise config.ConfigError(f"{where}: {reason}; {hint}, then apply again. Nothing was changed")
 

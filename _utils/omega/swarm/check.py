@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
-from omega.core import engine_fit, files, layout
+from omega.core import engine_compatibility, files, layout
 from omega.core.polling import until_clear
 from omega.docker import config
 
@@ -137,7 +137,7 @@ def host_problems(local: LocalNode, min_free_mb: int = 0, root: str = "/") -> tu
     problems = []
     warnings = []
     settings = _settings(root)
-    for key, why, hint in engine_fit.problems(settings, local.engine):
+    for key, why, hint in engine_compatibility.problems(settings, local.engine):
         where = f"{key} in {layout.DOCKER_CONFIG}" if key in settings else f"{key} of the engine (`docker info`)"
         problems.append(f"{where}: {why}; {hint}, and restart Docker")
     folders = [local.data_root, *([local.image_root] if local.image_root else [])]

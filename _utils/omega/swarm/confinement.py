@@ -72,18 +72,18 @@ def plan(services: Sequence[Service], remote: Collection[str], excluded: Collect
                 f"service {service.name} has local data on a remote or unknown node, and stays there; name that node "
                 "with the constraint `node.hostname == NODE`"
             )
-        elif obstacle := _obstacle(service):
+        elif blocker := _update_blocker(service):
             result.blocked = True
             result.warnings.append(
                 f"{'new remote nodes stay drained' if remote else 'any node may run it'}, because service "
-                f"{service.name} lacks the constraint `{missing}` and {obstacle}"
+                f"{service.name} lacks the constraint `{missing}` and {blocker}"
             )
         else:
             result.confine.append(service.name)
     return result
 
 
-def _obstacle(service: Service) -> str:
+def _update_blocker(service: Service) -> str:
     """Return why a service must not be updated now, with a hint; "" if it can be updated."""
     recreate = "remove it, or deploy it again with that constraint"
     if service.is_job:

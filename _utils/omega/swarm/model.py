@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import dockerd, engine_fit, quorum
+from omega.core import dockerd, engine_compatibility, quorum
 from omega.core.errors import ClassifiedFailure
 from omega.docker import store
 
@@ -39,7 +39,7 @@ class LocalNode:
     managers: tuple[str, ...] = ()
     joined: bool = False  # a node certificate exists
     warnings: tuple[str, ...] = ()
-    engine: dict[str, Any] = field(default_factory=dict, hash=False)  # the fields of /info that engine_fit checks
+    engine: dict[str, Any] = field(default_factory=dict, hash=False)  # the fields of /info for compatibility checks
     data_root: str = ""
     image_root: str = ""  # image directory, if it is outside data_root
     certified: str = ""  # role in the node certificate
@@ -193,7 +193,7 @@ def local_of(info: dict[str, Any], cert: dict[str, Any], unaccepted: bool = Fals
         managers=tuple(sorted(peer["Addr"] for peer in swarm.get("RemoteManagers") or [])),
         joined=bool(cert) and state != "inactive",
         warnings=("memory",) if info.get("MemoryLimit") is False else (),
-        engine={key: info[key] for key in engine_fit.INFO if key in info},
+        engine={key: info[key] for key in engine_compatibility.INFO if key in info},
         data_root=info.get("DockerRootDir") or "",
         image_root=store.image_root(info),
         certified=cert.get("role", ""),

@@ -25,7 +25,7 @@ def oversized_networks(engine: Engine, remote: Collection[str], mtu: int) -> lis
     return overlay_mtu.oversized(engine.listed("networks", {"scope": "swarm"}), engine.services(), remote, mtu)
 
 
-def fit_ingress(engine: Engine, store: Store, mtu: int, test: bool = False) -> dict[str, int] | None:
+def adjust_ingress_mtu(engine: Engine, store: Store, mtu: int, test: bool = False) -> dict[str, int] | None:
     """
     Re-create the ingress network if its MTU is too large and no service uses it, or finish an interrupted attempt.
 

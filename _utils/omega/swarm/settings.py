@@ -101,7 +101,7 @@ class SettingsRun(ManagerRun):
         else:
             before, after = self.engine.update_swarm(lambda spec: merged(spec, self.desired))
         self.changes = differences(before, after)
-        self._fit_networks(site_nodes.remote(self.site), test)
+        self._adjust_network_mtus(site_nodes.remote(self.site), test)
         pool = swarm.get("DefaultAddrPool") or []
         if self.address_pool and set(self.address_pool) != set(pool):
             self.warnings.append(
@@ -114,10 +114,10 @@ class SettingsRun(ManagerRun):
             return None, f"{self.store.node} would change: {', '.join(self.changes)}"
         return True, f"{self.store.node} changed: {', '.join(self.changes)}"
 
-    def _fit_networks(self, remote: Collection[str], test: bool) -> None:
+    def _adjust_network_mtus(self, remote: Collection[str], test: bool) -> None:
         """Fit the ingress network to the tunnel while it is unused, and warn about the networks that do not fit."""
         mtu = site_nodes.tunnel_mtu(self.site)
-        if change := network_mtu.fit_ingress(self.engine, self.store, mtu, test):
+        if change := network_mtu.adjust_ingress_mtu(self.engine, self.store, mtu, test):
             self.changes["ingress MTU"] = change
         oversized = network_mtu.oversized_networks(self.engine, remote, mtu) if remote else []
         self.warnings += [line(network.message, network.hint) for network in oversized if network.services]

@@ -140,7 +140,7 @@ class CloudUp:
         late = NodeError(f"the instance has not started within {START_TIMEOUT:.0f} s", "see `rpiomega cloud list`")
         instance = until(started, START_TIMEOUT, pause=POLL_INTERVAL, failure=late, sleep=session.pool.rest)
         firstboot.first_contact(session.pool, instance, row, is_new=not known)
-        inventories.remember(session, instance)
+        inventories.cache_instance(session, instance)
 
     def _nodes_to_apply(self) -> list[str]:
         """Return the new nodes, the managers, which admit them, and the monitoring node."""
@@ -177,20 +177,20 @@ def down(session: Session, name: str, force: bool) -> bool:
     providers = inventories.providers_in_use(session.site, [name])
     inventory = inventories.survey(session, providers) if in_file else inventories.survey(session)
     inventory.require(providers)
-    doomed = [instance for instance in inventory.all if instance.node == name]
-    has_ended = all(instance.state == "ended" for instance in doomed)
+    to_delete = [instance for instance in inventory.all if instance.node == name]
+    has_ended = all(instance.state == "ended" for instance in to_delete)
     removal = Removal(session, RemovalRequest(name, force_dead=force or has_ended, cloud=True))
-    if not in_file and (name in session.site.nodes or (not doomed and removal.gather().removed)):
+    if not in_file and (name in session.site.nodes or (not to_delete and removal.gather().removed)):
         hint = f"`rpiomega cloud list` shows the instances; `rpiomega remove {name}` removes other nodes"
         raise BadInput(f"{name} is not a cloud node", hint)
     title = "Delete the instance, its disk and its firewall rule"
-    deletion = Phase(title, lambda: delete(session, doomed), done=lambda: not doomed)
+    deletion = Phase(title, lambda: delete(session, to_delete), done=lambda: not to_delete)
     try:
         with about_node(name):
             phases = [deletion, *removal.phases()] if force else removal.phases(after_leaving=[deletion])
             return run_phases(session, phases, confirm=True)
     except BaseException as error:
-        if any(instance.state != "ended" for instance in doomed):
+        if any(instance.state != "ended" for instance in to_delete):
             remedy = "" if force else f" To delete it regardless: rpiomega cloud down {name} --force"
             error.add_note(f"The instance may still cost money.{remedy}")
         raise
@@ -202,19 +202,19 @@ def delete_orphans(session: Session, orphans: list[Instance]) -> bool:
     return run_phases(session, [Phase(title, lambda: delete(session, orphans))], confirm=True)
 
 
-def delete(session: Session, doomed: list[Instance]) -> None:
+def delete(session: Session, to_delete: list[Instance]) -> None:
     """Delete instances, and remove each from the list once it is gone."""
-    while doomed:
-        instance = doomed[0]
+    while to_delete:
+        instance = to_delete[0]
         cluster = session.site.cluster
         client = inventories.connect(session, instance.provider)
         client.delete(instance)
         if instance.state == "ended":  # or so new that the provider did not list it yet
             listed = client.list(instance.location)
-            doomed += [late for late in listed if late.node == instance.node and late.state != "ended"]
+            to_delete += [late for late in listed if late.node == instance.node and late.state != "ended"]
         if instance.address:  # the provider gives the address to another customer
             known_hosts.replace(session.pool.remote([instance.address]), [])
             cached = instances.read(cluster)
             instances.write(cluster, {name: item for name, item in cached.items() if item.address != instance.address})
         session.say(f"{instance.node}: deleted {instance.id or 'its firewall rule'} in {instance.location}")
-        doomed.pop(0)
+        to_delete.pop(0)

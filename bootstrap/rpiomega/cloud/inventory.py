@@ -76,7 +76,7 @@ def survey(session: Session, providers: Iterable[str] = PROVIDERS) -> Inventory:
     return _query(session, {(provider, "") for provider in providers})
 
 
-def remember(session: Session, instance: Instance) -> None:
+def cache_instance(session: Session, instance: Instance) -> None:
     """Add a running instance to the cache and to `session.site`. Thread-safe."""
     with _CACHE_LOCK:
         entry = instances.CachedInstance(instance.provider, instance.location, instance.address)

@@ -57,7 +57,7 @@ def configure(remote: Remote, on_event: Event, job: Network, dry_run: bool = Fal
     data = Node(remote, on_event).step(job, dry_run)
     if not data.pending:
         if not dry_run:
-            known_hosts.remember_address(remote, address)
+            known_hosts.add_address(remote, address)
         return remote, ""
     before = ", ".join(data.before) or "none"
     rollback_at = time.monotonic() + min(data.remaining, job.timeout)
@@ -66,7 +66,7 @@ def configure(remote: Remote, on_event: Event, job: Network, dry_run: bool = Fal
         Node(new, on_event).step(NetworkConfirm(data.pending))
     except NodeError as error:
         raise _await_rollback(remote, job, data, error, rollback_at + ROLLBACK_TIMEOUT, on_event) from None
-    known_hosts.remember_address(remote, address)
+    known_hosts.add_address(remote, address)
     if address in data.before:
         return new, f"address {address} is now static ({data.stack}), confirmed"
     return new, f"address {before} -> {address} ({data.stack}), confirmed"

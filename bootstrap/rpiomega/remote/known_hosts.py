@@ -55,7 +55,7 @@ def forget(name: str, path: str) -> None:
     ssh_config.run("ssh-keygen", "-R", name, "-f", path)
 
 
-def remember_address(remote: Remote, address: str) -> None:
+def add_address(remote: Remote, address: str) -> None:
     """Store a connected board's host key for `address` as well, replacing any previous key.
 
     The caller must have verified that the board has this address.

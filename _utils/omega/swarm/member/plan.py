@@ -249,8 +249,9 @@ def waiting(facts: MemberFacts) -> tuple[str, ...]:
     def is_promotable(name: str) -> bool:
         node = nodes.get(facts.published[name].node_id)
         entry = facts.published[name]
-        fit = node and node.hostname == name and node.ready and node.role == WORKER and not node.half_demoted
-        return bool(fit) and not entry.problem and name not in facts.blocked
+        if not node or node.hostname != name or entry.problem or name in facts.blocked:
+            return False
+        return node.ready and node.role == WORKER and not node.half_demoted
 
     return tuple(name for name in candidates(facts) if is_promotable(name))
 

@@ -127,7 +127,7 @@ STEPS: dict[str, ActionHandler | WaitHandler] = {
     "await_managers": WaitHandler(
         "promote",
         outcome.managers_joined,
-        on_poll=waiting.remember_expected,
+        on_poll=waiting.record_expected,
         expired=waiting.end_without_managers,
     ),
     "await_successor": WaitHandler("promote", outcome.successors_promoted, expired=waiting.decide_without_successors),

@@ -53,8 +53,8 @@ def leave_if_unaccepted(run: MemberRun, facts: MemberFacts, _step: MemberStep, _
         run.engine.leave()
 
 
-def remember_expected(run: MemberRun, facts: MemberFacts, step: MemberStep, _first: bool) -> None:
-    """Remember which candidates the run waited for, to report those that never join."""
+def record_expected(run: MemberRun, facts: MemberFacts, step: MemberStep, _first: bool) -> None:
+    """Record which candidates the run waited for, to report those that never join."""
     run.expected.update(facts.expected.intersection(step.names))
 
 

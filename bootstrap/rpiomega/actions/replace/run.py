@@ -67,7 +67,7 @@ class ReplaceRequest:
 def replace(session: Session, request: ReplaceRequest) -> bool:
     """Replace a node; return False after a dry run or if the user declined.
 
-    :raises BadInput: the request does not fit the node
+    :raises BadInput: the request is invalid for this node
     :raises Refused: ``alive``, ``not_blank`` (see `board.require_blank`); ``locked``: another run replaces the node;
         ``key_not_revoked``: the node is replaced, but the old board's B2 key is still valid
     :raises Failure: a phase failed, or services are down or built images are missing afterwards
