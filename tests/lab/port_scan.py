@@ -77,7 +77,11 @@ def servers_reached(cluster, source, attacker, node, *victims):
 
 def container(cluster, node, name):
     """Return the ID of the newest running container whose name begins like this, or ""."""
-    return cluster.on(node, f"docker ps -ql --filter status=running --filter name=^{name}")
+    return cluster.on(node, _find_container(name))
+
+
+def _find_container(name):
+    return f"docker ps -ql --filter status=running --filter name=^{name}"
 
 
 def inside(cluster, node, name):
@@ -93,7 +97,7 @@ def interfaces(cluster, node, name):
 
 def intrude(cluster, node, name, *arguments):
     """Return the output of intruder.py in the `container` of this name; for "", on the node itself."""
-    prefix = f"docker exec -i {container(cluster, node, name)}" if name else ""
+    prefix = f"docker exec -i $({_find_container(name)})" if name else ""
     return cluster.on(node, intruder_script(prefix, *arguments))
 
 

@@ -118,11 +118,16 @@ def test_a_proxy_command_that_hides_the_power_state_is_reported(monkeypatch):
         shutdown._wait_until_off(board)
 
 
-@pytest.mark.parametrize(("monitor", "expected"), [("m", ["m", "w"]), ("w", ["w"])])
+@pytest.mark.parametrize(("monitor", "expected"), [("m", [("m", ["w"]), "w"]), ("w", ["w"])])
 def test_alerts_are_silenced_first_and_a_failure_to_do_so_is_ignored(site_file, monkeypatch, monitor, expected):
     sent = []
     site_file.write_text(f"{SITE}  monitoring: {{node: {monitor}}}\n")
-    monkeypatch.setattr(reach, "connected", lambda _pool, _site, name, *_: Board(name, sent, code=int(name == "m")))
-    FakeNode({ReadClusterStatus: ClusterStatus(Swarm())}).install(monkeypatch)
+    monkeypatch.setattr(reach, "connected", lambda _pool, _site, name, *_: Board(name, sent))
+
+    def silence(node, step):
+        sent.append((node.remote.name, step.names))
+        raise NodeError("read-only file system")
+
+    FakeNode({ReadClusterStatus: ClusterStatus(Swarm()), SilenceAlerts: silence}).install(monkeypatch)
     arguments = ["shutdown", "w", "--yes", "--site", str(site_file), "--log-dir", str(site_file.parent)]
     assert (CliRunner().invoke(cli.main, arguments).exit_code, sent) == (0, expected)

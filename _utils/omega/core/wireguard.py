@@ -18,6 +18,7 @@ import json
 import os
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from omega.core import address_ranges, files, process
@@ -154,12 +155,12 @@ def pending(config: str) -> list[str]:
     :param config: the result of `render`
     :raises Failure: the node has no key
     """
-    changes = [f"write {path}" for path, text in _files(config).items() if files.read(path) != text]
+    changes = [f"write {path}" for path, file in _files(config).items() if files.read(path) != file.text]
     if process.run(["systemctl", "is-enabled", UNIT], TIMEOUT).returncode:
         changes.append(f"enable {UNIT}")
     shown = process.run(["wg", "show", INTERFACE, "allowed-ips"], TIMEOUT)
     desired = re.findall(r"PublicKey = (\S+)\nAllowedIPs = (\S+)", config)
-    if shown.returncode or _interface(files.read(CONFIG) or "") != _interface(_files(config)[CONFIG]):
+    if shown.returncode or _interface(files.read(CONFIG) or "") != _interface(_files(config)[CONFIG].text):
         changes.append(f"restart {UNIT}")
     elif changes or set(desired) != {tuple(line.split()) for line in shown.stdout.splitlines()}:
         changes.append(f"reload {UNIT}")  # keeps the sessions of the other peers
@@ -174,20 +175,30 @@ def configure(config: str) -> list[str]:
     """
     changes = pending(config)
     if changes:
-        for path, text in _files(config).items():
-            files.write(path, text, {CONFIG: 0o600, LAUNCHER: 0o755}.get(path, 0o644))
+        for path, file in _files(config).items():
+            files.write(path, file.text, file.mode)
         _run("systemctl", "enable", UNIT)  # also reloads systemd
         _run("systemctl", "restart" if f"restart {UNIT}" in changes else "reload-or-restart", UNIT)
     return changes
 
 
-def _files(config: str) -> dict[str, str]:
+@dataclass(frozen=True)
+class _File:
+    text: str
+    mode: int
+
+
+def _files(config: str) -> dict[str, _File]:
     key = _private_key()
     if not key:
         raise Failure(f"{CONFIG} has no private key", "run `rpiomega bootstrap` for this node")
     drop_in = "# Written by rpiomega.\n[Unit]\nBefore=docker.service salt-minion.service\n"
     drop_in += f"[Service]\nEnvironment=WG_QUICK_USERSPACE_IMPLEMENTATION={LAUNCHER}\n"
-    return {CONFIG: _with_key(config, key), DROP_IN: drop_in, LAUNCHER: _LAUNCHER_TEXT}
+    return {
+        CONFIG: _File(_with_key(config, key), 0o600),
+        DROP_IN: _File(drop_in, 0o644),
+        LAUNCHER: _File(_LAUNCHER_TEXT, 0o755),
+    }
 
 
 def _with_key(config: str, key: str) -> str:

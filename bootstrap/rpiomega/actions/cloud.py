@@ -175,9 +175,7 @@ def down(session: Session, name: str, force: bool) -> bool:
     session.require_confirmable()
     in_file = name in session.site.cloud_nodes
     providers = inventories.providers_in_use(session.site, [name])
-    inventory = inventories.survey(session, providers) if in_file else inventories.survey(session)
-    inventory.require(providers)
-    to_delete = [instance for instance in inventory.all if instance.node == name]
+    to_delete = inventories.instances_of(session, name, providers, search_all=not in_file)
     has_ended = all(instance.state == "ended" for instance in to_delete)
     removal = Removal(session, RemovalRequest(name, force_dead=force or has_ended, cloud=True))
     if not in_file and (name in session.site.nodes or (not to_delete and removal.gather().removed)):

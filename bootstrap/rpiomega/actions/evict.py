@@ -13,8 +13,7 @@ from omega.core import layout
 from rpiomega.actions import cloud, replication, states
 from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.managers import connect_manager
-from rpiomega.actions.remove import entry_in_site_file
-from rpiomega.apps.ingress import SUPERVISOR
+from rpiomega.actions.remove import entry_in_site_file, unreplicated_data
 from rpiomega.backup.account import AdminKey
 from rpiomega.cloud import inventory as inventories
 from rpiomega.cloud.driver import CloudError
@@ -217,11 +216,8 @@ class Eviction:
 
     def _delete_instance(self) -> None:
         session = self.session
-        providers = [self.record.provider]
         try:
-            inventory = inventories.survey(session, providers)
-            inventory.require(providers)
-            cloud.delete(session, [instance for instance in inventory.all if instance.node == self.name])
+            cloud.delete(session, inventories.instances_of(session, self.name, [self.record.provider]))
         except CloudError as error:
             self.problems.append(f"the instance of {self.name} may still be running: {error}")
             return
@@ -266,9 +262,10 @@ class Eviction:
             replication.evacuate(self.session, [self.name], are_lost=True)
         except NodeError as error:
             self.problems.append(str(error))
-        for app, state in replication.gather(self.session).apps.items():
-            if state.leased and self.record.exposure:
-                self.record.exposure.data.pop(f"{app}_{SUPERVISOR}", None)
+        if exposure := self.record.exposure:
+            # Only a new query shows which apps run again, including those that an interrupted eviction failed over.
+            running = [app for app, state in replication.gather(self.session).apps.items() if state.leased]
+            exposure.data = unreplicated_data(exposure.data, running)
 
     def _apply(self, *sls: str) -> bool:
         """Apply states on all reachable nodes at once; return whether they succeeded on all nodes."""

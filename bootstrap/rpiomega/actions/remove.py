@@ -155,6 +155,15 @@ def _check_quorums(request: RemovalRequest, facts: RemovalFacts) -> None:
             raise Refused("quorum", f"cannot remove the node: {problem}", QUORUM_HINT)
 
 
+def unreplicated_data(data: dict[str, str], replicated_apps: Sequence[str]) -> dict[str, str]:
+    """Return {service: its data on a node} without the apps that have a copy elsewhere.
+
+    The swarm lists those too: its labels show where data is in use, and only the pools know of the copies.
+    """
+    supervisors = {f"{app}_{SUPERVISOR}" for app in replicated_apps}
+    return {service: description for service, description in data.items() if service not in supervisors}
+
+
 def _describe_data(facts: RemovalFacts) -> str:
     services = ", ".join(f"service {name} ({data})" for name, data in facts.swarm["data"].items())
     return f"the node has the only copy of the data of {services}"
@@ -219,8 +228,8 @@ class Removal:
             _, self._manager = connect_manager(self.session, avoid=name)
             swarm = self._manager.call("swarm.removal", node=name)
             self._replicated = replication.gather(self.session).leaving([name])
-            for app in self._replicated:
-                swarm["data"].pop(f"{app}_{SUPERVISOR}", None)
+            if self._replicated:
+                swarm = {**swarm, "data": unreplicated_data(swarm["data"], self._replicated)}
         self.facts = RemovalFacts(has_key, responds, consul, swarm)
         return self.facts
 
@@ -320,7 +329,7 @@ class Removal:
         assert self._node
         if monitor := self.site.monitoring_node:  # Prometheus remembers a removed target for five minutes
             with contextlib.suppress(NodeError):
-                self.session.node(monitor).step(SilenceAlerts(self.name))
+                self.session.node(monitor).step(SilenceAlerts([self.name]))
         for function in ("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup"):
             self._node.call(function, detach=True)
         self._run_states("state.apply", mods="alerts.clean,monitoring.clean,firewall.clean", queue=states.QUEUE)

@@ -62,7 +62,7 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     :raises Refused: see `master_archive.load` and `require_former_manager`
     :raises NodesFailed: a phase failed, or a node is still running
     """
-    session.brief = True
+    session.print_steps = False
     source = request.source
     archive = master_archive.load(session, source, request.passphrase_file, request.at)
     session.site = load(session.site_file, files=not session.dry_run) if session.site_file.exists() else archive.site

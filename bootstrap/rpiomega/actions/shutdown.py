@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import contextlib
 
-from omega.core import power, silence
+from omega.core import power
 from omega.core.polling import NotYet, TimedOut, until
 from rpiomega.actions import replication
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.health.status.view import ClusterView, Quorum, compose
+from rpiomega.node.steps.alerts import SilenceAlerts
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
 from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
 from rpiomega.remote.report import count
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, SshError
@@ -49,10 +51,12 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
         raise Refused("quorum", f"{', '.join(names)}: not switched off: {cause}", hint)
     targets = names or list(session.site.home_nodes)
     session.say(f"to be powered off: {', '.join(targets)}")
-    session.say(*(f"  {line}" for line in describe_impact(facts, targets, everything=names is None)))
-    session.warn(*(f"{name}: status unknown: {errors[name].message}" for name in targets if name in errors))
-    replicated = replication.Replicas({name: status.pool for name, status in facts.items() if status.pool})
-    if moving := [app for app in replicated.leaving(names or ()) if replicated.apps[app].leased]:
+    for line in describe_impact(facts, targets, everything=names is None):
+        session.say(f"  {line}")
+    for name in targets:
+        if name in errors:
+            session.warn(f"{name}: status unknown: {errors[name].message}")
+    if moving := _replicated_apps_on(names or [], facts):
         session.say(f"  these replicated apps move to another manager first: {', '.join(moving)}")
     unreachable = [name for name in targets if name not in remotes]
     reachable = [name for name in targets if name in remotes]
@@ -60,14 +64,8 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
         raise ChecksFailed
     if not session.confirm():
         return
-    try:
-        if moving:
-            replication.evacuate(session, targets)
-    except NodeError as error:
-        if not force:
-            error.add_note("no node was switched off; to leave the app where it is, add --force")
-            raise
-        session.warn(f"warning: {error.message}")
+    if moving:
+        _move_replicated_apps(session, targets, force)
     _silence_alerts(session, remotes, reachable)
     bulk = session.run(reachable, lambda row: power_off(row, remotes[row.name]), all_at_once=True)
     summary = f"{count(len(reachable) - len(bulk.errors), 'node')} off"
@@ -75,6 +73,24 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
     bulk.check()
     if unreachable:
         raise ChecksFailed
+
+
+def _replicated_apps_on(names: list[str], facts: dict[str, ClusterStatus]) -> list[str]:
+    """Return the replicated apps that run on these nodes."""
+    replicas = replication.Replicas({name: status.pool for name, status in facts.items() if status.pool})
+    return [app for app in replicas.leaving(names) if replicas.apps[app].leased]
+
+
+def _move_replicated_apps(session: Session, names: list[str], force: bool) -> None:
+    """Move the replicated apps off these nodes. With `force`, a failure is only a warning."""
+    try:
+        # This queries the pools again: an app may have failed over while the confirmation was pending.
+        replication.evacuate(session, names)
+    except NodeError as error:
+        if not force:
+            error.add_note("no node was switched off; to leave the app where it is, add --force")
+            raise
+        session.warn(f"warning: {error.message}")
 
 
 def _silence_alerts(session: Session, remotes: dict[str, Remote], names: list[str]) -> None:
@@ -86,8 +102,9 @@ def _silence_alerts(session: Session, remotes: dict[str, Remote], names: list[st
     monitor = site.monitoring_deputy if site.monitoring_node in names else site.monitoring_node
     if not monitor:
         return
-    with contextlib.suppress(SshError):
-        if monitor in remotes and remotes[monitor].run(Remote.as_root(silence.command(names))).returncode == 0:
+    if monitor in remotes:
+        with contextlib.suppress(NodeError):
+            Node(remotes[monitor]).step(SilenceAlerts(names))
             return
     session.warn(f"warning: cannot silence the alerts on {monitor}")
 

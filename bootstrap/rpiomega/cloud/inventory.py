@@ -76,6 +76,17 @@ def survey(session: Session, providers: Iterable[str] = PROVIDERS) -> Inventory:
     return _query(session, {(provider, "") for provider in providers})
 
 
+def instances_of(session: Session, node: str, providers: Collection[str], search_all: bool = False) -> list[Instance]:
+    """Return a node's instances in all regions, including those that have ended.
+
+    :param search_all: also query the other providers, but ignore their errors
+    :raises CloudError: one of `providers` cannot be queried
+    """
+    inventory = survey(session, PROVIDERS if search_all else providers)
+    inventory.require(providers)
+    return [instance for instance in inventory.all if instance.node == node]
+
+
 def cache_instance(session: Session, instance: Instance) -> None:
     """Add a running instance to the cache and to `session.site`. Thread-safe."""
     with _CACHE_LOCK:

@@ -40,7 +40,7 @@ class Session:
     :param dry_run: the action must not change anything
     :param yes: do not ask for confirmation
     :param as_json: standard output is reserved for the result; messages and progress go to standard error
-    :param brief: without a terminal, do not print a line for each step of each node; the logs have them
+    :param print_steps: without a terminal, print a line for each step of each node; the logs have them
     """
 
     site_file: Path = Path(selection.FILE_NAME)
@@ -53,7 +53,7 @@ class Session:
     dry_run: bool = False
     yes: bool = False
     as_json: bool = False
-    brief: bool = False
+    print_steps: bool = True
 
     def __enter__(self) -> Session:
         return self
@@ -187,7 +187,7 @@ class Session:
         names = list(names)
         jobs = max(len(names), 1) if all_at_once else self.jobs
         bulk = Bulk(names, self.log_folder, jobs, terminal.console(stderr=True) if quiet else self.console)
-        if quiet or self.brief:
+        if quiet or not self.print_steps:
             bulk.print_lines = False
         return bulk
 

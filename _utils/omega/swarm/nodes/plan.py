@@ -126,9 +126,9 @@ def has_suspect(facts: NodeListFacts) -> bool:
     )
 
 
-def would_vouch(facts: NodeListFacts) -> bool:
-    """Return whether the plan gives an entry the label MEMBER."""
-    new = [update for update in plan(facts).updates if spec.MEMBER not in update.node.labels]
+def adds_member(planned: NodeListPlan) -> bool:
+    """Return whether a plan gives an entry the label MEMBER."""
+    new = [update for update in planned.updates if spec.MEMBER not in update.node.labels]
     return any(spec.MEMBER in update.change(spec.of(update.node))["Labels"] for update in new)
 
 

@@ -94,11 +94,13 @@ class Reconciler(ManagerRun):
         if not test and plan.has_suspect(facts) and self._in_grace():
             time.sleep(POLL_INTERVAL)
             return None
-        # A constraint would evict a service from a node that is about to get its labels, and so from its data.
-        is_early = not test and plan.would_vouch(facts)
-        services = confinement.ConfinementPlan(blocked=True) if is_early else self._confine_services(facts, test)
-        facts = replace(facts, services_confined=not services.blocked)
         planned = plan.plan(facts)
+        # A constraint would evict a service from a node that is about to get its labels, and so from its data.
+        is_early = not test and plan.adds_member(planned)
+        services = confinement.ConfinementPlan(blocked=True) if is_early else self._confine_services(facts, test)
+        if services.blocked:  # new remote nodes have to stay drained
+            facts = replace(facts, services_confined=False)
+            planned = plan.plan(facts)
         for line in services.warnings:
             planned.warn(line)
         if test:

@@ -72,7 +72,7 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
         ``key_not_revoked``: the node is replaced, but the old board's B2 key is still valid
     :raises Failure: a phase failed, or services are down or built images are missing afterwards
     """
-    session.brief = True
+    session.print_steps = False
     site_missing = not session.has_site_file
     if not site_missing:
         _validate(load(session.site_file, files=False), request)

@@ -92,14 +92,14 @@ class AwaitSamples(Step[None]):
 
 @dataclass
 class SilenceAlerts(Action[None]):
-    """Runs `omega.core.silence.command` for a node."""
+    """Runs `omega.core.silence.command` for some nodes."""
 
     step_name = "silence_alerts"
 
-    name: str
+    names: list[str]
 
     def run(self) -> None:
-        self.board.shell.must(["sh", "-c", silence.command([self.name])], "rpiomega apply")
+        self.board.shell.must(["sh", "-c", silence.command(self.names)], "rpiomega apply")
 
 
 def _sample_problem() -> tuple[str, float]:
