@@ -8,6 +8,7 @@ from typing import Any
 
 import yaml
 
+from omega.core import layout
 from rpiomega.provision import admins
 from rpiomega_lab import b2_container, cache, ingress, machine, registry
 from rpiomega_lab.engine import LabError
@@ -111,3 +112,9 @@ def _merge(base: Any, ours: Any, theirs: Any) -> Any:
     sides = (base if isinstance(base, dict) else {}, ours, theirs)
     merged = {key: _merge(*(side.get(key, _ABSENT) for side in sides)) for key in theirs | ours}
     return {key: value for key, value in merged.items() if value is not _ABSENT}
+
+
+def alert_url_script(name: str, url: str) -> str:
+    """Return a script that writes a receiver's URL to the master's file `name`. As with sudoedit, its owner stays."""
+    path = f"{layout.SECRETS}/monitoring/{name}"
+    return f"test -e {path} || install -D -m 600 /dev/null {path}; echo {url} > {path}"

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 import yaml
 
-from omega.core import layout
 from rpiomega import site
 from rpiomega.health.dashboard import server
+from rpiomega_lab import sitefile
 from rpiomega_lab.engine import LabError
 from tests.bench.meter import PROCESSES, Meter
 
@@ -99,7 +99,7 @@ def _switch_on(meter: Meter) -> str:
     content["rpiomega"]["monitoring"] = {"node": monitor, "alerts": {"webhook": "url"}}
     meter.lab.site_file.write_text(yaml.safe_dump(content, sort_keys=False))
     meter.rpiomega("bootstrap")
-    meter.on(meter.master, f"echo http://127.0.0.1:9/ | install -D -m 600 /dev/stdin {layout.SECRETS}/monitoring/url")
+    meter.on(meter.master, sitefile.alert_url_script("url", "http://127.0.0.1:9/"))
     meter.rpiomega("up")
     return monitor
 

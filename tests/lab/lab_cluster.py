@@ -12,7 +12,7 @@ import yaml
 from salt.utils.dictupdate import update
 
 from omega.core import polling
-from rpiomega_lab import engine, household, lifecycle, pi, remote
+from rpiomega_lab import engine, household, lifecycle, pi, remote, sitefile
 from rpiomega_lab.cloud import apis, instances
 
 APPLY_TIMEOUT = 1500  # seconds
@@ -154,9 +154,8 @@ class Cluster:
             pi.wait_login(self.lab, node)
 
     def set_alert_url(self, name, url):
-        """Write a receiver's URL to the master's file of that name. As with sudoedit, a file keeps its owner."""
-        path = f"/etc/rpiomega/secrets/monitoring/{name}"
-        self.on(self.master, f"test -e {path} || install -D -m 600 /dev/null {path}; echo {url} > {path}")
+        """Write a receiver's URL to the master's file of that name."""
+        self.on(self.master, sitefile.alert_url_script(name, url))
 
     def forget_host_keys(self, *nodes):
         """Run `ssh-keygen -R` for the addresses of nodes, as the docs say after a new card."""

@@ -11,6 +11,7 @@ from rpiomega.actions import shutdown
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
+from rpiomega.node.steps.alerts import SilenceAlerts
 from rpiomega.node.steps.cluster import ClusterStatus, Member, ReadClusterStatus, Swarm
 from rpiomega.remote import reach
 from rpiomega.remote.ssh_errors import SshError

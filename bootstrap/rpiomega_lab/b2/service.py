@@ -150,7 +150,8 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
         for name in sorted({name for name, _ in self.file_name_and_id_to_file}):
             rule = next((r for r in self.lifecycle_rules if name.startswith(r["fileNamePrefix"])), None)
             if rule:
-                deleted += [name] * self._apply_rule(name, rule, now * 1000)
+                version_count = self._apply_rule(name, rule, now * 1000)
+                deleted += [name] * version_count
         return deleted
 
     def _apply_rule(self, name: str, rule: dict[str, Any], now: float) -> int:

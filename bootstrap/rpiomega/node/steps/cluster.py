@@ -165,9 +165,8 @@ class ReadClusterStatus(Step[ClusterStatus]):
         if swarm.manager:
             nodes, error = api.docker(self.board, "/nodes")
             swarm = dataclasses.replace(swarm, error=swarm.error or error)
-            is_leader = any(node.leader and node.id == swarm.node_id for node in map(_node, nodes or []))
-            ingress = self.ingress if is_leader else ""
-            deployed = services.read(self.board, nodes, ingress) if nodes else None
+            if nodes:
+                deployed = services.read(self.board, nodes, self._ingress_to_probe(swarm, nodes))
         folders = [info["DockerRootDir"]] if (info or {}).get("DockerRootDir") else []
         version = formula_tree.version(self.board)
         return ClusterStatus(
@@ -217,6 +216,11 @@ class ReadClusterStatus(Step[ClusterStatus]):
             published=_published(published),
             maintenance=maintenance(maintained),
         )
+
+    def _ingress_to_probe(self, swarm: Swarm, nodes: list[dict[str, Any]]) -> str:
+        """Return `ingress` on the swarm's leader, otherwise "": one manager's probe is enough."""
+        is_leader = any(node.leader and node.id == swarm.node_id for node in map(_node, nodes))
+        return self.ingress if is_leader else ""
 
     def _active(self, unit: str) -> bool:
         """Return whether a unit runs or is starting, which takes Salt minutes on a slow board."""
