@@ -418,7 +418,8 @@ def put(consul_url=None, token=None, key=None, value=None, flags=None, cas=None,
     if sum(option is not None for option in (cas, acquire, release)) > 1:
         return failure("bad_request", "consul.put: cas, acquire and release are mutually exclusive")
     client = _client(consul_url, token)
-    value = "" if value is None else value
+    if value is None:
+        value = ""
     flags = None if flags is None else as_int("flags", flags)
     if cas is None:
         written = client.put(key, value, flags, acquire, release)

@@ -71,6 +71,19 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         return {}
     if os.path.exists(os.path.join(secrets, layout.EVICTED.format(minion_id))):
         raise SaltRenderError(f"{minion_id} was evicted: connect a blank board, and run `rpiomega replace {minion_id}`")
+    roots = (__opts__.get("file_roots") or {}).get("base") or []
+    result = {
+        "rpiomega_secrets": _node_secrets(site, minion_id, secrets),
+        "rpiomega_package": dataclasses.asdict(package.publish(FORMULA, roots, archives)),
+        "rpiomega_deputy": site_nodes.monitoring_deputy(site),
+    }
+    if connected:
+        result.update(rpiomega={"nodes": connected}, rpiomega_wireguard=wireguard.render(site, peers, minion_id))
+    return result
+
+
+def _node_secrets(site, minion_id, secrets):
+    """Return the secrets and deployment records that a node's roles entitle it to."""
     store = secrets_store.Store(secrets)
     node_secrets = {"consul": store.consul_for(site, minion_id)}
     optional = {
@@ -94,15 +107,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         node_secrets["alerts"] = store.alert_secrets(site)
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
-    roots = (__opts__.get("file_roots") or {}).get("base") or []
-    result = {
-        "rpiomega_secrets": node_secrets,
-        "rpiomega_package": dataclasses.asdict(package.publish(FORMULA, roots, archives)),
-        "rpiomega_deputy": site_nodes.monitoring_deputy(site),
-    }
-    if connected:
-        result.update(rpiomega={"nodes": connected}, rpiomega_wireguard=wireguard.render(site, peers, minion_id))
-    return result
+    return node_secrets
 
 
 def _load_site(folder):

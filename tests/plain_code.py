@@ -16,9 +16,12 @@ ADVICE = {
     "repetition": "write `if` instead of multiplying by a condition; if this is a number, name it `..._count`",
     "nested-conditional": "write `if`, `elif` and `else`",
     "conditional-loop": "write `if` around the loop, or name the iterable",
+    "conditional-update": "write `if` around the statement",
+    "conditional-unpacking": "write `if` and `append`, or name the items",
     "multiple-assignment": "write one assignment per line",
     "complexity": f"this function has more than {MAX_COMPLEXITY} paths: split it into named steps",
 }
+NOTHING = {"[]", "()", "{}", "set()", "''", "0"}
 FLAG_NAME = re.compile(r"bool$|any$|all$|_?(is|are|has|with)_")
 COUNT_NAME = re.compile(r"len|min|max|[A-Z_]+|(\w+_)?(count|column|width|depth|length)")
 JINJA_TAG = re.compile(r"{%.*?%}|{{.*?}}", re.DOTALL)
@@ -66,7 +69,14 @@ class _Visitor(ast.NodeVisitor):
     def visit_For(self, node):
         self._check(node, "conditional-loop", isinstance(node.iter, ast.IfExp))
 
+    def visit_Starred(self, node):
+        self._check(node, "conditional-unpacking", isinstance(node.value, ast.IfExp))
+
+    def visit_AugAssign(self, node):
+        self._check(node, "conditional-update", not NOTHING.isdisjoint(_alternatives(node.value)))
+
     def visit_Assign(self, node):
+        self._check(node, "conditional-update", ast.unparse(node.targets[0]) in _alternatives(node.value))
         is_multiple = isinstance(node.value, ast.Tuple) and ast.Tuple in map(type, node.targets)
         # Swaps and rows of constants are idioms.
         self._check(node, "multiple-assignment", is_multiple and ast.Call in map(type, ast.walk(node.value)))
@@ -89,6 +99,13 @@ def _hides_if(value, factor):
     # A flag can have any name, so a repeated literal needs a factor that is evidently a number.
     is_number = isinstance(factor, (ast.Constant, ast.BinOp)) or COUNT_NAME.fullmatch(_name(factor))
     return _is_sequence_literal(value) and not is_number
+
+
+def _alternatives(node):
+    """Return the source of both values of a conditional expression; nothing for any other node."""
+    if isinstance(node, ast.IfExp):
+        return [ast.unparse(node.body), ast.unparse(node.orelse)]
+    return []
 
 
 def _is_sequence_literal(node):

@@ -119,11 +119,13 @@ def bring_up(
         served.discard("docker")
     lab.salt = salt or lab.salt
     lab.vendor = " ".join(sorted(served))
-    lab.b2 = lab.b2 if b2 is None else b2
+    if b2 is not None:
+        lab.b2 = b2
     lab.cloud = lab.cloud or cloud
     lab.vps = lab.vps or vps
     lab.ingress = lab.ingress or ingress
-    lab.cpus = lab.cpus if cpus is None else cpus
+    if cpus is not None:
+        lab.cpus = cpus
     client = engine.connect()
     engine.check_routable(client)
     return up(client, lab, report)

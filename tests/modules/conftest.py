@@ -83,7 +83,7 @@ def refused(salt):
 
 
 @pytest.fixture
-def impatient(monkeypatch):
+def short_retries(monkeypatch):
     """For calls with a wrong token, which the client would retry for a minute as not yet replicated."""
     wait = Client.wait_ready
     monkeypatch.setattr(Client, "wait_ready", lambda self, timeout=2, **more: wait(self, min(timeout, 2), **more))

@@ -60,7 +60,7 @@ def test_a_run_saves_a_restorable_consul_snapshot(node, master, consul_server):
     assert prove(node) == {"snapshots": "", "consul": "", "repository": ""}
 
 
-def test_a_rejected_consul_token_fails_the_group_in_one_line(node, master, impatient):
+def test_a_rejected_consul_token_fails_the_group_in_one_line(node, master, short_retries):
     (node.root / "management.token").write_text("00000000-0000-4000-8000-000000000000\n")
     saved = entry(master["backup.run"](groups="consul"), "consul")
     assert not saved["ok"]

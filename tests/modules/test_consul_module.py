@@ -493,7 +493,7 @@ def test_a_token_that_cannot_be_written_is_one_line_and_changes_nothing(load_mod
 # -- secrets -----------------------------------------------------------------------------------------------
 
 
-def test_no_token_in_any_return_log_or_error(salt, consul_server, name, tmp_path, caplog, impatient):
+def test_no_token_in_any_return_log_or_error(salt, consul_server, name, tmp_path, caplog, short_retries):
     """Calls every function with a valid and a wrong token: no result or log contains a secret."""
     caplog.set_level(logging.DEBUG)
     policy = {"name": name, "rules": 'key "x" { policy = "read" }'}

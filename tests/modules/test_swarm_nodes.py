@@ -292,17 +292,17 @@ def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypa
         engine = Engine(pi_url(site))
         until(lambda: engine.local().leaderless, 90, "pi1 to have no leader")
         before = writes(site), kv.list(PREFIX)
-        lost, patient, ahead = (reconciler(site, "pi1", timeout=timeout) for timeout in (2, 120, 120))
+        lost, waiting, ahead = (reconciler(site, "pi1", timeout=timeout) for timeout in (2, 120, 120))
         result, comment = lost.run()
         assert (result, "no leader" in comment) == (False, True), comment
         monkeypatch.setattr(waits, "RETRY_TIMEOUT", 120)
         minion = Minion(site, "pi1")
         states = (("swarm.absent", "omega"), ("swarm.stack_absent", "web"))
         with ThreadPoolExecutor(5) as pool:
-            runs = [pool.submit(patient.run), pool.submit(ahead.run, test=True)]
+            runs = [pool.submit(waiting.run), pool.submit(ahead.run, test=True)]
             others = [pool.submit(minion.state, *state) for state in states]
             until(
-                lambda: patient._retries.failing_since and ahead._retries.failing_since, 60, "both to wait for a leader"
+                lambda: waiting._retries.failing_since and ahead._retries.failing_since, 60, "both to wait for a leader"
             )
             site.dockerds["pi2"].start()
             leaving, stack = (run.result() for run in others)

@@ -357,20 +357,20 @@ def test_a_restic_that_retries_for_too_long_fails_with_what_it_retried():
 
 
 @pytest.mark.parametrize(
-    ("why", "patient", "tired", "kind"),
+    ("why", "tolerated", "too_late", "kind"),
     [
         ("Stat: 401 Unauthorized", (0, 15, 29), 31, "denied"),
         ("503 Service Unavailable", (0, 100, 200, 299), 301, "busy"),
         ("dial tcp: connect: connection refused", (0, 100, 200, 299), 301, "unreachable"),
     ],
 )
-def test_repeated_failures_are_limited(why, patient, tired, kind):
+def test_repeated_failures_are_limited(why, tolerated, too_late, kind):
     line = "Stat(<config/>) returned error, retrying after 1m0.5s: " + why
-    patience = RetryLimit()
-    assert [patience.exceeded(line, moment) for moment in patient] == [None] * len(patient)
-    assert patience.exceeded(line.replace("<config/>", "<data/1>"), tired) is None  # its first time
-    assert patience.exceeded(line, tired).kind == kind
-    assert patience.exceeded(line, 5000) is None  # it worked meanwhile
+    limit = RetryLimit()
+    assert [limit.exceeded(line, moment) for moment in tolerated] == [None] * len(tolerated)
+    assert limit.exceeded(line.replace("<config/>", "<data/1>"), too_late) is None  # its first time
+    assert limit.exceeded(line, too_late).kind == kind
+    assert limit.exceeded(line, 5000) is None  # it worked meanwhile
 
 
 # -- the manifest's sample ----------------------------------------------------------------------------------

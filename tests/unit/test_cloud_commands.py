@@ -179,10 +179,10 @@ def test_b9_a_node_leaves_before_its_instance_is_deleted(world):
     assert world.nodes(refresh=False) == ["m"]
 
 
-@pytest.mark.parametrize("obstacle", ["data", "home is off"])
-def test_only_force_deletes_an_instance_despite_an_obstacle(world, obstacle):
+@pytest.mark.parametrize("problem", ["data", "home is off"])
+def test_only_force_deletes_an_instance_despite_a_problem(world, problem):
     world.instances, world.is_member = [RUNNING], True
-    if obstacle == "data":
+    if problem == "data":
         world.data = {"db": "volume db"}
     else:
         world.node.answers[ReadKeys] = NodeError("off")
@@ -191,7 +191,7 @@ def test_only_force_deletes_an_instance_despite_an_obstacle(world, obstacle):
     assert "--force" in done.output
 
     done = world.run("down", "c1", "--yes", "--force")
-    assert (done.exit_code, world.instances) == (0 if obstacle == "data" else 1, [])
+    assert (done.exit_code, world.instances) == (0 if problem == "data" else 1, [])
 
 
 @pytest.mark.parametrize("arguments", [("down", "c1"), ("down", "m", "--yes"), ("down", "--orphans"), ("up", "m")])

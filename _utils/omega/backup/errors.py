@@ -156,7 +156,8 @@ class RetryLimit:
         delay = _parse_duration(match[2])
         reason = _clean(match[3])
         since, until = self._since.get(request, (now, now))
-        since = since if now <= until else now  # otherwise a retry succeeded in between; restic may not say so
+        if now > until:  # a retry succeeded in between; restic may not say so
+            since = now
         self._since[request] = (since, now + delay + _ATTEMPT_TIMEOUT)
         kind = kind_of(reason) or "bad_request"
         if now - since < (self.refused if kind in ("denied", "capped", "clock") else self.other):

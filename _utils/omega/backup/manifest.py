@@ -42,7 +42,8 @@ def scan(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()) 
     for name, status in _walk(paths, exclude_matcher(exclude)):
         count += 1
         size += status.st_size
-        changed += status.st_size if max(status.st_mtime, status.st_ctime) > since else 0
+        if max(status.st_mtime, status.st_ctime) > since:
+            changed += status.st_size
         # Reservoir sampling: every file is equally likely to be chosen.
         slot = count - 1 if count <= MAX_SAMPLE_FILES else secrets.randbelow(count)
         if count <= MAX_SAMPLE_FILES:

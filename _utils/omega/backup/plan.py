@@ -26,7 +26,10 @@ from omega.core.service_data import within
 
 def paths_to_probe(settings: BackupSettings) -> tuple[str, ...]:
     """Return the paths other than volumes that `plan` needs facts about."""
-    return tuple(dict.fromkeys([*settings.paths, "/etc/rpiomega", *(MASTER_PATHS if settings.master else ())]))
+    paths = [*settings.paths, "/etc/rpiomega"]
+    if settings.master:
+        paths += MASTER_PATHS
+    return tuple(dict.fromkeys(paths))
 
 
 def plan(

@@ -55,8 +55,10 @@ def plan(
         raise ResticError("future", cause, hint)
     policy = ["--keep-within-daily", f"{keep['daily']}d"]
     # restic durations have no unit for weeks.
-    policy += ["--keep-within-weekly", f"{keep['weekly'] * 7}d"] if keep.get("weekly") else []
-    policy += ["--keep-within-monthly", f"{keep['monthly']}m"] if keep.get("monthly") else []
+    if keep.get("weekly"):
+        policy += ["--keep-within-weekly", f"{keep['weekly'] * 7}d"]
+    if keep.get("monthly"):
+        policy += ["--keep-within-monthly", f"{keep['monthly']}m"]
     names = groups(snapshots)
     obsolete = [*stale_precopies(snapshots, now), *expired_anonymous(snapshots, keep, now)]
     handled = {catalog.group_of(snapshot) for snapshot in snapshots if snapshot["id"] in obsolete}

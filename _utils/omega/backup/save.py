@@ -240,8 +240,10 @@ def _arguments(
 ) -> list[str]:
     upload = context.settings.upload
     options = ["--host", context.settings.node, "--no-scan"]
-    options += ["--limit-upload", str(upload)] if upload else []
-    options += ["--parent", parent["id"]] if parent else []
+    if upload:
+        options += ["--limit-upload", str(upload)]
+    if parent:
+        options += ["--parent", parent["id"]]
     for pattern in item.exclude:
         options += ["--exclude", pattern]
     return [*options, "--", *paths]
@@ -261,7 +263,8 @@ def _backup(
     tags += [f"volume={catalog.escape_tag(volume.name)}" for volume in item.volumes]
     flags = [part for tag in tags for part in ("--tag", tag)]
     all_paths = (*paths, manifest.path(context.dirs.run, item.name))
-    flags += ["--retry-lock", "10s"] if timeout else []
+    if timeout:
+        flags += ["--retry-lock", "10s"]
     command = ["backup", *flags, *_arguments(context, item, all_paths, parent)]
     return _summary(restic.run(context.repository, command, context.progress.event, timeout=timeout))
 

@@ -166,7 +166,8 @@ def _apt_dump(run: Run, config: str, file: str = "") -> list[tuple[str, str]]:
     with tempfile.NamedTemporaryFile("w", suffix=".conf") as handle:
         handle.write(config)
         handle.flush()
-        code, output = run(["apt-config", *(["-c", file] if file else []), "dump"], {"APT_CONFIG": handle.name})
+        options = ["-c", file] if file else []
+        code, output = run(["apt-config", *options, "dump"], {"APT_CONFIG": handle.name})
     if code:
         raise ValueError(_last_line(output, code))
     pairs = re.findall(r'^(\S+) "(.*)";$', output, re.MULTILINE)

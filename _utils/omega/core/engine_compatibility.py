@@ -63,7 +63,8 @@ def nftables(settings: dict[str, Any], info: dict[str, Any] | None = None) -> bo
     :param info: as in `problems`
     """
     running = (info or {}).get("FirewallBackend") or {}
-    running = running.get("Driver", "") if isinstance(running, dict) else running
+    if isinstance(running, dict):
+        running = running.get("Driver", "")
     backends = [str(driver or "") for driver in (settings.get("firewall-backend"), running)]
     if settings.get("iptables") is False or not any(driver.startswith("nftables") for driver in backends):
         return False
@@ -83,5 +84,6 @@ def _format_version(release: tuple[int, ...]) -> str:
 
 
 def _listens_locally(hosts: Any) -> bool:
-    hosts = hosts if isinstance(hosts, list) else [hosts]
+    if not isinstance(hosts, list):
+        hosts = [hosts]
     return any(str(host) in SOCKETS or str(host).startswith("fd://") for host in hosts)

@@ -76,7 +76,8 @@ def mark(master: str, folder: str = FOLDER) -> dict[str, Any]:
     record: Any = {}
     with contextlib.suppress(OSError, ValueError):
         record = json.loads(_read(folder, MARK))
-    record = record if isinstance(record, dict) else {}
+    if not isinstance(record, dict):
+        record = {}
     last = str(record.get("hash") or "")
     return {"hash": last, "checked": record.get("checked") or 0, "stale": last != digest(fields(master, folder))}
 

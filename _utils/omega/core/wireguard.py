@@ -122,10 +122,11 @@ def render(site: Mapping[str, Any], peers: Mapping[str, Peer], name: str) -> str
         # address (moby#53004). A route with `src` would disappear whenever the LAN interface loses its address.
         f"Address = {site['nodes'][name]['address']}/32",
         f"MTU = {(site.get('wireguard') or {}).get('mtu', DEFAULT_MTU)}",
-        *([f"ListenPort = {PORT}"] if own.endpoint else []),
-        "Table = off",
-        *(f"PostUp = ip route add {network} dev %i" for network in routes(site, bool(own.endpoint))),
     ]
+    if own.endpoint:
+        lines.append(f"ListenPort = {PORT}")
+    lines.append("Table = off")
+    lines += [f"PostUp = ip route add {network} dev %i" for network in routes(site, bool(own.endpoint))]
     for node, peer in others.items():
         lines += ["", "[Peer]", f"# {node}", f"PublicKey = {peer.public_key}"]
         lines.append(f"AllowedIPs = {site['nodes'][node]['address']}/32")

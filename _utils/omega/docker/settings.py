@@ -195,7 +195,8 @@ class Settings:
         for key, reported_in in _REPORTED.items():
             value = self.desired.get(key, [])
             expected = [str(item) for item in (value if isinstance(value, list) else [value])]
-            expected = [item.rstrip("/") for item in expected] if key == "registry-mirrors" else expected
+            if key == "registry-mirrors":
+                expected = [item.rstrip("/") for item in expected]
             if key in self.changes and {*reported_in(info)} != {*expected}:  # the engine drops duplicates
                 actual = mask.masked(reported_in(info))
                 expected = mask.masked(expected)

@@ -35,7 +35,8 @@ def root(config: str | None = None) -> str:
 
 @functools.lru_cache(maxsize=4)
 def _configured_root(config: str, _mtime: int) -> str:
-    command = ["containerd", *(["--config", config] if config else []), "config", "dump"]
+    options = ["--config", config] if config else []
+    command = ["containerd", *options, "config", "dump"]
     output = process.run(command, TIMEOUT).stdout
     match = re.search(r"""^root = (["'])(.+)\1$""", output.partition("\n[")[0], re.MULTILINE)
     return match[2] if match else layout.DEFAULT_CONTAINERD_ROOT

@@ -108,7 +108,8 @@ def _move_into_place(restored_path: str, report: RestoreReport, preserved: list[
     if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
         # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
         swap.apply_renames(swap.plan_renames(restored_path, target, report.kept, preserved))
-        report.kept = report.kept if os.path.lexists(report.kept) else ""
+        if not os.path.lexists(report.kept):
+            report.kept = ""
         report.actions += notes
     elif report.kept and swap.identical(restored_path, target):
         report.kept = ""

@@ -105,9 +105,8 @@ def plan_renames(restored: str, target: str, kept: str, preserved: Collection[st
         if old in preserved or name.startswith((STAGING, KEPT, "lost+found")) or identical(new, old):
             continue
         if any(path.startswith(f"{old}/") for path in preserved) and not os.path.islink(old):
-            renames += (
-                plan_renames(new, old, aside, preserved) if os.path.isdir(new) and not os.path.islink(new) else []
-            )
+            if os.path.isdir(new) and not os.path.islink(new):
+                renames += plan_renames(new, old, aside, preserved)
         else:
             renames += [
                 (source, destination) for source, destination in ((old, aside), (new, old)) if os.path.lexists(source)

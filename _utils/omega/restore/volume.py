@@ -72,7 +72,8 @@ def restore_volume(
     start = time.monotonic()
     at = catalog.parse_time(options.at)
     dirs = dirs or BackupDirs()
-    name = catalog.normalize_path(name) if is_bind(name) else name
+    if is_bind(name):
+        name = catalog.normalize_path(name)
     with contextlib.ExitStack() as stack:
         recovery = ""
         if not options.dry_run:
@@ -289,7 +290,8 @@ def _restore_files(
             repository, backup.snapshot, backup.source, staging, progress_callback(dirs, report.what, report.bytes)
         )
         preserved += _sanitize(backup, target, restored_path, report)
-        report.actions += ssh_keys.merge(target, restored_path) if is_bind(name) else []
+        if is_bind(name):
+            report.actions += ssh_keys.merge(target, restored_path)
     report.target = _install(client, backup.volume or Volume(name), restored_path, report.kept, dirs, preserved)
 
 

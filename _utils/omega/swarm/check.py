@@ -140,7 +140,9 @@ def host_problems(local: LocalNode, min_free_mb: int = 0, root: str = "/") -> tu
     for key, why, hint in engine_compatibility.problems(settings, local.engine):
         where = f"{key} in {layout.DOCKER_CONFIG}" if key in settings else f"{key} of the engine (`docker info`)"
         problems.append(f"{where}: {why}; {hint}, and restart Docker")
-    folders = [local.data_root, *([local.image_root] if local.image_root else [])]
+    folders = [local.data_root]
+    if local.image_root:
+        folders.append(local.image_root)
     problems += filter(None, [space_problem(folder, min_free_mb) for folder in folders])
     if not _has_vxlan(root):
         problems.append(

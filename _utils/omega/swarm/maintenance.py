@@ -452,7 +452,8 @@ def undrain(engine: Engine, store: Store, name: str, test: bool = False) -> dict
     """
     published = store.snapshot().published
     node = find(engine, published, name)
-    name = record_name(published, node) if node else name
+    if node:
+        name = record_name(published, node)
     record = records(store.client).get(name)
     if record is None:
         if node is None:

@@ -223,4 +223,6 @@ class Apply:
             "new secrets for": changed_keys(self._served, edited, SECRET_KEYS),
             "the new revision of": ["the formula"] if self._unsent_formula else [],
         }
-        self.session.say(*(f"not predicted: {what} {', '.join(items)}" for what, items in omitted.items() if items))
+        for what, items in omitted.items():
+            if items:
+                self.session.say(f"not predicted: {what} {', '.join(items)}")

@@ -231,7 +231,8 @@ class Eviction:
             self.record.manager = self.record.manager or exposure.manager
             self._save()
         removed = decode(list[str], manager.call("swarm.evict", node=self.name, detach=True), "swarm.evict")
-        self.session.say(*(f"removed from the swarm: {entry}" for entry in removed))
+        for entry in removed:
+            self.session.say(f"removed from the swarm: {entry}")
 
     def _rotate_consul(self) -> None:
         self.record.rotating = True

@@ -158,7 +158,8 @@ class Recovery:
             skipped = [item for item in result.get("left") or () if item["name"] not in RESTORED_ELSEWHERE]
             session.say(*restore.describe(row.name, {**result, "left": skipped}))
         else:  # there was nothing to restore
-            session.say(*(f"{row.name}: {action}" for action in result["actions"]))
+            for action in result["actions"]:
+                session.say(f"{row.name}: {action}")
         return result
 
     def _wait_for_services(self, row: Row) -> None:
@@ -173,4 +174,5 @@ class Recovery:
                 self.down.append(f"service {name}: {state}; next: rpiomega status")
             table.append((name, ", ".join(sorted(result.hostnames[node] for node in service.nodes)) or "-", state))
         widths = [max(len(line[column]) for line in table) for column in (0, 1)]
-        self.session.say(*(f"{name:{widths[0]}}  {nodes:{widths[1]}}  {state}" for name, nodes, state in table))
+        for name, nodes, state in table:
+            self.session.say(f"{name:{widths[0]}}  {nodes:{widths[1]}}  {state}")

@@ -315,7 +315,8 @@ class Removal:
 
     def _leave_swarm(self) -> None:
         run = self._run_states("state.single", fun="swarm.absent", name=self.site.cluster)
-        self.session.say(*(change.message for change in run.changes))
+        for change in run.changes:
+            self.session.say(change.message)
 
     def _run_states(self, function: str, **arguments: Any) -> states.StateRun:
         """Call a state function on the leaving node. Raise NodeError if a state fails."""

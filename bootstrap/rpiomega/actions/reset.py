@@ -148,7 +148,8 @@ class Reset:
             else:
                 fate = "will be DELETED" if request.delete_data else "is kept"
                 data = self._remains[name].data
-                session.say(*(f"{name}: {path} {fate}: {text}" for path, text in data.items()))
+                for path, text in data.items():
+                    session.say(f"{name}: {path} {fate}: {text}")
         if request.delete_data and not self.marked:
             cause = "no data was deleted: a board without rpiomega's mark could be any machine"
             raise Refused("unmarked", cause, "delete the data by hand")

@@ -76,7 +76,8 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
         session.say(f"the data comes from the backups in bucket {session.site.backup.bucket}")
     elif session.dry_run:
         repositories = Repositories(source, restic_program.path())
-        session.say(*(f"{name}: {_describe_backup(repositories, name, request.at)}" for name in session.site.nodes))
+        for name in session.site.nodes:
+            session.say(f"{name}: {_describe_backup(repositories, name, request.at)}")
     if session.site.backup.bucket and session.site.swarm.enabled and not request.new_swarm:
         require_former_manager(session.site, archive.site)
     if not session.dry_run:

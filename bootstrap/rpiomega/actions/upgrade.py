@@ -111,7 +111,8 @@ class ClusterUpgrade:
         with about_node(self._master):
             result = self._call(self._node, test=True, site=site, read_only=True)
         session.say(*format_plan(result.steps, [name for name in session.site.nodes if name not in self._options.skip]))
-        session.warn(*(f"warning: {warning}" for warning in result.warnings))
+        for warning in result.warnings:
+            session.warn(f"warning: {warning}")
         for problem in result.problems:
             session.warn(f"cannot start: {problem.message}", f"  next: {problem.hint}")
         if result.problems:

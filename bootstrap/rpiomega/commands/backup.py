@@ -66,7 +66,8 @@ def _run(session: Session, nodes: tuple[str, ...], job: str) -> None:
         for name, result in results.items():
             session.say(f"{name}: {render.summary(job, result)}")
             if job == "backup":
-                session.say(*(f"  {line}" for line in render.group_lines(result, brief=True)))
+                for line in render.group_lines(result, brief=True):
+                    session.say(f"  {line}")
         session.say(*bulk.notes())
     bulk.check()
 

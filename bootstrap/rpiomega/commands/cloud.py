@@ -36,7 +36,8 @@ def up(session: Session, nodes: tuple[str, ...]) -> None:
     """
     run = action.CloudUp(session, _select(session, nodes))
     if run.run():
-        session.say(*(f"{name} is up at {item.address}, {item.remaining()}" for name, item in run.instances.items()))
+        for name, item in run.instances.items():
+            session.say(f"{name} is up at {item.address}, {item.remaining()}")
 
 
 def _select(session: Session, patterns: tuple[str, ...]) -> list[str]:

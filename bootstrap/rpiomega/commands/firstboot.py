@@ -49,7 +49,8 @@ def _print_result(session: Session, setup: settings.FirstBoot, written: write.Wr
             f"warning: {file} contains the key of the wireless network {setup.wifi.ssid}: "
             "delete it once the card is written; the card itself keeps it"
         )
-    session.warn(*(f"note: {note}" for note in written.notes))
+    for note in written.notes:
+        session.warn(f"note: {note}")
     if written.mounted:
         session.say("next: unmount the card, put it into the board, then `rpiomega bootstrap`")
     elif write.ADDITION in written.names:

@@ -59,4 +59,5 @@ def _print_services(session: Session, result: dict[str, Any]) -> None:
         session.say(f"  {verb} without a pause: {', '.join(result['moves'])}")
     labels = {"waits": "stopped until the node is back", "pauses": "with a pause", "late": "not recovered yet"}
     for key, label in labels.items():
-        session.say(*(f"  {label}: {service}: {reason}" for service, reason in result[key].items()))
+        for service, reason in result[key].items():
+            session.say(f"  {label}: {service}: {reason}")

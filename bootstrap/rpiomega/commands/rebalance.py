@@ -27,4 +27,5 @@ def rebalance(session: Session, all_services: bool, timeout: int) -> None:
         options.print_json(result)
         return
     session.say(*str(result["comment"]).splitlines())
-    session.say(*(f"  not moved: {service}: {reason}" for service, reason in result["stays"].items()))
+    for service, reason in result["stays"].items():
+        session.say(f"  not moved: {service}: {reason}")

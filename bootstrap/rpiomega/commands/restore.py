@@ -154,7 +154,8 @@ def cluster(session: Session, **request: Any) -> None:
         return
     site = session.site
     option = session.site_option
-    session.say(*(f"lost: {line}" for line in problems))
+    for line in problems:
+        session.say(f"lost: {line}")
     outcome = "restored" if site.backup.bucket else "set up WITHOUT their data"
     nodes = report.count(len(site.nodes), "node")
     session.say(f"cluster {site.cluster}: {nodes} {outcome} in {time.monotonic() - started:.0f} s")

@@ -137,7 +137,8 @@ def check_master(site: Site, remote: Remote, leaving: Iterable[str] = ()) -> Mem
 def warn_about_pool(session: Session, master: Membership) -> None:
     """Print the warnings about the swarm's address pool while it can still be changed: until the swarm exists."""
     if not master.swarm:
-        session.warn(*(f"warning: {warning}" for warning in checks.pool_warnings(session.site)))
+        for warning in checks.pool_warnings(session.site):
+            session.warn(f"warning: {warning}")
 
 
 def warn_about_memory(session: Session, name: str, board: Membership) -> None:

@@ -32,7 +32,8 @@ def reboot(remote: Remote, node: SiteNode, managed: bool = True, timeout: float 
         raise NodeError(cause, "run `sudo systemctl reboot` on the board", "reboot")
     remote.end_master()
     began = time.monotonic()
-    new = remote.moved(*([node.address] if managed else [remote.at, *node.destinations]))
+    destinations = [node.address] if managed else [remote.at, *node.destinations]
+    new = remote.moved(*destinations)
     wait_back(new, before, timeout)
     remote.log(f"back {time.monotonic() - began:.0f} s after its reboot")
     status = ReadNetworkStatus(address=node.address, interface=node.interface)

@@ -152,7 +152,8 @@ class Session:
         """
         if row:
             row.start("ssh")
-        wait = self.wait if wait is None else wait
+        if wait is None:
+            wait = self.wait
         try:
             remote = reach.connected(self.pool, self.site, name, wait, row.log if row else lambda line: None)
         except SshError as error:

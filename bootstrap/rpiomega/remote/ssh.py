@@ -208,11 +208,15 @@ class Remote:
         settings = self.pool.settings
         destination = self.via.get(at, at)
         line = ["ssh", "-T"]
-        line += ["-F", str(settings.config)] if settings.config else []
-        line += ["-o", f"IdentityFile={ssh_config.path_value(settings.identity)}"] if settings.identity else []
-        line += ["-p", str(settings.port)] if settings.port != 22 else []
+        if settings.config:
+            line += ["-F", str(settings.config)]
+        if settings.identity:
+            line += ["-o", f"IdentityFile={ssh_config.path_value(settings.identity)}"]
+        if settings.port != 22:
+            line += ["-p", str(settings.port)]
         line += ["-l", settings.user]
-        line += ["-o", f"HostName={at}"] if destination != at else []
+        if destination != at:
+            line += ["-o", f"HostName={at}"]
         return line, destination
 
     def _owner(self, at: str) -> dict[str, list[str]]:

@@ -45,7 +45,10 @@ def _node(node: Node) -> Iterator[Problem]:
     if role := next((role for role in node.roles if role != "worker"), ""):
         cause = f"a remote node cannot be a {role}: the cluster must not depend on your Internet connection"
         yield Problem((*key, "roles"), "remote_role", cause, "remove `roles`")
-    for name in ("address", "interface", *(["host"] if node.cloud else [])):
+    forbidden = ["address", "interface"]
+    if node.cloud:
+        forbidden.append("host")
+    for name in forbidden:
         if getattr(node, name):
             yield Problem((*key, name), "conflict", "rpiomega sets this for such a node", "remove this key")
     if node.cloud:

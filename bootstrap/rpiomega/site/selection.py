@@ -113,7 +113,9 @@ def ignore_in_git(folder: Path, patterns: tuple[str, ...] = SECRET_FILES) -> Non
     text = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
     if missing := [pattern for pattern in patterns if pattern not in text.splitlines()]:
         with path.open("a", encoding="utf-8") as stream:
-            print(*([""] if text else []), "# Secrets of rpiomega", *missing, sep="\n", file=stream)
+            if text:
+                print(file=stream)
+            print("# Secrets of rpiomega", *missing, sep="\n", file=stream)
 
 
 def _absolute(file: Path) -> Path:

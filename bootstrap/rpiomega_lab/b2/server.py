@@ -44,7 +44,8 @@ class Server(http.server.ThreadingHTTPServer):
         self.key_id, self.key = self.simulator.create_account()
         if key_id:
             master = self.simulator.key_id_to_key.pop(self.key_id)
-            master.application_key_id, master.key = self.key_id, self.key = key_id, key
+            master.application_key_id = self.key_id = key_id
+            master.key = self.key = key
             self.simulator.key_id_to_key[key_id] = master
         self.url = url or f"http://{address}:{self.server_port}"
         self.front = s3.Front(self.simulator)

@@ -279,7 +279,8 @@ class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
 
     def lifecycle(self, now: float | None = None) -> list[str]:
         """Run the daily lifecycle job as at `now` (epoch seconds; default: the clock); return the deleted names."""
-        now = self.clock.now() if now is None else now
+        if now is None:
+            now = self.clock.now()
         return [name for bucket in self.bucket_name_to_bucket.values() for name in bucket.lifecycle(now)]
 
     def stored(self) -> dict[str, dict[str, int]]:

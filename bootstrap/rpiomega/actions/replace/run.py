@@ -316,7 +316,8 @@ class Replacement:
         unresponsive = unresponsive_minions(session.pool, site, targets)
         if self.name in unresponsive:
             raise NodeError(f"{self.name} does not respond to the master", f"rpiomega doctor {self.name}")
-        session.say(*(f"{name}: skipped: does not respond to the master" for name in unresponsive))
+        for name in unresponsive:
+            session.say(f"{name}: skipped: does not respond to the master")
         self._restore_labels()
         runs = states.apply_highstate(session, [name for name in targets if name not in unresponsive], exclude=TOOLS)
         session.say(*states.lines(runs, changes=False), states.summary(runs))

@@ -68,7 +68,10 @@ class NodeResult:
 
 def listed(only: str = "") -> list[Check]:
     """Return the checks that match `only` (pytest's -k), without running them. Raise NodeError if there are none."""
-    process, rows = _pytest(["--collect-only", *(["-k", only] if only else [])], environment())
+    arguments = ["--collect-only"]
+    if only:
+        arguments += ["-k", only]
+    process, rows = _pytest(arguments, environment())
     if only and process.returncode:
         cause = (
             f"no check is named {only}"
@@ -90,7 +93,8 @@ def over_ssh(site_file: Path, node: Node, remote: Remote, only: str = "") -> lis
     config = Path(remote.pool.folder, f"verify-{node.name}")
     config.write_text(ssh_config(remote, node.name))
     arguments = [f"--hosts=ssh://{node.name}", f"--ssh-config={config}", f"--site={site_file.resolve()}"]
-    arguments += [] if remote.pool.settings.user == "root" else ["--sudo"]
+    if remote.pool.settings.user != "root":
+        arguments.append("--sudo")
     process, rows = _pytest(arguments + (["-k", only] if only else []), remote.pool.environment())
     if process.returncode not in COMPLETED:
         raise NodeError(
@@ -108,12 +112,14 @@ def ssh_config(remote: Remote, name: str) -> str:
     lines += [f'    ControlPath "{remote.control_path(remote.at)}"', "    BatchMode yes", "    LogLevel ERROR"]
     lines += [f"    {key} {setting}" for key, setting in overrides(effective).items()]
     for key in ("ProxyJump", "ProxyCommand"):
-        lines += [f"    {key} {value(effective, key.lower())}"] if value(effective, key.lower()) else []
+        if value(effective, key.lower()):
+            lines.append(f"    {key} {value(effective, key.lower())}")
     if settings.identity:
         lines += [f'    IdentityFile "{settings.identity}"', "    IdentitiesOnly yes"]
     lines += [f"    UserKnownHostsFile {' '.join(path_value(Path(path)) for path in remote.files(effective))}"]
     include = settings.config or Path.home() / ".ssh" / "config"
-    lines += [f'Include "{include}"'] if include.exists() else []
+    if include.exists():
+        lines.append(f'Include "{include}"')
     return "\n".join(lines) + "\n"
 
 

@@ -340,7 +340,8 @@ def _own(
         f"      nameservers: {json.dumps({'addresses': list(config.dns)})}",
     ]
     wifi = config.wifi or _wifi(before)
-    lines += [f"      regulatory-domain: {json.dumps(wifi.country)}"] if wifi.country else []
+    if wifi.country:
+        lines.append(f"      regulatory-domain: {json.dumps(wifi.country)}")
     if wifi.ssid and not any(value(node, "access-points", wifi.ssid) for node in definition.nodes.values()):
         lines += [
             "      access-points:",

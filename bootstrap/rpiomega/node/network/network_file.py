@@ -28,7 +28,9 @@ def rewrite(base: str, path: str, config: InterfaceConfig) -> str:
     sections.insert(1, match)
     network = ini.merged(sections, "Network")
     route = _default_route(sections, path)
-    gateways = {*network.values("Gateway"), *(route.values("Gateway") if route else ())}
+    gateways = set(network.values("Gateway"))
+    if route:
+        gateways.update(route.values("Gateway"))
     _remove_addresses(sections, network, config, gateways)
     _set(network, route, config)
     return ini.render(sections)
@@ -80,7 +82,8 @@ def _set(network: ini.Section, route: ini.Section | None, config: InterfaceConfi
     both = ini.true(dhcp) or dhcp in ("both", "ipv6", "v6")
     for key in ("DNS", "Gateway"):
         given = network.values(key)
-        given = given[len(given) - given[::-1].index("") :] if "" in given else given
+        if "" in given:
+            given = given[len(given) - given[::-1].index("") :]
         left = [word for value in given for word in value.split() if ip_version(word) == 6 or word == "_ipv6ra"]
         network.drop(key)
         for word in left:

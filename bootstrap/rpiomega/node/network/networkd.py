@@ -43,10 +43,15 @@ def resolver(board: Board, dns: tuple[str, ...]) -> list[File]:
         for line in old.splitlines()
         if not re.match(r"\s*nameserver\s+\S", line) or ip_version(line.split()[1]) == 6
     ]
-    text = "\n".join([*([] if MARK in lines else [MARK]), *lines, *(f"nameserver {server}" for server in dns)]) + "\n"
+    if MARK not in lines:
+        lines.insert(0, MARK)
+    lines += [f"nameserver {server}" for server in dns]
+    text = "\n".join(lines) + "\n"
     if text == old:
         return []
-    return [*([] if MARK in old else backup_copy(board, path)), File(path, text)]
+    if MARK in old:
+        return [File(path, text)]
+    return [*backup_copy(board, path), File(path, text)]
 
 
 def drop_ins(board: Board, name: str) -> list[str]:

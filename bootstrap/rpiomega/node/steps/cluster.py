@@ -310,7 +310,8 @@ def _published(entries: Any) -> dict[str, Published]:
     found = {}
     for entry in entries or []:
         record = _record([entry])
-        record = record if isinstance(record, dict) else {}
+        if not isinstance(record, dict):
+            record = {}
         previous: list[Any] = record["previous"] if isinstance(record.get("previous"), list) else []
         found[entry["Key"].rpartition("/")[2]] = Published(
             node_id=record["node_id"] if isinstance(record.get("node_id"), str) else "",
