@@ -8,6 +8,7 @@ for the worker token. Every phase can be repeated, so the same command resumes a
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from omega.core import layout
 from rpiomega.actions import cloud, replication, states
@@ -266,7 +267,7 @@ class Eviction:
         if exposure := self.record.exposure:
             # Only a new query shows which apps run again, including those that an interrupted eviction failed over.
             running = [app for app, state in replication.gather(self.session).apps.items() if state.leased]
-            exposure.data = unreplicated_data(exposure.data, running)
+            self.record.exposure = replace(exposure, data=unreplicated_data(exposure.data, running))
 
     def _apply(self, *sls: str) -> bool:
         """Apply states on all reachable nodes at once; return whether they succeeded on all nodes."""
