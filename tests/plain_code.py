@@ -41,7 +41,8 @@ class Violation:
 def check_python(source):
     """Return the violations in a module's source."""
     visitor = _Visitor()
-    visitor.visit(ast.parse(source))
+    for node in ast.walk(ast.parse(source)):
+        visitor.visit(node)
     return sorted(visitor.violations)
 
 
@@ -58,6 +59,9 @@ def check_jinja(source):
 class _Visitor(ast.NodeVisitor):
     def __init__(self):
         self.violations = set()
+
+    def generic_visit(self, node):
+        """Do nothing: `check_python` walks the tree."""
 
     def visit_BinOp(self, node):
         hides_if = _hides_if(node.left, node.right) or _hides_if(node.right, node.left)
@@ -87,7 +91,6 @@ class _Visitor(ast.NodeVisitor):
     def _check(self, node, rule, is_violated):
         if is_violated:
             self.violations.add(Violation(node.lineno, rule))
-        self.generic_visit(node)
 
 
 def _hides_if(value, factor):

@@ -70,7 +70,9 @@ def _no_answer(cluster: ClusterView, name: str, service: Service) -> Finding:
 
 def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
     """Yield a finding for each service of an app that fails, or is stopped, although the app's supervisor runs."""
-    for node in cluster.nodes_of(service) if service.app_services else ():
+    if not service.app_services:
+        return
+    for node in cluster.nodes_of(service):
         app = cluster.app_on(node.name, name)
         for key in service.app_services:
             state = app.services.get(key, ServiceState(RUNNING))
@@ -95,31 +97,8 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
     for data in service.data:
         if data.kind == ANONYMOUS or data.label not in service.pins:
             continue
-        holder = _holder(cluster, data)
-        if holder is None:
-            return manager, f"no node has its {data}", f"restore it (`rpiomega help restore`), then {apply_hint()}"
-        node = holder.name
-        if holder.state != "ready" and cluster.may_be_lost(node):
-            hint = f"switch {node} on; if the board is lost: {cluster.site.replace_command(node)}"
-            return node, f"its {data} is on {node}, which is offline", hint
-        if holder.state != "ready":
-            cause = f"its {data} is on {node}, which the swarm lists as {holder.state}"
-            return node, cause, f"rpiomega doctor {node}"
-        if holder.data[data.label] == MISSING:
-            hint = service_data.missing_hint(data, node)
-            hint = f"rpiomega restore app {name}; or to start empty: rpiomega rm {name} --volumes" if is_app else hint
-            return node, f"its {data} is missing on {node}", hint
-        facts = cluster.facts.get(node, ClusterStatus())
-        if is_app and (cluster.app_on(node, name).problem or not service.error):
-            return node, *_diagnose_app(cluster, node, name, service)
-        for disk in [disk for disk in facts.absent_disks if service_data.within(data.path, disk)]:
-            return (
-                node,
-                f"waits for the disk at {disk}",
-                f"connect it, then on {node}: sudo mount --mkdir {shlex.quote(disk)}",
-            )
-        if is_app and not service.error.startswith((NO_NODE, ENDED)):
-            return node, *_diagnose_app(cluster, node, name, service)
+        if diagnosis := _diagnose_data(cluster, name, service, data):
+            return diagnosis
     remote = [other for other, entry in cluster.site.all_nodes.items() if entry.is_remote]
     if (
         service.needs_remote
@@ -131,6 +110,38 @@ def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, s
         cause = f"{service.error}, and its restart_policy does not restart it"
         return manager, cause, f"on {manager}: sudo docker service update --detach --force {name}"
     return _diagnose_tasks(cluster, name, service)
+
+
+def _diagnose_data(cluster: ClusterView, name: str, service: Service, data: Data) -> tuple[str, str, str] | None:
+    """Like `_diagnose`, for the node that has `data`; None if the cause lies elsewhere."""
+    manager = cluster.reporting_manager
+    is_app = bool(service.app_services)
+    holder = _holder(cluster, data)
+    if holder is None:
+        return manager, f"no node has its {data}", f"restore it (`rpiomega help restore`), then {apply_hint()}"
+    node = holder.name
+    if holder.state != "ready" and cluster.may_be_lost(node):
+        hint = f"switch {node} on; if the board is lost: {cluster.site.replace_command(node)}"
+        return node, f"its {data} is on {node}, which is offline", hint
+    if holder.state != "ready":
+        cause = f"its {data} is on {node}, which the swarm lists as {holder.state}"
+        return node, cause, f"rpiomega doctor {node}"
+    if holder.data[data.label] == MISSING:
+        if is_app:
+            hint = f"rpiomega restore app {name}; or to start empty: rpiomega rm {name} --volumes"
+        else:
+            hint = service_data.missing_hint(data, node)
+        return node, f"its {data} is missing on {node}", hint
+    facts = cluster.facts.get(node, ClusterStatus())
+    if is_app and (cluster.app_on(node, name).problem or not service.error):
+        return node, *_diagnose_app(cluster, node, name, service)
+    for disk in facts.absent_disks:
+        if service_data.within(data.path, disk):
+            hint = f"connect it, then on {node}: sudo mount --mkdir {shlex.quote(disk)}"
+            return node, f"waits for the disk at {disk}", hint
+    if is_app and not service.error.startswith((NO_NODE, ENDED)):
+        return node, *_diagnose_app(cluster, node, name, service)
+    return None
 
 
 def _diagnose_tasks(cluster: ClusterView, name: str, service: Service) -> tuple[str, str, str]:
@@ -227,12 +238,7 @@ def _unpinned_data(cluster: ClusterView, name: str, service: Service) -> Iterato
 
 def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
     """Yield a finding for each service volume that also has data on a node where no service should use it."""
-    users: dict[str, list[Service]] = {}
-    for service in cluster.services.values():
-        for data in service.data:
-            if data.kind == VOLUME:
-                users.setdefault(data.source, []).append(service)
-    for volume, services in sorted(users.items()):
+    for volume, services in sorted(_services_by_volume(cluster).items()):
         data = Data(VOLUME, volume)
         holder = _holder(cluster, data) if any(data.label in service.pins for service in services) else None
         if holder and holder.data[data.label] == MISSING:
@@ -254,6 +260,15 @@ def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
                 f"docker ps -aq --filter volume={volume} | xargs -r docker rm; docker volume rm {volume}"
             )
             yield Finding(extra[0], "volume-copies", "error", message, hint)
+
+
+def _services_by_volume(cluster: ClusterView) -> dict[str, list[Service]]:
+    users: dict[str, list[Service]] = {}
+    for service in cluster.services.values():
+        for data in service.data:
+            if data.kind == VOLUME:
+                users.setdefault(data.source, []).append(service)
+    return users
 
 
 def _anonymous_volumes(cluster: ClusterView) -> Iterator[Finding]:
