@@ -17,7 +17,7 @@ case $VERSION$RELEASE in *broken*) echo no such table; exit 3 ;; esac
 [ $VERSION = slow ] || : > /dev/shm/ready
 sleep infinity & wait
 """
-HEALTH_CHECK = {"test": "test -e /dev/shm/ready || test -e /data/ready", "interval": "500ms", "retries": 1}
+HEALTH_CHECK = {"test": "test -e /dev/shm/ready", "interval": "500ms", "retries": 1}
 
 
 class Project:
@@ -35,7 +35,7 @@ class Project:
         self.folder = site.folder / "projects" / name
         self.data = naming.folder_of(name)
         self.volume = f"{self.data}/volumes/data"
-        self.main = self.service(SCRIPT, healthcheck=dict(HEALTH_CHECK), environment={"VERSION": "1"})
+        self.main = self.service(SCRIPT, healthcheck=HEALTH_CHECK, environment={"VERSION": "1"})
         self.compose = {"services": {"main": self.main}, "volumes": {"data": {}}}
         self.publish("a")
 

@@ -120,6 +120,21 @@ def test_a_move_does_not_overwrite_data_on_the_target(site, deployed):
     assert site["pi2"].run(f"cat {deployed.volume}/log; rm -r {deployed.data}") == "other"
 
 
+def test_an_app_starts_again_if_the_final_copy_fails(site, deployed):
+    rsync = site["pi1"].path("/usr/local/bin/rsync")  # the sender, whose sandbox has the app's folder at /data
+    rsync.write_text('#!/bin/sh\n[ "$(tail -n 1 /data/volumes/data/log)" != stop ] && exec /usr/bin/rsync "$@"\n')
+    rsync.chmod(0o755)
+    site["pi2"].path("/srv/node/broken").unlink()
+    log = deployed.log()
+    try:
+        deployed.command("move", "--to=pi2", "--yes", code=1)
+    finally:
+        rsync.unlink()
+        site["pi2"].path("/srv/node/broken").touch()
+    assert deployed.log() == [*log, "stop", "start 1 a"]
+    assert not site["pi2"].path(deployed.data).exists()
+
+
 def test_an_app_that_fails_on_the_target_returns(site, deployed):
     deployed.command("move", "--to=pi2", "--yes", code=1)
     assert deployed.log()[-2:] == ["stop", "start 1 a"]

@@ -104,10 +104,19 @@ def test_another_project_of_the_same_name_needs_consent(deployed, tmp_path, monk
     deployed.deploy("--kind=stack", "--yes", code=1)
 
 
-def test_a_failed_first_version_leaves_only_its_data(app):
+def test_a_failed_first_version_keeps_the_data_that_it_took_over_from_compose(app):
+    earlier = app.host.docker.create_volume(f"{app.name}_data")["Mountpoint"]
+    app.host.run(f"echo earlier > {earlier}/log")
     app.deploy(version="broken", code=1)
     assert app.containers(stopped_too=True) == []
-    assert app.log() == ["start broken a"]
+    assert app.log() == ["earlier", "start broken a"]
+
+
+def test_the_volume_of_compose_does_not_replace_the_apps_data(app):
+    earlier = app.host.docker.create_volume(f"{app.name}_data")["Mountpoint"]
+    app.host.run(f"echo earlier > {earlier}/log; mkdir -p {app.volume}; echo own > {app.volume}/log")
+    app.deploy(code=1)
+    assert app.host.run(f"cat {earlier}/log {app.volume}/log").split() == ["earlier", "own"]
 
 
 def test_files_follow_the_project_and_data_is_copied_once(app):

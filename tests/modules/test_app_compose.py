@@ -1,0 +1,95 @@
+"""An app behaves as under Compose: jobs, slow starts, devices. tests/lab/test_apps.py has what needs the ingress."""
+
+import re
+
+import app_site
+import pytest
+from app_project import HEALTH_CHECK, Project
+
+pytestmark = pytest.mark.cluster
+READY = ": > /dev/shm/ready; trap 'exit 0' TERM; sleep infinity & wait"
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with app_site.running(["pi1"], tmp_path_factory.mktemp("workstation")) as site:
+        yield site
+
+
+@pytest.fixture
+def app(site, name):
+    """A project that is not deployed yet."""
+    with Project(site, name[:13]) as project:
+        yield project
+
+
+def test_what_swarm_lacks_works(app):
+    app.main.update(devices=["/dev/zero:/dev/ttyUSB0"], group_add=["4711"], privileged=True)
+    app.main["environment"]["TEMPLATE"] = "{{ x }} $$HOME"
+    app.main["volumes"].append("/etc/timezone:/etc/timezone:ro")
+    app.deploy()
+    app.run("test -c /dev/ttyUSB0")
+    assert app.run('echo "$TEMPLATE"') == "{{ x }} $HOME"
+    assert re.fullmatch(r"[\w/+-]+", app.read("/etc/timezone"))
+    settings = app.host.docker.inspect_container(app.containers()[0])["HostConfig"]
+    assert settings["GroupAdd"] == ["4711"]
+    assert settings["Privileged"]
+
+
+def test_a_job_runs_once_and_a_failed_migration_rolls_back(site, app):
+    services = app.compose["services"]
+    services["migrate"] = app.service("echo migrate >> /data/log")
+    app.main["depends_on"] = {"migrate": {"condition": "service_completed_successfully"}}
+    app.deploy()
+    site.master.run(f"docker service update --force --quiet {app.name}_supervisor")
+    assert app.log() == ["migrate", "start 1 a"]
+
+    app.replace_supervisor()  # the main service exits with 0, like a job
+    app.command("restart")
+    assert app.row()["services"] == {"migrate": "finished", "main": "running"}
+
+    services["migrate"] = app.service("echo no such column; exit 3")
+    assert "no such column" in app.deploy(version="2", code=1).stderr
+    assert app.running() == "1 a"
+    assert app.log().count("migrate") == 1
+
+
+def test_a_dependency_may_be_slower_than_its_health_check(app):
+    app.compose["services"]["db"] = app.service(f"echo db >> /data/log; sleep 3; {READY}", healthcheck=HEALTH_CHECK)
+    app.main["depends_on"] = {"db": {"condition": "service_healthy"}}
+    app.deploy()
+    assert app.log() == ["db", "start 1 a"]
+
+
+def test_a_slow_first_start_is_not_killed(site, app):
+    app.deploy("--timeout=1", version="slow", code=1)
+    app.run(": > /dev/shm/ready")
+    app.wait_supervised()
+    site.wait("the service", lambda: app.row()["services"] == {"main": "running"})
+    assert app.log() == ["start slow a"]
+
+
+def test_a_service_may_crash_until_its_database_is_ready(app):
+    crash = "for n in 1 2 3; do [ -e /data/$n ] || { : > /data/$n; exit 1; }; done"
+    app.compose["services"]["main"] = app.service(f"{crash}; {READY}", healthcheck=HEALTH_CHECK, restart="always")
+    app.deploy()
+
+
+def test_another_project_replaces_the_app_with_consent(app, tmp_path):
+    app.deploy()
+    app.folder = tmp_path / app.name
+    app.compose["services"] = {"other": app.main}
+    app.deploy("--yes")
+    assert app.row()["services"] == {"other": "running"}
+    assert len(app.containers(stopped_too=True)) == 1
+
+
+def test_an_update_without_a_backup(site, app, monkeypatch):
+    monkeypatch.setattr(site.backups, "failure", "backup")
+    app.deploy()
+    app.publish("b")
+    app.command("update", "--no-backup")
+    assert app.running() == "1 b"
+    app.publish("c")
+    app.deploy("--pull")
+    assert app.running() == "1 c"
