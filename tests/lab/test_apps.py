@@ -1,4 +1,4 @@
-"""Apps behave as under Compose, and never start without their data. The journey has the daily commands.
+"""The tests of apps that need a reboot, the ingress, Salt or real backups. tests/modules/test_app_*.py has the others.
 
 Each test has an app of its own. To run some on an existing lab: RPIOMEGA_LAB=NAME pytest tests/lab/test_apps.py -k ...
 """
@@ -6,8 +6,6 @@ Each test has an app of its own. To run some on an existing lab: RPIOMEGA_LAB=NA
 import json
 import os
 import re
-import signal
-import subprocess
 import textwrap
 
 import commands
@@ -99,16 +97,10 @@ def findings(cluster, check="service"):
     return [finding["message"] for finding in result["findings"] if finding["check"] == check]
 
 
-def test_what_swarm_lacks_works(cluster, project):
+def test_the_ingress_reaches_services_on_the_network_of_the_host_or_of_a_vpn(cluster, project):
     app = project("lacks").write(
         """
         services:
-          radio:
-            <<: *idle
-            devices: ["/dev/zero:/dev/ttyUSB0"]
-            group_add: ["4711"]
-            environment: {TEMPLATE: "{{ x }} $$HOME"}
-            volumes: ["/etc/timezone:/etc/timezone:ro"]
           vpn:
             <<: *idle
             privileged: true
@@ -131,46 +123,12 @@ def test_what_swarm_lacks_works(cluster, project):
         www__page="hello",
     )
     app.must_deploy()
-    assert app.run("radio", 'head -c 3 /dev/ttyUSB0 | wc -c; id -G; echo "$TEMPLATE"').split("\n") == [
-        "3",
-        "0 4711",
-        "{{ x }} $HOME",
-    ]
-    assert re.fullmatch(r"[\w/]+", app.run("radio", "cat /etc/timezone"))
     app.run("vpn", "mount -t tmpfs none /tmp")
     assert app.run("panel", "wget -qO- http://localhost:8102/page") == "hello"
     assert [app.get(name, "/page") for name in ("tunnelled", "hub")] == ["hello"] * 2
     cluster.on(NODE, "python3 -c \"import socket; socket.create_connection(('127.0.0.1', 8101))\"")
     with pytest.raises(engine.LabError):
         household.request("GET", f"http://{cluster.lab.node_address(NODE)}:8101")
-
-
-def test_files_follow_the_project_and_data_is_copied_once(cluster, project):
-    app = project("files").write(
-        """
-        services:
-          web:
-            <<: *idle
-            volumes: ["./data:/data", "./static:/static:ro", "./own.conf:/own.conf", "./plain.conf:/plain.conf"]
-        """,
-        data__db="first",
-        static__page="first",
-        **{"own.conf": "first", "plain.conf": "first"},
-    )
-    os.chown(app.folder / "data/db", 1234, 99)
-    (app.folder / "data/db").chmod(0o640)
-    app.must_deploy()
-    assert app.run("web", "stat -c '%u %g %a' /data/db; echo -n app | tee /data/db > /own.conf") == "1234 99 640"
-
-    app.write(data__db="second", static__page="second", **{"own.conf": "second", "plain.conf": "second"})
-    output = app.must_deploy()
-    assert (
-        app.run("web", "grep -h . /data/db /own.conf /static/page /plain.conf").split() == ["app"] * 2 + ["second"] * 2
-    )
-    assert f"{NODE}:{app.data}/project/data" in output and f"{NODE}:{app.data}/project/own.conf" in output
-    before = app.started()
-    app.write(data__db="third").must_deploy()
-    assert app.started() == before
 
 
 JOBS = """
@@ -185,7 +143,6 @@ services:
     volumes: ["data:/www"]
   web:
     <<: *web
-    environment: {VERSION: "${VERSION}"}
     volumes: ["data:/www"]
     depends_on: {migrate: {condition: service_completed_successfully}}
     x-ingress: {name: jobs, port: 8000}
@@ -196,8 +153,8 @@ volumes: {data: {}}
 """
 
 
-def test_a_job_runs_once_and_a_failed_migration_rolls_back(cluster, project):
-    app = project("jobs").write(JOBS, **{"migrate.sh": "echo migrate >> /www/log", ".env": "VERSION=1"})
+def test_a_job_runs_once_despite_a_reboot_and_a_maintenance(cluster, project):
+    app = project("jobs").write(JOBS, **{"migrate.sh": "echo migrate >> /www/log"})
     app.must_deploy()
     cluster.wait("the seed job", lambda: app.row()["services"]["seed"] == "finished")
 
@@ -213,13 +170,8 @@ def test_a_job_runs_once_and_a_failed_migration_rolls_back(cluster, project):
     assert app.started() == ""
     cluster.must("maintenance", NODE, "--end")
     app.wait_running()
-    cluster.must("restart", "jobs")
-    cluster.must("move", "jobs", "--to", OTHER, "--yes")
     assert app.row()["services"] == {"migrate": "finished", "seed": "finished", "web": "running", "quiet": "running"}
-
-    done = app.write(**{"migrate.sh": "sleep 5; echo no such table; exit 3", ".env": "VERSION=2"}).deploy(node="")
-    assert (done.returncode, "no such table" in done.stderr) == (1, True)
-    assert app.run("web", "echo $VERSION; cat /www/log").split() == ["1", "migrate", "seed"]
+    assert app.run("web", "cat /www/log").split() == ["migrate", "seed"]
     assert findings(cluster) == []
 
 
@@ -254,34 +206,6 @@ def test_system_paths_return_after_a_reboot_and_none_becomes_a_directory(cluster
         app.run(service, "test -f /etc/timezone && test -f /late.sock && test -d /transcode")
 
 
-def test_a_slow_start_is_not_killed(cluster, project):
-    compose = """
-        services:
-          db:
-            <<: *base
-            command: sh -c "echo start >> /data/log; sleep ${SECONDS}; touch /ready; sleep infinity"
-            healthcheck: {test: test -e /ready, interval: 1s, retries: 2}
-            volumes: ["/data"]
-          web:
-            <<: *idle
-            depends_on: {db: {condition: service_healthy}}
-        """
-    app = project("slow").write(compose, **{".env": "SECONDS=8"})
-    app.must_deploy()
-    assert app.run("db", "cat /data/log") == "start"
-
-    slower = project("slower").write(compose, **{".env": "SECONDS=25"})
-    assert slower.deploy("--timeout", "3").returncode == 1
-    slower.wait_running()
-    assert slower.run("db", "cat /data/log") == "start"
-
-
-def test_a_service_may_crash_until_its_database_is_ready(project):
-    crash = "echo >> /data/starts; [ $$(wc -l < /data/starts) -gt 3 ] && exec sleep infinity"
-    service = f"<<: *idle, restart: always, volumes: [/data], command: [sh, -c, '{crash}']"
-    project("crashes").write(f"services: {{a: {{{service}}}}}").must_deploy()
-
-
 def test_a_url_that_does_not_work_fails_the_deployment(cluster, project):
     compose = """
         services:
@@ -295,21 +219,6 @@ def test_a_url_that_does_not_work_fails_the_deployment(cluster, project):
     done = app.write(www__page="two", **{".env": "PORT=8001"}).deploy("--timeout", "5")
     assert (done.returncode, "8001" in done.stderr) == (1, True)
     assert app.get("urls", "/page") == "one"
-
-
-def test_an_interrupted_deployment_is_rolled_back(cluster, project):
-    compose = (
-        "services: {web: {<<: *idle, environment: [VERSION], healthcheck: {test: 'test $$VERSION = 1', interval: 1s}}}"
-    )
-    app = project("interrupted").write(compose, **{".env": "VERSION=1"})
-    app.must_deploy()
-    app.write(**{".env": "VERSION=2"})
-    with subprocess.Popen(cluster.command("deploy", str(app.folder / "compose.yaml"))) as process:
-        cluster.wait("the new version", lambda: app.row()["services"]["web"] == "unhealthy")
-        process.send_signal(signal.SIGINT)
-        assert process.wait(cluster.lab.timeout(120)) == 130
-    app.wait_running()
-    assert app.run("web", "echo $VERSION") == "1"
 
 
 TLS_SERVER = """\
@@ -442,25 +351,6 @@ def test_a_missing_external_volume_is_not_created(cluster, project, kind):
     assert app.row()["nodes"] == [cluster.master]
 
 
-def test_the_volume_of_an_earlier_compose_project_moves_in(cluster, project):
-    cluster.on(
-        OTHER, "echo kept > $(docker volume inspect -f '{{.Mountpoint}}' $(docker volume create movein_data))/file"
-    )
-    app = project("movein").write("services: {a: {<<: *idle, volumes: ['data:/data']}}\nvolumes: {data: {}}")
-    app.must_deploy(node="")
-    assert cluster.on(OTHER, f"cat {app.data}/volumes/data/file") == app.run("a", "cat /data/file") == "kept"
-
-
-def test_another_project_of_the_same_name_needs_consent(cluster, project, tmp_path):
-    project("twin").write("services: {a: {<<: *idle}}").must_deploy()
-    other = Project(cluster, tmp_path / "elsewhere/twin").write("services: {b: {<<: *idle}}")
-    assert other.deploy().returncode == 2
-    assert other.deploy("--kind", "stack", "--yes", node="").returncode == 1
-    assert list(other.row()["services"]) == ["a"]
-    other.must_deploy("--yes")
-    assert list(other.row()["services"]) == ["b"]
-
-
 def test_a_failed_update_names_the_restore_that_undoes_it(cluster, project):
     app = project("updated").write(
         """
@@ -482,8 +372,6 @@ def test_a_failed_update_names_the_restore_that_undoes_it(cluster, project):
     publish("echo 1 >> /mosquitto/data/schema")
     app.must_deploy()
     publish("echo 2 >> /mosquitto/data/schema; exit 1")
-    app.must_deploy()
-    assert "->" in cluster.must("update", "updated", "--dry-run")
     done = cluster.rpiomega("update", "updated")
     assert done.returncode == 1
     assert "2" in app.run("a", "cat /mosquitto/data/schema") and "echo 1" in app.run("a", "cat /release")

@@ -24,7 +24,7 @@ def app(site, name):
 
 
 def test_what_swarm_lacks_works(app):
-    app.main.update(devices=["/dev/zero:/dev/ttyUSB0"], group_add=["4711"], privileged=True)
+    app.main.update(devices=["/dev/zero:/dev/ttyUSB0"], group_add=["4711"])
     app.main["environment"]["TEMPLATE"] = "{{ x }} $$HOME"
     app.main["volumes"].append("/etc/timezone:/etc/timezone:ro")
     app.deploy()
@@ -33,7 +33,6 @@ def test_what_swarm_lacks_works(app):
     assert re.fullmatch(r"[\w/+-]+", app.read("/etc/timezone"))
     settings = app.host.docker.inspect_container(app.containers()[0])["HostConfig"]
     assert settings["GroupAdd"] == ["4711"]
-    assert settings["Privileged"]
 
 
 def test_a_job_runs_once_and_a_failed_migration_rolls_back(site, app):

@@ -132,7 +132,7 @@ def test_an_app_starts_again_if_the_final_copy_fails(site, deployed):
         rsync.unlink()
         site["pi2"].path("/srv/node/broken").touch()
     assert deployed.log() == [*log, "stop", "start 1 a"]
-    assert not site["pi2"].path(deployed.data).exists()
+    assert not site["pi2"].path(deployed.volume).exists()
 
 
 def test_an_app_that_fails_on_the_target_returns(site, deployed):
