@@ -67,6 +67,20 @@ def listen():
             print(packet[28:].decode(), flush=True)
 
 
+def sniff():
+    """Print "token" for each packet on the loopback interface with a Consul token, until a datagram says "end"."""
+    raw = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM)
+    raw.bind(("lo", 0x800))
+    raw.settimeout(120)
+    print("ready", flush=True)
+    while True:
+        packet = raw.recv(4096)
+        if b"x-consul-token" in packet.lower():
+            print("token", flush=True)
+        if packet[9] == socket.IPPROTO_UDP and packet[28:] == b"end":
+            return
+
+
 def send(mac, *datagrams):
     """Send each SOURCE,DESTINATION,TEXT to a MAC address on eth0."""
     raw = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM)

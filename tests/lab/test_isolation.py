@@ -122,6 +122,14 @@ def test_a_container_reaches_no_port_of_the_cluster(cluster, node, attacker):
     assert port_scan.open_ports_from(cluster, node, attacker, node, "172.17.0.1") <= {"22/tcp", "80/tcp", "443/tcp"}
 
 
+def test_the_host_network_carries_no_consul_token(cluster):
+    with watching(cluster, "", "sniff") as seen:
+        cluster.on(MASTER, "salt-call --retcode-passthrough consul.servers")
+        cluster.on(MASTER, f"bash -c 'echo -n end >/dev/udp/127.0.0.1/{intruder.PORT}'")
+    assert seen == []
+    assert port_scan.intrude(cluster, MASTER, "", "scan", "127.0.0.1:8500").split() == []
+
+
 def test_another_nodes_container_reaches_no_port_at_the_ingress_address(cluster):
     found = port_scan.open_ports_from(cluster, cluster.names[1], "forum_web", MASTER, cluster.lab.address(ingress.HOST))
     assert found == {"22/tcp", "80/tcp", "443/tcp"}

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import io
 import json
 import os
 import pathlib
@@ -18,11 +19,13 @@ import shutil
 import signal
 import subprocess
 import sys
+import tarfile
 import tempfile
 import time
 import uuid
 
 import claims
+import tiny_image
 
 from omega.consul import client as consul_client
 from omega.consul import servers as consul_servers
@@ -49,6 +52,16 @@ def version():
     """Version of the program as a tuple, (1, 8, 7)."""
     line = subprocess.run([binary(), "version"], check=True, stdout=subprocess.PIPE, text=True).stdout
     return tuple(int(part) for part in line.split()[1].lstrip("v").split("+")[0].split("-")[0].split("."))
+
+
+def image():
+    """Return a tar archive for `docker import`, with only the program and its libraries."""
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w", dereference=True) as tar:
+        for path in tiny_image.libraries(binary()):
+            tar.add(path)
+        tar.add(binary(), "usr/bin/consul")
+    return buffer.getvalue()
 
 
 def new_folder(prefix):

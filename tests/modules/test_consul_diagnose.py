@@ -1,13 +1,9 @@
 """Every wait for an agent that fails to start reports the agent's last error."""
 
-import io
-import json
-import tarfile
 import uuid
 
 import consul_server
 import pytest
-import tiny_image
 from consul_server import wait_voters
 from consul_site import ConsulSite, until
 from dockerds import missing
@@ -31,10 +27,10 @@ def broken():
     """The name of a container whose real agent crash-loops on an invalid configuration."""
     engine = docker.DockerClient(base_url="unix:///var/run/docker.sock")
     tag = f"rpiomega/test-{uuid.uuid4().hex[:12]}:1"
-    engine.api.import_image_from_data(_consul_image(), repository=tag.partition(":")[0], tag="1")
+    engine.api.import_image_from_data(consul_server.image(), repository=tag.partition(":")[0], tag="1")
     name = f"rpiomega-test-{uuid.uuid4().hex[:8]}"
     agent = engine.containers.run(
-        tag, ["agent", "-config-dir=/etc/consul"], name=name, entrypoint=["consul"], detach=True,
+        tag, ["agent", "-data-dir=/data", "-hcl=no_such_key=true"], name=name, entrypoint=["consul"], detach=True,
         network_mode="none", restart_policy={"Name": "always"},
     )  # fmt: skip
     try:
@@ -43,19 +39,6 @@ def broken():
     finally:
         agent.remove(force=True)
         engine.images.remove(tag, force=True)
-
-
-def _consul_image():
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w", dereference=True) as tar:
-        for path in tiny_image.libraries(consul_server.binary()):
-            tar.add(path)
-        tar.add(consul_server.binary(), "usr/bin/consul")
-        text = json.dumps({"data_dir": "/data", "no_such_key": True}).encode()
-        info = tarfile.TarInfo("etc/consul/consul.json")
-        info.size = len(text)
-        tar.addfile(info, io.BytesIO(text))
-    return buffer.getvalue()
 
 
 def test_waiting_for_a_crash_looping_agent_reports_its_last_error(broken, states):

@@ -31,4 +31,5 @@ class UnixAdapter(requests.adapters.HTTPAdapter):
     def __init__(self, path: str) -> None:
         super().__init__()
         # The adapter's own hook for this was renamed in requests 2.32. A pool passes `socket_path` to its connections.
-        self.poolmanager.pool_classes_by_scheme = {"http": functools.partial(_Pool, socket_path=path)}
+        create_pool: Any = functools.partial(_Pool, socket_path=path)
+        self.poolmanager.pool_classes_by_scheme = {"http": create_pool}
