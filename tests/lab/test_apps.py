@@ -42,9 +42,9 @@ class Project:
         return self
 
     def deploy(self, *options, node=NODE):
-        return self.cluster.rpiomega(
-            "deploy", str(self.folder / "compose.yaml"), "--allow=all", *options, *["--node", node] * bool(node)
-        )
+        if node:
+            options += ("--node", node)
+        return self.cluster.rpiomega("deploy", str(self.folder / "compose.yaml"), "--allow=all", *options)
 
     def must_deploy(self, *options, node=NODE):
         done = self.deploy(*options, node=node)
@@ -290,10 +290,9 @@ def test_no_container_starts_without_its_disk(cluster, project):
     )
     cluster.on(NODE, f"{disk} && mount /mnt/ssd && echo data > /mnt/ssd/file")
     service = "services: {a: {<<: *idle, restart: always, volumes: ['/mnt/ssd:/data']%s}}"
-    app, stack = (
-        project("disk").write(service % ""),
-        project("diskstack").write(service % ", deploy: {endpoint_mode: dnsrr}"),
-    )
+    placement = f"placement: {{constraints: [node.hostname == {NODE}]}}"
+    app = project("disk").write(service % "")
+    stack = project("diskstack").write(service % f", deploy: {{endpoint_mode: dnsrr, {placement}}}")
     try:
         assert "/mnt/ssd" in app.must_deploy(node="")
         assert "/mnt/ssd" in stack.must_deploy("--kind", "stack", node="")

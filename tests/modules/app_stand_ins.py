@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from omega.apps import naming
 from omega.apps.record_store import DeploymentRecord
-from omega.core import layout, service_data
+from omega.core import layout
 from omega.core.dockerd import STACK_NAME
 from rpiomega.backup import runs
 from rpiomega.errors import CallError, NodeError
@@ -42,8 +42,6 @@ class Salt:
             return {"error": "the stand-in refuses", "outcome": "nothing was changed", "logs": {}}
         if not test:
             stack = DeploymentRecord.from_text(record).compose
-            constraint = f"node.labels.{naming.label_of(name)}=={service_data.HERE}"
-            stack["services"]["supervisor"]["deploy"].setdefault("placement", {"constraints": [constraint]})
             self.site.master.run(f"docker stack deploy --resolve-image never -c - {name}", json.dumps(stack))
             if wait:
                 self.site.wait(f"the supervisor of {name}", lambda: self._is_running(name))
