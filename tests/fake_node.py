@@ -1,16 +1,20 @@
 """A `Node` that answers from a table, for tests of the workstation's logic."""
 
 import json
+import pkgutil
 
+from omega.apps import rpc
 from rpiomega.node.step import Step
+from rpiomega.node.steps.apps import ChangeApps, QueryApps
 from rpiomega.remote.node import Node, Outcome, Outcomes
 
 
 class FakeNode(Node):
     """Pass it as a node, or `install` it so that every `Node` answers from its table.
 
-    :param answers: step class or ``"module.function"`` -> the result, an `Outcome`, an exception to raise, or a
-        function of (node, step or arguments) that returns one of these. A step without a result needs no entry.
+    :param answers: step class, function of `omega.apps` or ``"module.function"`` -> the result, an `Outcome`, an
+        exception to raise, or a function of (node, step or arguments) that returns one of these. A step without a
+        result needs no entry.
 
     `sent` lists the steps and the calls, a call as (function, arguments). `options` has the options of each call.
     """
@@ -37,6 +41,10 @@ class FakeNode(Node):
         for step in steps:
             assert Step.from_json(json.loads(json.dumps(step.to_json()))) == step, "the board reads another step"
             self.sent.append(step)
+            if isinstance(step, (ChangeApps, QueryApps)):
+                answer = self._answer(node, pkgutil.resolve_name(step.request.function), step.request.arguments)
+                outcomes[type(step)] = Outcome("ok", [], "", rpc.to_json(answer))
+                continue
             has_answer = type(step) in self.answers or step.result_type() is not type(None)
             answer = self._answer(node, type(step), step) if has_answer else None
             outcomes[type(step)] = answer if isinstance(answer, Outcome) else Outcome("ok", [], "", answer)

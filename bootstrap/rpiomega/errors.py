@@ -7,23 +7,10 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from omega.core.errors import BadInput as BadInput
 from omega.core.errors import ClassifiedFailure, Failure
-
-
-class NodeError(Failure):
-    """An operation on a node failed: `message` and `hint` (the next step), one line each; `step` if it is known."""
-
-    def __init__(self, message: str, hint: str = "", step: str = "", subject: str = ""):
-        super().__init__(message, hint, subject)
-        self.step = step
-
-
-class BadInput(NodeError):
-    """An argument or option is invalid. Exit code 2."""
-
-
-class Refused(ClassifiedFailure, NodeError):
-    """A preflight check failed; `kind` names the check."""
+from omega.core.errors import NodeError as NodeError
+from omega.core.errors import Refused as Refused
 
 
 class NodesFailed(Failure):

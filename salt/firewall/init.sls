@@ -59,6 +59,7 @@ firewall.ruleset:
         master_address: {{ master.get('address', '') | json }}
         master_ports: {{ master_ports | json }}
         pull_port: {{ omega.registry.ports.pull }}
+        channel_port: {{ omega.apps.channel_port }}
         replication_port: {{ omega.replication.port }}
         pools: {{ pools | json }}
         ingress_address: {{ omega.ingress.address | json }}

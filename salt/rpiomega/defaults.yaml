@@ -51,10 +51,11 @@ docker:
       vendor: [docker.io, docker-cli, containerd, runc, podman-docker]
       distribution: [docker-ce, docker-ce-cli, docker-ce-rootless-extras, containerd.io]
 
-# omega.core.layout and omega.apps.version have the same values.
+# omega.core.layout, omega.apps.naming and omega.apps.channel have the same values.
 apps:
   data: /srv/rpiomega-data
   versions: /var/lib/rpiomega/apps
+  channel_port: 5493   # on the master, during app.update and app.move
   supervisor_image: localhost:1/rpiomega/supervisor:1   # no registry can have this name
   compose: {vendor: docker-compose-plugin, Debian: docker-compose, Ubuntu: docker-compose-v2}
 

@@ -1,7 +1,6 @@
-"""Decisions about an app: its node, what keeps it from starting, and which of its services are finished jobs."""
+"""Decisions about an app: what keeps it from starting, and which of its services are finished jobs."""
 
 import dataclasses
-from types import SimpleNamespace
 
 import pytest
 
@@ -10,41 +9,8 @@ from omega.apps.naming import DEFINITION_LABEL, SERVICE_LABEL
 from omega.apps.version import AppVersion
 from omega.core import layout, mounts
 from omega.core.errors import Failure
-from rpiomega.actions.deploy.app import best_node
-from rpiomega.errors import Refused
-from rpiomega.node.steps.apps import NodeFit
 
-EMPTY = NodeFit([], False, [], [], {}, [], [], [], "", 2**30)
 ENDED = 1767225600  # 2026-01-01T00:00:00Z
-
-
-def choose(**changes):
-    """Return the best of the managers a, which runs an app, and b, and the worker w."""
-    roles = {"a": ["manager"], "b": ["manager"], "w": ["worker"]}
-    site = SimpleNamespace(nodes={name: SimpleNamespace(roles=own) for name, own in roles.items()})
-    swarm = SimpleNamespace(site=site, apps=["other"], holder=lambda app: ("a", False))
-    return best_node(swarm, {name: dataclasses.replace(EMPTY, **changes.get(name, {})) for name in roles})
-
-
-@pytest.mark.parametrize(
-    ("changes", "node"),
-    [
-        ({}, "b"),
-        ({"w": {"free": 2**32}}, "w"),
-        ({"b": {"problems": ["port in use"]}}, "w"),
-        ({"a": {"found": ["/dev/ttyUSB0"]}}, "a"),
-        ({"a": {"has_data": True, "problems": ["port in use"]}, "b": {"found": ["/mnt"]}}, "a"),
-    ],
-)
-def test_an_app_goes_to_its_data_then_to_its_devices_then_where_there_is_room(changes, node):
-    assert choose(**changes) == node
-
-
-@pytest.mark.parametrize("changes", [{"a": {"has_data": True}, "b": {"has_data": True}}, {"w": {"has_data": True}}])
-def test_two_copies_or_only_the_word_of_a_worker_need_the_owners_choice(changes):
-    with pytest.raises(Refused) as refusal:
-        choose(**changes)
-    assert refusal.value.kind == "no_node"
 
 
 @pytest.fixture
@@ -131,7 +97,7 @@ def test_a_directory_in_place_of_the_time_zone_is_replaced(app, tmp_path):
 
 @pytest.mark.parametrize("image", [None, {"Id": "1"}])
 def test_a_stopped_service_reports_a_pruned_image(app, monkeypatch, image):
-    app.remember(stopped=["a"])
+    app.update_data_state(stopped=["a"])
     monkeypatch.setattr(app, "containers", list)
     monkeypatch.setattr(runtime, "image", lambda name: image)
     state = app.state(version()).services["a"]

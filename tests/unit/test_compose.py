@@ -40,7 +40,7 @@ def version(project, **volumes):
     """Return the app of a project that has no problem. `volumes`: those that each image declares."""
     converted = app.convert(project)
     assert converted.problems == []
-    return app.with_images(converted.version, {}, volumes)
+    return converted.version.with_images({}, volumes)
 
 
 def test_compose_reads_extends_include_overrides_profiles_and_variables(project):

@@ -4,12 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.apps import runtime
+from omega.apps import crashes, runtime
+from omega.apps.crashes import Crashes
 from omega.apps.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.apps.plans.operations import not_deployed
 from omega.core import dockerd, local_api
-from rpiomega.actions.deploy import records
-from rpiomega.node import crashes
-from rpiomega.node.crashes import Crashes
 
 JEMALLOC = "<jemalloc>: Unsupported system page size"
 LOADER = "libz.so.1: ELF load command address/offset not page-aligned"
@@ -41,5 +40,5 @@ def test_only_the_last_crash_counts_and_only_a_supervisor_is_quoted(monkeypatch,
 
 @pytest.mark.parametrize("line", [JEMALLOC, "no such table"])
 def test_a_deployment_that_fails_over_the_page_size_names_the_other_kernel(line):
-    error = records.failure(SimpleNamespace(warn=print), "db has ended", "rolled back", {"db": [line, "Aborted"]})
+    error = not_deployed(SimpleNamespace(show_logs=print), "db has ended", "rolled back", {"db": [line, "Aborted"]})
     assert ("kernel=kernel8.img" in error.hint) == (line == JEMALLOC)

@@ -1,18 +1,19 @@
 """`rpiomega deploy` and `rm` of a stack: what goes to which node, what the user sees, and the master's record."""
 
 import dataclasses
+import json
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.apps import record_store
+from omega.apps import endpoints, images, record_store
+from omega.apps.endpoints import Answer
+from omega.apps.images import Resolution
 from omega.swarm.stack import tasks
 from rpiomega.actions.deploy import records
 from rpiomega.commands import cli
-from rpiomega.node.steps.deployed_stack import SaveStack
-from rpiomega.node.steps.endpoints import Answer, RequestUrls, Resolution, ResolveImages
 from rpiomega.node.steps.service_list import ListServices, ServiceList
 from rpiomega.node.steps.services import IsManager
 from rpiomega.remote import reach
@@ -60,9 +61,9 @@ def run(tmp_path, monkeypatch):
         answers = {
             IsManager: True,
             ListServices: ServiceList({}, {}),
-            ResolveImages: {"nginx": Resolution(DIGEST)},
-            RequestUrls: lambda node, step: dict.fromkeys(step.routes + step.ports, Answer(urls_work)),
-            SaveStack: lambda node, step: saved.append((node.remote.name, step)),
+            images.resolve: {"nginx": Resolution(DIGEST)},
+            endpoints.request_all: lambda node, call: dict.fromkeys(call["targets"], Answer(urls_work)),
+            record_store.save: lambda node, call: saved.append((node.remote.name, call["name"], call["record"])),
         }
         FakeNode({**answers, "swarm.deploy_stack": call, "swarm.remove_stack": call}).install(monkeypatch)
         result = CliRunner().invoke(cli.main, [*arguments, "--site", "site.sls"])
@@ -76,7 +77,7 @@ def test_a_deployment_is_one_call_and_saves_the_record_on_the_master(run):
     result = run("deploy", answer=DEPLOYED, commit=True)
     assert result.exit_code == 0, result.output
     ((manager, request),) = result.calls
-    assert (manager, result.saved) == ("a", [("m", SaveStack("shop", request["record"]))])
+    assert (manager, result.saved) == ("a", [("m", "shop", json.loads(request["record"]))])
     assert {"http://192.168.1.11:8080", "https://shop.local"} <= set(result.output.split())
     assert "hunter2" not in result.output
 
@@ -152,7 +153,7 @@ def test_a_refusal_calls_nothing(run, arguments, code):
 
 def test_rm_deletes_the_record_and_names_the_kept_data(run):
     result = run("rm", "shop", "--yes", answer=REMOVED, commit=True)
-    assert result.saved == [("m", SaveStack("shop", None))]
+    assert result.saved == [("m", "shop", None)]
     assert "volume shop_db on a" in result.output
 
 

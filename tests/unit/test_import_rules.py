@@ -16,7 +16,7 @@ EXCEPTIONS = {
 RAW_SHELL = {
     # They stream a build, logs or a terminal.
     "actions/build.py",
-    "actions/deploy/app.py",
+    "actions/deploy/cluster.py",
     "actions/services.py",
     "commands/services.py",
     # They read secrets, which must not become the result of a job.

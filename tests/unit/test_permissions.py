@@ -3,15 +3,14 @@
 import base64
 import dataclasses
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 import test_compose
 from test_deploy_command import SITE
 
+from omega.apps.plans import restore
 from omega.apps.record_store import DeploymentRecord
 from rpiomega import site as sites
-from rpiomega.actions.deploy import restore
 from rpiomega.apps import app, compose, ingress, permissions
 from rpiomega.apps.permissions import ROOT
 from rpiomega.errors import BadInput
@@ -212,11 +211,13 @@ def test_a_restore_does_not_share_a_route_again(project, site):
     entry_points = "traefik.http.routers.b.entryPoints"
     loaded = project(f"x-ingress: {{name: a, port: 80, public: true}}, expose: [80], labels: [{entry_points}=public]")
     stack = ingress.supervisor_stack(test_compose.version(loaded), ingress.Routes(loaded, {}))
-    shared = DeploymentRecord(0, 0, False, stack, {}, [], permissions=wanted(loaded, site))
-    assert restore.keep_private(Mock(), shared, shared) == shared
+    shared = DeploymentRecord(
+        0, 0, False, stack, {}, [], version=test_compose.version(loaded), permissions=wanted(loaded, site)
+    )
+    assert restore.restored_record(shared, shared) == shared
 
-    restored = restore.keep_private(Mock(), shared, dataclasses.replace(shared, permissions={}))
-    supervisor = restored.compose["services"][ingress.SUPERVISOR]
+    restored = restore.restored_record(shared, dataclasses.replace(shared, permissions={}))
+    supervisor = restored.compose["services"]["supervisor"]
     assert "public" not in supervisor["x-ingress"][0]
     assert supervisor["deploy"]["labels"][entry_points] == "websecure"
     assert restored.permissions == {}
@@ -232,5 +233,5 @@ def test_the_candidate_nodes_see_no_password(project):
         "environment: [A=hunter2], command: hunter2, labels: [a=hunter2], volumes: ['nas:/a', './b:/b']", top
     )
     version = app.convert(loaded).version
-    assert "hunter2" not in app.without_settings(version).to_text()
-    assert app.without_settings(version).paths() == version.paths()
+    assert "hunter2" not in version.without_settings().to_text()
+    assert version.without_settings().paths() == version.paths()

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 from site_problems import kinds, on_workstation
 
-from omega.apps import lease, record_store, replicas
+from omega.apps import control, lease, record_store, replicas
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.replicas import PoolState, ReplicaState
 from omega.apps.runtime import STOPPED, AppState, ServiceState
@@ -21,7 +21,7 @@ from rpiomega.apps import app, compose
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput
 from rpiomega.health.status import replication as findings
-from rpiomega.node.steps.apps import CallReplica, ControlApp, ReadApps, ReadPool
+from rpiomega.node.steps.apps import ReadPool
 from rpiomega.node.steps.service_list import ListServices, NodeDetails, ServiceList
 from rpiomega.remote import reach
 from rpiomega.site import Site
@@ -107,7 +107,7 @@ def test_two_managers_keep_a_replicated_app_but_take_no_new_one(folder):
 
 def test_the_recorded_node_does_not_get_the_version_of_a_replicated_app(folder):
     text = version(folder).to_text()
-    records = {"shop": DeploymentRecord(0, 1, False, {}, {}, [], app=text, node="b").to_text()}
+    records = {"shop": DeploymentRecord(0, 1, False, {}, {}, [], version=version(folder), node="b").to_text()}
     assert (record_store.apps_on(records, "b"), record_store.replicated_apps(records)) == ({}, {"shop": text})
 
 
@@ -152,9 +152,9 @@ def test_move_takes_over_only_on_the_standby_of_a_dead_primary(folder, monkeypat
     answers = {
         ListServices: ServiceList({}, members),
         ReadPool: lambda node, step: reported.get(node.remote.name),
-        CallReplica: lambda node, step: made.append((node.remote.name, step.operation)),
-        ControlApp: None,
-        ReadApps: {"shop": AppState(services={"web": ServiceState(STOPPED)})},
+        control.call_replica: lambda node, call: made.append((node.remote.name, call["operation"])),
+        control.resume: None,
+        control.read_state: AppState(services={"web": ServiceState(STOPPED)}),
     }
     FakeNode(answers).install(monkeypatch)
     result = CliRunner().invoke(cli.main, ["move", "shop", *words.split(), "--site", "site.sls"])
@@ -166,6 +166,6 @@ def test_the_loss_is_not_understated_by_an_old_status_or_a_slow_query(tmp_path, 
         monkeypatch.setattr(replicas, name, str(tmp_path / "file"))
     monkeypatch.setattr(lease, "now", lambda: 1000.0)
     (tmp_path / "file").write_text(json.dumps([996.0, dataclasses.asdict(pools(c=WAITING)["c"])]))
-    found = replication.Replicas({"c": replicas.read_status()}, asked=time.time() - 30)
+    found = replicas.Replicas({"c": replicas.read_status()}, asked=time.time() - 30)
     taken = time.localtime(found.asked - WAITING.copy_age - 4)
-    assert time.strftime("%H:%M:%S", taken) in replication.loss(found, "shop")
+    assert time.strftime("%H:%M:%S", taken) in found.describe_loss("shop")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from typing import Any
 
 from omega.core import layout, service_data
@@ -13,6 +14,7 @@ SUPERVISOR_LABEL = "rpiomega.supervisor"  # on the service that supervises an ap
 SERVICES_LABEL = "rpiomega.services"  # on that service: the app's services, separated by commas
 DEFINITION_LABEL = "rpiomega.definition"  # on an app's container: a digest of its settings and files
 SERVICE_LABEL = "com.docker.compose.service"
+SUPERVISOR = "supervisor"  # the only service in the stack of an app
 SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
 GATE = "/.rpiomega"  # where the containers mount `gate_of`
 FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
@@ -46,6 +48,17 @@ def name_of(service: dict[str, Any]) -> str:
 def running_file_of(app: str) -> str:
     """Return the Compose file with which an app's containers were last started, with the additions of its node."""
     return f"{layout.APP_RUNTIME}/{app}/compose.json"
+
+
+def move_directory_of(path: str) -> str:
+    """Return the directory beside `path` in which a move prepares its copy."""
+    parent, name = os.path.split(path)
+    return os.path.join(parent, f".rpiomega-moving-{name}")
+
+
+def incoming_of(app: str) -> str:
+    """Return the directory to which a project's files are uploaded, each under its `staged_name`."""
+    return f"{folder_of(app)}/.incoming"
 
 
 def staged_name(path: str) -> str:

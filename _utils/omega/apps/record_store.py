@@ -10,12 +10,11 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
-from typing import Any
+from typing import Any, Optional
 
 from omega.apps.version import AppVersion
-from omega.core import files
+from omega.core import files, schema
 
 FOLDER = "stacks"  # in the master's secrets folder
 # A stack's name prefixes its service names, which are DNS names.
@@ -23,13 +22,14 @@ NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
 VERSIONED = "rpiomega.versioned"  # the label of a config or secret whose name ends with a digest of its content
 DIGEST_LENGTH = 12  # hexadecimal digits
 EXTERNAL = "rpiomega.external"  # the label of a service that lists its external volumes, separated by commas
+PUBLIC_PERMISSION = "public:"  # the prefix of the permission for a public route
 HISTORY_LENGTH = 50  # earlier records of an app, for `rpiomega restore app`
 
 
 @dataclass(frozen=True)
 class DeploymentRecord:
     """
-    All that a manager needs to deploy a stack.
+    All that the cluster needs to run an app or a stack.
 
     :param created: on the workstation, in seconds since 1970
     :param timeout: seconds to wait for the services
@@ -40,7 +40,7 @@ class DeploymentRecord:
     :param source: the path of the project's first file on the workstation
     :param images: {image as the project names it: the same with its digest}, without those that were built
     :param ingress_name: the name that has replaced the project's ports 80 and 443
-    :param app: `omega.apps.version.AppVersion` as text; "" for a stack
+    :param version: of an app; None for a stack
     :param node: the node of an app. A replicated app may have left it: its node label counts
     :param permissions: what the owner has allowed; see rpiomega.apps.permissions
     """
@@ -54,9 +54,16 @@ class DeploymentRecord:
     source: str = ""
     images: dict[str, str] = field(default_factory=dict)
     ingress_name: str = ""
-    app: str = field(default="", repr=False)
+    version: Optional[AppVersion] = None
     node: str = ""
     permissions: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def app_version(self) -> AppVersion:
+        """The version, for callers that know that this is the record of an app."""
+        if not self.version:
+            raise ValueError("the record of a stack has no version")
+        return self.version
 
     def to_text(self) -> str:
         """Return the record as JSON. It travels as one string, which Salt neither merges nor converts."""
@@ -64,8 +71,8 @@ class DeploymentRecord:
 
     @classmethod
     def from_text(cls, text: str) -> DeploymentRecord:
-        """Return the record of `to_text`. Raise ValueError or TypeError if it is damaged."""
-        return cls(**json.loads(text))
+        """Return the record of `to_text`. Raise ValueError if it is damaged."""
+        return schema.decode(cls, json.loads(text), "record")
 
 
 def path(secrets: str, name: str) -> str:
@@ -82,6 +89,22 @@ def read_all(secrets: str) -> dict[str, str]:
             if suffix == ".json" and NAME.fullmatch(name) and (text := files.read(path(secrets, name))):
                 records[name] = text
     return records
+
+
+def parse_all(texts: dict[str, str]) -> dict[str, DeploymentRecord]:
+    """Return the records of {name: text}, without damaged ones, which the state `swarm.stack` reports."""
+    records = {}
+    for name, text in texts.items():
+        with contextlib.suppress(ValueError):
+            records[name] = DeploymentRecord.from_text(text)
+    return records
+
+
+def save(secrets: str, name: str, record: Optional[DeploymentRecord]) -> None:
+    """Replace a record, and add that of an app to its history. None deletes the record, and keeps the history."""
+    write(secrets, name, record.to_text() if record else None)
+    if record and record.version:
+        _add_to_history(secrets, name, record.version.id, record.to_text())
 
 
 def write(secrets: str, name: str, text: str | None) -> None:
@@ -101,7 +124,12 @@ def history_path(secrets: str, name: str, version: str = "") -> str:
     return os.path.join(secrets, FOLDER, f"{name}.history", version)
 
 
-def add_to_history(secrets: str, name: str, version: str, text: str) -> None:
+def delete_history(secrets: str, name: str) -> None:
+    """Delete all earlier records of an app."""
+    files.remove_tree(os.path.dirname(history_path(secrets, name)))
+
+
+def _add_to_history(secrets: str, name: str, version: str, text: str) -> None:
     """Keep a copy of an app's record, and delete the oldest copies."""
     folder = history_path(secrets, name)
     os.makedirs(folder, 0o700, exist_ok=True)
@@ -113,19 +141,14 @@ def add_to_history(secrets: str, name: str, version: str, text: str) -> None:
 
 def apps_on(records: dict[str, str], node: str) -> dict[str, str]:
     """Return {app: its version as text} for the apps of a node that are not replicated. `records`: of `read_all`."""
-    return {name: record.app for name, record, mode in _apps(records) if record.node == node and not mode}
+    versions = [record.version for record in parse_all(records).values() if record.node == node]
+    return {version.name: version.to_text() for version in versions if version and not version.replicate}
 
 
 def replicated_apps(records: dict[str, str]) -> dict[str, str]:
     """Like `apps_on`, for the replicated apps. After a failover, their records name the wrong node."""
-    return {name: record.app for name, record, mode in _apps(records) if mode}
-
-
-def _apps(records: dict[str, str]) -> Iterator[tuple[str, DeploymentRecord, str]]:
-    for name, text in records.items():
-        with contextlib.suppress(ValueError, TypeError, KeyError):  # the state `swarm.stack` reports a damaged record
-            if (record := DeploymentRecord.from_text(text)).app:
-                yield name, record, AppVersion.from_text(record.app).replicate
+    versions = [record.version for record in parse_all(records).values()]
+    return {version.name: version.to_text() for version in versions if version and version.replicate}
 
 
 def is_versioned(name: str, stack: str) -> bool:

@@ -12,12 +12,13 @@ import os
 import select
 import socket
 import ssl
-from collections.abc import Iterable, Mapping
+import time
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
 from omega.apps import lease
-from omega.core import files, layout, schema
+from omega.core import files, layout, schema, units
 from omega.core.errors import ClassifiedFailure
 from omega.core.schema import Name
 
@@ -190,3 +191,37 @@ def call(
     if "error" in response:
         raise ReplicationError(*response["error"])
     return response["result"]
+
+
+@dataclass(frozen=True)
+class Replicas:
+    """The status of each manager that responds and has a pool. `asked`: the Unix time before the first query."""
+
+    pools: dict[str, PoolState] = field(default_factory=dict)
+    asked: float = field(default_factory=time.time)
+
+    @property
+    def apps(self) -> dict[str, ReplicaState]:
+        """The replicated apps by name."""
+        return newest(self.pools)
+
+    def standby_copy(self, app: str) -> float | None:
+        """Return the age in seconds of the copy that an app's standby reports; None if it reports none."""
+        return on_standby(self.pools, app).copy_age
+
+    def leaving(self, nodes: Collection[str]) -> list[str]:
+        """Return the apps whose primary is one of these nodes, and that could run elsewhere."""
+        apps = {app: state for app, state in self.apps.items() if state.primary in nodes}
+        return sorted(app for app, state in apps.items() if state.leased or self.standby_copy(app) is not None)
+
+    def describe_loss(self, app: str) -> str:
+        """Describe what an app loses if its standby takes over now."""
+        state = self.apps[app]
+        # The query of a dead primary times out long after the standby has answered.
+        copied = self.asked - (self.standby_copy(app) or 0.0)
+        when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(copied))
+        age = units.short_age(time.time() - copied)
+        return (
+            f"{app} starts on {state.standby} with its data as of {when} ({age} ago); "
+            f"later writes are only on the card of {state.primary}"
+        )

@@ -18,14 +18,14 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import lease, local_names, naming, replicas
+from omega.apps import lease, local_names, naming, replicas, rpc
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
 from omega.apps.version import AppVersion
-from omega.core import dockerd, files, image_pull, layout, local_api, mounts, process, rfc3339, service_data
+from omega.core import dockerd, files, image_pull, layout, local_api, mounts, process, rfc3339, schema, service_data
 from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, until
 
@@ -39,6 +39,7 @@ SHUTDOWN_SKEW, STOP_TIME = 5.0, 600.0
 RUNNING, STARTING, FINISHED, STOPPED = "running", "starting", "finished", "stopped"
 UNHEALTHY, RESTARTING, DOWN = "unhealthy", "restarting", "down"
 FAILING = (UNHEALTHY, RESTARTING, DOWN)
+NOT_STARTED = "not started"  # the error of a service that is DOWN without having run
 
 
 class AppError(ClassifiedFailure):
@@ -97,6 +98,27 @@ class AppState:
     def should_answer(self) -> bool:
         """Whether all services run undisturbed, so that nothing explains a URL that fails."""
         return not self.is_busy and all(service.state in (RUNNING, FINISHED) for service in self.services.values())
+
+
+@dataclass(frozen=True)
+class DataState:
+    """
+    The content of STATE_FILE, which is moved, replicated and restored with the data.
+
+    :param version: the ID of the data's last writer
+    :param sent: {path: digest} of the project's files
+    :param finished: {job: its definition}
+    :param stopped: the services that the owner has stopped
+    :param deployed: the Unix time of the last deployment or update
+    :param system_files: the `AppVersion.system_paths` that were a file, socket or device at the last start
+    """
+
+    version: str = ""
+    sent: dict[str, str] = field(default_factory=dict)
+    finished: dict[str, str] = field(default_factory=dict)
+    stopped: list[str] = field(default_factory=list)
+    deployed: float = 0.0
+    system_files: list[str] = field(default_factory=list)
 
 
 def engine(method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Any:
@@ -213,7 +235,7 @@ class App:
     """
 
     def __init__(
-        self, name: str, report: Callable[[str], object] = print, sleep: Callable[[float], object] = time.sleep
+        self, name: str, report: Callable[[str], object] = rpc.report, sleep: Callable[[float], object] = rpc.sleep
     ) -> None:
         self.name = name
         self.folder = naming.folder_of(name)
@@ -258,33 +280,21 @@ class App:
 
     # -- the state that stays with the data ----------------------------------------------------------------
 
-    def memory(self) -> dict[str, Any]:
-        """
-        Return what the app's folder records.
-
-        :return: version (the ID of the data's last writer), sent ({path: digest} of the project's files), finished
-            ({job: its definition}), stopped (the services that the owner has stopped), deployed (a Unix time),
-            system_files (the `AppVersion.system_paths` that were a file, socket or device at the last start)
-        """
-        empty: dict[str, Any] = {
-            "version": "",
-            "sent": {},
-            "finished": {},
-            "stopped": [],
-            "deployed": 0.0,
-            "system_files": [],
-        }
+    def data_state(self) -> DataState:
+        """Return what the app's folder records; the defaults if the file is absent or damaged."""
         try:
             saved = json.loads(files.read(f"{self.folder}/{STATE_FILE}") or "{}")
-            return {key: saved[key] if type(saved.get(key)) is type(value) else value for key, value in empty.items()}
-        except (OSError, ValueError, AttributeError):
-            return empty
+            known = {key: saved[key] for key in asdict(DataState()) if key in saved}  # a later release may add keys
+            return schema.decode(DataState, known, STATE_FILE)
+        except (OSError, ValueError, TypeError):
+            return DataState()
 
-    def remember(self, **values: Any) -> None:
-        """Change values of `memory`."""
-        memory = self.memory()
-        if os.path.isdir(self.folder) and not self.is_fenced() and memory != {**memory, **values}:
-            files.write(f"{self.folder}/{STATE_FILE}", json.dumps({**memory, **values}), 0o600)
+    def update_data_state(self, **changes: Any) -> None:
+        """Change fields of `data_state`, unless this node may not write the app's folder."""
+        old = self.data_state()
+        new = replace(old, **changes)
+        if new != old and os.path.isdir(self.folder) and not self.is_fenced():
+            files.write(f"{self.folder}/{STATE_FILE}", json.dumps(asdict(new)), 0o600)
 
     def finished(self, version: AppVersion) -> list[str]:
         """Return the jobs that have completed as `version` defines them: they ended by themselves, with exit code 0."""
@@ -293,15 +303,15 @@ class App:
     def record_finished(self, version: AppVersion) -> list[str]:
         """Return `finished`, and remember it, so that these jobs do not run again, not even on another node."""
         names, definitions = self._finished(version, self.containers())
-        self.remember(finished=definitions)
+        self.update_data_state(finished=definitions)
         return names
 
     def _finished(self, version: AppVersion, found: list[dict[str, Any]]) -> tuple[list[str], dict[str, str]]:
-        definitions = self.memory()["finished"]
+        definitions = self.data_state().finished
         services = version.services
         for container in found:
             name = container["Labels"][SERVICE_LABEL]
-            definition = container["Labels"].get(DEFINITION_LABEL)
+            definition = container["Labels"].get(DEFINITION_LABEL, "")
             is_new = name in services and definitions.get(name) != definition
             if is_new and container["Status"].startswith("Exited (0)") and _may_be_job(version, name):
                 state = engine("GET", f"/containers/{container['Id']}/json")["State"]
@@ -334,7 +344,7 @@ class App:
                 return Failure(f"waits for the device {device}", "connect it")
         for path in version.system_paths():
             # A directory in its place would keep udev or a daemon from creating it.
-            if not os.path.exists(path) and path in self.memory()["system_files"]:
+            if not os.path.exists(path) and path in self.data_state().system_files:
                 return Failure(f"waits for {path}", "connect that device, or start the program that creates it")
         for volume in version.external("volumes"):
             if not engine("GET", f"/volumes/{quote(volume)}"):
@@ -352,7 +362,7 @@ class App:
         :param only: these services; by default all, except finished jobs and the services that the owner has stopped
         """
         self.open_gate(version)
-        skipped = [*self.record_finished(version), *self.memory()["stopped"]]
+        skipped = [*self.record_finished(version), *self.data_state().stopped]
         names = list(only or (name for name in version.services if name not in skipped))
         for name in names:
             self.pull(version, version.services[name])
@@ -367,9 +377,9 @@ class App:
         files.remove(self.error_file)
 
     def open_gate(self, version: AppVersion) -> None:
-        """Let the app's containers start. Raise the `obstacle` if there is one."""
-        if obstacle := self.missing_requirement(version):
-            raise obstacle
+        """Let the app's containers start. Raise the `missing_requirement` if there is one."""
+        if missing := self.missing_requirement(version):
+            raise missing
         try:
             self._create_mount_sources(version)
         except OSError as error:
@@ -388,7 +398,7 @@ class App:
         for path in (*disposable, *version.system_paths()):
             if not os.path.lexists(path):
                 os.makedirs(path, exist_ok=True)
-        self.remember(system_files=[path for path in version.system_paths() if not os.path.isdir(path)])
+        self.update_data_state(system_files=[path for path in version.system_paths() if not os.path.isdir(path)])
 
         timezone_file = naming.timezone_of(self.name)
         if os.path.isdir(timezone_file):  # dockerd has created it, for a container without `create_host_path: false`
@@ -424,12 +434,14 @@ class App:
                 with contextlib.suppress(AppError):  # another app uses it
                     engine("DELETE", f"/volumes/{quote(volume['Name'])}")  # leaves the bound directory alone
         files.remove_tree(os.path.dirname(self.version_file))
+        files.remove(naming.running_file_of(self.name))  # it has the passwords too
 
     def connect_supervisor(self, version: AppVersion) -> None:
         """Connect the supervisor to the networks of the routed services."""
         for supervisor in supervisors(self.name):
-            missing = self._forward_networks(version) - supervisor["NetworkSettings"]["Networks"].keys()
-            for network in missing if supervisor["State"] == "running" and is_routed(supervisor) else ():
+            if supervisor["State"] != "running" or not is_routed(supervisor):
+                continue
+            for network in self._forward_networks(version) - supervisor["NetworkSettings"]["Networks"].keys():
                 engine("POST", f"/networks/{network}/connect", {"Container": supervisor["Id"]})
 
     def _forward_networks(self, version: AppVersion) -> set[str]:
@@ -481,35 +493,44 @@ class App:
 
     # -- inspecting ----------------------------------------------------------------------------------------
 
+    def service_states(self, version: AppVersion) -> dict[str, ServiceState]:
+        """Return the state of each service. Changes nothing."""
+        return self._service_states(version, self.containers())
+
+    def _service_states(self, version: AppVersion, found: list[dict[str, Any]]) -> dict[str, ServiceState]:
+        finished, _ = self._finished(version, found)
+        stopped = self.data_state().stopped
+        states = {}
+        for name, service in version.services.items():
+            own = [_service_state(item) for item in found if item["Labels"][SERVICE_LABEL] == name]
+            worst = min(own, key=lambda item: item.state not in FAILING, default=ServiceState(DOWN, NOT_STARTED))
+            if worst.state == DOWN and name in finished:
+                states[name] = ServiceState(FINISHED)
+            elif worst.state == DOWN and name in stopped:
+                has_image = own or image(service["image"])
+                states[name] = ServiceState(STOPPED, "" if has_image else "its image was removed from the node")
+            else:
+                states[name] = worst
+        return states
+
     def state(self, version: AppVersion) -> AppState:
         """Return the state of the app and its services. Changes nothing."""
         found = self.containers()
-        memory = self.memory()
-        finished = self._finished(version, found)[0]
-        stopped = memory["stopped"]
-        services = {}
-        for name in version.services:
-            own = [_service_state(item) for item in found if item["Labels"][SERVICE_LABEL] == name]
-            state = min(own, key=lambda item: item.state not in FAILING, default=ServiceState(DOWN, "not started"))
-            if state.state == DOWN and name in (*finished, *stopped):
-                state = ServiceState(FINISHED if name in finished else STOPPED)
-            if state.state == STOPPED and not own and not image(version.services[name]["image"]):
-                state = ServiceState(STOPPED, "its image was removed from the node")
-            services[name] = state
         result = AppState(
             version.id,
-            services,
+            self._service_states(version, found),
             is_busy=files.locked(f"{self.runtime}/lock") or any(item["State"] == "paused" for item in found),
             release=_release(version, found),
-            deployed=memory["deployed"],
-            is_outdated=bool({*outdated_images()} & {service["image"] for service in version.services.values()}),
+            deployed=self.data_state().deployed,
+            is_outdated=not set(outdated_images()).isdisjoint(version.images),
         )
-        if files.locked(lock := f"{self.runtime}/pulling"):
-            return replace(result, pulling=os.path.getmtime(lock))
-        if not any(state.state == DOWN for state in services.values()):
+        pull_lock = f"{self.runtime}/pulling"
+        if files.locked(pull_lock):
+            return replace(result, pulling=os.path.getmtime(pull_lock))
+        if not any(state.state == DOWN for state in result.services.values()):
             return result
-        if obstacle := self.missing_requirement(version):
-            return replace(result, problem=obstacle.message, hint=obstacle.hint)
+        if missing := self.missing_requirement(version):
+            return replace(result, problem=missing.message, hint=missing.hint)
         problem, _, hint = (files.read(self.error_file) or "").partition("\n")
         return replace(result, problem=problem, hint=hint)
 
@@ -557,7 +578,7 @@ def _service_state(container: dict[str, Any]) -> ServiceState:
         return ServiceState(UNHEALTHY, "its health check fails", ports=sorted(ports))
     details = (engine("GET", f"/containers/{container['Id']}/json") or {}).get("State")
     if container["State"] == "created" or not details:
-        return ServiceState(DOWN, (details or {}).get("Error") or "not started")
+        return ServiceState(DOWN, (details or {}).get("Error") or NOT_STARTED)
     if details["Running"] and not details["Restarting"]:  # the request has waited for its restart
         return ServiceState(RESTARTING, "it has just been restarted")
     error = details["Error"] or ("out of memory" if details["OOMKilled"] else f"exit code {details['ExitCode']}")

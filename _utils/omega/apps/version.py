@@ -7,11 +7,14 @@ or a backup, so restored or moved data cannot bring privileges with it. docs/exp
 
 from __future__ import annotations
 
+import copy
 import json
-from dataclasses import asdict, dataclass, field
+import os
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from omega.apps.naming import digest, folder_of
+from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, digest, folder_of
 from omega.core import layout, service_data
 
 EXTENSION = "x-rpiomega"
@@ -72,6 +75,11 @@ class AppVersion:
         """The services by name."""
         return dict(self.compose["services"])
 
+    @property
+    def images(self) -> list[str]:
+        """The images of the services, without duplicates."""
+        return sorted({service["image"] for service in self.services.values()})
+
     def to_text(self) -> str:
         """Return the version as a Compose file."""
         extension = {key: value for key, value in asdict(self).items() if key != "compose"}
@@ -85,6 +93,14 @@ class AppVersion:
         extension["files"] = {path: ProjectFile(**entry) for path, entry in extension["files"].items()}
         extension["forwards"] = [Forward(**entry) for entry in extension["forwards"]]
         return cls(compose, **extension)
+
+    def names(self, section: str) -> set[str]:
+        """Return the names that the `volumes` or `networks` have in Docker."""
+        return {entry["name"] for entry in self.compose[section].values()}
+
+    def own_volumes(self) -> list[dict[str, Any]]:
+        """Return the definitions of the volumes that are in the app's folder."""
+        return [volume for volume in self.compose["volumes"].values() if APP_LABEL in volume.get("labels", {})]
 
     def external(self, section: str) -> list[str]:
         """Return the names of the external `volumes` or `networks`."""
@@ -128,11 +144,21 @@ class AppVersion:
         paths = filter(service_data.is_system_path, sources)
         return sorted(path for path in paths if not service_data.within(path, layout.APP_RUNTIME))
 
+    def data_paths(self) -> list[str]:
+        """Return those `paths` that hold data."""
+        return [path for path, use in self.paths().items() if use == "data"]
+
     def host_data(self) -> list[str]:
         """Return the paths outside the app's folder that hold its data, except those below another."""
-        paths = [path for path, use in self.paths().items() if use == "data"]
-        outer = [folder_of(self.name), *paths]
-        return sorted(path for path in paths if not any(path != o and service_data.within(path, o) for o in outer))
+        return self.data_roots()[1:]
+
+    def data_roots(self) -> list[str]:
+        """Return the app's folder, then its `host_data`."""
+        roots = [folder_of(self.name)]
+        for path in sorted(self.data_paths()):  # a directory comes before its contents
+            if not any(service_data.within(path, root) for root in roots):
+                roots.append(path)
+        return roots
 
     def endpoint(self, name: str) -> tuple[str, str]:
         """Return (container name, network name) under which a service is reachable. The network may be "host"."""
@@ -148,6 +174,78 @@ class AppVersion:
         return container, min(networks, key=lambda network: (bool(network.get("external")), "driver" in network))[
             "name"
         ]
+
+    def with_images(self, images: Mapping[str, str], volumes: Mapping[str, list[str]]) -> AppVersion:
+        """
+        Return a version with other images.
+
+        :param images: {service: its image}
+        :param volumes: {image: the paths that it declares as volumes}; each gets a volume in the app's folder
+        """
+        version = replace(self, compose=copy.deepcopy(self.compose))
+        for name, image in images.items():
+            version.services[name]["image"] = image
+        for name, service in version.services.items():
+            declared = {os.path.normpath(path) for path in volumes.get(service["image"], [])}
+            for path in sorted(declared - version._mount_targets(name, volumes)):
+                source = add_volume(version.compose, name, path)
+                service["volumes"].append({"type": "volume", "source": source, "target": path})
+            version._label_definition(name)
+        return version
+
+    def with_successors(self, successors: Mapping[str, str]) -> AppVersion:
+        """Return a version in which each image of {image: its successor} is replaced."""
+        images = {name: successors.get(service["image"], service["image"]) for name, service in self.services.items()}
+        return self.with_images(images, {})
+
+    def _mount_targets(self, name: str, volumes: Mapping[str, list[str]]) -> set[str]:
+        """Return the paths in a service's container that already have a mount."""
+        service = self.services[name]
+        targets = [mount["target"] for mount in service["volumes"]]
+        targets += [entry.partition(":")[0] for entry in service.get("tmpfs", [])]
+        for entry in service.get("volumes_from", []):
+            if other := self.services.get(entry.partition(":")[0]):
+                targets += [mount["target"] for mount in other["volumes"]]
+                targets += volumes.get(other["image"], [])
+        return {os.path.normpath(target) for target in targets}
+
+    def _label_definition(self, name: str) -> None:
+        """Compose replaces a container whose labels change; with this label, also one whose files have changed."""
+        service = self.services[name]
+        service["labels"].pop(DEFINITION_LABEL, None)
+        sent = [self.files[path] for path in self.mounted_by(name) if path in self.files]
+        contents = [file.digest for file in sent if file.policy != ONCE]
+        service["labels"][DEFINITION_LABEL] = digest([service, contents])
+
+    def without_settings(self) -> AppVersion:
+        """Return what `omega.apps.preflight` needs. A node that is only a candidate must not see the passwords."""
+        keys = ("configs", "container_name", "devices", "network_mode", "networks", "ports", "secrets", "volumes")
+        compose = copy.deepcopy(self.compose)
+        for name, service in self.services.items():
+            reduced = {key: service[key] for key in keys if key in service}
+            reduced["labels"] = {key: value for key, value in service["labels"].items() if key == service_data.LABEL}
+            compose["services"][name] = reduced
+        for volume in compose["volumes"].values():
+            options = volume.get("driver_opts", {})
+            if not service_data.bound_folder(options):
+                options.pop("o", None)  # the login of a share
+        return replace(self, compose=compose, logins={})
+
+
+def keep_in_folder(compose: dict[str, Any], key: str) -> None:
+    """Make a volume of a project a directory in the app's folder."""
+    volume = compose["volumes"][key]
+    device = f"{folder_of(compose['name'])}/volumes/{key}"
+    volume.update(driver="local", driver_opts={"type": "none", "o": "bind", "device": device})
+    volume.setdefault("labels", {})[APP_LABEL] = compose["name"]
+
+
+def add_volume(compose: dict[str, Any], service: str, target: str) -> str:
+    """Add a named volume to a project in place of an anonymous one, and return its key."""
+    key = f"{service}_{service_data.slug(target)}"
+    compose["volumes"][key] = {"name": f"{compose['name']}_{key}"}
+    keep_in_folder(compose, key)
+    return key
 
 
 def devices_of(service: dict[str, Any]) -> list[str]:

@@ -47,6 +47,10 @@ class Failure(Exception):
     def __str__(self) -> str:
         return line(self.message, self.hint, self.subject)
 
+    def add_note(self, note: str, /) -> None:
+        """Add a line to print after the error (PEP 678). Python has this method only since 3.11."""
+        self.__notes__ = [*getattr(self, "__notes__", []), note]
+
     @property
     def transient(self) -> bool:
         """Return whether the same call may succeed later without intervention."""
@@ -59,3 +63,23 @@ class ClassifiedFailure(Failure):
     def __init__(self, kind: str, message: str, hint: str = "", subject: str = "") -> None:
         super().__init__(message, hint, subject=subject)
         self.kind = kind
+
+
+class NodeError(Failure):
+    """An operation on a node failed: `message` and `hint` (the next step), one line each; `step` if it is known."""
+
+    def __init__(self, message: str, hint: str = "", step: str = "", subject: str = ""):
+        super().__init__(message, hint, subject)
+        self.step = step
+
+
+class BadInput(NodeError):
+    """An argument or option is invalid. Exit code 2."""
+
+
+class Refused(ClassifiedFailure, NodeError):
+    """A preflight check failed; `kind` names the check."""
+
+
+class Cancelled(Exception):
+    """On a node: the caller has disconnected, or the user pressed Ctrl-C."""

@@ -207,3 +207,11 @@ def _explain(error: OSError) -> str:
     if error.errno == errno.ENOSPC:
         return " (or no inode is free: `df -i`)"
     return ""
+
+
+def free_bytes(path: str) -> int:
+    """Return the free space of the file system of an absolute path, or of its nearest parent that exists."""
+    while not os.path.exists(path):
+        path = os.path.dirname(path)
+    space = os.statvfs(path)
+    return space.f_bavail * space.f_frsize

@@ -85,6 +85,10 @@ class Minions:
             until(complete, timeout, f"{function} on {', '.join(names)}", pause=0.25)
         return results
 
+    def start(self, name: str, function: str, *arguments: Any) -> None:
+        """Start a function on a node without waiting for it. Raise UpgradeError if the master does not accept it."""
+        self._publish([name], function, arguments, {})
+
     def _publish(
         self, names: list[str], function: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
     ) -> dict[str, Any]:

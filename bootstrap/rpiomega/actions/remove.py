@@ -12,13 +12,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from omega.apps import control
+from omega.apps.naming import SUPERVISOR
+from omega.apps.rpc import Request
 from omega.core.polling import until
 from rpiomega.actions import replication, states
 from rpiomega.actions.managers import connect_manager
-from rpiomega.apps.ingress import SUPERVISOR
 from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.alerts import SilenceAlerts
-from rpiomega.node.steps.apps import CallReplica
+from rpiomega.node.steps.apps import ChangeApps
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.provision import preflight
@@ -307,7 +309,8 @@ class Removal:
             replication.evacuate(self.session, [self.name], are_lost=True)
             return
         for app in self._replicated:
-            self.session.say(f"{app} has moved to {self._node.step(CallReplica(app, 'move'))}")
+            primary = self._node.step(ChangeApps(Request.of(control.call_replica, app, "move", {})))
+            self.session.say(f"{app} has moved to {primary}")
 
     def _copy_site(self) -> None:
         """Update the master's site file first: with the old one, the next apply would add the node again."""

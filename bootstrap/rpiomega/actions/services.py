@@ -9,18 +9,22 @@ import sys
 import time
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from omega.apps import naming
+from omega.apps.control import start, stop
+from omega.apps.naming import SUPERVISOR
+from omega.apps.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.replicas import PoolState
+from omega.apps.rpc import Request
 from omega.apps.runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, App, AppState, ServiceState
 from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.managers import connect, query_manager
-from rpiomega.apps.ingress import SUPERVISOR
 from rpiomega.errors import BadInput, Refused, about_node
 from rpiomega.node.step import Step
-from rpiomega.node.steps.apps import ControlApp, ReadApps, ReadPool
-from rpiomega.node.steps.service_list import ListServices, NodeDetails, ServiceDetails, Task
+from rpiomega.node.steps.apps import ChangeApps, ReadApps, ReadPool
+from rpiomega.node.steps.service_list import ListServices, ServiceDetails, Task
 from rpiomega.node.steps.services import RestartService, Service
 from rpiomega.remote import boundary, report
 from rpiomega.remote.bulk import Row
@@ -65,50 +69,21 @@ class Swarm:
         """The supervisors, by the name of their app."""
         return {name: service.state for name, service in self.services.items() if service.state.app_services}
 
-    def node_id(self, name: str) -> str:
-        """Return the NodeID of a node that can run tasks; "" if it is down, drained or no member."""
-        usable = [node_id for node_id, node in self.nodes.items() if not (node.down or node.drained)]
-        return next((node_id for node_id in usable if self.node_name(node_id) == name), "")
-
-    def holder(self, app: str) -> tuple[str, bool]:
-        """Return the node that has an app's folder, or "", and whether the folder is missing there."""
-        label = naming.label_of(app)
-        holders = sorted((node.down, node_id) for node_id, node in self.nodes.items() if label in node.data)
-        if holders:
-            return self.node_name(holders[0][1]), self.nodes[holders[0][1]].data[label] == MISSING
-        tasks = self.services[app].tasks if app in self.apps else []  # a remote node has no labels of data
-        return next(
-            (name for name in self.node_names(task.node_id for task in tasks) if name in self.site.nodes), ""
-        ), False
-
-    def app_node(self, app: str) -> str:
-        """Return the node of an app. Raise BadInput if there is no such app, Refused if its node is unavailable."""
-        if app not in self.apps:
-            kind = "a stack, not an app" if app in self.stacks else "not deployed"
-            raise BadInput(f"{app} is {kind}", "`rpiomega ps` lists the apps")
-        node = self.holder(app)[0]
-        if not self.node_id(node):
-            raise Refused(
-                "no_node", f"{app} is on {node or 'no node'}, which is down or in maintenance", "rpiomega status"
-            )
-        return node
+    @cached_property
+    def placement(self) -> Placement:
+        """Which node has which app."""
+        addresses = {name: node.address for name, node in self.site.nodes.items()}
+        supervisors = {app: [task.node_id for task in self.services[app].tasks] for app in self.apps}
+        return Placement(addresses, SwarmListing(self.nodes, supervisors, sorted(self.stacks)))
 
     @property
     def stacks(self) -> set[str]:
         """The names of the stacks, apart from those of the apps."""
         return {service.state.stack for service in self.services.values()} - self.apps.keys() - {""}
 
-    def node_name(self, node_id: str) -> str:
-        """Return the name of the site's node at the address of a NodeID, or else the NodeID.
-
-        The hostname is not used, because a worker can report that of another node.
-        """
-        address = self.nodes[node_id].address if node_id in self.nodes else None
-        return next((name for name, node in self.site.nodes.items() if node.address == address), node_id)
-
     def node_names(self, node_ids: Iterable[str]) -> list[str]:
-        """Return `node_name` of each NodeID, sorted and without duplicates."""
-        return sorted({self.node_name(node_id) for node_id in node_ids})
+        """Return `Placement.node_name` of each NodeID, sorted and without duplicates."""
+        return sorted({self.placement.node_name(node_id) for node_id in node_ids})
 
     def supervised_by(self, name: str) -> str:
         """Return the app for the name APP_supervisor, unless one of its own services has that name; otherwise ""."""
@@ -156,7 +131,7 @@ def rows(session: Session, swarm: Swarm, name: str | None = None) -> list[dict[s
     names = list(swarm.services)
     if name:
         names = [each for each in names if swarm.services[each].state.stack == name] or [swarm.resolve(name)[0]]
-    apps = {app: swarm.holder(app)[0] for app in sorted(swarm.apps) if app in names}
+    apps = {app: swarm.placement.holder(app) for app in sorted(swarm.apps) if app in names}
     states: dict[str, dict[str, AppState]] = {}
     pools: dict[str, PoolState] = {}
 
@@ -186,7 +161,7 @@ def _row(swarm: Swarm, name: str) -> dict[str, Any]:
     is_history = state.running >= state.desired and not state.crash_looping and now - state.error_time > ERROR_LIFETIME
     status = "" if is_history or not state.error else f"{report.age(now - state.error_time)} ago: {state.error}"
     for node_id, since in state.pulling.items():
-        status = f"pulling on {swarm.node_name(node_id)} for {report.age(now - since)}"
+        status = f"pulling on {swarm.placement.node_name(node_id)} for {report.age(now - since)}"
     return {
         "name": name,
         "kind": "app" if state.app_services else "service",
@@ -212,7 +187,7 @@ def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | 
         status = f"waits for {node}, which is in maintenance"
     elif on_node is None:
         status = f"{node or 'its node'} does not respond"
-    elif swarm.holder(name)[1]:
+    elif swarm.placement.is_data_missing(name):
         status = f"its data is missing on {node}"
     elif app.pulling:
         status = f"pulling on {node} for {report.age(now - app.pulling)}"
@@ -308,7 +283,7 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
 
 
 def _app_logs(session: Session, swarm: Swarm, app: str, service: str, options: Sequence[str]) -> _LogSource:
-    remote = session.node(swarm.holder(app)[0] or swarm.app_node(app)).remote
+    remote = session.node(swarm.placement.holder(app) or swarm.placement.app_node(app)).remote
     command = [*_compose(app), "logs", *options]
     if service:
         return _LogSource(f"{app}_{service}", remote, [*command, service], [remote.name])
@@ -385,7 +360,7 @@ def choose_task(swarm: Swarm, name: str, node: str | None = None) -> tuple[str, 
     if not running:
         cause = f": {service.state.error}" if service.state.error else ""
         raise Refused("no_task", f"{name} has no running task{cause}", f"rpiomega logs {name}")
-    located = [(swarm.node_name(task.node_id), task) for task in running]
+    located = [(swarm.placement.node_name(task.node_id), task) for task in running]
     candidates = [(at, task) for at, task in located if at in nodes and node in (None, at)]
     if not candidates:
         message = f"{name} runs on {', '.join(swarm.node_names(service.state.nodes))}"
@@ -449,7 +424,7 @@ def execute(
     swarm = read_swarm(session)
     _require_service(swarm, name, service)
     if name in swarm.apps:
-        node = swarm.app_node(name)
+        node = swarm.placement.app_node(name)
         docker = [*_compose(name), "exec", *_compose_options(user, terminal), service]
     else:
         node, task = choose_task(swarm, f"{name}_{service}", node)
@@ -462,14 +437,14 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
     """Run a command in a new container of an app's service, like `execute`. It starts no other service."""
     swarm = read_swarm(session)
     _require_service(swarm, app, service)
-    remote = session.node(swarm.app_node(app)).remote
+    remote = session.node(swarm.placement.app_node(app)).remote
     compose = _compose(app, naming.running_file_of(app))
     docker = [*compose, "run", "--rm", "--no-deps", *_compose_options(user, terminal), service]
     return _attach(remote, [*docker, *command], terminal)
 
 
 def control(session: Session, action: str, name: str, services: Sequence[str], timeout: float) -> None:
-    """Stop, start or restart an app or some of its services (see `ControlApp`), or restart those of a stack."""
+    """Stop, start or restart an app or some of its services, or restart those of a stack."""
     swarm = read_swarm(session)
     if name in swarm.stacks:
         if action != "restart":
@@ -479,10 +454,14 @@ def control(session: Session, action: str, name: str, services: Sequence[str], t
             Node(swarm.manager).step(RestartService(key, timeout))
         return
     name, service = swarm.resolve(name)
-    node = swarm.app_node(name)
+    node = swarm.placement.app_node(name)
     services = [_app_service(swarm, name, each) for each in (service, *services) if each]
+    if action == "stop":
+        request = Request.of(stop, name, services)
+    else:
+        request = Request.of(start, name, services, timeout, restart=action == "restart")
     with about_node(node):
-        connect(session, node).step(ControlApp(name, action, services, timeout))
+        connect(session, node).step(ChangeApps(request))
 
 
 def _app_service(swarm: Swarm, app: str, service: str) -> str:

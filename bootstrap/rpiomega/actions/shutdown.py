@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 
+from omega.apps.replicas import Replicas
 from omega.core import power
 from omega.core.polling import NotYet, TimedOut, until
 from rpiomega.actions import replication
@@ -77,7 +78,7 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
 
 def _replicated_apps_on(names: list[str], facts: dict[str, ClusterStatus]) -> list[str]:
     """Return the replicated apps that run on these nodes."""
-    replicas = replication.Replicas({name: status.pool for name, status in facts.items() if status.pool})
+    replicas = Replicas({name: status.pool for name, status in facts.items() if status.pool})
     return [app for app in replicas.leaving(names) if replicas.apps[app].leased]
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import dataclasses
 import hashlib
 import io
 import os
@@ -17,8 +16,8 @@ from typing import IO, Any
 from urllib.parse import quote
 
 from omega.apps import naming
-from omega.apps.naming import APP_LABEL, DEFINITION_LABEL
-from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile
+from omega.apps.naming import APP_LABEL
+from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile, add_volume, keep_in_folder
 from omega.core import files, routes, service_data
 from rpiomega.apps import ingress
 from rpiomega.apps.compose import Project, bound_directory, mount_problem, without_extensions
@@ -62,7 +61,7 @@ class _Converter:
             if bound_directory(volume):
                 volume["driver_opts"]["device"] = self._on_node(bound_directory(volume), read_only=False)
             elif not (volume.get("external") or volume.get("driver_opts") or volume.get("driver", "local") != "local"):
-                _keep_in_folder(self.compose, key)
+                keep_in_folder(self.compose, key)
         for section in ("configs", "secrets"):
             for key, definition in self.compose[section].items():
                 self.compose[section][key] = self._config(f"{section[:-1]} {key}", definition)
@@ -100,7 +99,7 @@ class _Converter:
                 # not exist yet. `App.open_gate` creates the sources that may be empty.
                 mount.setdefault("bind", {})["create_host_path"] = False
             elif mount["type"] == "volume" and not mount.get("source"):
-                mount["source"] = _new_volume(self.compose, name, mount["target"])
+                mount["source"] = add_volume(self.compose, name, mount["target"])
         gate = {"type": "bind", "source": naming.gate_of(self.project.name), "target": naming.GATE}
         service["volumes"].append({**gate, "read_only": True, "bind": {"create_host_path": False}})
         return service
@@ -159,49 +158,6 @@ class _Converter:
         return target
 
 
-def with_images(version: AppVersion, images: Mapping[str, str], volumes: Mapping[str, list[str]]) -> AppVersion:
-    """Return a version with other images.
-
-    :param images: {service: its image}
-    :param volumes: {image: the paths that it declares as volumes}; each gets a volume in the app's folder
-    """
-    compose = copy.deepcopy(version.compose)
-    for name, service in compose["services"].items():
-        service["image"] = images.get(name, service["image"])
-        mounts = service["volumes"]
-        targets = [mount["target"] for mount in mounts] + [
-            entry.partition(":")[0] for entry in service.get("tmpfs", [])
-        ]
-        for other in service.get("volumes_from", []):
-            shared = compose["services"].get(other.partition(":")[0], {})
-            targets += [mount["target"] for mount in shared.get("volumes", [])] + volumes.get(shared.get("image"), [])
-        for path in sorted(
-            {*map(os.path.normpath, volumes.get(service["image"], []))} - {*map(os.path.normpath, targets)}
-        ):
-            mounts.append({"type": "volume", "source": _new_volume(compose, name, path), "target": path})
-        # Compose replaces a container whose labels change, and so also one whose files have changed.
-        service["labels"].pop(DEFINITION_LABEL, None)
-        sent = [version.files[path] for path in AppVersion(compose).mounted_by(name) if path in version.files]
-        contents = [file.digest for file in sent if file.policy != ONCE]
-        service["labels"][DEFINITION_LABEL] = naming.digest([service, contents])
-    return dataclasses.replace(version, compose=compose)
-
-
-def without_settings(version: AppVersion) -> AppVersion:
-    """Return what `InspectApp` needs of a version. Nodes that are only candidates must not see its passwords."""
-    keys = ("configs", "container_name", "devices", "network_mode", "networks", "ports", "secrets", "volumes")
-    services = {
-        name: {key: service[key] for key in keys if key in service}
-        | {"labels": {key: value for key, value in service["labels"].items() if key == service_data.LABEL}}
-        for name, service in version.services.items()
-    }
-    volumes = copy.deepcopy(version.compose["volumes"])
-    for volume in volumes.values():
-        if not bound_directory(volume):
-            volume.get("driver_opts", {}).pop("o", None)  # the login of a share
-    return dataclasses.replace(version, compose={**version.compose, "services": services, "volumes": volumes})
-
-
 def upload_size(sources: Mapping[str, Path | bytes]) -> int:
     """Return the bytes of the files to send. Raise BadInput if one cannot be read."""
     size = 0
@@ -247,21 +203,6 @@ def _inherit_system_mounts(services: dict[str, Any], name: str) -> None:
             if is_system and mount["target"] not in taken:
                 own.append({**mount, "read_only": mode == "ro" or mount.get("read_only", False)})
             taken.add(mount["target"])
-
-
-def _keep_in_folder(compose: dict[str, Any], key: str) -> None:
-    volume = compose["volumes"][key]
-    device = f"{naming.folder_of(compose['name'])}/volumes/{key}"
-    volume.update(driver="local", driver_opts={"type": "none", "o": "bind", "device": device})
-    volume.setdefault("labels", {})[APP_LABEL] = compose["name"]
-
-
-def _new_volume(compose: dict[str, Any], service: str, target: str) -> str:
-    """Add a named volume in place of an anonymous one, and return its key."""
-    key = f"{service}_{service_data.slug(target)}"
-    compose["volumes"][key] = {"name": f"{compose['name']}_{key}"}
-    _keep_in_folder(compose, key)
-    return key
 
 
 def _content(path: str) -> str:

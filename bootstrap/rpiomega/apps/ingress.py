@@ -16,7 +16,6 @@ from omega.core.service_data import HERE
 from rpiomega.apps.compose import Project, all_labels
 from rpiomega.apps.stack import FORMAT, escaped
 
-SUPERVISOR = "supervisor"  # the service in an app's stack
 # The task counts as running once the app has started. The second probe never ends: each one writes to the card.
 HEALTH_CHECK = "until [ -e /started ]; do sleep 1; done; mkdir /reported || exec sleep infinity"
 _ROUTER = re.compile(r"traefik\.(http|tcp)\.routers\.([^.]+)\.(.+)", re.IGNORECASE)
@@ -126,20 +125,6 @@ class Routes:
         return naming.FIRST_FORWARD_PORT + self.forwards.index(forward)
 
 
-def with_private_routes(stack: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy of a `supervisor_stack` in which no route answers the Internet."""
-    stack = copy.deepcopy(stack)
-    supervisor = stack["services"][SUPERVISOR]
-    for entry in supervisor.get(routes.EXTENSION, []):
-        entry.pop("public", None)
-    labels = supervisor["deploy"]["labels"]
-    for key, value in labels.items():
-        if key.lower().endswith(".entrypoints"):
-            names = [routes.PUBLIC_ENTRY_POINTS.get(name, name) for name in routes.entry_point_names(value)]
-            labels[key] = ",".join(names)
-    return stack
-
-
 def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "") -> dict[str, Any]:
     """Return the stack that supervises an app. It is the same for all versions that have the same services and routes.
 
@@ -171,10 +156,7 @@ def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "")
     }
     if routed.extension:
         service[routes.EXTENSION] = routed.extension
-    if remote_node:
-        constraint = f"node.hostname == {remote_node}"
-    else:
-        constraint = f"node.labels.{naming.label_of(app)}=={HERE}"
+    constraint = f"node.hostname == {remote_node}" if remote_node else f"node.labels.{naming.label_of(app)}=={HERE}"
     service["deploy"]["placement"] = {"constraints": [constraint]}
     networks = {"host": {"external": True, "name": "host"}}
-    return dict(escaped({"version": FORMAT, "services": {SUPERVISOR: service}, "networks": networks}))
+    return dict(escaped({"version": FORMAT, "services": {naming.SUPERVISOR: service}, "networks": networks}))

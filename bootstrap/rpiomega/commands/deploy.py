@@ -7,9 +7,7 @@ from typing import Any
 
 import click
 
-from rpiomega.actions.deploy import move as move_action
-from rpiomega.actions.deploy import remove, run
-from rpiomega.actions.deploy import update as update_action
+from rpiomega.actions.deploy import lifecycle, run
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.apps import compose
 from rpiomega.commands import options
@@ -83,7 +81,7 @@ def update(session: Session, names: tuple[str, ...], no_backup: bool, timeout: i
     Shows the images whose tags have moved, backs up their nodes, and deploys them; default: for all apps and stacks.
     One that does not become healthy is rolled back. --dry-run only lists what is outdated.
     """
-    update_action.update(session, names, timeout, not no_backup)
+    lifecycle.update(session, names, timeout, not no_backup)
 
 
 @options.command()
@@ -101,7 +99,7 @@ def move(session: Session, app: str, target: str, timeout: int) -> None:
 
     A replicated app whose node is down moves to its standby; the command first shows which writes that loses.
     """
-    move_action.move(session, app, session.select_one(target), timeout)
+    lifecycle.move(session, app, session.select_one(target), timeout)
 
 
 @options.command()
@@ -118,4 +116,4 @@ def rm(session: Session, name: str, volumes: bool, timeout: int) -> None:
     Without --volumes its data stays on its nodes, where a later deployment under the same name finds it. Paths of the
     node that the file names, such as /mnt/photos, and external volumes are never deleted.
     """
-    remove.remove(session, name, timeout, volumes)
+    lifecycle.remove(session, name, timeout, volumes)

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from rpiomega.actions import restore as action
-from rpiomega.actions.deploy.restore import restore_app
+from rpiomega.actions.deploy.lifecycle import restore_app
 from rpiomega.actions.restore_cluster import ClusterRestoreRequest, restore_cluster
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import RestoreRequest

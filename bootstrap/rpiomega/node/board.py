@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from omega.core import dropin
+from omega.core.files import free_bytes
 from omega.core.polling import TimedOut, until, with_status
 from rpiomega.node.errors import Cancelled, StepError
 from rpiomega.node.shell import Shell
@@ -137,11 +138,7 @@ class Board:
 
     def free_mb(self, absolute: str) -> int:
         """Return the free space of the file system of a path (or its nearest parent), in MB."""
-        path = self.path(absolute)
-        while not os.path.exists(path):
-            path = os.path.dirname(path)
-        found = os.statvfs(path)
-        return found.f_bavail * found.f_frsize // 1_000_000
+        return free_bytes(self.path(absolute)) // 1_000_000
 
     def need_space(self, absolute: str, megabytes: int, what: str) -> None:
         """Raise StepError if less than `megabytes` are free at a path."""

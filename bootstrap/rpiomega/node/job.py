@@ -62,7 +62,7 @@ def main() -> int:
         emit("failed", step="start", message="the workstation sent no job", hint="run the same command again")
         return 1
     if "pipe" in job:
-        from rpiomega.node.volume import pipe  # imports are slow on a board
+        from rpiomega.node import pipe  # imports are slow on a board
 
         return pipe.main(job)
     board = Board(job.get("root", "/"), log=lambda text: emit("log", text=text), tell=emit)

@@ -94,7 +94,7 @@ def zipapp() -> bytes:
 
 
 def pipe(remote: Remote, job: dict[str, Any]) -> subprocess.Popen[bytes]:
-    """Start one end of a volume copy (`rpiomega.node.volume.pipe`); return its process, which the caller ends."""
+    """Start one end of a copy (`rpiomega.node.pipe`); return its process, which the caller ends."""
     process = remote.start(launcher(install=False))
     assert process.stdout
     lines = iter(functools.partial(process.stdout.readline, boundary.MAX_EVENT_BYTES), b"")

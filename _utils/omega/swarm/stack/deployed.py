@@ -54,7 +54,7 @@ def parse(name: str, text: str) -> DeploymentRecord:
     """Return a stack's record. Raise SwarmError ("refused") if it is damaged."""
     try:
         return DeploymentRecord.from_text(text)
-    except (ValueError, TypeError):
+    except ValueError:
         raise SwarmError("refused", f"stack {name}: its record is damaged", "run `rpiomega deploy` again") from None
 
 
@@ -90,11 +90,11 @@ class RecordDeployment(StackDeployment):
             lambda source, path: "",  # the record has all files
             peers,
             site=site,
-            timeout=SUPERVISOR_TIMEOUT if record.app else record.timeout,
+            timeout=SUPERVISOR_TIMEOUT if record.version else record.timeout,
             prune=True,
             # An app may wait for a disk or a long pull, which must not fail an apply. No registry has its supervisor.
-            wait=not record.app,
-            resolve_image="never" if record.app else "changed",
+            wait=not record.version,
+            resolve_image="never" if record.version else "changed",
             with_registry_auth=record.with_registry_auth,
             private_values=record.private_values,
             contents={file: base64.b64decode(content) for file, content in record.files.items()},

@@ -1,6 +1,5 @@
 """
-The commands that change what is deployed: `deploy`, `update`, `move`, `restore app` and `rm`.
+The workstation's part of `deploy`, `update`, `move`, `rm` and `restore app`: it reads projects, asks and prints.
 
-A manager deploys a stack (`omega.swarm.stack.deployed`). An app's node starts the app (`rpiomega.node.app_release`),
-and a manager is involved only if the app's supervisor changes. Both have a record on the master.
+The decisions and the rollback are in `omega.apps.plans`. `cluster` carries a plan's operations to the nodes.
 """

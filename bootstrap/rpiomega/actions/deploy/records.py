@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import re
 from collections.abc import Iterable
@@ -10,12 +9,11 @@ from typing import Any
 
 from omega.apps import naming, record_store
 from omega.apps.record_store import DeploymentRecord
-from omega.apps.version import AppVersion
+from omega.apps.rpc import Request
 from omega.core import layout, routes
 from rpiomega.actions.managers import connect_manager
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
-from rpiomega.node import crashes
-from rpiomega.node.steps.deployed_stack import SaveStack
+from rpiomega.node.steps.apps import ChangeApps
 from rpiomega.remote.node import Event, Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, shell
@@ -43,14 +41,9 @@ def read_version(session: Session, name: str, version: str) -> DeploymentRecord 
 
 
 def _read(session: Session, pattern: str) -> dict[str, DeploymentRecord]:
-    remote = session.master().remote
-    records = {}
     script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ basename "$file" .json && cat "$file" && echo; }}; done'
-    lines = _output(remote, script).splitlines()
-    for name, text in zip(lines[::2], lines[1::2]):
-        with contextlib.suppress(ValueError, TypeError):
-            records[name] = DeploymentRecord.from_text(text)
-    return records
+    lines = _output(session.master().remote, script).splitlines()
+    return record_store.parse_all(dict(zip(lines[::2], lines[1::2])))
 
 
 def logins(manager: Remote, images: Iterable[str]) -> dict[str, Any]:
@@ -69,10 +62,9 @@ def _output(remote: Remote, script: str) -> str:
 
 
 def save(session: Session, name: str, record: DeploymentRecord | None) -> None:
-    """Write or delete a record without a manager's transaction, because the swarm needs no change."""
-    version = AppVersion.from_text(record.app).id if record and record.app else ""
+    """Write or delete a record."""
     with about_node(session.site.master.name):
-        session.master().step(SaveStack(name, record.to_text() if record else None, version))
+        session.master().step(ChangeApps(Request.of(record_store.save, layout.SECRETS, name, record)))
 
 
 def transaction(session: Session, name: str, record: DeploymentRecord | None) -> Node:
@@ -86,25 +78,3 @@ def transaction(session: Session, name: str, record: DeploymentRecord | None) ->
             manager.on_event(event)
 
     return Node(manager.remote, on_event, session.wait)
-
-
-def deploy_stack(session: Session, name: str, record: DeploymentRecord, wait: bool = True) -> dict[str, Any]:
-    """Return the result of `swarm.deploy_stack`. Raise Refused (``not_deployed``) if it has failed."""
-    arguments = {"name": name, "record": record.to_text(), "test": session.dry_run, "wait": wait}
-    result = transaction(session, name, record).call("swarm.deploy_stack", arguments, read_only=session.dry_run)
-    if "error" in result:
-        raise failure(session, result["error"], result["outcome"], result["logs"])
-    session.warn(*(f"warning: {warning}" for warning in result["warnings"]))
-    return dict(result)
-
-
-def failure(session: Session, cause: str, outcome: str, logs: dict[str, list[str]]) -> Refused:
-    """Print the last log lines of the failing services, and return the error of a deployment."""
-    hint = ""
-    for service, lines in logs.items():
-        if any(map(crashes.PAGE_SIZE_ERROR.search, lines)):
-            hint = crashes.page_size_hint(f"the node of {service}")
-        session.warn(f"last log lines of {service}:", *(f"  {line}" for line in lines))
-    error = Refused("not_deployed", cause, hint)
-    error.add_note(outcome)
-    return error

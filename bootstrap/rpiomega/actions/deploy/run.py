@@ -4,25 +4,23 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import json
 import os
 import shlex
 import sys
 import time
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Callable
 
+from omega.apps.plans.facts import resolve_images
 from omega.apps.record_store import DeploymentRecord
 from omega.core import routes
-from omega.core.service_data import BIND
 from rpiomega.actions.build import Builds
-from rpiomega.actions.deploy import app, checks, records
+from rpiomega.actions.deploy import app, records
 from rpiomega.actions.deploy.app import DeployRequest
-from rpiomega.actions.services import Swarm, read_swarm
+from rpiomega.actions.deploy.cluster import SshCluster
+from rpiomega.actions.services import Swarm
 from rpiomega.apps import compose, ingress, permissions, stack
 from rpiomega.apps.compose import Project
-from rpiomega.errors import BadInput, Refused, on_interrupt
-from rpiomega.remote.node import Node
+from rpiomega.errors import BadInput, Refused
 from rpiomega.remote.session import Session
 
 APP, STACK = "app", "stack"
@@ -38,7 +36,8 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     name = project.name
     records.require_own(session, name)
     previous = records.read(session, name).get(name)
-    swarm = read_swarm(session)
+    cluster = SshCluster(session)
+    swarm = cluster.swarm
     kind = _choose_kind(session, project, swarm, previous, request.kind)
     source = os.path.abspath(project.files[0])
     if (previous.source != source if previous else name in swarm.stacks) and not session.yes:
@@ -53,10 +52,10 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
         host: key for key, other in swarm.services.items() if other.state.stack != name for host in other.state.hosts
     }
     taken = {host.removesuffix(".local"): owner for host, owner in owners.items()}
-    cluster = session.site.cluster
+    dashboard = session.site.cluster
     domain = session.site.ingress.domain
     taken |= dict.fromkeys(session.site.nodes, "a node")
-    taken |= dict.fromkeys([cluster, f"{cluster}.{domain}"], "the cluster's dashboard")
+    taken |= dict.fromkeys([dashboard, f"{dashboard}.{domain}"], "the cluster's dashboard")
     compose.refuse(project, permissions.problems(project))  # before anything reads the files
     builds = Builds(session, project, request.pull)
     problems = [*ingress.problems(project, taken), *builds.problems]
@@ -75,13 +74,13 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     )
     try:
         if kind == APP:
-            app.AppDeployment(session, swarm, project, builds, previous).deploy(record, request.node, problems, permit)
+            app.AppDeployment(cluster, project, builds, previous).deploy(record, request.node, problems, permit)
         elif request.node:
             raise BadInput("--node is for apps", "give the stack's services a placement constraint")
         elif project.replicate not in ("", compose.OFF):
             raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
         else:
-            _deploy_stack(session, swarm, project, builds, record, problems, permit)
+            _deploy_stack(cluster, project, builds, record, problems, permit)
     except Refused as error:
         error.subject = error.subject or project.source
         raise
@@ -92,19 +91,34 @@ def _choose_kind(
 ) -> str:
     name = project.name
     features = compose.swarm_features(project, {*swarm.overlays} - {routes.NETWORK})
-    current = APP if (previous and previous.app) or swarm.holder(name)[0] else ""
-    current = current or (STACK if previous or name in swarm.stacks else "")
-    if current and chosen not in ("", current):
-        hint = f"use another name, or first run `rpiomega rm {name}{' --volumes' if current == APP else ''}`"
-        raise Refused("other_kind", f"{name} is {'an app' if current == APP else 'a stack'}, with its data", hint)
-    kind = chosen or current or (STACK if features else APP)
-    reason = (
-        "--kind" if chosen else "as before" if current else features[0] if features else "nothing in it needs Swarm"
-    )
+    current = _current_kind(name, swarm, previous)
+    if current == APP and chosen == STACK:
+        hint = f"use another name, or first run `rpiomega rm {name} --volumes`"
+        raise Refused("other_kind", f"{name} is an app, with its data", hint)
+    if current == STACK and chosen == APP:
+        hint = f"use another name, or first run `rpiomega rm {name}`"
+        raise Refused("other_kind", f"{name} is a stack, with its data", hint)
+
+    if chosen:
+        kind, reason = chosen, "--kind"
+    elif current:
+        kind, reason = current, "as before"
+    elif features:
+        kind, reason = STACK, features[0]
+    else:
+        kind, reason = APP, "nothing in it needs Swarm"
     session.say(f"{name} is {'an app, which Compose runs on one node' if kind == APP else 'a Swarm stack'} ({reason})")
     if kind == APP and features:
         project.notes.append(f"{features[0]}, but an app runs on one node")
     return kind
+
+
+def _current_kind(name: str, swarm: Swarm, previous: DeploymentRecord | None) -> str:
+    if swarm.placement.holder(name) or (previous and previous.version):
+        return APP
+    if previous or name in swarm.stacks:
+        return STACK
+    return ""
 
 
 def _needs_name(session: Session, project: Project, node: str) -> bool:
@@ -164,14 +178,14 @@ def _agrees(session: Session, statement: str, hint: str, default: bool) -> bool:
 
 
 def _deploy_stack(
-    session: Session,
-    swarm: Swarm,
+    cluster: SshCluster,
     project: Project,
     builds: Builds,
     record: DeploymentRecord,
     problems: list[str],
     permit: Callable[[str], bool],
 ) -> None:
+    session = cluster.session
     converted = stack.convert(project)
     compose.refuse(project, [*problems, *converted.problems])
     if not permit(""):
@@ -180,7 +194,7 @@ def _deploy_stack(
     images = {name: service["image"] for name, service in project.services.items() if name not in builds.users}
     pins = {image: record.images[image] for image in images.values() if image in record.images}
     # Swarm reports an image that it cannot resolve either.
-    pins |= checks.pin(Node(swarm.manager), {*images.values()} - pins.keys(), {})[0]
+    pins |= resolve_images(cluster, cluster.manager, {*images.values()} - pins.keys(), {}).pins
     built = builds.run()
     for name, service in converted.compose["services"].items():
         service["image"] = built.get(name) or pins.get(images[name], images[name])
@@ -190,51 +204,6 @@ def _deploy_stack(
     record = dataclasses.replace(record, compose=converted.compose, files=converted.files, images=pins)
     auth = record.with_registry_auth or bool(built)
     record = dataclasses.replace(record, private_values=converted.private_values, with_registry_auth=auth)
-    release_stack(session, swarm, project.name, record)
+    cluster.deploy_stack(project.name, record)
     if not session.dry_run:
         builds.collect()
-
-
-def release_stack(session: Session, swarm: Swarm, name: str, record: DeploymentRecord) -> None:
-    """Have a manager deploy the record of a stack, request its URLs, and print the result. Raise as `deploy`."""
-    started = time.monotonic()
-    hint = "Unless the deployment was complete, the manager rolls it back: `rpiomega ps` shows the result."
-    with on_interrupt("Nothing was changed." if session.dry_run else hint):
-        result = records.deploy_stack(session, name, record)
-    session.say(*_change_lines(result["changes"], details=session.dry_run))
-    if session.dry_run:
-        session.say(f"stack {name} would be deployed" if result["changes"] else f"stack {name} is up to date")
-        return
-    site = session.site
-    manager = Node(swarm.manager)
-    urls = checks.Urls()
-    states = {}
-    for key, service in result["services"].items():
-        states[key] = f"on {', '.join(service['nodes'])}" if service["nodes"] else "no running task"
-        urls.routes |= {url: key for url in service["routes"] if service["nodes"]}
-        for port in service["ports"] if service["nodes"] else ():
-            # The routing mesh answers on every node; a port in host mode only where a task runs.
-            nodes = service["nodes"] if port.get("PublishMode") == "host" else [swarm.manager.name]
-            for address in [str(site.nodes[node].address) for node in nodes if node in site.home_nodes]:
-                urls.ports[checks.port_url(address, port["PublishedPort"], port["TargetPort"], port["Protocol"])] = key
-    shown, error = urls.request(session, manager, manager)
-    outcome = f"was deployed in {time.monotonic() - started:.0f} s" if result["changes"] else "is up to date"
-    session.say(f"stack {name} {outcome}", *checks.service_lines(states, shown))
-    placed = {key.removeprefix(f"{BIND} mount "): change.get("new") for key, change in result["changes"].items()}
-    for node in site.nodes:
-        checks.announce_backup(session, node, [path for path, at in placed.items() if path[0] == "/" and at == node])
-    if error:
-        raise error
-
-
-def _change_lines(changes: dict[str, dict[str, Any]], details: bool) -> Iterator[str]:
-    """Yield a line for each changed object; with `details` also one for each changed field."""
-    for name, change in sorted(changes.items()):
-        if "new" not in change:
-            yield f"~ {name}"
-            for key, values in change.items() if details else ():
-                yield f"    {key}: {json.dumps(values['old'])} -> {json.dumps(values['new'])}"
-        elif change["new"] is None:
-            yield f"- {name}"
-        else:
-            yield f"+ {name}" if change["new"] == "present" else f"+ {name} ({change['new']})"

@@ -6,13 +6,13 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
+from omega.apps import crashes
 from omega.apps.runtime import FAILING, RUNNING, STOPPED, ServiceState
 from omega.core import service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.health.status.service_state import Symptom, symptoms_of
 from rpiomega.health.status.view import ClusterView, NodeEntry
-from rpiomega.node import crashes
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.services import ENDED, Service
 

@@ -11,14 +11,14 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.apps import replicas, runtime
+from omega.apps import crashes, replicas, runtime
+from omega.apps.crashes import Crashes
 from omega.apps.naming import APP_LABEL
 from omega.apps.runtime import AppState
 from omega.core import dockerd, events, layout, mounts, remote_placement, service_data
 from omega.core.schema import Keys, Name
-from rpiomega.node import api, crashes, formula_tree, mark, saved, usage
+from rpiomega.node import api, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
-from rpiomega.node.crashes import Crashes
 from rpiomega.node.doctor import storage
 from rpiomega.node.step import Step
 from rpiomega.node.steps import services

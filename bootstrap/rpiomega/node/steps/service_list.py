@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.apps import naming
-from omega.core import service_data
+from omega.apps.placement import NodeDetails
 from omega.core.schema import Name
 from rpiomega.node import api
 from rpiomega.node.errors import StepError
@@ -34,16 +34,6 @@ class ServiceDetails:
 
 
 @dataclass(frozen=True)
-class NodeDetails:
-    """An entry of the node list. `address`: as the managers see it; `data`: its labels of services' data."""
-
-    address: str
-    down: bool
-    data: dict[str, str]
-    drained: bool = False
-
-
-@dataclass(frozen=True)
 class ServiceList:
     """The swarm's services by name, its nodes by NodeID, and the names of its overlay networks."""
 
@@ -64,7 +54,7 @@ class ListServices(Step[ServiceList]):
         tasks = self._get("/tasks")
         return ServiceList(
             {naming.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
-            {node["ID"]: _node(node) for node in nodes},
+            {node["ID"]: NodeDetails.from_api(node) for node in nodes},
             [network["Name"] for network in self._get("/networks") if network["Driver"] == "overlay"],
         )
 
@@ -89,15 +79,3 @@ def _task(service: str, task: dict[str, Any]) -> Task:
     # daemon/cluster/executor/container/container.go: name).
     container = f"{service}.{task.get('Slot') or task['NodeID']}.{task['ID']}"
     return Task(task["NodeID"], container, task["Status"]["State"] == task["DesiredState"] == "running")
-
-
-def _node(node: dict[str, Any]) -> NodeDetails:
-    # Status.Addr is the source address of the node's connection; that of a manager can be 0.0.0.0 (moby#35437).
-    advertised = (node.get("ManagerStatus") or {}).get("Addr", "").rpartition(":")[0]
-    labels = node["Spec"].get("Labels") or {}
-    return NodeDetails(
-        address=advertised or node["Status"].get("Addr", ""),
-        down=node["Status"]["State"] == "down",
-        drained=node["Spec"].get("Availability", "active") != "active",
-        data={key: value for key, value in labels.items() if service_data.is_node_label(key)},
-    )

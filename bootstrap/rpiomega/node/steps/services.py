@@ -16,7 +16,7 @@ from omega.core.service_data import Data
 from rpiomega.node import api
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.step import Action, Diff, Step
+from rpiomega.node.step import Diff, Step
 
 ENDED = "its last task ended with exit code 0"  # `Service.error` of a service that Swarm takes for finished
 MAX_ERROR = 2000  # characters; a worker reports the errors, and must not make the answer of a manager too large
@@ -160,28 +160,6 @@ class RestartService(Step[None]):
 
     def verify(self) -> None:
         """Do nothing: `docker service update` has waited for the tasks."""
-
-
-@dataclass
-class LabelData(Action[None]):
-    """Moves the node label of some data (`Data.label`) to the node with a NodeID; "" removes it. On a manager."""
-
-    step_name = "label_data"
-
-    label: str
-    node_id: str
-
-    def run(self) -> None:
-        update = ["docker", "node", "update"]
-        nodes, problem = api.docker(self.board, "/nodes", api.ELECTION_TIMEOUT)
-        if problem:
-            raise StepError(problem, "rpiomega status")
-        for node in nodes:
-            if self.label in (node["Spec"].get("Labels") or {}) and node["ID"] != self.node_id:
-                self.board.shell.must([*update, "--label-rm", self.label, node["ID"]], "rpiomega status")
-        if self.node_id:
-            label = f"{self.label}={service_data.HERE}"
-            self.board.shell.must([*update, "--label-add", label, self.node_id], "rpiomega status")
 
 
 def read(board: Board, nodes: list[dict[str, Any]], ingress: str = "") -> dict[str, Service] | None:

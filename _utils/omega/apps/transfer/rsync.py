@@ -1,7 +1,7 @@
 """
-One end of a copy: rsync in a sandbox, with its protocol on standard input and output.
+One end of a copy: rsync in a sandbox, with its protocol on two file descriptors.
 
-Neither node trusts the other, nor rsync's handling of the other's data. bubblewrap gives rsync the volume's files, a
+Neither node trusts the other, nor rsync's handling of the other's data. bubblewrap gives rsync the app's files, a
 read-only /usr and nothing else: no other path, process or network, and no capability but those that copying needs.
 """
 
@@ -11,18 +11,18 @@ import contextlib
 import os
 import shutil
 import subprocess
-import sys
 from dataclasses import dataclass
-from typing import Any, Optional
+from typing import Optional
 
-from omega.core import schema
+from omega.apps.transfer import tree
+from omega.apps.transfer.directory import prepare
+from omega.core import apt
 from omega.core.errors import Failure
-from rpiomega.node.errors import StepError
-from rpiomega.node.shell import ENVIRONMENT
-from rpiomega.node.volume import local, tree
 
 PACKAGES = {"rsync": "rsync", "bwrap": "bubblewrap"}  # by command
-STARTED = b"rsync\n"  # the last line before rsync's protocol
+SEND = "send"
+RECEIVE = "receive"
+ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
 RESERVE = 100_000_000  # bytes that must remain free on the target node
 RESERVE_INODES = 1000
 SPACE_INTERVAL = 0.05  # seconds between two checks of the free space
@@ -45,14 +45,14 @@ RECEIVER_CAPABILITIES = ("CAP_DAC_OVERRIDE", "CAP_CHOWN", "CAP_FOWNER", "CAP_FSE
 
 @dataclass(frozen=True)
 class CopyPass:
-    """One run of rsync for the volume `name`.
+    """One run of rsync for the directory `path`.
 
     :param changed: the IDs of the files that are compared by content, whatever their size and mtime; None: all
     :param verify: compare the checksums of all files, read from the target's disk, and copy those that differ
     :param final: the services are stopped, so no file may change
     """
 
-    name: str
+    path: str
     changed: Optional[list[str]] = None
     verify: bool = False
     final: bool = False
@@ -63,23 +63,31 @@ class CopyPass:
         return [*OPTIONS, "--checksum"] if self.verify else [*OPTIONS]
 
 
-def main(job: dict[str, Any]) -> int:
-    """Run one end of a pass; return 0, or 1 after printing the cause to standard error.
+def install_packages() -> None:
+    """Install the PACKAGES unless this node has their commands. Raise Failure."""
+    missing = [package for command, package in PACKAGES.items() if not shutil.which(command)]
+    if not missing:
+        return
+    result = apt.get("install", *missing)
+    if result.returncode:  # the package lists may be months old
+        apt.update()
+        result = apt.get("install", *missing)
+    if result.returncode:
+        raise Failure(f"cannot install {' and '.join(missing)}: {apt.problem(result)}")
 
-    :param job: ``pipe`` (``send`` or ``receive``) and ``pass`` (a `CopyPass`)
-    """
-    copy = schema.decode(CopyPass, job["pass"], "pass")
-    try:
-        if job["pipe"] == "send":
-            code = send(local.data_directory(copy.name), copy, *_take_streams())
-        else:
-            staging, lock = local.prepare(copy.name)
-            with lock:
-                code = receive(staging, copy, *_take_streams())
-    except (Failure, OSError) as error:
-        print(error, file=sys.stderr)
-        return 1
-    return 0 if code == 0 or (code in FILES_CHANGED and not copy.final) else 1
+
+def run(role: str, copy: CopyPass, source: int, sink: int) -> None:
+    """Run one end (SEND or RECEIVE) of a pass on two file descriptors. Raise Failure or OSError."""
+    if role == SEND:
+        code = send(os.path.realpath(copy.path), copy, source, sink)
+    else:
+        staging, lock = prepare(copy.path)
+        with lock:
+            code = receive(staging, copy, source, sink)
+    if code in FILES_CHANGED and not copy.final:
+        return
+    if code:
+        raise Failure(f"rsync ended with exit code {code} for {copy.path}")
 
 
 def send(directory: str, copy: CopyPass, source: int, sink: int) -> int:
@@ -92,7 +100,7 @@ def receive(directory: str, copy: CopyPass, source: int, sink: int) -> int:
     """Update the copy in a directory from the sender on the file descriptors `source` and `sink`, and sync it.
 
     :return: rsync's exit code
-    :raises StepError: the file system is nearly full; the copy has been deleted
+    :raises Failure: the file system is nearly full; the copy has been deleted
     """
     tree.invalidate(directory, None if copy.changed is None else set(copy.changed))
     if copy.verify:
@@ -110,9 +118,9 @@ def receive(directory: str, copy: CopyPass, source: int, sink: int) -> int:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(SPACE_INTERVAL)
         process.kill()
-    if full:  # the source may have lied about the volume's size
+    if full:  # the source may have lied about the size
         shutil.rmtree(directory, ignore_errors=True)
-        raise StepError(f"volume {copy.name} does not fit: the partial copy was deleted", "free some space (`df -h`)")
+        raise Failure(f"{copy.path} does not fit: the partial copy was deleted", "free some space (`df -h`)")
     os.sync()
     return process.returncode
 
@@ -127,12 +135,6 @@ def sandbox(directory: str, writable: bool) -> list[str]:
     for path in ("/usr", "/bin", "/lib", "/lib64"):
         command += ["--ro-bind-try", path, path]
     return [*command, "--bind" if writable else "--ro-bind", directory, DATA, "--remount-ro", "/", "--"]
-
-
-def _take_streams() -> tuple[int, int]:
-    """Tell the workstation to start relaying; return the file descriptors of standard input and output."""
-    os.write(sys.stdout.fileno(), STARTED)
-    return os.dup(sys.stdin.fileno()), os.dup(sys.stdout.fileno())
 
 
 def _is_nearly_full(directory: str) -> bool:

@@ -1,4 +1,4 @@
-"""The copy of a volume by the real rsync in its sandbox: what arrives, what is sent again, and what is refused."""
+"""The copy of a directory by the real rsync in its sandbox: what arrives, what is sent again, and what is refused."""
 
 import mmap
 import os
@@ -10,11 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from omega.core import local_api
+from omega.apps.transfer import rsync, tree
+from omega.apps.transfer.rsync import CopyPass
+from omega.core.errors import Failure
 from omega.core.polling import until
-from rpiomega.node.errors import StepError
-from rpiomega.node.volume import local, pipe, tree
-from rpiomega.node.volume.pipe import CopyPass
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, as on a board")
 MB = 1 << 20
@@ -47,8 +46,8 @@ class Copy:
 
         sent = 0
         with ThreadPoolExecutor() as workers:
-            sender = workers.submit(run, pipe.send, self.old, sender_in, sender_out)
-            receiver = workers.submit(run, pipe.receive, self.new, receiver_in, receiver_out)
+            sender = workers.submit(run, rsync.send, self.old, sender_in, sender_out)
+            receiver = workers.submit(run, rsync.receive, self.new, receiver_in, receiver_out)
             with open(relay_in, "rb", 0) as source, open(relay_out, "wb", 0) as sink:
                 while (data := source.read(4096)) and not receiver.done():
                     try:
@@ -221,7 +220,7 @@ def test_the_checksum_detects_a_difference(copy, change):
 
 def test_a_device_file_is_refused_by_an_honest_source_and_not_created_for_a_hostile_source(copy):
     os.mknod(copy.old / "card", stat.S_IFBLK | 0o666, os.makedev(179, 0))
-    with pytest.raises(StepError, match="card"):
+    with pytest.raises(Failure, match="card"):
         copy.run()
     copy.rsync(CopyPass("data"))
     assert os.listdir(copy.new) == []
@@ -230,9 +229,9 @@ def test_a_device_file_is_refused_by_an_honest_source_and_not_created_for_a_host
 def test_a_source_cannot_fill_the_card(copy):
     with open(copy.old / "flood", "wb") as file:
         file.write(b"x" * 8 * MB)
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={pipe.RESERVE + MB}", "tmpfs", copy.new], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={rsync.RESERVE + MB}", "tmpfs", copy.new], check=True)
     try:
-        with pytest.raises(StepError, match="does not fit"):
+        with pytest.raises(Failure, match="does not fit"):
             copy.run()
         assert os.listdir(copy.new) == []
     finally:
@@ -241,7 +240,7 @@ def test_a_source_cannot_fill_the_card(copy):
 
 def confined(directory, script, writable=True):
     """Run a script in place of rsync, as an attacker would who exploits a bug in it; return whether it succeeds."""
-    command = [*pipe.sandbox(str(directory), writable), "bash", "-c", f"cd {pipe.DATA} && {script}"]
+    command = [*rsync.sandbox(str(directory), writable), "bash", "-c", f"cd {rsync.DATA} && {script}"]
     return subprocess.run(command, check=False).returncode == 0
 
 
@@ -279,19 +278,3 @@ def test_a_compromised_receiver_is_confined(copy, attack):
 def test_a_compromised_sender_cannot_change_the_original(copy):
     assert confined(copy.old, "ls", writable=False)
     assert not confined(copy.old, "touch marker", writable=False)
-
-
-def test_the_containers_that_still_use_a_volume_are_named_with_the_command_that_stops_them(monkeypatch):
-    monkeypatch.setattr(local, "containers", lambda name: [{"Names": ["/web"]}, {"Names": ["/db"]}])
-    with pytest.raises(StepError) as error:
-        local.require_unused("books")
-    assert "`docker stop web db`" in error.value.hint
-
-
-def test_a_volume_is_missing_too_where_the_swarms_leader_has_an_older_engine(monkeypatch):
-    said = "rpc error: code = Unimplemented desc = unknown method ListVolumes for service docker.swarmkit.v1.Control"
-    monkeypatch.setattr(local_api, "request", lambda *_: local_api.Response(500, "", {"message": said}))
-    assert local.inspect("books") is None
-    said = "no space left"
-    with pytest.raises(StepError, match="no space left"):
-        local.inspect("books")

@@ -1,5 +1,5 @@
 """
-Finds the files of a volume that have changed, and computes the checksum that verifies a copy.
+Finds the files of a directory that have changed, and computes the checksum that verifies a copy.
 
 Files are identified by a hash of their path (`file_id`), so no path from one node is ever opened on another.
 """
@@ -14,12 +14,11 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
-from rpiomega.node.errors import StepError
+from omega.core.errors import Failure
 
 BLOCK = 1 << 20  # bytes
 # File timestamps come from a coarse clock that lags behind the system clock by a few milliseconds.
 CLOCK_SLACK = 50_000_000  # nanoseconds
-MANUAL_HINT = "copy the data by hand with `rsync -aHAX --numeric-ids`"
 
 
 @dataclass(frozen=True)
@@ -73,7 +72,7 @@ def changes(root: str, since: int | None, sync: bool) -> Changes:
     the first write to a clean page updates the timestamps (Linux, file_update_time in a file system's page_mkwrite).
 
     :param sync: clean all pages, so that each later write counts as a change; needed while the services run
-    :raises StepError: the tree has a file that the confined rsync cannot create
+    :raises Failure: the tree has a file that the confined rsync cannot create
     """
     now = time.time_ns() - CLOCK_SLACK
     if sync:
@@ -81,9 +80,9 @@ def changes(root: str, since: int | None, sync: bool) -> Changes:
     changed = []
     for path, status in walk(root):
         if stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode):
-            raise StepError(f"the volume contains the device file {path!a}", f"delete that file, or {MANUAL_HINT}")
+            raise Failure(f"{root} contains the device file {path!a}", "delete that file")
         if any(name.startswith("trusted.") for name in _attribute_names(os.path.join(root, path))):
-            raise StepError(f"{path!a} in the volume has an extended attribute `trusted.*`", MANUAL_HINT)
+            raise Failure(f"{path!a} in {root} has an extended attribute `trusted.*`", "remove it with setfattr")
         if since is not None and stat.S_ISREG(status.st_mode) and status.st_ctime_ns >= since:
             changed.append(file_id(path))
     return Changes(now, changed)

@@ -1,4 +1,4 @@
-"""Connects rsync on the source node to rsync on the target node (`rpiomega.node.volume.pipe`)."""
+"""Connects rsync on the source node to rsync on the target node (`rpiomega.node.pipe`)."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ import threading
 from dataclasses import asdict
 from typing import cast
 
+from omega.apps.transfer.rsync import CopyPass
 from rpiomega.errors import NodeError, Stopped
+from rpiomega.node.pipe import STARTED
 from rpiomega.node.steps.call import RETRY_HINT
-from rpiomega.node.volume.pipe import STARTED, CopyPass
 from rpiomega.remote import agent
 from rpiomega.remote.ssh import Remote, classify
 

@@ -1,0 +1,239 @@
+"""
+Operate the apps that `rpiomega deploy` has deployed, with the same code as the commands (`omega.apps`).
+
+`list`, `status`, `start`, `stop` and `restart` act on the apps of the minion that runs them. `update` and `move` run on
+the master's minion, and reach the other nodes by themselves. No function takes or returns an app's settings or logs,
+which may be secret.
+"""
+
+import contextlib
+from dataclasses import asdict
+
+from omega.apps import channel, control, master, rpc, runtime
+from omega.apps.cluster import SiteFacts
+from omega.apps.plans.update import UpdateOptions
+from omega.core import execution, job
+from omega.core import pillar as salt_pillar
+from omega.core.errors import BadInput
+from omega.site import nodes as site_nodes
+from omega.upgrade import minions
+
+__virtualname__ = "app"
+__func_alias__ = {"list_": "list"}
+
+
+def __virtual__():
+    return __virtualname__
+
+
+@execution.errors_of_node
+def list_():
+    """
+    List the apps of this node. A replicated app is on its primary.
+
+    :return: dict: {app: {service: its state, as for `status`}}
+    :raises CommandExecutionError: Docker does not respond
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt '*' app.list
+    """
+    return {name: _service_states(state) for name, state in runtime.states().items()}
+
+
+@execution.errors_of_node
+def status(name):
+    """
+    Return the state of an app of this node.
+
+    :param name: the app
+    :return: dict: ``version`` (its ID), ``release`` (its main image), ``deployed`` (Unix time), ``is_outdated``,
+        ``is_busy``, ``pulling`` (since which Unix time, or 0), ``problem`` and ``hint`` (why it cannot start), and
+        ``services``. Each service has ``state`` (running, starting, finished, stopped, unhealthy, restarting or down),
+        ``error``, ``since`` and ``ports``
+    :raises CommandExecutionError: the app is not on this node; Docker does not respond
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-2 app.status shop
+    """
+    return asdict(_state(name))
+
+
+@execution.errors_of_node
+def start(name, *services, timeout=300):
+    """
+    Start an app of this node, and wait until it is ready.
+
+    :param name: the app
+    :param services: only these; default: all but the finished jobs
+    :param timeout: seconds for the services to become ready
+    :return: dict: {service: its state afterwards}
+    :raises CommandExecutionError: the app is not on this node, lacks its data or its lease, or does not become ready
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-2 app.start shop
+    """
+    return _control(control.start, name, services, timeout=_seconds(timeout))
+
+
+@execution.errors_of_node
+def stop(name, *services):
+    """
+    Stop an app of this node. It stays stopped, also after a reboot, until `start`, `restart` or a deployment.
+
+    :param name: the app
+    :param services: only these; default: all
+    :return: dict: {service: its state afterwards}
+    :raises CommandExecutionError: the app is not on this node, or has no such service
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-2 app.stop shop worker
+    """
+    return _control(control.stop, name, services)
+
+
+@execution.errors_of_node
+def restart(name, *services, timeout=300):
+    """
+    Stop an app of this node, then start it. The arguments, the result and the errors are those of `start`.
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-2 app.restart shop web
+    """
+    return _control(control.start, name, services, timeout=_seconds(timeout), restart=True)
+
+
+@execution.errors
+def update(*names, backup=True, timeout=300, test=False):
+    """
+    Deploy the images that the tags of some apps name now, as `rpiomega update` does. Run it on the master.
+
+    An app that does not become ready is rolled back; the others are still updated, and the exit code is 1.
+
+    :param names: the apps; default: all
+    :param backup: False: do not back up an app's node first
+    :param timeout: seconds for the services to become ready
+    :param test: only return the plans
+    :return: dict: for each app ``result`` (False after a failure; None if `test` has found an update), ``plan`` and
+        ``comment`` (lists of lines)
+    :raises CommandExecutionError: this is not the master; there is no such app; another update or move is running
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master app.update test=True
+        salt rpiomega-master app.update shop
+    """
+    options = UpdateOptions(_seconds(timeout), with_backup=backup is not False)
+    with _cluster(test) as cluster:
+        outcomes = master.update(cluster, [str(name) for name in names], options)
+    return {name: _report(outcome) for name, outcome in outcomes.items()}
+
+
+@execution.errors
+def move(name, to, timeout=300, force=False, test=False):
+    """
+    Move an app and its data to another node, as `rpiomega move` does. Run it on the master.
+
+    After a failure the app runs on its old node, and the exit code is 1. The same call completes an interrupted move.
+
+    :param name: the app
+    :param to: the target node
+    :param timeout: seconds for the services to become ready
+    :param force: True: move a replicated app whose node is down, which loses the writes since its last copy
+    :param test: only return the plan
+    :return: dict: ``result``, ``plan`` and ``comment``, as for `update`
+    :raises CommandExecutionError: this is not the master; the app cannot move; another update or move is running
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master app.move shop rpiomega-3 test=True
+    """
+    with _cluster(test) as cluster:
+        return _report(master.move(cluster, str(name), str(to), _seconds(timeout), force is True))
+
+
+@execution.errors_of_node
+def serve():
+    """
+    Connect to the master, and do this node's part of its `update` or `move`. Those functions start this job.
+
+    :return: True, when the master has finished
+    :raises CommandExecutionError: the master is running neither
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-2 app.serve
+    """
+    site = salt_pillar.site(__pillar__)
+    master_name = site_nodes.master(site)
+    channel.serve(master_name, site_nodes.address(site, master_name))
+    return True
+
+
+def _state(name):
+    state = control.read_state(str(name))  # Salt passes a name such as 2048 as a number
+    if not state:
+        raise BadInput(f"it has no app {name}", "`salt '*' app.list` shows the node of each app")
+    return state
+
+
+def _service_states(state):
+    return {name: service.state for name, service in state.services.items()}
+
+
+def _control(function, name, services, **options):
+    _state(name)
+    request = rpc.Request.of(function, str(name), [str(service) for service in services], **options)
+    rpc.execute(request, rpc.Caller(report=job.waiting))
+    return _service_states(_state(name))
+
+
+def _seconds(timeout):
+    if type(timeout) is not int or timeout < 1:
+        raise BadInput(f"invalid timeout {timeout!r}", "give whole seconds, such as timeout=600")
+    return timeout
+
+
+def _cluster(test):
+    """Return a context manager for the cluster of this master."""
+    site = salt_pillar.site(__pillar__)
+    master_name = site_nodes.master(site)
+    if master_name != __opts__["id"]:
+        raise BadInput(f"{__opts__['id']} is not the master", f"run this function on {master_name}")
+    ingress = site.get("ingress") or {}
+    facts = SiteFacts(
+        addresses={name: site_nodes.address(site, name) for name in site_nodes.nodes(site)},
+        managers=site_nodes.with_role(site, "manager"),
+        remote=site_nodes.remote(site),
+        backed_up=site_nodes.backed_up(site) if (site.get("backup") or {}).get("bucket") else [],
+        ingress=ingress.get("address", ""),
+        domain=ingress.get("domain", ""),
+        has_pools=bool((site.get("replication") or {}).get("size")),
+    )
+    return contextlib.closing(master.MasterCluster(facts, master_name, minions.Minions(), dry_run=bool(test)))
+
+
+def _report(outcome):
+    if outcome.result is False:
+        __context__["retcode"] = 1
+    return asdict(outcome)

@@ -1,0 +1,97 @@
+"""
+Stops, starts and reports the apps of this node, for the commands and for the Salt module `app`.
+
+All functions raise Failure. `services`: empty for all but the finished jobs. `timeout`: seconds to become ready.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Optional
+
+from omega.apps import readiness, replicas, runtime
+from omega.apps.runtime import App, AppState
+from omega.apps.version import AppVersion
+from omega.core.errors import Failure
+from omega.core.polling import NotYet
+from omega.core.schema import Name
+
+BUSY_TIMEOUT = 600  # seconds for a replicated app to finish starting
+
+
+def read_state(name: str) -> Optional[AppState]:
+    """Return the state of an app; None if this node has no version of it."""
+    return runtime.states().get(name)
+
+
+def stop(name: str, services: list[str]) -> None:
+    """Stop services until the owner starts them, also across reboots."""
+    app = App(name)
+    with app.locked():
+        version = _require_version(app)
+        selected = _select(app, version, services)
+        app.stop(version, selected)
+        app.update_data_state(stopped=sorted({*app.data_state().stopped, *selected}))
+
+
+def start(name: str, services: list[str], timeout: float, restart: bool = False) -> None:
+    """Start services, and wait until they are ready. `restart`: stop them first."""
+    app = App(name)
+    with app.locked():
+        version = _require_version(app)
+        selected = _select(app, version, services)
+        if restart:
+            app.stop(version, selected)
+        app.update_data_state(stopped=sorted(set(app.data_state().stopped) - set(selected)))
+        readiness.start_and_wait(app, version, timeout, services)
+
+
+def suspend(name: str) -> None:
+    """Stop a whole app until `resume`, or until its supervisor's next start."""
+    app = App(name)
+    with app.locked():
+        if version := app.installed():
+            app.stop(version)
+
+
+def resume(name: str, timeout: float) -> None:
+    """Start the services that the owner has not stopped, and wait until they are ready."""
+    app = App(name)
+    with app.locked():
+        version = _require_version(app)
+        readiness.start(app, version, timeout)
+    # Without the lock, which a new supervisor needs before it can serve the routes.
+    readiness.wait(app, version, timeout)
+
+
+def read_pool() -> Optional[replicas.PoolState]:
+    """Return this node's status of replication; None if it has no pool."""
+    return replicas.read_status()
+
+
+def call_replica(name: str, operation: str, arguments: dict[str, Any]) -> Optional[Name]:
+    """Return the result of `replicas.call` on this node, once no command is changing the app."""
+
+    def attempt() -> list[Any]:
+        try:
+            return [replicas.call("", operation, name, **arguments)]  # in a list: a false result means "not yet"
+        except replicas.ReplicationError as error:
+            if error.kind == "busy":
+                raise NotYet(error.message) from None
+            raise
+
+    return App(name).wait(name, attempt, BUSY_TIMEOUT)[0]
+
+
+def _require_version(app: App) -> AppVersion:
+    version = app.installed()
+    if not version:
+        raise Failure(f"this node has no version of {app.name}", "rpiomega deploy")
+    return version
+
+
+def _select(app: App, version: AppVersion, services: list[str]) -> list[str]:
+    for service in services:
+        if service not in version.services:
+            raise Failure(f"{app.name} has no service {service}", f"choose one of {', '.join(version.services)}")
+    finished = app.record_finished(version)
+    return services or [name for name in version.services if name not in finished]

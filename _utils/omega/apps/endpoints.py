@@ -1,0 +1,158 @@
+"""The URLs of a deployment, and whether they answer. Only `request_all` runs on a node."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import socket
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from urllib.parse import urlsplit
+
+from omega.apps import naming, rpc
+from omega.apps.cluster import Cluster, SiteFacts
+from omega.apps.record_store import DeploymentRecord
+from omega.core import routes, urls
+from omega.core.errors import Refused
+from omega.core.polling import NotYet, TimedOut, until
+
+URL_TIMEOUT = 60.0  # seconds after the services are ready
+GREETING_TIMEOUT = 0.3  # seconds within which Docker's proxy closes a connection that it cannot pass on
+NOT_HTTP = "not HTTP"
+HTTPS_PORTS = (443, 8443, 9443)
+# The container ports of common services that do not speak HTTP: SSH, SMTP, DNS, MQTT, MySQL, PostgreSQL, Redis,
+# MongoDB.
+OTHER_PROTOCOL_PORTS = (22, 25, 53, 1883, 3306, 5432, 6379, 27017)
+
+
+@dataclass(frozen=True)
+class Answer:
+    """Whether a URL works. `detail`: the problem; or for one that works NOT_HTTP, an error status, or ""."""
+
+    ok: bool
+    detail: str = ""
+
+
+@dataclass
+class Endpoints:
+    """The URLs of a deployment: {URL: its service}, for its routes and for its published ports."""
+
+    routes: dict[str, str] = field(default_factory=dict)
+    ports: dict[str, str] = field(default_factory=dict)
+    answers: dict[str, Answer] = field(default_factory=dict)
+
+    def add_port(self, service: str, address: str, published: int | str, target: int, protocol: str) -> None:
+        """Add the likely URL of a published port."""
+        if protocol == "tcp" and target not in OTHER_PROTOCOL_PORTS:
+            protocol = "https" if target in HTTPS_PORTS else "http"
+        host = f"[{address}]" if ":" in address else address
+        self.ports[f"{protocol}://{host}:{published}"] = service
+
+    def request(self, cluster: Cluster, node: str) -> None:
+        """Request the routes from a manager and the ports from `node`, and set `answers`."""
+        ingress = cluster.site.ingress
+        if self.routes and ingress:
+            self.answers |= cluster.query(cluster.manager, request_all, list(self.routes), ingress, URL_TIMEOUT)
+        tcp_ports = [url for url in self.ports if not url.startswith("udp:")]
+        if tcp_ports:
+            timeout = 0.0 if self.answers else URL_TIMEOUT  # the routes have decided
+            self.answers |= cluster.query(node, request_all, tcp_ports, "", timeout)
+
+    def require_answers(self) -> None:
+        """Raise Refused (``no_answer``) if a route has failed, or if all URLs have."""
+        failed = {url: answer.detail for url, answer in self.answers.items() if not answer.ok}
+        if not failed:
+            return
+        if failed.keys() & self.routes.keys() or len(failed) == len(self.answers):
+            cause = "; ".join(f"{url} does not work: {detail}" for url, detail in failed.items())
+            raise Refused("no_answer", cause, "check the port in the Compose file, and see `rpiomega logs`")
+
+    def service_lines(self, states: Mapping[str, str]) -> list[str]:
+        """Return a line for each of {service: its state}, with its URLs."""
+        requested_routes = {url: service for url, service in self.routes.items() if url in self.answers}
+        width = max(map(len, states), default=0)
+        lines = []
+        for name, state in sorted(states.items()):
+            own = [self._describe(url) for url, service in (requested_routes | self.ports).items() if service == name]
+            lines.append("  ".join([f"  {name:<{width}}", state, *own]).rstrip())
+        return lines
+
+    def _describe(self, url: str) -> str:
+        detail = self.answers.get(url, Answer(True)).detail
+        if detail == NOT_HTTP:
+            return "tcp:" + url.partition(":")[2]
+        return f"{url} ({detail})" if detail else url
+
+
+def check_app(cluster: Cluster, record: DeploymentRecord) -> Endpoints:
+    """Request the URLs of an app on the record's node, and return them. Raise Refused (``no_answer``)."""
+    endpoints = of_app(cluster.site, record)
+    endpoints.request(cluster, record.node)
+    endpoints.require_answers()
+    return endpoints
+
+
+def of_app(site: SiteFacts, record: DeploymentRecord) -> Endpoints:
+    """Return the URLs of an app on the record's node."""
+    version = record.app_version
+    supervisor = record.compose["services"][naming.SUPERVISOR]
+    endpoints = Endpoints()
+    for entry in supervisor.get(routes.EXTENSION, []):
+        forward = version.forwards[entry["port"] - naming.FIRST_FORWARD_PORT]
+        scheme = "https" if entry.get("tls", True) else "http"
+        for domain in filter(None, ["local", site.domain]):
+            endpoints.routes[f"{scheme}://{entry['name']}.{domain}"] = forward.service
+
+    for name, service in version.services.items():
+        labels = {key: value for key, value in service["labels"].items() if key in supervisor["deploy"]["labels"]}
+        for url in routes.urls({"Labels": labels}):
+            endpoints.routes[url] = name
+        for port in service.get("ports", []):
+            address = port.get("host_ip", "::")
+            if address in ("0.0.0.0", "::"):
+                address = site.addresses[record.node]
+            if str(port.get("published")).isdigit():
+                endpoints.add_port(name, address, port["published"], port["target"], port.get("protocol", "tcp"))
+    return endpoints
+
+
+def request_all(targets: list[str], ingress: str, timeout: float) -> dict[str, Answer]:
+    """
+    Request URLs from this node for up to `timeout` seconds, and return their last answers.
+
+    :param targets: the URLs; the scheme of a published port may be tcp
+    :param ingress: for routes, the address to connect to; then all must answer. For ports "", and one is enough
+    """
+    answers = dict.fromkeys(targets, Answer(False))
+
+    def probe() -> bool:
+        for url in targets:
+            if not answers[url].ok:
+                answers[url] = _request(url, ingress)
+        silent = [url for url in targets if not answers[url].ok]
+        if silent and (ingress or silent == targets):
+            raise NotYet("; ".join(f"{url}: {answers[url].detail}" for url in silent))
+        return True
+
+    with contextlib.suppress(TimedOut):
+        until(probe, timeout, "an answer", pause=0.3, sleep=rpc.sleep, report=rpc.report)
+    return answers
+
+
+def _request(url: str, ingress: str) -> Answer:
+    parts = urlsplit(url)
+    try:
+        if parts.scheme != "tcp":
+            return Answer(*urls.request(url, ingress))
+    except (OSError, http.client.HTTPException) as error:
+        if ingress:
+            return Answer(False, str(error))
+    try:
+        with socket.create_connection((parts.hostname, parts.port or 0), urls.TIMEOUT) as plain:
+            plain.settimeout(GREETING_TIMEOUT)
+            with contextlib.suppress(socket.timeout):
+                if not plain.recv(1):
+                    return Answer(False, "no answer")
+    except OSError:
+        return Answer(False, "no answer")
+    return Answer(True, NOT_HTTP)

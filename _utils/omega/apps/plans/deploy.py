@@ -1,0 +1,237 @@
+"""`deploy` of an app: chooses its node, sends its files, and makes a version the running one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from omega.apps import control, naming, replicas, storage
+from omega.apps.cluster import Cluster, SiteFacts
+from omega.apps.placement import Placement
+from omega.apps.plans.base import Operation, Plan
+from omega.apps.plans.operations import RELEASE_INTERRUPTED, AssignNode, Release
+from omega.apps.preflight import NodeReport
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.version import AppVersion
+from omega.core import units
+from omega.core.errors import Failure, Refused
+from omega.core.service_data import within
+
+
+@dataclass(frozen=True)
+class DeployFacts:
+    """
+    The facts of a deployment.
+
+    :param record: the new record, with its node
+    :param previous: the master's record
+    :param report: of the record's node
+    :param sources: {path on the node: the file, directory or content} of all the project's files
+    :param started: the `time.monotonic` at which the command began
+    """
+
+    site: SiteFacts
+    placement: Placement
+    record: DeploymentRecord
+    previous: DeploymentRecord | None
+    report: NodeReport
+    sources: Mapping[str, Path | bytes] = field(default_factory=dict, repr=False)
+    started: float | None = None
+
+
+def plan_deploy(facts: DeployFacts) -> Plan:
+    """Return the plan of a deployment. One without changes still starts the services and requests their URLs."""
+    version = facts.record.app_version
+    app = version.name
+    node = facts.record.node
+    old = facts.previous.version if facts.previous else None
+    plan = Plan(notes=list(describe_changes(old, version, node)), interrupt_hint=RELEASE_INTERRUPTED)
+
+    if node not in facts.site.remote and facts.placement.holder(app) != node:
+        plan.operations.append(AssignNode(app, node))
+    sources = {path: source for path, source in facts.sources.items() if path in facts.report.files_to_send}
+    if sources:
+        plan.operations.append(Upload(app, node, sources))
+
+    deployed = facts.previous if app in facts.placement.apps else None
+    has_same_routes = deployed is not None and deployed.compose == facts.record.compose
+    if has_same_routes and facts.report.installed == version.id and not sources and not plan.notes:
+        plan.operations.append(Release(facts.record, deployed, facts.previous, "is up to date"))
+    else:
+        plan.operations.append(Release(facts.record, deployed, facts.previous, "was deployed", started=facts.started))
+
+    if version.replicate:
+        plan.follow_up.append(CopyToStandby(app, node, version.replicate))
+    if paths := _new_data(old, version):
+        plan.follow_up.append(ReportBackup(node, paths, pauses=not version.replicate))
+    return plan
+
+
+def describe_changes(old: AppVersion | None, new: AppVersion, node: str) -> Iterator[str]:
+    """Yield a line for each change, with the keys of a service but not their values, which may be secret."""
+    old = old or AppVersion({"name": new.name, "services": {}})
+    for path in old.data_paths():
+        if not any(within(path, mounted) for mounted in new.paths()):
+            yield f"warning: no service will see the data in {node}:{path}, which is kept"
+    if new.replicate != old.replicate:
+        yield f"~ replication: {new.replicate or 'off'}"
+
+    for name in sorted(old.services.keys() | new.services.keys()):
+        before = old.services.get(name)
+        after = new.services.get(name)
+        if before is None:
+            yield f"+ service {name}"
+        elif after is None:
+            yield f"- service {name}"
+        elif before != after:
+            keys = {key for key in before.keys() | after.keys() if before.get(key) != after.get(key)}
+            yield f"~ service {name}: {', '.join(sorted(keys - {'labels'})) or 'files or labels'}"
+
+
+def _new_data(old: AppVersion | None, new: AppVersion) -> list[str]:
+    if not new.data_paths():
+        return []
+    known = old.data_roots() if old else []
+    return [path for path in new.data_roots() if path not in known]
+
+
+# -- the node ----------------------------------------------------------------------------------------------
+
+
+def candidate_nodes(
+    site: SiteFacts, placement: Placement, version: AppVersion, requested: str, others: Mapping[str, DeploymentRecord]
+) -> list[str]:
+    """
+    Return the nodes among which `best_node` chooses.
+
+    :param requested: the owner's choice, or ""
+    :param others: the master's records; needed only for an app that has no node yet
+    :raises Refused: ``no_node``
+    """
+    app = version.name
+    node = placement.holder(app)
+    if placement.is_data_missing(app):
+        hint = f"rpiomega restore app {app}; or to start empty: rpiomega rm {app} --volumes"
+        raise Refused("no_node", f"the data of {app} is missing on {node}", hint)
+    if node and requested not in ("", node):
+        hint = f"rpiomega move {app} --to {requested}"
+        raise Refused("no_node", f"{app} belongs on {node}, which has its data", hint)
+
+    node = node or _node_of_shared_network(placement, version, requested, others) or requested
+    if node:
+        eligible = [node]
+    elif version.replicate:
+        eligible = list(site.managers)
+    else:
+        eligible = [name for name in site.addresses if name not in site.remote]
+    candidates = [name for name in eligible if placement.node_id(name)]
+    if not candidates:
+        raise Refused("no_node", f"{node or 'each node'} is down or in maintenance", "rpiomega status")
+    return candidates
+
+
+def _node_of_shared_network(
+    placement: Placement, version: AppVersion, requested: str, others: Mapping[str, DeploymentRecord]
+) -> str:
+    for other, record in others.items():
+        if other == version.name or not record.version:
+            continue
+        if shared := version.names("networks") & record.version.names("networks"):
+            node = placement.holder(other) or record.node
+            if requested not in ("", node):
+                cause = f"{version.name} belongs on {node}, which runs {other}, on the same network {min(shared)}"
+                raise Refused("no_node", cause, "omit --node")
+            return node
+    return ""
+
+
+def best_node(site: SiteFacts, placement: Placement, reports: Mapping[str, NodeReport]) -> str:
+    """
+    Return the node that has the app's data, then the things that it uses, then no problem, then the fewest apps.
+
+    :raises Refused: ``no_node``: several nodes have the data, or only the report of a worker speaks for that worker
+    """
+    claims = {name: (report.has_data, len(report.found)) for name, report in reports.items()}
+    best = sorted(name for name, claim in claims.items() if claim == max(claims.values()))
+    if len(best) > 1 and reports[best[0]].has_data:
+        raise Refused("no_node", f"{' and '.join(best)} have data of this app", "choose one with --node")
+    # A worker could attract the app's secrets with a false report.
+    if len(best) < len(reports) and not set(best) & set(site.managers):
+        cause = f"the worker {best[0]} reports that it has data or devices of this app"
+        raise Refused("no_node", cause, f"if that is right, add --node {best[0]}")
+
+    holders = [placement.holder(app) for app in placement.apps]
+
+    def rank(name: str) -> tuple[bool, int, int]:
+        free_gib = reports[name].free // 2**30  # rounded, so that a dry run chooses the same node as the deployment
+        return bool(reports[name].problems), holders.count(name), -free_gib
+
+    return min(best, key=rank)
+
+
+# -- operations --------------------------------------------------------------------------------------------
+
+
+@dataclass
+class Upload(Operation):
+    """Sends files of the project to the node, where `Release` installs them."""
+
+    app: str
+    node: str
+    sources: Mapping[str, Path | bytes] = field(repr=False)
+
+    def describe(self) -> list[str]:
+        prefix = naming.folder_of(self.app) + "/"
+        names = [
+            source.name if isinstance(source, Path) else path.removeprefix(prefix)
+            for path, source in self.sources.items()
+        ]
+        return [f"send to {self.node}: {', '.join(names)}"]
+
+    def run(self, cluster: Cluster) -> None:
+        cluster.upload(self.node, self.app, self.sources)
+
+
+@dataclass
+class CopyToStandby(Operation):
+    """Waits until the standby has the data of a replicated app, and could run it."""
+
+    app: str
+    node: str
+    mode: str
+
+    def describe(self) -> list[str]:
+        return [f"copy {self.app} to its standby"]
+
+    def run(self, cluster: Cluster) -> None:
+        cluster.say(f"copying {self.app} to its standby")
+        try:
+            standby = cluster.call(self.node, control.call_replica, self.app, "copy", {})
+        except Failure as error:
+            error.add_note(f"{self.app} runs, but cannot fail over until this is solved; its node keeps trying")
+            raise
+        how = "takes over" if self.mode == replicas.AUTO else "takes over with `rpiomega move`"
+        cluster.say(f"{standby} has a copy, and {how} if {self.node} fails")
+
+
+@dataclass
+class ReportBackup(Operation):
+    """Says that the backups will include these paths of a node, how large they are, and whether that `pauses` it."""
+
+    node: str
+    paths: list[str]
+    pauses: bool = True
+
+    def describe(self) -> list[str]:
+        return []
+
+    def run(self, cluster: Cluster) -> None:
+        if self.node not in cluster.site.backed_up:
+            cluster.say(f"note: the data on {self.node} has no backup: see `rpiomega help backup`")
+            return
+        for path, size in cluster.query(self.node, storage.measure, self.paths).items():
+            amount = "too large to measure quickly" if size == storage.UNKNOWN_SIZE else units.size(size)
+            cluster.say(f"backup: {path} on {self.node}, {amount}")
+        pause = "services are paused while their data is read; " if self.pauses else ""
+        cluster.say(f"note: {pause}to exclude a path, see `rpiomega help apps backups`")

@@ -1,0 +1,72 @@
+"""Gathers the facts that several plans need. Changes no app."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from omega.apps import control, images
+from omega.apps.cluster import Cluster
+from omega.apps.images import ImageFacts
+from omega.apps.runtime import AppState
+from omega.apps.version import AppVersion
+from omega.core.errors import Refused
+
+
+@dataclass(frozen=True)
+class ResolvedImages:
+    """
+    What the registries say of some images. An image that only the node has is in both fields, without a digest.
+
+    :param pins: {image: the same with its digest}
+    :param errors: {image: why it has no digest}
+    """
+
+    pins: dict[str, str]
+    errors: dict[str, str]
+
+
+def resolve_images(cluster: Cluster, node: str, names: Iterable[str], logins: dict[str, Any]) -> ResolvedImages:
+    """Ask the registries for the current digests, from a node. `logins`: as `AppVersion.logins`."""
+    names = sorted(names)
+    resolved = ResolvedImages({image: image for image in names if "@" in image}, {})
+    tags = [image for image in names if "@" not in image]
+    if not tags:
+        return resolved
+    answers = cluster.query(node, images.resolve, tags, logins)
+    for image in tags:
+        answer = answers.get(image, images.Resolution(error=f"{node} has not answered"))
+        if answer.digest:
+            resolved.pins[image] = f"{image}@{answer.digest}"
+            continue
+        resolved.errors[image] = answer.error
+        if answer.is_local:
+            resolved.pins[image] = image
+    return resolved
+
+
+def read_images(cluster: Cluster, node: str, version: AppVersion) -> dict[str, ImageFacts]:
+    """Return the facts of a version's images, which takes a pull. A dry run returns those that the node has."""
+    if cluster.dry_run:
+        return cluster.query(node, images.inspect, version.images)
+    return cluster.call(node, images.pull, version)
+
+
+def with_declared_volumes(version: AppVersion, known: Mapping[str, ImageFacts], old: AppVersion | None) -> AppVersion:
+    """Return a version that keeps the volumes of its images. An unknown image is taken to have those of `old`."""
+    volumes = {image: facts.volumes for image, facts in known.items()}
+    for name, service in version.services.items():
+        if service["image"] not in known and old and name in old.services:
+            mounts = old.services[name]["volumes"]
+            volumes[service["image"]] = [mount["target"] for mount in mounts if mount["type"] == "volume"]
+    return version.with_images({}, volumes)
+
+
+def read_running_state(cluster: Cluster, node: str, version: AppVersion) -> AppState:
+    """Return the state of an app. Raise Refused (``other_version``) unless its node has this version."""
+    state = cluster.query(node, control.read_state, version.name)
+    if not state or state.version != version.id:
+        cause = f"{node} runs another version than the master has recorded, as after an interrupted deployment"
+        raise Refused("other_version", cause, "run `rpiomega deploy` in the project's folder")
+    return state

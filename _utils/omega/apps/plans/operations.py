@@ -1,0 +1,136 @@
+"""The operations that several plans use."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, field, replace
+
+from omega.apps import crashes, endpoints, naming, placement, release
+from omega.apps.cluster import Cluster
+from omega.apps.plans.base import Operation
+from omega.apps.record_store import DeploymentRecord
+from omega.core.errors import Refused
+
+RELEASE_INTERRUPTED = "Unless the new version was ready, it is rolled back: `rpiomega ps` shows the result."
+
+
+@dataclass
+class Release(Operation):
+    """
+    Makes the version of a record the running one, saves the record, and requests the app's URLs.
+
+    :param deployed: the record whose supervisor is in the swarm; None if the app has no supervisor
+    :param fallback: the record to return to if the version does not work
+    :param outcome: what the user reads after a success, such as "was updated"
+    :param with_data: a replicated app returns to its previous data too
+    :param started: the `time.monotonic` at which the command began, to print its duration
+    """
+
+    record: DeploymentRecord
+    deployed: DeploymentRecord | None
+    fallback: DeploymentRecord | None
+    outcome: str
+    with_data: bool = False
+    started: float | None = None
+    _activation: release.Activation | None = field(default=None, init=False)
+
+    @property
+    def app(self) -> str:
+        """The app's name."""
+        return self.record.app_version.name
+
+    def describe(self) -> list[str]:
+        is_unchanged = self.deployed is not None and self.deployed.version == self.record.version
+        which = "the same version" if is_unchanged else "this version"
+        phrases = [f"run {which} of {self.app} on {self.record.node}, and wait until it is ready and its URLs answer"]
+        if self._needs_supervisor(self.record):
+            phrases.append("deploy its supervisor and its routes")
+        if self._previous_release():
+            what = "version and data" if self.with_data else "version"
+            phrases.append(f"return to the previous {what} if that fails")
+        return phrases
+
+    def run(self, cluster: Cluster) -> None:
+        record = self.record
+        version = record.app_version
+        result = cluster.call(record.node, release.activate, version, record.timeout, self.with_data)
+        if result.is_active:
+            self._activation = result
+            self._commit(cluster, record, wait=not result.error)
+        if result.error or not result.is_active:
+            raise not_deployed(cluster, result.error, result.outcome, result.logs)
+        urls = endpoints.check_app(cluster, record)
+
+        duration = "" if self.started is None else f" in {time.monotonic() - self.started:.0f} s"
+        cluster.say(f"app {self.app} {self.outcome}{duration} on {record.node}")
+        cluster.say(*urls.service_lines({name: result.states.get(name, "") for name in version.services}))
+
+    def undo(self, cluster: Cluster) -> str:
+        if not self._activation:  # the node has rolled back by itself, as it must when the connection is lost
+            return ""
+        node = self.record.node
+        if previous := self._previous_release():
+            # First the node, because a new supervisor takes its routes' targets from the node's version.
+            stopped = self._activation.stopped
+            timeout = self.record.timeout
+            outcome = cluster.call(node, release.roll_back, previous.app_version, stopped, timeout, self.with_data)
+            self._commit(cluster, replace(previous, created=time.time()))
+            return outcome
+        if not self.fallback and not self.deployed:  # no supervisor would ever stop these containers
+            cluster.call(node, release.uninstall, self.app)
+        return ""
+
+    def _previous_release(self) -> DeploymentRecord | None:
+        if self.fallback and self.fallback.version != self.record.version:
+            return self.fallback
+        return None
+
+    def _needs_supervisor(self, record: DeploymentRecord) -> bool:
+        return not self.deployed or self.deployed.compose != record.compose
+
+    def _commit(self, cluster: Cluster, record: DeploymentRecord, wait: bool = True) -> None:
+        """Save a record. Only a change of the supervisor needs a manager, and so the seconds that Salt takes."""
+        if self._needs_supervisor(record):
+            cluster.deploy_supervisor(self.app, record, wait)
+        elif self.deployed and replace(self.deployed, created=record.created) != record:
+            cluster.save_record(self.app, record)
+        self.deployed = record
+
+
+@dataclass
+class AssignNode(Operation):
+    """Gives a node the label of an app's folder, so that Swarm runs its supervisor there. `former`: its holder now."""
+
+    app: str
+    node: str
+    former: str = ""
+
+    def describe(self) -> list[str]:
+        return [f"assign {self.app} to {self.node}"]
+
+    def run(self, cluster: Cluster) -> None:
+        self._label(cluster, self.node)
+
+    def undo(self, cluster: Cluster) -> str:
+        if self.former:  # otherwise the label stays with whatever the app has written
+            self._label(cluster, self.former)
+        return ""
+
+    def _label(self, cluster: Cluster, node: str) -> None:
+        cluster.call(cluster.manager, placement.move_label, naming.label_of(self.app), cluster.placement.node_id(node))
+
+
+def not_deployed(cluster: Cluster, cause: str, outcome: str, logs: dict[str, list[str]]) -> Refused:
+    """Show {failing service: its last log lines}, and return the error of a failed app or stack."""
+    hint = ""
+    shown = []
+    for service, lines in logs.items():
+        shown.append(f"last log lines of {service}:")
+        shown += [f"  {line}" for line in lines]
+        if any(crashes.PAGE_SIZE_ERROR.search(line) for line in lines):
+            hint = crashes.page_size_hint(f"the node of {service}")
+    if shown:
+        cluster.show_logs(shown)
+    error = Refused("not_deployed", cause, hint)
+    error.add_note(outcome)
+    return error

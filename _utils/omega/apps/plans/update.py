@@ -1,0 +1,198 @@
+"""
+`update`: backs up, then deploys the images that the tags of an app or stack name now. It needs no project folder.
+
+A failed update of an app is rolled back by `operations.Release.undo` and `omega.apps.release`.
+"""
+
+from __future__ import annotations
+
+import copy
+import time
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+
+from omega.apps.cluster import Cluster, SiteFacts
+from omega.apps.images import ImageFacts
+from omega.apps.plans.base import Operation, Plan
+from omega.apps.plans.facts import read_images, read_running_state, resolve_images, with_declared_volumes
+from omega.apps.plans.operations import RELEASE_INTERRUPTED, Release
+from omega.apps.record_store import DeploymentRecord
+from omega.core.errors import Refused
+
+
+@dataclass(frozen=True)
+class UpdateOptions:
+    """
+    What the updates of one command share.
+
+    :param timeout: seconds for the services to become ready
+    :param backups: {node: a Unix time after the backup that this command has created}. `BackUp` adds to it
+    """
+
+    timeout: int
+    with_backup: bool = True
+    backups: dict[str, float] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class UpdateFacts:
+    """
+    The facts of one update.
+
+    :param record: the master's record; for an app, with the node that has it now
+    :param pins: as `record.images`, with the current digests
+    :param data_nodes: the nodes that have its data
+    :param now: the Unix time
+    :param is_stopped: the owner has stopped a service
+    :param images: of an app's new version
+    """
+
+    site: SiteFacts
+    name: str
+    record: DeploymentRecord
+    pins: Mapping[str, str]
+    data_nodes: Collection[str]
+    now: float
+    is_stopped: bool = False
+    images: Mapping[str, ImageFacts] = field(default_factory=dict)
+
+    @property
+    def newer(self) -> dict[str, str]:
+        """{deployed image: its successor}, both with their digests."""
+        deployed = self.record.images
+        return {deployed[image]: pin for image, pin in self.pins.items() if pin != deployed[image]}
+
+
+def gather_app(cluster: Cluster, name: str, record: DeploymentRecord) -> UpdateFacts:
+    """Return the facts for an app. Raise Refused: ``no_node``, ``other_version``, ``no_registry``."""
+    version = record.app_version
+    node = cluster.placement.app_node(name)
+    state = read_running_state(cluster, node, version)
+    facts = UpdateFacts(
+        cluster.site,
+        name,
+        replace(record, node=node),
+        pins=_current_pins(cluster, node, record),
+        data_nodes=[node] if version.data_paths() else [],
+        now=time.time(),
+        is_stopped=state.is_stopped,
+    )
+    if not facts.newer or facts.is_stopped:
+        return facts
+    return replace(facts, images=read_images(cluster, node, version.with_successors(facts.newer)))
+
+
+def gather_stack(cluster: Cluster, name: str, record: DeploymentRecord, data_nodes: Collection[str]) -> UpdateFacts:
+    """Return the facts for a stack. Raise Refused (``no_registry``)."""
+    pins = _current_pins(cluster, cluster.manager, record)
+    return UpdateFacts(cluster.site, name, record, pins, data_nodes, time.time())
+
+
+def _current_pins(cluster: Cluster, node: str, record: DeploymentRecord) -> dict[str, str]:
+    logins = record.version.logins if record.version else {}
+    resolved = resolve_images(cluster, node, record.images, logins)
+    # An image that was deployed without a digest is one that no registry has.
+    errors = [f"{image}: {error}" for image, error in resolved.errors.items() if record.images[image] != image]
+    if errors:
+        raise Refused("no_registry", f"cannot check {'; '.join(errors)}", "check the Internet connection")
+    return resolved.pins
+
+
+def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
+    """Return the plan of an update; it is empty if no tag has moved, or if a service is stopped."""
+    name = facts.name
+    old = facts.record
+    if not facts.newer:
+        return Plan(notes=[f"{name}: up to date"])
+    plan = Plan(interrupt_hint=RELEASE_INTERRUPTED)
+    for before, after in facts.newer.items():
+        plan.notes.append(f"{name}: {_short(before)} -> {_short(after)}")
+    if facts.is_stopped:
+        plan.notes.append(f"{name}: skipped, because a service is stopped")
+        return plan
+
+    if facts.data_nodes:
+        if options.with_backup and set(facts.data_nodes) <= set(facts.site.backed_up):
+            plan.operations.append(BackUp(sorted(facts.data_nodes), _restore_command(name, old), options.backups))
+        else:
+            plan.notes.append("warning: updating without a backup")
+
+    new = replace(old, created=facts.now, timeout=options.timeout, images={**old.images, **facts.pins})
+    if old.version:
+        version = with_declared_volumes(old.version.with_successors(facts.newer), facts.images, old.version)
+        new = replace(new, version=version)
+        is_replicated = bool(version.replicate)
+        plan.operations.append(Release(new, deployed=old, fallback=old, outcome="was updated", with_data=is_replicated))
+    else:
+        compose = copy.deepcopy(old.compose)
+        for service in compose["services"].values():
+            service["image"] = facts.newer.get(service["image"], service["image"])
+        plan.operations.append(DeployStack(name, replace(new, compose=compose)))
+    return plan
+
+
+def _restore_command(name: str, record: DeploymentRecord) -> str:
+    if not record.version:
+        return "rpiomega restore volume VOLUME --force"
+    if record.version.replicate:  # its rollback includes the data
+        return ""
+    return f"rpiomega restore app {name}"
+
+
+def _short(image: str) -> str:
+    """Return an image with the beginning of its digest."""
+    name, _, digest = image.partition("@sha256:")
+    return f"{name}@{digest[:12]}" if digest else name
+
+
+@dataclass
+class BackUp(Operation):
+    """
+    Backs up those of the nodes that this command has not backed up yet.
+
+    :param restore_command: with ``--at``, it returns to this backup; "" if that is not needed
+    :param backups: `UpdateOptions.backups`
+    """
+
+    nodes: list[str]
+    restore_command: str
+    backups: dict[str, float]
+
+    def describe(self) -> list[str]:
+        return [f"back up {', '.join(self.nodes)}"]
+
+    def run(self, cluster: Cluster) -> None:
+        pending = self._pending()
+        if not pending:
+            return
+        if errors := cluster.back_up(pending):
+            cause = "; ".join(f"the backup of {node} failed: {error}" for node, error in errors.items())
+            raise Refused("no_backup", cause, "fix that, or add --no-backup")
+        for node in pending:
+            self.backups[node] = time.time() + 1  # --at takes whole seconds
+
+    def undo(self, cluster: Cluster) -> str:
+        """Only name the restore: it would lose the writes since the backup, so the owner decides."""
+        if self._pending() or not self.restore_command:
+            return ""
+        finished = max(self.backups[node] for node in self.nodes)
+        at = datetime.fromtimestamp(finished).astimezone().isoformat(" ", "seconds")
+        return f"if the new version has changed the data: {self.restore_command} --at '{at}'"
+
+    def _pending(self) -> list[str]:
+        return [node for node in self.nodes if node not in self.backups]
+
+
+@dataclass
+class DeployStack(Operation):
+    """Deploys the record of a stack. The manager's transaction rolls it back (`omega.swarm.stack.deployed`)."""
+
+    name: str
+    record: DeploymentRecord
+
+    def describe(self) -> list[str]:
+        return [f"update the services of {self.name}, and return to the previous version if that fails"]
+
+    def run(self, cluster: Cluster) -> None:
+        cluster.deploy_stack(self.name, self.record)

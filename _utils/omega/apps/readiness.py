@@ -1,0 +1,142 @@
+"""Starts the services of an app, and waits until they are ready: healthy, and listening on their routes' ports."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import socket
+import time
+from collections.abc import Collection
+from typing import Any
+
+from omega.apps.images import tcp_ports
+from omega.apps.naming import SERVICE_LABEL
+from omega.apps.runtime import DOWN, FINISHED, RUNNING, STOPPED, App, AppError, engine
+from omega.apps.version import AppVersion
+from omega.core import rfc3339
+from omega.core.errors import Failure
+from omega.core.polling import NotYet
+from omega.core.timer import Timer
+
+# Seconds for which a service must run to count as ready if it has no health check, and does not accept connections.
+SETTLE_TIME = 10.0
+SETTLE_TIME_WITH_PORTS = 60.0
+# A service may exit until its database is ready. It is in a crash loop after so many restarts, if all other services
+# have been ready for so many seconds.
+CRASH_LOOP_RESTARTS = 5
+CRASH_LOOP_TIME = 30.0
+
+
+def start_and_wait(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
+    """
+    Call `App.start`, and wait until the services are ready. The caller holds the app's lock.
+
+    :param timeout: seconds, after the jobs that the services depend on have finished
+    :raises Failure: a service has failed; TimedOut if it is only slow
+    """
+    start(app, version, timeout, only)
+    wait(app, version, timeout, only)
+    app.record_finished(version)
+
+
+def start(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
+    """Do the part of `start_and_wait` that needs the app's lock."""
+    timer: Timer | None = None
+    while True:
+        try:
+            app.start(version, only)
+            return
+        except AppError as error:
+            # Compose gives up on a dependency that is slower than its health check allows, although it may recover.
+            if error.kind != "unhealthy":
+                raise
+            timer = timer or Timer()
+            started = [name for name, state in app.service_states(version).items() if state.state != DOWN]
+            app.wait(app.name, Readiness(app, version, started).probe, timer.remaining(timeout))
+            if timer.remaining(timeout) <= 0:
+                raise
+
+
+def wait(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
+    """Do the rest of `start_and_wait`."""
+    app.wait(app.name, Readiness(app, version, only or version.services).probe, timeout)
+
+
+class Readiness:
+    """Decides whether the services `names` are ready."""
+
+    def __init__(self, app: App, version: AppVersion, names: Collection[str]) -> None:
+        self._app = app
+        self._version = version
+        self._names = names
+        self._initial_restarts: dict[str, int] = {}  # by container ID
+        self._others_starting = -math.inf  # when a service that does not restart was last seen starting
+
+    def probe(self) -> bool:
+        """Return True if all are ready. Raise NotYet, or Failure if a service has failed for good."""
+        states = self._app.service_states(self._version)
+        containers = self._inspect_containers()
+        problems = {}
+        crashing = []
+        for container in containers.values():
+            name = container["Config"]["Labels"][SERVICE_LABEL]
+            if name not in self._names or states[name].state in (FINISHED, STOPPED):
+                continue
+            if states[name].state == DOWN:
+                raise Failure(f"service {name} has ended: {states[name].error}")
+            restarts = self._count_restarts(container)
+            problem = states[name].error or self._problem(name, states[name].state, container, containers)
+            if not problem:
+                continue
+            problems[name] = problem
+            if restarts >= CRASH_LOOP_RESTARTS:
+                crashing.append(name)
+            elif not container["RestartCount"] and len(states) > 1:
+                self._others_starting = time.monotonic()
+
+        if crashing and time.monotonic() - self._others_starting > CRASH_LOOP_TIME:
+            raise Failure(f"service {crashing[0]} keeps restarting: {problems[crashing[0]]}")
+        if problems:
+            raise NotYet("; ".join(f"{name}: {problem}" for name, problem in sorted(problems.items())))
+        return True
+
+    def _inspect_containers(self) -> dict[str, Any]:
+        """Return the details of the app's containers, by name."""
+        containers = {}
+        for item in self._app.containers():
+            if details := engine("GET", f"/containers/{item['Id']}/json"):
+                containers[item["Names"][0].removeprefix("/")] = details
+        return containers
+
+    def _count_restarts(self, container: dict[str, Any]) -> int:
+        """Return a container's restarts since the first probe."""
+        initial = self._initial_restarts.setdefault(container["Id"], container["RestartCount"])
+        return container["RestartCount"] - initial
+
+    def _problem(self, name: str, state: str, container: dict[str, Any], containers: dict[str, Any]) -> str:
+        if state != RUNNING or not container["State"]["Running"]:
+            return "starting"
+        network_owner, network = self._version.endpoint(name)
+        networks = containers.get(network_owner, container)["NetworkSettings"]["Networks"]
+        address = networks.get(network, {}).get("IPAddress") or engine("GET", "/info")["Swarm"]["NodeAddr"]
+        routed = [forward.port for forward in self._version.forwards if forward.service == name]
+        for port in routed:
+            if not _accepts(address, port):
+                return f"does not listen on port {port}"
+        if routed or "Health" in container["State"]:
+            return ""
+        if any(_accepts(address, port) for port in tcp_ports(container["Config"])):
+            return ""
+        return "" if self._has_settled(name, container) else "starting"
+
+    def _has_settled(self, name: str, container: dict[str, Any]) -> bool:
+        ports = self._version.services[name].get("ports", [])
+        publishes_tcp = any(port.get("protocol") != "udp" for port in ports)
+        age = time.time() - rfc3339.seconds(container["State"]["StartedAt"])
+        return age > (SETTLE_TIME_WITH_PORTS if publishes_tcp else SETTLE_TIME)
+
+
+def _accepts(address: str, port: int) -> bool:
+    with contextlib.suppress(OSError), socket.create_connection((address, port), 1):
+        return True
+    return False

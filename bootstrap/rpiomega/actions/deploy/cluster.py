@@ -1,0 +1,294 @@
+"""The workstation's `Cluster`: it runs the plans of `omega.apps.plans` over SSH."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cached_property
+from pathlib import Path
+from typing import Any, ParamSpec, TypeVar
+
+from omega.apps import naming, record_store, rpc
+from omega.apps.cluster import Cluster, SiteFacts, decode_answer
+from omega.apps.endpoints import Endpoints
+from omega.apps.placement import Placement
+from omega.apps.plans.base import Plan
+from omega.apps.plans.deploy import ReportBackup
+from omega.apps.plans.operations import not_deployed
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.replicas import Replicas
+from omega.apps.transfer.rsync import RECEIVE, SEND, CopyPass
+from omega.apps.version import AppVersion
+from omega.core import layout, process
+from omega.core.service_data import BIND
+from rpiomega.actions import backup
+from rpiomega.actions import restore as node_restore
+from rpiomega.actions.build import stream
+from rpiomega.actions.deploy import records
+from rpiomega.actions.managers import connect
+from rpiomega.actions.services import Swarm, read_swarm
+from rpiomega.apps import permissions
+from rpiomega.apps.app import write_archive
+from rpiomega.backup import restore as restores
+from rpiomega.backup.restore import RestoreRequest
+from rpiomega.errors import NodeError, about_node, on_interrupt
+from rpiomega.node.steps.apps import ChangeApps, QueryApps, ReadPool
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
+from rpiomega.remote.relay import Peer, relay
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import shell
+
+P = ParamSpec("P")
+Result = TypeVar("Result")
+
+
+class SshCluster(Cluster):
+    """The cluster of a session. The base class documents the methods."""
+
+    def __init__(self, session: Session) -> None:
+        site = session.site
+        self.session = session
+        self.dry_run = session.dry_run
+        self.site = SiteFacts(
+            addresses={name: node.address for name, node in site.nodes.items()},
+            managers=[node.name for node in site.managers],
+            remote=[name for name, node in site.nodes.items() if node.is_remote],
+            backed_up=list(site.backed_up) if site.backup.bucket else [],
+            ingress=site.ingress.address,
+            domain=site.ingress.domain,
+            has_pools=bool(site.replication.size),
+        )
+        self._connections: dict[str, Node] = {}
+
+    def execute(self, plan: Plan, confirm: bool = False) -> bool:
+        """Run a plan, or in a dry run print it; return whether it has run. `confirm`: print it and ask first."""
+        self.say(*plan.notes)
+        if plan.is_empty:
+            return False
+        must_ask = confirm and not self.session.yes
+        if self.dry_run or must_ask:
+            for phrase in plan.phrases():
+                self.say(f"would {phrase}")
+        if self.dry_run:
+            return False
+        if must_ask and not self.session.confirm():
+            return False
+        with on_interrupt(plan.interrupt_hint):
+            plan.run(self)
+        return True
+
+    # -- nodes ---------------------------------------------------------------------------------------------
+
+    @cached_property
+    def swarm(self) -> Swarm:
+        """The services and nodes when the command first asked."""
+        return read_swarm(self.session)
+
+    @property
+    def manager(self) -> str:
+        return self.swarm.manager.name
+
+    @property
+    def placement(self) -> Placement:
+        return self.swarm.placement
+
+    def _connect(self, node: str) -> Node:
+        if node not in self._connections:
+            self._connections[node] = connect(self.session, node)
+        return self._connections[node]
+
+    def send(self, node: str, request: rpc.Request, read_only: bool) -> Any:
+        with about_node(node):
+            if read_only:
+                return self._connect(node).step(QueryApps(request), dry_run=True)
+            return self._connect(node).step(ChangeApps(request))
+
+    def query_all(
+        self, nodes: Iterable[str], function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs
+    ) -> dict[str, Result]:
+        """Return the result of `query` for each node; all run at once. Raise NodesFailed."""
+        step = QueryApps(rpc.Request.of(function, *args, **kwargs))
+        results = {}
+
+        def query(row: Row) -> None:
+            answer = self.session.node(row.name, row).step(step, dry_run=True)
+            results[row.name] = decode_answer(row.name, function, answer)
+
+        self.session.run(nodes, query, quiet=True).check()
+        return results
+
+    def read_replicas(self) -> Replicas:
+        replicas = Replicas()
+
+        def query(row: Row) -> None:
+            if pool := self.session.node(row.name, row, wait=0).step(ReadPool(), dry_run=True):
+                replicas.pools[row.name] = pool
+
+        if self.site.has_pools:
+            self.session.run(self.site.managers, query, quiet=True)
+        return replicas
+
+    # -- data ----------------------------------------------------------------------------------------------
+
+    def copy(self, source: str, target: str, copy_pass: CopyPass) -> int:
+        with (
+            contextlib.closing(Peer(self._connect(source).remote, source, SEND, copy_pass)) as sender,
+            contextlib.closing(Peer(self._connect(target).remote, target, RECEIVE, copy_pass)) as receiver,
+        ):
+            relay(sender, receiver)
+        return sender.sent
+
+    def upload(self, node: str, app: str, sources: Mapping[str, Path | bytes]) -> None:
+        incoming = shell(naming.incoming_of(app))
+        script = f"""
+            set -e
+            exec 2>&1
+            rm -rf {incoming} {incoming}.part
+            mkdir -p {shell(naming.folder_of(app))}
+            mkdir --mode=700 {incoming}.part
+            tar --extract --numeric-owner --same-permissions --warning=no-timestamp --directory {incoming}.part
+            mv {incoming}.part {incoming}
+            sync -f {incoming}
+        """
+        code, output = stream(self.session, self._connect(node), script, lambda sink: write_archive(sources, sink))
+        if code:
+            cause = f"cannot copy the project's files: {process.last_line(output)}"
+            raise NodeError(cause, "see `df -h`", subject=node)
+
+    def back_up(self, nodes: list[str]) -> dict[str, str]:
+        _, bulk = backup.run(self.session, nodes, "backup")
+        if self.session.pool.stop.is_set():
+            bulk.check()  # an interrupted backup has no error
+        return {node: str(error) for node, error in bulk.errors.items()}
+
+    def preview_restore(self, node: str, version: AppVersion, at: float) -> dict[str, Any]:
+        """Return the report of a dry run for the newest backup up to a Unix time, or 0. Raise NodesFailed."""
+        return node_restore.run(self.session, node, _restore_request(version, at, dry_run=True))
+
+    def restore_data(self, node: str, record: DeploymentRecord, backup_time: float) -> None:
+        result = node_restore.run(self.session, node, _restore_request(record.app_version, backup_time, dry_run=False))
+        self.say(*restores.describe(node, result))
+        if failed := restores.failures(result):
+            raise NodeError(f"this was not restored: {', '.join(failed)}", "see above")
+
+    # -- the master's records ------------------------------------------------------------------------------
+
+    def read_record(self, name: str) -> DeploymentRecord | None:
+        return records.read(self.session, name).get(name)
+
+    def save_record(self, name: str, record: DeploymentRecord) -> None:
+        records.save(self.session, name, record)
+
+    def read_earlier_record(self, app: str, version_id: str) -> DeploymentRecord | None:
+        return records.read_version(self.session, app, version_id)
+
+    def delete_earlier_records(self, app: str) -> None:
+        self.call(self.session.site.master.name, record_store.delete_history, layout.SECRETS, app)
+
+    # -- Swarm services, through a manager's transaction ---------------------------------------------------
+
+    def deploy_supervisor(self, app: str, record: DeploymentRecord, wait: bool) -> None:
+        self._deploy_services(app, record, wait)
+
+    def deploy_stack(self, name: str, record: DeploymentRecord) -> None:
+        started = time.monotonic()
+        hint = "Unless the deployment was complete, the manager rolls it back: `rpiomega ps` shows the result."
+        with on_interrupt("Nothing was changed." if self.dry_run else hint):
+            result = self._deploy_services(name, record, wait=True)
+        changes = result["changes"]
+        self.say(*_change_lines(changes, details=self.dry_run))
+        if self.dry_run:
+            self.say(f"stack {name} would be deployed" if changes else f"stack {name} is up to date")
+            return
+
+        endpoints = Endpoints()
+        states = {}
+        for key, service in result["services"].items():
+            if service["nodes"]:
+                states[key] = f"on {', '.join(service['nodes'])}"
+                self._add_endpoints(endpoints, key, service)
+            else:
+                states[key] = "no running task"
+        endpoints.request(self, self.manager)
+        outcome = f"was deployed in {time.monotonic() - started:.0f} s" if changes else "is up to date"
+        self.say(f"stack {name} {outcome}", *endpoints.service_lines(states))
+        self._report_new_data(changes)
+        endpoints.require_answers()
+
+    def _deploy_services(self, name: str, record: DeploymentRecord, wait: bool) -> dict[str, Any]:
+        """Return the result of `swarm.deploy_stack`. Raise Refused (``not_deployed``) if it has failed."""
+        arguments = {"name": name, "record": record.to_text(), "test": self.dry_run, "wait": wait}
+        manager = records.transaction(self.session, name, record)
+        result = manager.call("swarm.deploy_stack", arguments, read_only=self.dry_run)
+        if "error" in result:
+            raise not_deployed(self, result["error"], result["outcome"], result["logs"])
+        for warning in result["warnings"]:
+            self.warn(f"warning: {warning}")
+        return result
+
+    def _add_endpoints(self, endpoints: Endpoints, name: str, service: dict[str, Any]) -> None:
+        for url in service["routes"]:
+            endpoints.routes[url] = name
+        for port in service["ports"]:
+            # The routing mesh answers on every node; a port in host mode only where a task runs.
+            nodes = service["nodes"] if port.get("PublishMode") == "host" else [self.manager]
+            for node in nodes:
+                if node in self.session.site.home_nodes:
+                    address = self.site.addresses[node]
+                    endpoints.add_port(name, address, port["PublishedPort"], port["TargetPort"], port["Protocol"])
+
+    def _report_new_data(self, changes: dict[str, dict[str, Any]]) -> None:
+        prefix = f"{BIND} mount "
+        for node in self.site.addresses:
+            placed = [key for key, change in changes.items() if key.startswith(prefix) and change.get("new") == node]
+            if placed:
+                ReportBackup(node, [key.removeprefix(prefix) for key in placed]).run(self)
+
+    def preview_removal(self, name: str) -> dict[str, Any]:
+        """Return what `swarm.remove_stack` would do. Raise CallError (``not_found``)."""
+        manager = records.transaction(self.session, name, None)
+        return manager.call("swarm.remove_stack", name=name, test=True, read_only=True)
+
+    def remove_stack(self, name: str, timeout: int) -> None:
+        manager = records.transaction(self.session, name, None)
+        manager.call("swarm.remove_stack", {"name": name, "timeout": timeout})
+
+    # -- the user ------------------------------------------------------------------------------------------
+
+    def say(self, *lines: str) -> None:
+        self.session.say(*lines)
+
+    def warn(self, *lines: str) -> None:
+        self.session.warn(*lines)
+
+    def show_logs(self, lines: list[str]) -> None:
+        self.session.warn(*lines)
+
+    def describe_permissions(self, record: DeploymentRecord, node: str) -> list[str]:
+        return permissions.lines(record.permissions, self.session.site, node)
+
+
+def _restore_request(version: AppVersion, at: float, dry_run: bool) -> RestoreRequest:
+    # A volume with a backup mode of its own is not in the snapshot of the app's folder.
+    items = [naming.folder_of(version.name), *version.data_paths(), *sorted(version.names("volumes"))]
+    only = [f"volume {item}" for item in items]
+    return RestoreRequest("node", at=at, dry_run=dry_run, force=True, only=only, app=version.name)
+
+
+def _change_lines(changes: dict[str, dict[str, Any]], details: bool) -> Iterator[str]:
+    """Yield a line for each changed object of a stack; with `details` also one for each changed field."""
+    for name, change in sorted(changes.items()):
+        if "new" not in change:
+            yield f"~ {name}"
+            if details:
+                for key, values in change.items():
+                    yield f"    {key}: {json.dumps(values['old'])} -> {json.dumps(values['new'])}"
+        elif change["new"] is None:
+            yield f"- {name}"
+        elif change["new"] == "present":
+            yield f"+ {name}"
+        else:
+            yield f"+ {name} ({change['new']})"

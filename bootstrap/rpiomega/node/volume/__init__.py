@@ -1,1 +1,0 @@
-"""Copies a volume's files from one board to another with rsync, through the workstation."""
