@@ -76,6 +76,7 @@ missing_packages() {
         have dockerd || echo docker.io
         # The tests start a systemd of their own, also on a machine that does not run systemd.
         [ -x /usr/lib/systemd/systemd ] || [ -x /lib/systemd/systemd ] || echo systemd
+        [ -x /usr/sbin/haproxy ] || echo haproxy
         have nft || echo nftables
         have curl || echo curl
         have rsync || echo rsync

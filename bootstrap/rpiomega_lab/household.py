@@ -49,7 +49,7 @@ def prepare(lab: Lab) -> list[list[str]]:
         override = WITHOUT_IPVS.format(port=PORT, replicas=_replicas(lab))
         (folder / "without-ipvs.yml").write_text(override)
         front += [str(folder / "without-ipvs.yml"), "--kind=stack"]
-    return [[str(folder / "compose.yml"), "--allow=path:/srv/household/sensors"], front]
+    return [[str(folder / "compose.yml")], front]
 
 
 def check(lab: Lab, timeout: float = 120) -> str:

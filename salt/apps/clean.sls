@@ -16,5 +16,4 @@ apps.clean:
       - /var/lib/rpiomega/events
       - {{ omega.consul.programs }}/supervisor.sh
       - {{ omega.consul.programs }}/supervisor-image
-      - {{ omega.consul.programs }}/supervise-app
       - {{ omega.apps.versions }}

@@ -22,11 +22,8 @@ apps.compose:
 
 apps.supervisor:
   file.managed:
-    - names:
-      - {{ omega.consul.programs }}/supervisor.sh:
-        - source: salt://apps/files/supervisor.sh
-      - {{ omega.consul.programs }}/supervise-app:
-        - source: salt://apps/files/supervise_app.py
+    - name: {{ omega.consul.programs }}/supervisor.sh
+    - source: salt://apps/files/supervisor.sh
     - mode: '0755'
     - require:
       - rpiomega_library: rpiomega.library

@@ -90,7 +90,6 @@ class Host:
         shutil.copytree(ROOT / "_utils/omega", self.path(f"{PROGRAMS}/omega"))
         for source, name in (
             ("supervisor.sh", "supervisor.sh"),
-            ("supervise_app.py", "supervise-app"),
             ("supervisor-image.sh", "supervisor-image"),
         ):
             target = self.path(f"{PROGRAMS}/{name}")

@@ -123,6 +123,15 @@ def test_a_permission_is_needed_once_and_yes_does_not_give_it(run, tmp_path):
     assert [(result.exit_code, len(result.calls)) for result in results] == [(2, 0), (0, 1), (2, 0), (0, 1)]
 
 
+def test_a_project_does_not_inherit_the_permissions_of_the_one_that_it_replaces(run, tmp_path):
+    (tmp_path / "compose.yaml").write_text("name: shop\nservices: {web: {image: nginx, cap_add: [ALL]}}")
+    first = run("deploy", "--kind=stack", "--allow=all", answer=DEPLOYED)
+    record = record_store.DeploymentRecord.from_text(first.calls[0][1]["record"])
+    other = dataclasses.replace(record, source="/elsewhere/compose.yaml")
+    result = run("deploy", "--yes", answer=DEPLOYED, previous=other)
+    assert (result.exit_code, result.calls) == (2, [])
+
+
 def test_a_failed_deployment_prints_the_log_and_saves_nothing(run):
     result = run("deploy", answer=FAILED)
     assert (result.exit_code, result.saved) == (1, [])

@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import IO, Any
 from urllib.parse import quote
 
-from omega.apps import naming
+from omega.apps import naming, validation
+from omega.apps.mounts import bound_directory, normalized
 from omega.apps.naming import APP_LABEL
 from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile, add_volume, keep_in_folder
 from omega.core import files, routes, service_data
 from rpiomega.apps import ingress
-from rpiomega.apps.compose import Project, bound_directory, mount_problem, without_extensions
+from rpiomega.apps.compose import Project, mount_problem, without_extensions
 from rpiomega.errors import BadInput
 
 # Before the node gets the project.
@@ -69,12 +70,14 @@ class _Converter:
             self.compose["services"][name] = self._service(name, service)
         for name in self.compose["services"]:
             _inherit_system_mounts(self.compose["services"], name)
+        self.result.problems += validation.problems(self.compose)
         return self.result
 
     def _service(self, name: str, service: dict[str, Any]) -> dict[str, Any]:
         service = {key: value for key, value in without_extensions(service).items() if key not in HANDLED}
         service.setdefault("image", f"{self.project.name}-{name.lower()}")  # until it is built
-        self.result.version.fixed_images.extend([service["image"]] * ("@" in service["image"]))
+        if "@" in service["image"]:
+            self.result.version.fixed_images.append(service["image"])
         labels = {
             key: value for key, value in service.get("deploy", {}).get("labels", {}).items() if "rpiomega." in key
         }
@@ -83,6 +86,11 @@ class _Converter:
         service["environment"] = {
             key: value for key, value in service.get("environment", {}).items() if value is not None
         }
+        self._convert_network_mode(name, service)
+        self._convert_mounts(name, service)
+        return service
+
+    def _convert_network_mode(self, name: str, service: dict[str, Any]) -> None:
         mode = service.get("network_mode", "host")
         if mode == "bridge":  # all apps would share Docker's default network, which also has no names
             del service["network_mode"]
@@ -90,6 +98,8 @@ class _Converter:
             self.compose["networks"].setdefault("default", {"name": f"{self.project.name}_default"})
         elif mode.partition(":")[0] not in ("host", "service") and ingress.is_routed(self.project, name):
             self.result.problems.append(f"service {name}: the ingress cannot reach `network_mode: {mode}`; remove it")
+
+    def _convert_mounts(self, name: str, service: dict[str, Any]) -> None:
         for mount in service.setdefault("volumes", []):
             if problem := mount_problem(mount):
                 self.result.problems.append(f"service {name}: {problem}")
@@ -102,13 +112,12 @@ class _Converter:
                 mount["source"] = add_volume(self.compose, name, mount["target"])
         gate = {"type": "bind", "source": naming.gate_of(self.project.name), "target": naming.GATE}
         service["volumes"].append({**gate, "read_only": True, "bind": {"create_host_path": False}})
-        return service
 
     def _on_node(self, source: str, read_only: bool) -> str:
         """Return the path on the node for the source of a bind mount."""
         path = self.project.local_path(source)
         if not path:
-            source = os.path.normpath(source)
+            source = normalized(source)
             return naming.timezone_of(self.project.name) if source == "/etc/timezone" else source
         outer = [other for other in self.written if path.is_relative_to(other)]
         is_written = outer or any(other.is_relative_to(path) for other in self.written)
@@ -123,7 +132,9 @@ class _Converter:
         for name, base in (("project", self.project.folder), ("home", Path.home())):
             if path.is_relative_to(base):
                 return str(name / path.relative_to(base))
-        return f"parent/{os.path.relpath(path, self.project.folder).replace('../', '')}"
+        parts = Path(os.path.relpath(path, self.project.folder)).parts
+        downwards = [part for part in parts if part != ".."]
+        return str(Path("parent", *downwards))
 
     def _config(self, subject: str, definition: dict[str, Any]) -> dict[str, Any]:
         try:
@@ -163,7 +174,9 @@ def upload_size(sources: Mapping[str, Path | bytes]) -> int:
     size = 0
     try:
         for source in sources.values():
-            for path, status in _walk(source) if isinstance(source, Path) else ():
+            if isinstance(source, bytes):
+                continue
+            for path, status in _walk(source):
                 if stat.S_ISREG(status.st_mode):
                     size += status.st_size
                     os.close(os.open(path, os.O_RDONLY))
@@ -207,14 +220,17 @@ def _inherit_system_mounts(services: dict[str, Any], name: str) -> None:
 
 def _content(path: str) -> str:
     """Return the target of a link, or the SHA-256 of a file."""
-    return os.readlink(path) if os.path.islink(path) else files.sha256(path) if os.path.isfile(path) else ""
+    if os.path.islink(path):
+        return os.readlink(path)
+    return files.sha256(path) if os.path.isfile(path) else ""
 
 
 def _walk(source: Path) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the paths of a file or tree with their status, in a fixed order. Raise OSError."""
     pending = [os.path.realpath(source)]
     while pending:
-        status = os.lstat(path := pending.pop())
+        path = pending.pop()
+        status = os.lstat(path)
         yield path, status
         if stat.S_ISDIR(status.st_mode):
             pending += sorted(os.path.join(path, name) for name in os.listdir(path))

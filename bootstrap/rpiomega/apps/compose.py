@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Any
 
 import dotenv
+import dotenv.variables
 import yaml
 
-from omega.apps import record_store, replicas
+from omega.apps import mounts, record_store, replicas
 from omega.core import process, service_data
 from rpiomega.apps import inputs
 from rpiomega.errors import BadInput
@@ -28,6 +29,7 @@ CLOCK_FILES = ("/etc/localtime", "/etc/timezone")  # of the node; always mounted
 # A project may read these variables of the shell without a permission. Compose needs the first four.
 PLAIN_VARIABLES = re.compile("COMPOSE_.*|DOCKER_CONFIG|HOME|PATH|PWD|LANG|TZ|USER|P?[UG]ID")
 _WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
+_COMMENT = re.compile(r"(^|\s)#.*")
 OFF = "off"
 REPLICATE_MODES = (replicas.AUTO, replicas.MANUAL, OFF)
 
@@ -39,7 +41,7 @@ class Project:
     :param files: those that were named or found; the first one's directory is the base of relative paths
     :param model: with all SECTIONS, in the long syntax, interpolated, and without the services of inactive profiles.
         The paths of mounts, configs and secrets are absolute, or begin with ``~/``
-    :param variables: the values of the variables that the files mention
+    :param variables: the values from the env files, of PLAIN_VARIABLES, and of `shell_variables`
     :param text: of the files and the env files
     :param notes: for the user
     :param inputs: the files that the project makes Compose read; relative only with a variable or a ``~``
@@ -79,17 +81,23 @@ class Project:
     @property
     def bind_mounts(self) -> list[tuple[str, bool]]:
         """(source, whether it is writable) of each bind mount, and of each volume that binds a directory."""
-        mounts = [mount for service in self.services.values() for mount in service.get("volumes", [])]
-        sources = [(mount["source"], not mount.get("read_only")) for mount in mounts if mount["type"] == "bind"]
-        return sources + [(path, True) for path in map(bound_directory, self.model["volumes"].values()) if path]
+        return list(mounts.sources(self.model))
 
     def local_path(self, source: str) -> Path | None:
         """Return the workstation's path that a mount's source means; None if it means a path of the node."""
         path = Path(os.path.normpath(os.path.expanduser(source)))
+        if source.startswith("~"):
+            return path
+        if not path.is_absolute():  # Compose leaves the `device` of some volumes as it is
+            return None
+        if path.is_relative_to(self.folder) and self.folder != self.folder.parent:
+            return path
         # Compose has made the path absolute. It was relative if the files have its beginning, such as ../shared.
+        # A project gains nothing by misleading this: its permissions follow from the converted mount.
         upwards = re.match(r"(\.\./)+[^/]+", os.path.relpath(path, self.folder))
-        is_inside = path.is_relative_to(self.folder) and self.folder != self.folder.parent
-        return path if source.startswith("~") or is_inside or (upwards and upwards[0] in self.text) else None
+        if upwards and upwards[0] in _COMMENT.sub("", self.text):
+            return path
+        return None
 
     def content(self, definition: dict[str, Any]) -> bytes | Path:
         """Return the content of a config or secret, or the file that has it. Raise BadInput for an unset variable."""
@@ -111,24 +119,63 @@ def load(
 
     :raises BadInput: Compose is not installed, or rejects the project
     """
-    found = [] if files else _default_files(environment)
-    files = list(files or found)
-    options = [f"--file={path}" for path in files] + [f"--env-file={path}" for path in env_files]
-    options += [f"--profile={profile}" for profile in profiles] + ([f"--project-name={name}"] if name else [])
+    implicit_files = []
+    if not files:
+        files = _default_files(environment)
+        implicit_files = [path.absolute() for path in files[1:]]
+    command = _config_command(files, name, env_files, profiles)
     source = ", ".join(map(str, files))
-    home = environment.get("HOME") or str(Path.home())
     folder = Path(os.path.abspath(files[0])).parent
-    implicit = [path.absolute() for path in found[1:]] + [folder / ".env"] * (not env_files)
-    read = implicit + inputs.referenced_files(files, folder)
-    command = [*_program(), *options, "config"]
-    private = [key for key in environment if not PLAIN_VARIABLES.fullmatch(key)]
+    if not env_files:
+        env_files = [folder / ".env"]
+        implicit_files += env_files
+    env_files = [path for path in env_files if path.is_file()]
+    referenced_files = inputs.referenced_files(files, folder)  # first, because it refuses remote includes
+
+    config = _run_config(command, environment, source)
+    model = _model(config.document, source)
+    shell_variables = sorted({*config.shell_variables, *_shell_variables_of_secrets(model, env_files, environment)})
+    return Project(
+        files=list(files),
+        model=model,
+        variables=_variables(env_files, _restricted(environment, shell_variables)),
+        text="\n".join(path.read_text(errors="replace") for path in (*files, *env_files)),
+        notes=config.warnings,
+        inputs=implicit_files + referenced_files,
+        shell_variables=shell_variables,
+        replicate=_mode(config.document, source),
+    )
+
+
+@dataclass(frozen=True)
+class _ConfigOutput:
+    """The result of `docker compose config`, and the private variables of the shell on which it depends."""
+
+    document: dict[str, Any] = field(repr=False)
+    warnings: list[str]
+    shell_variables: list[str]
+
+
+def _config_command(files: Sequence[Path], name: str, env_files: Sequence[Path], profiles: Sequence[str]) -> list[str]:
+    options = [f"--file={path}" for path in files]
+    options += [f"--env-file={path}" for path in env_files]
+    options += [f"--profile={profile}" for profile in profiles]
+    if name:
+        options.append(f"--project-name={name}")
+    return [*_program(), *options, "config"]
+
+
+def _run_config(command: list[str], environment: Mapping[str, str], source: str) -> _ConfigOutput:
+    """Run `docker compose config`. Raise BadInput if it rejects the project."""
+    home = environment.get("HOME") or str(Path.home())
+    private = _private_names(environment)
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
         # Under this other name, `~` stays recognisable after Compose has expanded it.
-        os.symlink(home, alias := f"{scratch}/home")
+        alias = f"{scratch}/home"
+        os.symlink(home, alias)
 
         def config(names: list[str]) -> process.Result:
-            given = {key: value for key, value in environment.items() if key in names or key not in private}
-            return process.run(command, TIMEOUT, env={**given, "HOME": alias})
+            return process.run(command, TIMEOUT, env={**_restricted(environment, names), "HOME": alias})
 
         result = config(private)
         messages = result.stderr.replace(alias, home).splitlines()
@@ -141,32 +188,76 @@ def load(
         used = inputs.needed(private, lambda names: sorted(config(names).stdout.splitlines()) == expected)
     text = re.sub(rf"""\b((?:source|file|device): ["']?){re.escape(alias)}""", r"\1~/.", result.stdout)
     document = yaml.safe_load(text.replace(alias, home).replace("$$", "$"))
-    model: dict[str, Any] = {
-        "name": str(document["name"]),
-        **{section: document.get(section) or {} for section in SECTIONS},
-    }
+    return _ConfigOutput(document, _warnings(messages), used)
+
+
+def _warnings(messages: Iterable[str]) -> list[str]:
+    warnings = []
+    for message in messages:
+        match = _WARNING.search(message)
+        if match and "is obsolete" not in message:  # the key `version`
+            warnings.append((match[1] or match[2]).replace('\\"', ""))
+    return list(dict.fromkeys(warnings))
+
+
+def _model(document: dict[str, Any], source: str) -> dict[str, Any]:
+    """Return `Project.model` for the output of Compose. Raise BadInput."""
+    model: dict[str, Any] = {"name": str(document["name"])}
+    for section in SECTIONS:
+        model[section] = document.get(section) or {}
     if not record_store.NAME.fullmatch(model["name"]):
         raise BadInput(f"invalid name {model['name']!r}", "choose one with --name: lower-case letters, digits, - and _")
-    for mount in [mount for service in model["services"].values() for mount in service.get("volumes", [])]:
-        mount.update({"read_only": True} if mount.get("source") in CLOCK_FILES else {})
     if not model["services"]:
         raise BadInput("no service to deploy", "add one under `services`, or select one with --profile", subject=source)
+    for service in model["services"].values():
+        for mount in service.get("volumes", []):
+            if mount.get("source") in CLOCK_FILES:
+                mount["read_only"] = True
+    return model
 
-    warnings = [(match[1] or match[2]).replace('\\"', "") for match in map(_WARNING.search, messages) if match]
-    notes = [warning for warning in dict.fromkeys(warnings) if "is obsolete" not in warning]  # the key `version`
-    env_files = [path for path in env_files or [files[0].parent / ".env"] if path.is_file()]
-    text = "\n".join(path.read_text(errors="replace") for path in (*files, *env_files))
-    values = {key: value or "" for path in env_files for key, value in dotenv.dotenv_values(path).items()}
-    mentioned = set(re.findall(r"\w+", text + yaml.safe_dump([model["configs"], model["secrets"]])))
-    variables = {key: value for key, value in {**values, **environment}.items() if key in mentioned}
-    used += [entry.get("environment") for section in ("configs", "secrets") for entry in model[section].values()]
-    return Project(files, model, variables, text, notes, read, sorted({*used} & {*private}), _mode(document, source))
+
+def _private_names(environment: Mapping[str, str]) -> list[str]:
+    """Return the variables of the shell for which a project needs a permission."""
+    return [name for name in environment if not PLAIN_VARIABLES.fullmatch(name)]
+
+
+def _restricted(environment: Mapping[str, str], names: Sequence[str]) -> dict[str, str]:
+    """Return an environment with only PLAIN_VARIABLES and `names`."""
+    return {name: value for name, value in environment.items() if name in names or PLAIN_VARIABLES.fullmatch(name)}
+
+
+def _variables(env_files: Sequence[Path], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables of env files and of `environment`, which takes precedence."""
+    values = dict(environment)
+    for path in env_files:
+        # The library's own interpolation would read all of os.environ.
+        for name, text in dotenv.dotenv_values(path, interpolate=False).items():
+            if name not in environment:
+                values[name] = "".join(part.resolve(values) for part in dotenv.variables.parse_variables(text or ""))
+    return values
+
+
+def _shell_variables_of_secrets(
+    model: dict[str, Any], env_files: Sequence[Path], environment: Mapping[str, str]
+) -> list[str]:
+    """Return the private variables on which the configs and secrets depend. Compose does not print their content."""
+    definitions = [*model["configs"].values(), *model["secrets"].values()]
+
+    def contents(names: list[str]) -> list[str | None]:
+        values = _variables(env_files, _restricted(environment, names))
+        return [values.get(entry["environment"]) for entry in definitions if "environment" in entry]
+
+    private = _private_names(environment)
+    expected = contents(private)
+    return inputs.needed(private, lambda names: contents(names) == expected)
 
 
 def _mode(document: dict[str, Any], source: str) -> str:
     """Return the value of the top-level key `x-replicate`. Raise BadInput."""
     value = document.get("x-replicate", "")
-    mode = (replicas.AUTO if value else OFF) if isinstance(value, bool) else value
+    mode = value
+    if isinstance(value, bool):
+        mode = replicas.AUTO if value else OFF
     if mode not in ("", *REPLICATE_MODES):
         raise BadInput(f"invalid x-replicate {value!r}", f"use one of {', '.join(REPLICATE_MODES)}", subject=source)
     if any("x-replicate" in service for service in document["services"].values()):
@@ -202,12 +293,6 @@ def mount_problem(mount: dict[str, Any]) -> str:
     return f"{source} is in Docker's own directory, where data is not backed up; use a named volume"
 
 
-def bound_directory(volume: dict[str, Any]) -> str:
-    """Return the directory that a volume binds, or ""."""
-    options = volume.get("driver_opts") or {}
-    return str(options.get("device", "")) if {"bind", "rbind"} & {*options.get("o", "").split(",")} else ""
-
-
 def all_labels(service: dict[str, Any]) -> dict[str, str]:
     """Return the labels of a service's containers, and those under `deploy`, which take precedence."""
     return {**service.get("labels", {}), **(service.get("deploy") or {}).get("labels", {})}
@@ -230,7 +315,8 @@ def without_extensions(mapping: dict[str, Any]) -> dict[str, Any]:
 def _program() -> list[str]:
     """Return the command of Compose 2 or later. `make demo` puts one beside this Python."""
     standalone = shutil.which("docker-compose", path=os.path.dirname(sys.executable))
-    for command in [[standalone]] if standalone else (["docker", "compose"], ["docker-compose"]):
+    candidates = [[standalone]] if standalone else [["docker", "compose"], ["docker-compose"]]
+    for command in candidates:
         version = process.run([*command, "version", "--short"], TIMEOUT)
         if not version.returncode and not version.stdout.startswith("1."):
             return command
@@ -248,5 +334,6 @@ def _default_files(environment: Mapping[str, str]) -> list[Path]:
     for path in map(Path, DEFAULT_FILES):
         if path.is_file():
             overrides = [path.with_name(f"{path.stem}.override.{suffix}") for suffix in ("yml", "yaml")]
-            return [path, *[override for override in overrides if override.is_file()][:1]]
+            existing = [override for override in overrides if override.is_file()]
+            return [path, *existing[:1]]
     raise BadInput(f"{Path.cwd()} has no {DEFAULT_FILES[0]}", "name the file: rpiomega deploy FILE")

@@ -53,7 +53,10 @@ def parse(build: dict[str, Any], subject: str, pull: bool = False) -> BuildSpec:
         hint = "remove it, or build the image elsewhere and set `image`"
         raise BadInput(f"build.{unsupported[0]} is not supported", hint, subject=subject)
     options = [f"--{key}={build[key]}" for key in ("target", "network") if build.get(key)]
-    options += ["--pull"] * bool(pull or build.get("pull")) + ["--no-cache"] * bool(build.get("no_cache"))
+    if pull or build.get("pull"):
+        options.append("--pull")
+    if build.get("no_cache"):
+        options.append("--no-cache")
     args = {name: value for name, value in build.get("args", {}).items() if value is not None}
     if re.match(r"\w+://|git@|github\.com/", build["context"]):
         return BuildSpec(subject, build["context"], build.get("dockerfile", "Dockerfile"), None, [], options, args)

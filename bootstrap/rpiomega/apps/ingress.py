@@ -18,6 +18,8 @@ from rpiomega.apps.stack import FORMAT, escaped
 
 # The task counts as running once the app has started. The second probe never ends: each one writes to the card.
 HEALTH_CHECK = "until [ -e /started ]; do sleep 1; done; mkdir /reported || exec sleep infinity"
+# To reach data of any owner, to enter the node's file system, and to start and stop HAProxy as another user.
+SUPERVISOR_CAPABILITIES = ("DAC_OVERRIDE", "KILL", "SETGID", "SETUID", "SYS_CHROOT")
 _ROUTER = re.compile(r"traefik\.(http|tcp)\.routers\.([^.]+)\.(.+)", re.IGNORECASE)
 _SERVICE = re.compile(r"traefik\.(http|tcp)\.services\.([^.]+)\.(.+)", re.IGNORECASE)
 _PORT = "loadbalancer.server.port"
@@ -33,10 +35,14 @@ def with_name(project: Project, name: str) -> Project:
     """Return a project with routes in place of its `web_ports`. Further services get NAME-SERVICE."""
     model = copy.deepcopy(project.model)
     notes = list(project.notes)
-    services = [(key, service, ports) for key, service in model["services"].items() if (ports := web_ports(service))]
-    for number, (key, service, ports) in enumerate(sorted(services, key=lambda item: item[2][0]["published"] != "80")):
-        route = {"name": f"{name}-{host_name(key)}" if number else name, "port": ports[0]["target"]}
-        route |= {"scheme": "https"} if ports[0]["published"] == "443" else {}
+    keys = [key for key, service in project.services.items() if web_ports(service)]
+    keys.sort(key=lambda key: web_ports(project.services[key])[0]["published"] != "80")
+    for key in keys:
+        service = model["services"][key]
+        ports = web_ports(service)
+        route = {"name": name if key == keys[0] else f"{name}-{host_name(key)}", "port": ports[0]["target"]}
+        if ports[0]["published"] == "443":
+            route["scheme"] = "https"
         service["ports"] = [port for port in service["ports"] if port not in ports]
         service[routes.EXTENSION] = [*routes.entries(service.get(routes.EXTENSION, [])), route]
         notes.append(f"service {key}: https://{route['name']}.local replaces port {ports[0]['published']}")
@@ -139,7 +145,12 @@ def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "")
         "volumes": [
             {"type": "bind", "source": "/", "target": "/host", "bind": {"propagation": "rslave"}},
             {"type": "bind", "source": naming.folder_of(app), "target": "/data"},
+            # All that HAProxy sees of the node; see salt/apps/files/supervisor.sh.
+            {"type": "bind", "source": "/sbin", "target": "/proxy/sbin", "read_only": True},
+            {"type": "bind", "source": "/usr/lib", "target": "/proxy/usr/lib", "read_only": True},
         ],
+        "cap_drop": ["ALL"],
+        "cap_add": list(SUPERVISOR_CAPABILITIES),
         "healthcheck": {"test": ["CMD-SHELL", HEALTH_CHECK], "interval": "1s", "timeout": "100000h"},
         "stop_grace_period": "10m",
         "labels": {naming.SUPERVISOR_LABEL: app},

@@ -33,7 +33,9 @@ class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[mi
     def construct_undefined(self, node: yaml.Node) -> Any:
         if isinstance(node, yaml.ScalarNode):
             return node.value
-        return (self.construct_mapping if isinstance(node, yaml.MappingNode) else self.construct_sequence)(node, True)
+        if isinstance(node, yaml.MappingNode):
+            return self.construct_mapping(node, deep=True)
+        return self.construct_sequence(node, deep=True)
 
     def construct_yaml_binary(self, node: yaml.Node) -> str:
         return os.fsdecode(super().construct_yaml_binary(node))
@@ -57,12 +59,7 @@ def referenced_files(files: Iterable[Path], folder: Path) -> list[Path]:
     while True:
         for file in pending:
             bases.add(file.parent)
-            try:
-                for document in yaml.load_all(file.read_bytes(), _Loader):
-                    names.update(_references(document, file))
-            except (OSError, yaml.YAMLError, ValueError) as error:  # its message may quote a secret
-                line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1
-                raise BadInput(f"cannot read it as YAML, at line {line}", "correct it", subject=str(file)) from None
+            names.update(_read_references(file))
         read |= pending
         paths = {(base / name, is_yaml) for base in bases for name, is_yaml in names}
         paths |= {(Path(os.path.normpath(path)), is_yaml) for path, is_yaml in paths}
@@ -72,7 +69,20 @@ def referenced_files(files: Iterable[Path], folder: Path) -> list[Path]:
             break
         bases |= directories
     found = {path for path, _ in paths} | {base / ".env" for base in bases - {folder}}
-    return sorted({*filter(os.path.lexists, found), *(Path(name) for name, _ in names if re.search(r"^~|\$", name))})
+    existing = {path for path in found if os.path.lexists(path)}
+    unresolved = {Path(name) for name, _ in names if re.search(r"^~|\$", name)}
+    return sorted(existing | unresolved)
+
+
+def _read_references(file: Path) -> Iterator[tuple[str, bool]]:
+    """Yield the `_references` of all documents in a file. Raise BadInput."""
+    try:
+        for document in yaml.load_all(file.read_bytes(), _Loader):
+            yield from _references(document, file)
+    except (OSError, yaml.YAMLError, ValueError) as error:  # its message may quote a secret
+        mark = getattr(error, "problem_mark", None)
+        line = mark.line + 1 if mark else 1
+        raise BadInput(f"cannot read it as YAML, at line {line}", "correct it", subject=str(file)) from None
 
 
 def _references(document: Any, file: Path) -> Iterator[tuple[str, bool]]:
@@ -94,8 +104,15 @@ def _references(document: Any, file: Path) -> Iterator[tuple[str, bool]]:
 
 def _values(items: Iterable[Any], key: str) -> list[Any]:
     """Return the values of a key in those items that are mappings. A list counts as its elements."""
-    values = [item[key] for item in items if isinstance(item, dict) and key in item]
-    return [element for value in values for element in (value if isinstance(value, list) else [value])]
+    values = []
+    for item in items:
+        if not isinstance(item, dict) or key not in item:
+            continue
+        if isinstance(item[key], list):
+            values.extend(item[key])
+        else:
+            values.append(item[key])
+    return values
 
 
 def _texts(items: Iterable[Any]) -> list[str]:

@@ -1,6 +1,7 @@
 """What a project wants beyond its own folder and containers, which its owner must allow. Changes nothing.
 
-A project may come from anywhere. So a key needs a permission unless it is known to be harmless.
+A project may come from anywhere. So a key needs a permission unless it is known to be harmless, and what it gets of a
+node is read from the converted file that is handed to Docker, never from the project's own text.
 """
 
 from __future__ import annotations
@@ -8,18 +9,19 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-from omega.apps import replicas
+from omega.apps import mounts, naming
+from omega.apps.mounts import Access, Mount
+from omega.apps.record_store import DeploymentRecord
 from omega.apps.version import devices_of
-from omega.core import built_images, layout, routes, service_data
+from omega.core import layout, routes, service_data
 from omega.core.service_data import within
-from rpiomega.apps import ingress
-from rpiomega.apps.compose import CLOCK_FILES, Project, all_labels, bound_directory, without_extensions
+from rpiomega.apps import ingress, node_ports
+from rpiomega.apps.compose import CLOCK_FILES, Project, all_labels, without_extensions
 from rpiomega.site import Site
-from rpiomega.site.firewall import CLUSTER_PORTS
 
 ROOT = "root"  # the effect of a permission that gives control of the node
 ALL = "all"  # of --allow
@@ -27,11 +29,10 @@ PUBLIC = "public:"  # the prefix of the permission for a public route
 
 # These act only on the service's own containers, or are checked by other functions of this module.
 _HARMLESS_KEYS = re.compile(
-    "attach|blkio_config|build|cap_add|cap_drop|command|configs|container_name|cpu.*|depends_on|deploy|develop|devices"
-    "|dns.*|domainname|entrypoint|env_file|environment|expose|extends|extra_hosts|group_add|healthcheck|hostname|image"
-    "|init|label_file|labels|links|logging|mac_address|mem.*|networks|oom_.*|pids_limit|platform|ports|profiles"
-    "|pull_policy|read_only|restart|scale|secrets|shm_size|stdin_open|stop_.*|storage_opt|sysctls|tmpfs|tty|ulimits"
-    "|user|volumes|working_dir"
+    "attach|blkio_config|cap_add|cap_drop|command|configs|container_name|cpu.*|depends_on|deploy|devices|dns.*"
+    "|domainname|entrypoint|environment|expose|extra_hosts|group_add|healthcheck|hostname|image|init|labels|links"
+    "|logging|mac_address|mem.*|networks|oom_.*|pids_limit|platform|ports|read_only|restart|scale|secrets|shm_size"
+    "|stdin_open|stop_.*|storage_opt|sysctls|tmpfs|tty|ulimits|user|volumes|working_dir"
 )
 _HARMLESS_VALUES = {
     "cgroup": "private",
@@ -43,29 +44,18 @@ _HARMLESS_VALUES = {
     "volumes_from": "(?!container:).*",
 }
 # Docker's defaults (moby, oci/caps/defaults.go), except NET_RAW.
-_DEFAULT_CAPABILITIES = {
-    *("AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "SETFCAP"),
-    *("SETGID", "SETPCAP", "SETUID", "SYS_CHROOT"),
-}
-_EFFECTS = {
-    **dict.fromkeys(("cap_add:NET_ADMIN", "cap_add:NET_RAW"), "can read and redirect the traffic of its networks"),
-    **dict.fromkeys(("cap_add:IPC_LOCK", "cap_add:SYS_NICE", "cap_add:SYS_RESOURCE"), "can starve the other apps"),
-    "network_mode:host": "reaches the cluster's ports, and can read the traffic of the other apps",
-}
-# Reading these gives the node's credentials, or a socket, which a read-only mount does not protect.
-_SECRET_PATHS = (
-    *("/etc/rpiomega", "/etc/salt", "/etc/shadow", "/etc/ssh", "/etc/wireguard", "/root", "/proc", "/var/cache/salt"),
-    *("/var/lib/docker", "/var/lib/containerd", "/var/lib/rpiomega"),
-    *(f"{run}/{name}" for run in ("/run", "/var/run") for name in ("containerd", "docker", "docker.sock", "dbus")),
-    *(f"{run}/{name}" for run in ("/run", "/var/run") for name in ("rpiomega", "salt", "systemd")),
+_DEFAULT_CAPABILITIES = re.compile(
+    "AUDIT_WRITE|CHOWN|DAC_OVERRIDE|FOWNER|FSETID|KILL|MKNOD|NET_BIND_SERVICE|SETFCAP|SETGID|SETPCAP|SETUID|SYS_CHROOT"
 )
-_DATA_PATH = re.compile(r"/(?!(etc|usr|var|run|boot|bin|sbin|lib\w*|sys|dev)(/|$)|(opt|srv)/(rpiomega|saltstack)(/|$))")
-_HOME_PATH = re.compile(r"/home(/[^/]+(/\..*)?)?")  # with the files that a login runs
-# Any other device may be a disk, the memory or the console.
-_DEVICE = re.compile(
-    r"/dev/(tty[A-Z]\w*|(serial|dri|snd|dvb)(/.*)?|net/tun|vchiq|zero|null"
-    r"|(video|media|gpiochip|gpiomem|hidraw|i2c-|spidev|apex_)[\d.]*)"
-)
+_CAPABILITY_EFFECTS = {
+    "IPC_LOCK": "can starve the other apps",
+    "NET_ADMIN": "can read and redirect the traffic of its networks",
+    "NET_RAW": "can read and redirect the traffic of its networks",
+    "SYS_NICE": "can starve the other apps",
+    "SYS_RESOURCE": "can starve the other apps",
+}
+_LOCAL_LOG_DRIVERS = ("json-file", "journald", "local", "none")
+_HARMLESS_NETWORK_OPTIONS = {"com.docker.network.driver.mtu", "encrypted"}
 _UPSTREAM_LABEL = re.compile(
     r"traefik\.\w+\.(service|middleware)s\.[^.]+\.(?!headers\.).*\.(url|address)", re.IGNORECASE
 )
@@ -73,25 +63,73 @@ _UPSTREAM_LABEL = re.compile(
 _RESERVED_LABEL = re.compile(r"rpiomega\.(app|supervisor|services)|com\.docker\.(compose|stack|swarm)\..*")
 
 
-def wanted(project: Project, site: Site, is_stack: bool, deployments: Collection[str]) -> dict[str, str]:
-    """Return {permission, as `--allow` takes it: what it lets the project do, or ROOT}.
+class Permission(NamedTuple):
+    """A permission's `name`, as `--allow` takes it, and its `effect`: what it lets the project do, or ROOT."""
 
-    :param deployments: the names of all apps and stacks
+    name: str
+    effect: str
+
+
+_HOST_NETWORK = Permission(
+    "network_mode:host", "reaches the cluster's ports, and can read the traffic of the other apps"
+)
+
+
+def wanted(
+    project: Project, converted: dict[str, Any], site: Site, is_stack: bool, deployed: Mapping[str, Sequence[Mount]]
+) -> dict[str, str]:
+    """Return {name: effect} of each Permission that a project needs.
+
+    :param converted: the Compose file that Docker gets: that of the app's version, or of the stack
+    :param deployed: the result of `deployed_mounts`, with the deployment that the project replaces
     """
-    found = {f"env:{name}": "gets this variable of your shell" for name in project.shell_variables}
-    for path in _workstation_paths(project):
-        if not path.is_absolute() or (os.path.exists(path) and not _is_own(project, path)):
-            found[f"file:{_shown(project, path)}"] = "gets it from this machine"
-    for name, service in project.services.items():
-        found.update(_of_service(service, site, is_stack))
-        labels = all_labels(service) if is_stack else ingress.traefik_labels(project, name)
-        for route in _public_routes(service, labels):
-            found[PUBLIC + route] = "answers everyone on the Internet, once your router forwards the port"
-        for key, url in labels.items():
-            if _UPSTREAM_LABEL.fullmatch(key):
-                found[f"upstream:{url}"] = "has the ingress send requests there, past any other app's middlewares"
-    found.update([*_of_mounts(project), *_of_resources(project, site, {*deployments} - {project.name})])
-    return dict(sorted(found.items()))
+    name = project.name
+    own_mounts = mounts.of_compose(converted)
+    others = deployed.keys() - {name}
+    found = list(_of_workstation(project))
+    found += _of_routes(project, is_stack)
+    for service in converted["services"].values():
+        found += _of_keys(service)
+        found += _of_capabilities(service, is_stack)
+        found += _of_devices(service)
+        if is_stack:
+            found += _of_mesh_ports(service, site)
+    found += _of_paths(name, own_mounts, site, is_stack)
+    found += _of_nested_mounts(name, own_mounts, deployed.get(name, []))
+    found += _of_shared_data(name, own_mounts, deployed)
+    for volume in converted["volumes"].values():
+        found += _of_volume(volume, name, others)
+    for network in converted["networks"].values():
+        found += _of_network(network, name, others, site)
+    found += _of_external_files(converted)
+    return dict(sorted(found))
+
+
+def inherited(
+    name: str, source: str, previous: DeploymentRecord | None, deployed: Mapping[str, Sequence[Mount]]
+) -> set[str]:
+    """Return the permissions that a project has from its last deployment; none if it replaces another project.
+
+    :param source: the path of the project's first file
+    :param deployed: as for `wanted`
+    """
+    if not previous or previous.source != source:
+        return set()
+    # The owner has allowed these when the other deployment came.
+    shared = {permission.name for permission in _of_shared_data(name, _mounts_of(previous), deployed)}
+    return previous.permissions.keys() | shared
+
+
+def deployed_mounts(names: Collection[str], records: Mapping[str, DeploymentRecord]) -> dict[str, list[Mount]]:
+    """Return {app or stack: its mounts}. `names`: those in the swarm; without a record, their mounts are unknown."""
+    deployed: dict[str, list[Mount]] = {name: [] for name in names}
+    for name, record in records.items():
+        deployed[name] = _mounts_of(record)
+    return deployed
+
+
+def _mounts_of(record: DeploymentRecord) -> list[Mount]:
+    return mounts.of_compose(record.version.compose if record.version else record.compose)
 
 
 def problems(project: Project) -> Iterator[str]:
@@ -100,23 +138,64 @@ def problems(project: Project) -> Iterator[str]:
         target = os.path.realpath(path)
         if within(os.path.normpath(path), str(project.folder)) and not within(target, os.path.realpath(project.folder)):
             yield f"{path} leads out of the project, to {target}; replace the link with a copy, or name its target"
-    for name, service in project.services.items():
-        for key in filter(_RESERVED_LABEL.fullmatch, all_labels(service)):
-            yield f"service {name}: the label {key} is reserved; remove it"
+    for section in ("services", "networks", "volumes", "configs", "secrets"):
+        for name, entry in project.model[section].items():
+            for key in filter(_RESERVED_LABEL.fullmatch, all_labels(entry)):
+                yield f"{section[:-1]} {name}: the label {key} is reserved; remove it"
 
 
 def lines(permissions: Mapping[str, str], site: Site, node: str = "") -> list[str]:
-    """Return a line for each result of `wanted`. `node`: that of an app; the services of a stack may run on any."""
-    if not node:
-        root = "controls the whole cluster on a manager, and any other node that runs it"
-    elif {"master", "manager"} & {*site.nodes[node].roles}:
-        root = (
-            f"controls the whole cluster, because {node} is {'the master' if node == site.master.name else 'a manager'}"
-        )
-    else:
-        root = f"controls {node}, and all apps there"
+    """Return a line for each result of `wanted`. Those that amount to root are marked, and come last.
+
+    :param node: that of an app; the services of a stack may run on any
+    """
     width = min(40, max(map(len, permissions), default=0))
-    return [f"  {name:<{width}}  {root if effect == ROOT else effect}" for name, effect in permissions.items()]
+    limited = []
+    root = []
+    for name, effect in permissions.items():
+        if effect == ROOT:
+            root.append(f"! {name:<{width}}  ROOT ACCESS: {_root_effect(site, node)}")
+        else:
+            limited.append(f"  {name:<{width}}  {effect}")
+    return limited + root
+
+
+def _root_effect(site: Site, node: str) -> str:
+    if not node:
+        return "controls the whole cluster on a manager, and any other node that runs it"
+    if node == site.master.name:
+        return f"controls the whole cluster, because {node} is the master"
+    if "manager" in site.nodes[node].roles:
+        return f"controls the whole cluster, because {node} is a manager"
+    return f"controls {node}, and all apps there"
+
+
+# -- what the conversion consumes: the workstation's files and variables, builds, and routes ----------------
+
+
+def _of_workstation(project: Project) -> Iterator[Permission]:
+    for name in project.shell_variables:
+        yield Permission(f"env:{name}", "gets this variable of your shell")
+    ssh_keys = os.path.realpath(Path.home() / ".ssh")
+    for path in _workstation_paths(project):
+        if not path.is_absolute() or (os.path.exists(path) and not _is_own(project, path)):
+            has_keys = mounts.overlap(os.path.realpath(path), ssh_keys)
+            yield Permission(f"file:{_shown(project, path)}", ROOT if has_keys else "gets it from this machine")
+    for service in project.services.values():
+        network = service.get("build", {}).get("network", "default")
+        if network not in ("default", "none"):
+            yield Permission(f"build-network:{network}", "its build reaches the cluster's ports")
+
+
+def _of_routes(project: Project, is_stack: bool) -> Iterator[Permission]:
+    for name, service in project.services.items():
+        labels = all_labels(service) if is_stack else ingress.traefik_labels(project, name)
+        for route in _public_routes(service, labels):
+            yield Permission(PUBLIC + route, "answers everyone on the Internet, once your router forwards the port")
+        for key, url in labels.items():
+            if _UPSTREAM_LABEL.fullmatch(key):
+                effect = "has the ingress send requests there, past any other app's middlewares"
+                yield Permission(f"upstream:{url}", effect)
 
 
 def _public_routes(service: dict[str, Any], labels: Mapping[str, str]) -> Iterator[str]:
@@ -131,12 +210,16 @@ def _public_routes(service: dict[str, Any], labels: Mapping[str, str]) -> Iterat
 def _workstation_paths(project: Project) -> Iterator[Path]:
     """Yield the files and directories whose content can reach a node."""
     yield from project.inputs
-    yield from filter(None, (project.local_path(source) for source, _ in project.bind_mounts))
+    for source, _ in project.bind_mounts:
+        if path := project.local_path(source):
+            yield path
     for definition in (*project.model["configs"].values(), *project.model["secrets"].values()):
         if "file" in definition:
             yield Path(os.path.normpath(os.path.expanduser(definition["file"])))
-    for build in [service["build"] for service in project.services.values() if "build" in service]:
-        yield from (Path(build["context"]).absolute(), Path(build["context"], build.get("dockerfile", "")).absolute())
+    for service in project.services.values():
+        if build := service.get("build"):
+            yield Path(build["context"]).absolute()
+            yield Path(build["context"], build.get("dockerfile", "")).absolute()
 
 
 def _shown(project: Project, path: Path) -> str:
@@ -155,90 +238,175 @@ def _is_own(project: Project, path: Path) -> bool:
     return within(real, folder) and (is_env_file or not within(os.path.realpath(Path.home()), folder))
 
 
-def _of_mounts(project: Project) -> Iterator[tuple[str, str]]:
-    mounts = [(project.local_path(source), source, writable) for source, writable in project.bind_mounts]
-    paths = [(str(local or "/" + os.path.normpath(source).lstrip("/")), local, rw) for local, source, rw in mounts]
-    for path, local, writable in paths:
-        # A container could replace it with a link, which Docker follows when it restarts the container.
-        if any(other != path and is_written and within(path, other) for other, _, is_written in paths):
-            yield f"nested-mount:{os.path.relpath(path, project.folder) if local else path}", ROOT
-        if not local and path not in CLOCK_FILES:
-            yield f"path:{path}{'' if writable else ':ro'}", _path_effect(path, writable)
+# -- the paths of a node ------------------------------------------------------------------------------------
 
 
-def _path_effect(path: str, writable: bool) -> str:
-    if within(path, "/dev"):
-        return "uses this device" if _DEVICE.fullmatch(path) else ROOT
-    is_system = path in ("/opt", "/srv") or not _DATA_PATH.match(path) or _HOME_PATH.fullmatch(path)
-    if (writable and is_system) or any(within(path, secret) or within(secret, path) for secret in _SECRET_PATHS):
-        return ROOT
-    files = "the data of other apps" if within(path, layout.APP_DATA) else "these files of the node"
-    return f"can read{' and change' * writable} {files}"
+def _of_paths(name: str, own: Sequence[Mount], site: Site, is_stack: bool) -> Iterator[Permission]:
+    app_disks = [mounts.normalized(node.app_data) for node in site.nodes.values() if node.app_data]
+    for mount in own:
+        if mount.path in CLOCK_FILES and not mount.writable:
+            continue
+        if mount.belongs_to(name) and not is_stack:
+            continue
+        permission = f"path:{_shown_mount(mount)}"
+        if mount.access == Access.ROOT or any(mounts.overlap(mount.path, disk) for disk in app_disks):
+            yield Permission(permission, ROOT)
+        elif within(mount.path, "/dev"):
+            yield Permission(permission, "uses this device")
+        elif within(mount.path, layout.APP_DATA):
+            yield Permission(permission, _app_data_effect(name, mount))
+        elif is_stack:  # Swarm starts its tasks, so no node resolves the path first
+            yield Permission(permission, f"{_ability(mount)} these files of the nodes; if it is a link, its target")
+        elif mount.access == Access.PRIVATE:
+            yield Permission(permission, f"{_ability(mount)} these files of the node")
 
 
-def _of_service(service: dict[str, Any], site: Site, is_stack: bool) -> Iterator[tuple[str, str]]:
+def _app_data_effect(name: str, mount: Mount) -> str:
+    if within(mount.path, naming.folder_of(name)):
+        return ROOT  # it may be nested in a volume that an image declares
+    return f"{_ability(mount)} the data of another app"
+
+
+def _of_nested_mounts(name: str, own: Sequence[Mount], running: Sequence[Mount]) -> Iterator[Permission]:
+    """Yield the paths that the project could replace with a link, which dockerd follows at a container's restart.
+
+    :param running: the mounts of the deployed version, whose containers run until the new ones start, and after a
+        rollback
+    """
+    for mount in own:
+        neighbours = own if mount in running else [*own, *running]
+        for neighbour in neighbours:
+            for outer, inner in ((mount, neighbour), (neighbour, mount)):
+                if outer.can_replace(inner.path) and not outer.is_system:  # which `path:` lists as ROOT
+                    path = inner.path.removeprefix(f"{naming.folder_of(name)}/project/")
+                    yield Permission(f"nested-mount:{path}", ROOT)
+
+
+def _of_shared_data(name: str, own: Sequence[Mount], deployed: Mapping[str, Sequence[Mount]]) -> Iterator[Permission]:
+    """Yield the paths that overlap those of another deployment. Its node does not matter, because apps move."""
+    for other in deployed.keys() - {name}:
+        theirs = [mount for mount in deployed[other] if not mount.is_system]
+        for mount in own:
+            shared = [their for their in theirs if mount.shares_data_with(their)]
+            if mount.is_system or not shared:
+                continue
+            if any(mount.can_replace(their.path) or their.can_replace(mount.path) for their in shared):
+                yield Permission(f"nested-mount:{other}:{_shown_mount(mount)}", ROOT)
+            else:
+                yield Permission(f"shared:{other}:{_shown_mount(mount)}", f"{_ability(mount)} the data of {other}")
+
+
+def _shown_mount(mount: Mount) -> str:
+    return mount.path if mount.writable else f"{mount.path}:ro"
+
+
+def _ability(mount: Mount) -> str:
+    return "can read and change" if mount.writable else "can read"
+
+
+# -- services -----------------------------------------------------------------------------------------------
+
+
+def _of_keys(service: dict[str, Any]) -> Iterator[Permission]:
     for key, value in without_extensions(service).items():
-        for item in () if _HARMLESS_KEYS.fullmatch(key) or not value else value if isinstance(value, list) else [value]:
-            if not re.fullmatch(_HARMLESS_VALUES.get(key, ""), str(item)):
-                name = f"{key}:{item}" if isinstance(item, str) else key
-                yield name, _EFFECTS.get(name, "joins that network" if key == "network_mode" else ROOT)
-    for capability in {name.upper().removeprefix("CAP_") for name in service.get("cap_add", [])}:
-        if capability not in _DEFAULT_CAPABILITIES and (is_stack or capability != "NET_RAW"):
-            yield f"cap_add:{capability}", _EFFECTS.get(f"cap_add:{capability}", ROOT)
-    for device in map(os.path.normpath, devices_of(service)):
-        yield f"device:{device}", "uses this device" if _DEVICE.fullmatch(device) else ROOT
-    if ((service.get("deploy") or {}).get("resources") or {}).get("reservations", {}).get("devices"):
-        yield "device:reserved", "uses devices of the node"
-    if (driver := service.get("logging", {}).get("driver", "local")) not in ("json-file", "journald", "local", "none"):
-        yield f"logging:{driver}", "makes Docker connect from the node's own network"
-    if service.get("build", {}).get("network", "default") not in ("default", "none"):
-        yield f"build-network:{service['build']['network']}", "its build reaches the cluster's ports"
-    # The routing mesh takes a port even if a program of the node listens there, also on the loopback interface.
-    for port in service.get("ports", []) if is_stack else ():
-        number = port.get("published", "").partition("-")[0].lstrip("+0")
-        if f"{number}/{port.get('protocol', 'tcp')}" in _node_ports(site):
-            yield f"port:{number}", "receives the traffic of SSH or the cluster, with its tokens, on all nodes"
+        if not value or _HARMLESS_KEYS.fullmatch(key):
+            continue
+        items = value if isinstance(value, list) else [value]
+        for item in items:
+            if re.fullmatch(_HARMLESS_VALUES.get(key, ""), str(item)):
+                continue
+            name = f"{key}:{item}" if isinstance(item, str) else key
+            if name == _HOST_NETWORK.name:
+                yield _HOST_NETWORK
+            else:
+                yield Permission(name, "joins that network" if key == "network_mode" else ROOT)
+    driver = service.get("logging", {}).get("driver", "local")
+    if driver not in _LOCAL_LOG_DRIVERS:
+        yield Permission(f"logging:{driver}", "makes Docker connect from the node's own network")
 
 
-def _node_ports(site: Site) -> set[str]:
-    """Return the ports of docs/reference/states.md on which the site's nodes listen."""
-    tcp = [site.users.port, 8500, 8600, *built_images.PORTS.values(), *[9090, 9093, 19100] * bool(site.monitoring_node)]
-    tcp += [replicas.PORT] * bool(site.replication.size) + [3142] * site.cache.packages + [5000] * site.cache.images
-    return {*CLUSTER_PORTS, "8600/udp", *(f"{port}/tcp" for port in tcp)}
+def _of_capabilities(service: dict[str, Any], is_stack: bool) -> Iterator[Permission]:
+    for written in service.get("cap_add", []):
+        capability = written.upper().removeprefix("CAP_")
+        if capability == "NET_RAW" and not is_stack:  # an app has bridges of its own
+            continue
+        if not _DEFAULT_CAPABILITIES.fullmatch(capability):
+            yield Permission(f"cap_add:{capability}", _CAPABILITY_EFFECTS.get(capability, ROOT))
 
 
-def _of_resources(project: Project, site: Site, others: Collection[str]) -> Iterator[tuple[str, str]]:
-    def is_foreign(entry: dict[str, Any]) -> bool:
-        name = entry["name"]
-        has_own_name = re.match(rf"{project.name}($|[_-])", name) and not name.startswith("rpiomega-")
-        return bool(entry.get("external") or not has_own_name or name.startswith(tuple(f"{it}_" for it in others)))
+def _of_devices(service: dict[str, Any]) -> Iterator[Permission]:
+    for device in devices_of(service):
+        is_harmless = mounts.is_harmless_device(os.path.normpath(device)) and ".." not in device
+        yield Permission(f"device:{device.rstrip('/')}", "uses this device" if is_harmless else ROOT)
+    resources = service.get("deploy", {}).get("resources") or {}
+    if resources.get("reservations", {}).get("devices"):
+        yield Permission("device:reserved", "uses devices of the node")
 
-    for entry in project.model["volumes"].values():
-        options = entry.get("driver_opts") or {}
-        if is_foreign(entry):
-            is_ours = entry["name"].startswith("rpiomega-")
-            yield f"volume:{entry['name']}", ROOT if is_ours else "can read and change it, even if another app has it"
-        kind = options.get("type", "") if entry.get("driver", "local") == "local" else entry["driver"]
-        if (kind or options) and not bound_directory(entry) and kind not in service_data.MEMORY_FILE_SYSTEMS:
-            effect = "mounts this share with the node's address" if kind in service_data.NETWORK_FILE_SYSTEMS else ROOT
-            yield f"mount:{kind}:{options.get('device', '')}", effect
-    for entry in [entry for entry in project.model["networks"].values() if entry["name"] != routes.NETWORK]:
-        if entry["name"] == "host":
-            yield "network_mode:host", _EFFECTS["network_mode:host"]
-        elif is_foreign(entry):
-            yield (
-                f"network:{entry['name']}",
-                "can reach and overhear the other apps on it; the ingress does not need it",
-            )
-        options = {*entry.get("driver_opts", ())} - {"com.docker.network.driver.mtu", "encrypted"}
-        if options or entry.get("driver", "bridge") not in ("bridge", "overlay"):
-            yield f"network-driver:{entry['name']}", "can pose as a node, or as another device in your network"
-        for subnet in [config["subnet"] for config in entry.get("ipam", {}).get("config", []) if "subnet" in config]:
-            if _hides_addresses(subnet, site):
-                yield f"subnet:{subnet}", "receives the node's traffic to these addresses"
-    for section in ("configs", "secrets"):
-        for entry in [entry for entry in project.model[section].values() if entry.get("external")]:
-            yield f"{section[:-1]}:{entry['name']}", "can read it, even if it is another stack's"
+
+def _of_mesh_ports(service: dict[str, Any], site: Site) -> Iterator[Permission]:
+    """The routing mesh takes a port even if a program of the node listens there, also on the loopback interface."""
+    for port in service.get("ports", []):
+        if port.get("published") in node_ports.in_use(site):
+            effect = "receives the traffic of SSH or the cluster on all nodes"
+            yield Permission(f"port:{port['published']}", effect)
+
+
+# -- volumes, networks, configs and secrets -----------------------------------------------------------------
+
+
+def _is_foreign(entry: dict[str, Any], project: str, others: Collection[str]) -> bool:
+    """Return whether a volume or network may be that of the cluster, or of one of the `others` deployments."""
+    name = entry["name"]
+    if entry.get("external") or name.startswith("rpiomega-") or not _is_named_after(name, project):
+        return True
+    for other in others:
+        if name.startswith(f"{other}_"):
+            return True
+        if _is_named_after(name, other) and len(other) > len(project):
+            return True
+    return False
+
+
+def _is_named_after(name: str, project: str) -> bool:
+    return name == project or name.startswith((f"{project}_", f"{project}-"))
+
+
+def _of_volume(volume: dict[str, Any], project: str, others: Collection[str]) -> Iterator[Permission]:
+    name = volume["name"]
+    if name.startswith("rpiomega-"):
+        yield Permission(f"volume:{name}", ROOT)
+    elif _is_foreign(volume, project, others):
+        yield Permission(f"volume:{name}", "can read and change it, even if another app has it")
+
+    options = volume.get("driver_opts") or {}
+    kind = volume.get("driver", "local")
+    if kind == "local":
+        kind = options.get("type", "")
+        if not options or mounts.bound_directory(volume) or kind in service_data.MEMORY_FILE_SYSTEMS:
+            return
+    effect = "mounts this share with the node's address" if kind in service_data.NETWORK_FILE_SYSTEMS else ROOT
+    yield Permission(f"mount:{kind}:{options.get('device', '')}", effect)
+
+
+def _of_network(network: dict[str, Any], project: str, others: Collection[str], site: Site) -> Iterator[Permission]:
+    name = network["name"]
+    if name == "host":
+        yield _HOST_NETWORK
+    elif name != routes.NETWORK and _is_foreign(network, project, others):  # a stack gets its own in place of NETWORK
+        yield Permission(f"network:{name}", "can reach and overhear the other apps on it; the ingress does not need it")
+    options = set(network.get("driver_opts", ())) - _HARMLESS_NETWORK_OPTIONS
+    if options or network.get("driver", "bridge") not in ("bridge", "overlay"):
+        yield Permission(f"network-driver:{name}", "can pose as a node, or as another device in your network")
+    for config in network.get("ipam", {}).get("config", []):
+        if "subnet" in config and _hides_addresses(config["subnet"], site):
+            yield Permission(f"subnet:{config['subnet']}", "receives the node's traffic to these addresses")
+
+
+def _of_external_files(converted: dict[str, Any]) -> Iterator[Permission]:
+    for kind in ("config", "secret"):
+        for entry in converted[f"{kind}s"].values():
+            if entry.get("external"):
+                yield Permission(f"{kind}:{entry['name']}", "can read it, even if it is another stack's")
 
 
 def _hides_addresses(subnet: str, site: Site) -> bool:
@@ -246,5 +414,6 @@ def _hides_addresses(subnet: str, site: Site) -> bool:
         network = ipaddress.ip_network(subnet, strict=False)
     except ValueError:  # Docker refuses it
         return False
-    in_use = [site.tunnel_network, *(f"{node.address}/{site.network.prefix}" for node in site.home_nodes.values())]
+    in_use = [f"{node.address}/{site.network.prefix}" for node in site.home_nodes.values()]
+    in_use.append(str(site.tunnel_network))
     return network.is_global or any(network.overlaps(ipaddress.ip_network(item, strict=False)) for item in in_use)

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from omega.apps import record_store
+from omega.apps import record_store, validation
 from omega.core import mask, routes
 from rpiomega.apps.compose import Project, mount_problem, without_extensions
 from rpiomega.errors import BadInput
@@ -68,8 +68,9 @@ def convert(project: Project) -> Stack:
     # A diff hides `environment`; images and names are public.
     services = [{**entry, "environment": 0, "image": 0, routes.EXTENSION: 0} for entry in compose["services"].values()]
     texts = list(mask.texts_in([services, compose["volumes"], compose["networks"]]))
-    used = {value for key, value in project.variables.items() if re.search(rf"\$\{{?{key}\b", project.text)}
+    used = {value for key, value in project.variables.items() if re.search(rf"\$\{{?{re.escape(key)}\b", project.text)}
     stack.private_values = sorted(value for value in used - {project.name, ""} if any(value in text for text in texts))
+    stack.problems += validation.problems(compose)
     stack.compose = escaped(compose)
     return stack
 

@@ -7,7 +7,7 @@ set -u
 app=$1
 self=$(cat /proc/sys/kernel/random/uuid)
 owner=/host/run/rpiomega/apps/$app/supervisor
-program="chroot /host python3 -I /usr/local/lib/rpiomega/supervise-app"
+program="chroot /host env --chdir=/usr/local/lib/rpiomega python3 -Es -m omega.apps.supervisor"
 
 stop() {
     # Swarm starts a new supervisor before it ends the old one, which then leaves the app alone.
@@ -18,13 +18,22 @@ stop() {
     exit 0
 }
 
+# HAProxy talks to the app and its clients. It is never root, and sees only /proxy: its configuration, and the node's
+# programs and libraries, which rpiomega.apps.ingress mounts there read-only.
+proxy() {
+    ln -s usr/lib /proxy/lib
+    [ ! -d /lib64 ] || cp -RP /lib64/. /proxy/lib64  # on amd64: a link to the dynamic loader
+    chmod a+rX /proxy /proxy/usr /proxy/haproxy.cfg
+    exec setpriv --no-new-privs chroot --userspec=65534:65534 --groups=65534 /proxy /sbin/haproxy -db -f /haproxy.cfg
+}
+
 mkdir -p "${owner%/*}" && echo "$self" > "$owner"
 trap stop TERM
-$program start "$app" > /haproxy.cfg &
+$program start "$app" > /proxy/haproxy.cfg &
 child=$!
 wait $child || exit
 
-if [ -s /haproxy.cfg ]; then haproxy -db -f /haproxy.cfg & else sleep infinity & fi
+if [ -s /proxy/haproxy.cfg ]; then proxy & else sleep infinity & fi
 child=$!
 touch /started
 wait $child

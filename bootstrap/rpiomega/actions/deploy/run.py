@@ -19,6 +19,7 @@ from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.services import Swarm
 from rpiomega.apps import compose, ingress, permissions, stack
+from rpiomega.apps.app import convert as convert_app
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput, Refused
 from rpiomega.remote.session import Session
@@ -35,7 +36,8 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     """
     name = project.name
     records.require_own(session, name)
-    previous = records.read(session, name).get(name)
+    recorded = records.read(session)
+    previous = recorded.get(name)
     cluster = SshCluster(session)
     swarm = cluster.swarm
     kind = _choose_kind(session, project, swarm, previous, request.kind)
@@ -64,13 +66,15 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
             f"ports 80 and 443 belong to the ingress; add `--ingress {ingress.host_name(name)}` to get a name instead"
         )
     pins = {} if request.pull or not previous else previous.images
-    wanted = permissions.wanted(project, session.site, kind == STACK, {*swarm.apps, *swarm.stacks})
+    deployed = permissions.deployed_mounts([*swarm.apps, *swarm.stacks], recorded)
+    converted = stack.convert(project).compose if kind == STACK else convert_app(project).version.compose
+    wanted = permissions.wanted(project, converted, session.site, kind == STACK, deployed)
     if not domain and any(permission.startswith(permissions.PUBLIC) for permission in wanted):
         session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
     options = request.timeout, request.with_registry_auth
     record = DeploymentRecord(time.time(), *options, {}, {}, [], source, pins, ingress_name, permissions=wanted)
     permit = functools.partial(
-        _permit, session, name, wanted, {*request.allow, *(previous.permissions if previous else ())}
+        _permit, session, name, wanted, {*request.allow, *permissions.inherited(name, source, previous, deployed)}
     )
     try:
         if kind == APP:
@@ -159,6 +163,8 @@ def _permit(session: Session, name: str, wanted: dict[str, str], allowed: set[st
     if not new:
         return True
     statement = f"{name} needs your permission for {', '.join(new)}"
+    if any(wanted[key] == permissions.ROOT for key in new):
+        statement += "; this gives it ROOT ACCESS"
     hint = f"if you trust the project, add {shlex.join(f'--allow={key}' for key in new)}"
     if session.yes and not session.dry_run:  # a script's --yes cannot cover what a later version wants
         raise BadInput(statement, hint)

@@ -1,0 +1,262 @@
+"""
+The paths of a node that a deployment mounts: what each one gives access to, and where it leads on this node.
+
+The owner allows a path as it is written (rpiomega.apps.permissions), but Docker follows links, and a container can
+create links wherever it can write. So a node resolves an app's paths before each start.
+"""
+
+from __future__ import annotations
+
+import enum
+import json
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from omega.apps import naming
+from omega.core import files, layout
+from omega.core.service_data import within
+
+MAX_LINKS = 40  # path_resolution(7)
+
+# Programs, configuration, credentials and sockets. A read-only mount does not protect a socket.
+_SYSTEM = re.compile(
+    r"/(home|opt|srv|tmp)?"
+    r"|/(bin|boot|dev|etc|lib|lib32|lib64|libx32|proc|root|run|sbin|snap|swap[^/]*|sys|usr|var)(/.*)?"
+    r"|/(opt|srv)/(cni|containerd|pillar|rpiomega[^/]*|salt|saltstack)(/.*)?"
+    r"|/home/[^/]+(/\..*|/bin(/.*)?)?"  # with the files that a login runs
+    r"|.*:.*"  # Docker's short syntax would end the path at the colon
+)
+_SAFE_TO_READ = re.compile(
+    r"/(bin|lib|sbin|sys|usr|etc/ssl/certs|run/udev|run/rpiomega-prometheus|var/log|var/www)(/.*)?"
+    r"|/etc/(group|hostname|hosts|localtime|machine-id|os-release|passwd|resolv\.conf|timezone)"
+)
+# People and other programs keep their files here.
+_PRIVATE = re.compile(r"/(home|opt|tmp)/.*|/media|/mnt")
+# Any other device may be a disk, the memory or the console.
+_DEVICE = re.compile(
+    r"/dev/(tty[A-Z]\w*|net/tun|vchiq|zero|null|(video|media|gpiochip|gpiomem|hidraw|i2c-|spidev|apex_)[\d.]*)"
+)
+_DEVICE_DIRECTORY = re.compile(r"/dev/(serial|dri|snd|dvb)(/.*)?")
+# Where rpiomega.apps.app puts mounts, relative to APP_DATA. The directories above them are for root only.
+_APP_DATA = re.compile(r"(?P<app>[^/]+)/((project|home|parent)(/.+)?|(files|volumes)/[^/]+(?P<inside>/.+)?)")
+
+
+class Access(enum.IntEnum):
+    """What a mount gives to a container, in ascending order."""
+
+    DATA = 1  # an ordinary place for data, such as /srv/media
+    PRIVATE = 2  # files of people, programs or apps, or a device
+    ROOT = 3  # control of the node
+
+
+@dataclass(frozen=True)
+class Mount:
+    """A mounted path of a node: absolute and normalized, but with its links unresolved."""
+
+    path: str
+    writable: bool
+
+    @property
+    def access(self) -> Access:
+        """What the path gives to a container, unless it leads through a link."""
+        if within(self.path, layout.APP_DATA):
+            return Access.PRIVATE if _match_app_data(self.path) else Access.ROOT
+        if self.writable and _DEVICE_DIRECTORY.fullmatch(self.path):
+            return Access.ROOT  # a container could create a disk's device file there
+        if is_harmless_device(self.path):
+            return Access.PRIVATE
+        if not self.writable and _SAFE_TO_READ.fullmatch(self.path):
+            return Access.PRIVATE
+        if _SYSTEM.fullmatch(self.path):
+            return Access.ROOT
+        return Access.PRIVATE if _PRIVATE.fullmatch(self.path) else Access.DATA
+
+    @property
+    def is_system(self) -> bool:
+        """Whether only those who control the node can change where the path leads."""
+        return within(self.path, "/dev") or Mount(self.path, writable=True).access == Access.ROOT
+
+    def belongs_to(self, app: str) -> bool:
+        """Return whether this is one of the paths that every app gets: its own data, its gate and its time zone."""
+        if self.path in (naming.gate_of(app), naming.timezone_of(app)):
+            return not self.writable
+        match = _match_app_data(self.path)
+        return match is not None and match["app"] == app and not match["inside"]
+
+    def can_replace(self, path: str) -> bool:
+        """Return whether a container with this mount can replace `path` with a link."""
+        return self.writable and path != self.path and within(path, self.path)
+
+    def shares_data_with(self, other: Mount) -> bool:
+        """Return whether one of the mounts can change what the other one sees."""
+        return (self.writable or other.writable) and overlap(self.path, other.path)
+
+
+def _match_app_data(path: str) -> re.Match[str] | None:
+    return _APP_DATA.fullmatch(path.removeprefix(f"{layout.APP_DATA}/"))
+
+
+def overlap(first: str, second: str) -> bool:
+    """Return whether two paths are the same, or one contains the other."""
+    return within(first, second) or within(second, first)
+
+
+def normalized(path: str) -> str:
+    """Return `os.path.normpath` of a path, but without the two leading slashes that POSIX lets it keep."""
+    return re.sub("^//", "/", os.path.normpath(path))
+
+
+def is_harmless_device(path: str) -> bool:
+    """Return whether a device is known not to give control of the node."""
+    return bool(_DEVICE.fullmatch(path) or _DEVICE_DIRECTORY.fullmatch(path))
+
+
+def bound_directory(volume: Mapping[str, Any]) -> str:
+    """Return the directory that a volume of a Compose file binds, as it is written; "" for any other volume."""
+    options = volume.get("driver_opts") or {}
+    flags = options.get("o", "").split(",")
+    if "bind" in flags or "rbind" in flags:
+        return str(options.get("device", ""))
+    return ""
+
+
+def sources(compose: Mapping[str, Any]) -> Iterator[tuple[str, bool]]:
+    """Yield (path as it is written, whether it is writable) for a Compose file's bind mounts and binding volumes."""
+    for service in compose.get("services", {}).values():
+        for mount in service.get("volumes", []):
+            if mount["type"] == "bind":
+                yield mount.get("source", ""), not mount.get("read_only")
+    for volume in compose.get("volumes", {}).values():
+        if directory := bound_directory(volume):
+            yield directory, True
+
+
+def of_compose(compose: Mapping[str, Any]) -> list[Mount]:
+    """Return all paths that Docker mounts for the Compose file of an app's version or a stack."""
+    found = [Mount(normalized(path), writable) for path, writable in sources(compose)]
+    for section in ("configs", "secrets"):
+        for entry in compose.get(section, {}).values():
+            if entry.get("file", "").startswith("/"):  # those of a stack are stored in the swarm
+                found.append(Mount(normalized(entry["file"]), writable=False))
+    return list(dict.fromkeys(found))
+
+
+# -- on the node -------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class _ResolvedMount:
+    """A mount as it is `written`, its `real` place, the entries `visited` on the way, and the `links` among those."""
+
+    written: Mount
+    real: Mount
+    visited: list[str]
+    links: list[str]
+
+
+def link_problems(own: Sequence[Mount], others: Sequence[Mount], installed: Sequence[Mount] = ()) -> Iterator[str]:
+    """
+    Yield why mounts would give more on this node than their paths say.
+
+    The owner's link from one place for data to another, such as /srv/media to /mnt/disk, is no problem.
+
+    :param own: the mounts of the version that is about to start
+    :param others: those of the node's other apps
+    :param installed: those of the app's installed version, whose containers may still run
+    """
+    resolved = [_resolve(mount) for mount in dict.fromkeys([*own, *others, *installed]) if not mount.is_system]
+    neighbours = [mount for mount in resolved if not mount.real.is_system]
+    for mount in resolved:
+        if mount.written not in own:
+            continue
+        if problem := _target_problem(mount):
+            yield problem
+            continue
+        # A link on another app's path stops that app. It must not stop the app that it points at.
+        if mount.written in installed and (not mount.links or _match_app_data(mount.written.path)):
+            continue
+        for neighbour in neighbours:
+            is_replaced = neighbour.written not in own and neighbour.written not in others
+            if is_replaced and neighbour.real.path == mount.real.path:  # the owner now names the link's target
+                continue
+            if problem := _neighbour_problem(mount, neighbour):
+                yield problem
+
+
+def _resolve(mount: Mount) -> _ResolvedMount:
+    """Follow a path as the kernel does. It need not exist."""
+    current = "/"
+    pending = mount.path.split("/")
+    visited = []
+    links: list[str] = []
+    while pending:
+        entry = normalized(os.path.join(current, pending.pop(0)))
+        visited.append(entry)
+        if len(links) < MAX_LINKS and os.path.islink(entry):
+            links.append(entry)
+            target = os.readlink(entry)
+            pending = target.split("/") + pending
+            if target.startswith("/"):
+                current = "/"
+        else:
+            current = entry
+    return _ResolvedMount(mount, Mount(current, mount.writable), visited, links)
+
+
+def _real_path(path: str) -> str:
+    return _resolve(Mount(path, writable=False)).real.path
+
+
+def _target_problem(mount: _ResolvedMount) -> str:
+    """Return why a mount must not be followed to where it leads, or ""."""
+    path = mount.written.path
+    real = mount.real.path
+    redirected = f"{path} leads to {real} through a link"
+    if match := _match_app_data(path):
+        folder = _real_path(naming.folder_of(match["app"]))  # `app_data` makes a link of its parent
+        return redirected if any(within(link, folder) for link in mount.links) else ""
+    for directory in _docker_directories():
+        if overlap(real, directory):
+            return f"{path} overlaps Docker's own directory {directory}"
+    if not mount.links:
+        return ""
+    if mount.real.access > mount.written.access:
+        return redirected
+    app_data = _real_path(layout.APP_DATA)
+    if within(app_data, real):
+        return redirected
+    # A link in /proc has another target for dockerd than for this process.
+    if any(within(entry, "/proc") or within(entry, app_data) for entry in mount.visited):
+        return redirected
+    return ""
+
+
+def _neighbour_problem(mount: _ResolvedMount, neighbour: _ResolvedMount) -> str:
+    """Return how a link relates two mounts in a way that the owner was not asked about, or ""."""
+    path = mount.written.path
+    other = neighbour.written.path
+    if _match_app_data(path) or _match_app_data(other):  # `_target_problem` lets no link lead there, or from there
+        return ""
+    if any(neighbour.real.can_replace(link) for link in mount.links):
+        return f"{path} leads to {mount.real.path} through a link in {other}, where an app can write"
+    if mount.real.shares_data_with(neighbour.real) and not overlap(path, other):
+        return f"a link makes {path} overlap {other}, which is mounted too"
+    for outer, inner in ((mount, neighbour), (neighbour, mount)):
+        if outer.written.can_replace(inner.written.path):  # the permission `nested-mount:`
+            continue
+        if any(outer.real.can_replace(entry) for entry in inner.visited):
+            return f"a link leads {inner.written.path} through {outer.written.path}, where an app can write"
+    return ""
+
+
+def _docker_directories() -> list[str]:
+    """Return where this node keeps its containers. The owner may have moved them to a disk."""
+    try:
+        settings = json.loads(files.read(layout.DOCKER_CONFIG) or "{}")
+    except (OSError, ValueError):
+        settings = {}
+    data_root = settings.get("data-root") or layout.DEFAULT_DOCKER_ROOT
+    return [_real_path(data_root), _real_path(layout.DEFAULT_CONTAINERD_ROOT)]

@@ -1,0 +1,52 @@
+"""An app gets no more of a real engine's node than its owner has allowed, and its HAProxy gets nothing."""
+
+import os
+
+import app_site
+import pytest
+from app_project import Project
+
+from omega.apps import naming
+from omega.core import routes
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with app_site.running(["pi1"], tmp_path_factory.mktemp("workstation")) as site:
+        yield site
+
+
+@pytest.fixture
+def app(site, name):
+    with Project(site, name[:13]) as project:
+        yield project
+
+
+@pytest.mark.skipif(not os.path.exists("/usr/sbin/haproxy"), reason="needs the package haproxy")
+def test_haproxy_forwards_without_privileges_and_without_the_nodes_files(site, app):
+    node = site.master
+    server = {
+        "image": naming.SUPERVISOR_IMAGE,
+        "command": "/usr/bin/python3 -m http.server 8000",
+        "stop_signal": "SIGKILL",
+        "volumes": ["/:/host:ro"],
+        "x-ingress": {"name": "shop", "port": 8000},
+    }
+    app.compose = {"services": {"main": server}}
+    app.deploy()
+    app.stop_supervisor()
+    node.run(f"docker network create --scope swarm --driver bridge {routes.APPS_NETWORK}")
+    node.run(f"docker service update -d --network-rm host --network-add {routes.APPS_NETWORK} {app.name}_supervisor")
+    app.start_supervisor()
+    app.wait_supervised()
+
+    (supervisor,) = app.supervisors()
+    address = supervisor["NetworkSettings"]["Networks"][routes.APPS_NETWORK]["IPAddress"]
+    site.wait("the route", lambda: node.run(f"curl --silent --fail {address}:{naming.FIRST_FORWARD_PORT} || true"))
+    process = f"/proc/{node.run('pgrep -x haproxy')}"
+    status = node.run(f"grep -E '^(Uid|CapPrm|NoNewPrivs)' {process}/status | cut -f 2")
+    assert [int(value) for value in status.split()] == [65534, 0, 1]
+    assert set(node.run(f"ls {process}/root/").split()) <= {"haproxy.cfg", "lib", "lib64", "sbin", "usr"}
+
+    app.stop_supervisor()
+    assert app.containers() == []
