@@ -22,6 +22,30 @@ def app(site, name):
         yield project
 
 
+def test_a_link_that_another_app_has_made_is_never_mounted(site, app):
+    site.master.run("mkdir -p /mnt/disk/films; ln -s /mnt/disk /srv/media")
+    app.main["volumes"].append("/srv/media/films:/films:ro")
+    site.rpiomega("deploy", app.save())  # an ordinary path, behind the owner's link: no question
+    with Project(site, "downloader") as other:
+        other.main["volumes"].append("/srv/media:/media")
+        refusal = site.rpiomega("deploy", other.save(), "--yes", code=2)
+    assert f"nested-mount:{app.name}:/srv/media" in refusal.output
+
+    site.master.run("rmdir /srv/media/films; ln -s /root /srv/media/films")  # as it could with that permission
+    assert "/root" in app.command("run", "main", code=1).output
+    assert "/root" in app.command("restart", code=1).output
+    assert "/root" in app.deploy(code=2).output
+    assert app.containers() == []
+
+
+@pytest.mark.parametrize("is_external", [False, True])
+def test_a_volume_that_an_earlier_project_has_left_gives_no_system_path(site, app, is_external):
+    volume = f"{app.name}_data"
+    site.master.run(f"docker volume create -o type=none -o o=bind -o device=/root {volume}")
+    app.compose["volumes"]["data"] = {"name": volume, "external": is_external}
+    assert "/root" in app.deploy(code=2).output
+
+
 @pytest.mark.skipif(not os.path.exists("/usr/sbin/haproxy"), reason="needs the package haproxy")
 def test_haproxy_forwards_without_privileges_and_without_the_nodes_files(site, app):
     node = site.master

@@ -71,6 +71,13 @@ def test_a_link_does_not_stop_the_app_that_it_points_at(problems):
     assert problems({"/srv/a": "/srv/vault"}, "/srv/vault", others="/srv/a", installed="/srv/vault") == []
 
 
+def test_an_external_volume_cannot_hide_a_nested_mount():
+    volume = {"name": "media", "external": True}
+    options = {"o": "bind", "device": "/srv/media"}
+    assert mounts.volume_problem(volume, options, [Mount("/srv/media/films", writable=False)])
+    assert not mounts.volume_problem(volume, options, [Mount("/srv/music", writable=True)])
+
+
 def test_the_owner_can_replace_a_link_with_its_target(problems):
     assert problems({"/srv/media": "/mnt/disk"}, "/mnt/disk", installed="/srv/media") == []
 

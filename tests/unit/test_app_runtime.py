@@ -105,9 +105,9 @@ def test_a_stopped_service_reports_a_pruned_image(app, monkeypatch, image):
 
 
 def test_a_container_cannot_lead_a_mount_out_of_the_apps_folder(app, tmp_path):
-    (tmp_path / "APP_DATA/shop/data").symlink_to("/etc")
+    (tmp_path / "APP_DATA/shop/project").symlink_to("/etc")
     assert app.missing_requirement(
-        version(volumes=[{"type": "bind", "source": f"{app.folder}/data", "target": "/data"}])
+        version(volumes=[{"type": "bind", "source": f"{app.folder}/project", "target": "/data"}])
     )
 
 

@@ -253,7 +253,7 @@ def test_no_path_of_the_workstation_becomes_the_folder_of_the_app(project):
 )
 def test_a_name_that_would_become_a_path_or_configuration_is_refused(project, convert, service, top):
     converted = convert(project(service, top))
-    invalid = set(validation.problems(converted.compose if convert is stack.convert else converted.version.compose))
+    invalid = set(validation.problems(converted.compose))
     assert invalid and invalid <= set(converted.problems)
 
 

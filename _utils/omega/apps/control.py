@@ -63,6 +63,13 @@ def resume(name: str, timeout: float) -> None:
     readiness.wait(app, version, timeout)
 
 
+def check_mounts(name: str) -> None:
+    """Raise the first of `App.violations`. For a container that starts without `App.start`."""
+    app = App(name)
+    for violation in app.violations(_require_version(app)):
+        raise violation
+
+
 def read_pool() -> Optional[replicas.PoolState]:
     """Return this node's status of replication; None if it has no pool."""
     return replicas.read_status()

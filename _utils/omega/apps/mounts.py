@@ -17,7 +17,8 @@ from typing import Any
 
 from omega.apps import naming
 from omega.core import files, layout
-from omega.core.service_data import within
+from omega.core.errors import Failure
+from omega.core.service_data import bound_folder, within
 
 MAX_LINKS = 40  # path_resolution(7)
 
@@ -184,6 +185,36 @@ def link_problems(own: Sequence[Mount], others: Sequence[Mount], installed: Sequ
                 continue
             if problem := _neighbour_problem(mount, neighbour):
                 yield problem
+
+
+def volume_problem(volume: Mapping[str, Any], existing: Mapping[str, str], own: Sequence[Mount]) -> Failure | None:
+    """
+    Return why a volume of a version must not be used. Docker ignores the options of a volume that exists already.
+
+    :param existing: the options that the volume has on this node; empty if it has none, or does not exist
+    :param own: the version's mounts
+    """
+    name = volume["name"]
+    if volume.get("external"):  # the workstation does not know which path it binds
+        if not bound_folder(existing):
+            return None
+        bound = Mount(normalized(bound_folder(existing)), writable=True)
+        neighbours = [mount for mount in own if not mount.is_system]
+        is_nested = any(bound.can_replace(mount.path) or mount.can_replace(bound.path) for mount in neighbours)
+        if bound.access == Access.ROOT or is_nested:
+            cause = f"the external volume {name} binds {bound.path}, which needs a permission of its own"
+            return Failure(cause, "mount that path instead")
+    elif existing and _backing(existing) != _backing(volume.get("driver_opts") or {}):
+        hint = f"give it another name, or remove its containers and run: docker volume rm {name}"
+        return Failure(f"volume {name} exists already, as {_backing(existing)}", hint)
+    return None
+
+
+def _backing(options: Mapping[str, str]) -> str:
+    """Return what a volume with these options mounts."""
+    if directory := bound_folder(options):
+        return f"a bind of {directory}"
+    return f"a mount of {options.get('device')} ({options.get('type')})"
 
 
 def _resolve(mount: Mount) -> _ResolvedMount:

@@ -61,6 +61,7 @@ def inspect(version: AppVersion) -> NodeReport:
     problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
     problems += _software_problems()
     problems += _data_problems(app, version)
+    problems += [str(violation) for violation in app.violations(version)]
     problems += _conflicts(version, others)
     problems += _replication_problems(app, version)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import glob
 import json
 import math
 import os
@@ -22,7 +23,8 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import lease, local_names, naming, replicas, rpc
+from omega.apps import lease, local_names, naming, replicas, rpc, validation
+from omega.apps import mounts as app_mounts
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files, image_pull, layout, local_api, mounts, process, rfc3339, schema, service_data
@@ -326,14 +328,12 @@ class App:
     # -- starting and stopping -----------------------------------------------------------------------------
 
     def missing_requirement(self, version: AppVersion) -> Failure | None:
-        """Return the first thing that the app needs and this node lacks: lease, disk, data, device or volume."""
+        """Return the first lease, disk, data, device or volume that the app lacks, or one of its `violations`."""
         if version.replicate and not self.is_leased():
             return Failure("waits for its lease", "see `rpiomega help replication troubleshooting`")
         for path, use in {self.folder: "data", **version.paths()}.items():
             if disk := absent_disk(path, version.disks.get(path, "")):
                 return Failure(f"waits for the disk at {disk}", f"connect it, then: sudo mount --mkdir {disk}")
-            if service_data.within(path, self.folder) and not self.contains(path):
-                return Failure(f"{path} is a link that leaves the app's folder", "replace it with a directory")
             if use != service_data.DISPOSABLE and not os.path.exists(path):
                 empty = "rpiomega deploy" if path in version.files else f"to start empty: sudo mkdir -p {path}"
                 return Failure(
@@ -349,7 +349,27 @@ class App:
         for volume in version.external("volumes"):
             if not engine("GET", f"/volumes/{quote(volume)}"):
                 return Failure(f"waits for the external volume {volume}", f"rpiomega restore volume {volume}")
-        return None
+        return next(self.violations(version), None)
+
+    def violations(self, version: AppVersion) -> Iterator[Failure]:
+        """Yield how a version would get more of this node than its owner has allowed: by a name, volume or link."""
+        for problem in validation.problems(version.compose):
+            yield Failure(problem)
+
+        own = app_mounts.of_compose(version.compose)
+        for volume in version.compose.get("volumes", {}).values():
+            existing = engine("GET", f"/volumes/{quote(volume['name'])}") or {}
+            options = existing.get("Options") or {}
+            if failure := app_mounts.volume_problem(volume, options, own):
+                yield failure
+            elif directory := service_data.bound_folder(options):
+                own.append(app_mounts.Mount(directory, writable=True))
+
+        by_app = _installed_mounts()
+        installed = by_app.pop(self.name, [])
+        others = [mount for of_app in by_app.values() for mount in of_app]
+        for cause in app_mounts.link_problems(own, others, installed):
+            yield Failure(cause, "remove the link, or name another path, such as its target, in the Compose file")
 
     def contains(self, path: str) -> bool:
         """Return whether a path is in the app's folder after resolving links, as Docker does for a mount."""
@@ -538,6 +558,16 @@ class App:
 def own_logins() -> dict[str, Any]:
     """Return the `auths` of root's `docker login` on this node."""
     return dict(json.loads(files.read("/root/.docker/config.json") or "{}").get("auths") or {})
+
+
+def _installed_mounts() -> dict[str, list[app_mounts.Mount]]:
+    """Return the mounts of each app on this node."""
+    found = {}
+    for folder in glob.glob(f"{layout.APP_VERSIONS}/*/"):
+        with contextlib.suppress(ValueError, KeyError):  # a damaged version must not stop the other apps
+            if version := App(os.path.basename(folder.rstrip("/"))).installed():
+                found[version.name] = app_mounts.of_compose(version.compose)
+    return found
 
 
 def _compose_file(version: AppVersion) -> str:

@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Any
 
 from omega.apps import naming
-from omega.apps.control import start, stop
+from omega.apps.control import check_mounts, start, stop
 from omega.apps.naming import SUPERVISOR
 from omega.apps.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.replicas import PoolState
@@ -437,7 +437,10 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
     """Run a command in a new container of an app's service, like `execute`. It starts no other service."""
     swarm = read_swarm(session)
     _require_service(swarm, app, service)
-    remote = session.node(swarm.placement.app_node(app)).remote
+    node = session.node(swarm.placement.app_node(app))
+    remote = node.remote
+    with about_node(remote.name):
+        node.step(ChangeApps(Request.of(check_mounts, app)))
     compose = _compose(app, naming.running_file_of(app))
     docker = [*compose, "run", "--rm", "--no-deps", *_compose_options(user, terminal), service]
     return _attach(remote, [*docker, *command], terminal)

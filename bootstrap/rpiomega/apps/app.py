@@ -37,6 +37,11 @@ class Conversion:
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
 
+    @property
+    def compose(self) -> dict[str, Any]:
+        """The Compose file that Docker gets."""
+        return self.version.compose
+
 
 def convert(project: Project) -> Conversion:
     """Return the app of a project. It cannot be deployed if it has `problems`."""

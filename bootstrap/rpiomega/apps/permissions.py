@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from omega.apps import mounts, naming
 from omega.apps.mounts import Access, Mount
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
 from omega.apps.version import devices_of
 from omega.core import layout, routes, service_data
 from omega.core.service_data import within
@@ -25,7 +25,6 @@ from rpiomega.site import Site
 
 ROOT = "root"  # the effect of a permission that gives control of the node
 ALL = "all"  # of --allow
-PUBLIC = "public:"  # the prefix of the permission for a public route
 
 # These act only on the service's own containers, or are checked by other functions of this module.
 _HARMLESS_KEYS = re.compile(
@@ -191,7 +190,9 @@ def _of_routes(project: Project, is_stack: bool) -> Iterator[Permission]:
     for name, service in project.services.items():
         labels = all_labels(service) if is_stack else ingress.traefik_labels(project, name)
         for route in _public_routes(service, labels):
-            yield Permission(PUBLIC + route, "answers everyone on the Internet, once your router forwards the port")
+            yield Permission(
+                PUBLIC_PERMISSION + route, "answers everyone on the Internet, once your router forwards the port"
+            )
         for key, url in labels.items():
             if _UPSTREAM_LABEL.fullmatch(key):
                 effect = "has the ingress send requests there, past any other app's middlewares"

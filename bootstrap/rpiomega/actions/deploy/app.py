@@ -42,7 +42,12 @@ class AppDeployment:
     """One `rpiomega deploy` of an app. `previous`: its record."""
 
     def __init__(
-        self, cluster: SshCluster, project: Project, builds: Builds, previous: DeploymentRecord | None
+        self,
+        cluster: SshCluster,
+        project: Project,
+        converted: apps.Conversion,
+        builds: Builds,
+        previous: DeploymentRecord | None,
     ) -> None:
         self.cluster = cluster
         self.session = cluster.session
@@ -51,7 +56,7 @@ class AppDeployment:
         self.previous = previous
         self.started = time.monotonic()
         self.old = previous.version if previous else None
-        self.converted = apps.convert(project)
+        self.converted = converted
         mode = project.replicate or (self.old.replicate if self.old else "")
         self.version = replace(self.converted.version, replicate="" if mode == OFF else mode)
 

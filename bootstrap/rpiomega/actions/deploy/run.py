@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 
 from omega.apps.plans.facts import resolve_images
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
 from omega.core import routes
 from rpiomega.actions.build import Builds
 from rpiomega.actions.deploy import app, records
@@ -19,6 +19,7 @@ from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.services import Swarm
 from rpiomega.apps import compose, ingress, permissions, stack
+from rpiomega.apps.app import Conversion
 from rpiomega.apps.app import convert as convert_app
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput, Refused
@@ -67,9 +68,9 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
         )
     pins = {} if request.pull or not previous else previous.images
     deployed = permissions.deployed_mounts([*swarm.apps, *swarm.stacks], recorded)
-    converted = stack.convert(project).compose if kind == STACK else convert_app(project).version.compose
-    wanted = permissions.wanted(project, converted, session.site, kind == STACK, deployed)
-    if not domain and any(permission.startswith(permissions.PUBLIC) for permission in wanted):
+    converted = stack.convert(project) if kind == STACK else convert_app(project)
+    wanted = permissions.wanted(project, converted.compose, session.site, kind == STACK, deployed)
+    if not domain and any(permission.startswith(PUBLIC_PERMISSION) for permission in wanted):
         session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
     options = request.timeout, request.with_registry_auth
     record = DeploymentRecord(time.time(), *options, {}, {}, [], source, pins, ingress_name, permissions=wanted)
@@ -77,14 +78,15 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
         _permit, session, name, wanted, {*request.allow, *permissions.inherited(name, source, previous, deployed)}
     )
     try:
-        if kind == APP:
-            app.AppDeployment(cluster, project, builds, previous).deploy(record, request.node, problems, permit)
+        if isinstance(converted, Conversion):
+            deployment = app.AppDeployment(cluster, project, converted, builds, previous)
+            deployment.deploy(record, request.node, problems, permit)
         elif request.node:
             raise BadInput("--node is for apps", "give the stack's services a placement constraint")
         elif project.replicate not in ("", compose.OFF):
             raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
         else:
-            _deploy_stack(cluster, project, builds, record, problems, permit)
+            _deploy_stack(cluster, project, converted, builds, record, problems, permit)
     except Refused as error:
         error.subject = error.subject or project.source
         raise
@@ -186,13 +188,13 @@ def _agrees(session: Session, statement: str, hint: str, default: bool) -> bool:
 def _deploy_stack(
     cluster: SshCluster,
     project: Project,
+    converted: stack.Stack,
     builds: Builds,
     record: DeploymentRecord,
     problems: list[str],
     permit: Callable[[str], bool],
 ) -> None:
     session = cluster.session
-    converted = stack.convert(project)
     compose.refuse(project, [*problems, *converted.problems])
     if not permit(""):
         return
