@@ -28,7 +28,7 @@ from omega.core import schema
 from omega.core.errors import Cancelled, Failure, NodeError, Refused
 from omega.core.polling import until
 
-PORT = 5493  # apps.channel_port in salt/rpiomega/defaults.yaml
+PORT = 5496  # apps.channel_port in salt/rpiomega/defaults.yaml
 # All in seconds.
 HANDSHAKE_TIMEOUT = 10.0
 CONNECT_TIMEOUT = 90.0  # for a slow minion to start the job
