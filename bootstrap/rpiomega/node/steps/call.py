@@ -7,7 +7,6 @@ A job is a folder ``/run/rpiomega/jobs/ID/`` that only root can read:
   `rpiomega_call.serve` appends `serving` and then `result` or `failed`, and the script appends `exit`. A state run adds
   `state` and `state_failed`.
 - ``caller``: locked while the workstation is connected; a detached job has no such file.
-- ``signal-NAME``: touched by the step `Signal`.
 - ``run``, ``modules/``, ``output``: the script that starts salt-call, the serving module, and what salt-call printed.
 
 The folder is removed when the workstation has acknowledged the result, or by another call a day after the job's end.
@@ -242,27 +241,6 @@ class Call(Step[None]):
             if self.board.cancelled.is_set() or time.monotonic() > deadline:
                 return False
         return True
-
-
-@dataclass
-class Signal(Step[None]):
-    """Sends a named signal to a running job, whose function reads it with `omega.core.job.signal_time`."""
-
-    step_name = "signal"
-    locks = False
-
-    job_id: str
-    name: str
-
-    def check(self) -> Diff:
-        return Diff([f"send {self.name} to job {self.job_id}"])
-
-    def apply(self) -> None:
-        with contextlib.suppress(FileNotFoundError):  # the job has ended, and its call reports why
-            Path(self.board.path(JOBS), self.job_id, f"signal-{self.name}").touch(0o600)
-
-    def verify(self) -> None:
-        """Do nothing: the function reports its reaction."""
 
 
 def _failed(kind: str, message: str, hint: str) -> CallResult:
