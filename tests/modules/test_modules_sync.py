@@ -86,6 +86,23 @@ def test_changed_modules_are_used_in_the_same_apply_and_unchanged_ones_are_not_s
     assert node.apply() == ("second", True)
 
 
+@pytest.mark.parametrize("archive_is_damaged", [False, True])
+def test_a_sync_keeps_the_modules_of_another_environment(node, tmp_path, archive_is_damaged):
+    (tmp_path / "other/_modules").mkdir(parents=True)
+    (tmp_path / "other/_modules/nginx_site.py").touch()
+    (tmp_path / "other/web.sls").write_text("web: {test.nop: []}")
+    (tmp_path / "other/top.sls").write_text("other: {'*': [web]}")
+    options = json.loads((node.config / "minion").read_text())
+    options["file_roots"]["other"] = [str(tmp_path / "other")]
+    (node.config / "minion").write_text(json.dumps(options))
+    subprocess.run([SALT_CALL, "-c", node.config, "saltutil.sync_modules"], check=True, timeout=commands.TIMEOUT)
+    if archive_is_damaged:
+        (archive,) = node.archives.iterdir()
+        archive.write_text("damaged")
+    assert node.apply() == ("first", True)
+    assert (node.extmods / "modules/nginx_site.py").exists()
+
+
 def test_modules_are_not_fetched_one_by_one(node, tmp_path):
     assert node.apply() == ("first", True)
     assert not list(tmp_path.glob("root/**/files/base/_*"))
