@@ -1,0 +1,430 @@
+"""
+A cluster in memory, for the plans of `omega.apps.plans`: the manager m, and the workers a and b, with the app shop.
+
+A running app writes to all its directories before each call, and any call can fail in each way of `FAULTS`.
+"""
+
+import copy
+import functools
+from dataclasses import dataclass, field
+
+from omega.apps import naming
+from omega.apps.cluster import Cluster, SiteFacts
+from omega.apps.endpoints import Answer
+from omega.apps.images import ImageFacts, Resolution
+from omega.apps.placement import NodeDetails, Placement, SwarmListing
+from omega.apps.preflight import NodeReport
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.release import Activation
+from omega.apps.replicas import Replicas
+from omega.apps.runtime import RUNNING, STOPPED, AppState, ServiceState
+from omega.apps.transfer.directory import DirectoryState
+from omega.apps.transfer.tree import Changes, Checksum
+from omega.apps.version import AppVersion, Forward
+from omega.core import routes, service_data
+from omega.core.errors import Failure
+
+APP = "shop"
+FOLDER = naming.folder_of(APP)
+PHOTOS = "/mnt/photos"
+TAG = "shop:latest"
+OLD = f"{TAG}@sha256:{'1' * 64}"
+NEW = f"{TAG}@sha256:{'2' * 64}"
+ADDRESSES = {"a": "192.0.2.1", "b": "192.0.2.2", "m": "192.0.2.3"}
+TIMEOUT = 30
+
+ERROR = "error"  # the call has no effect
+LOST_ANSWER = "lost answer"  # the call has its effect, but fails
+PARTITION = "partition"  # from this call on the node is unreachable, and keeps running what it runs
+INTERRUPT = "interrupt"  # the command ends before this call
+FAULTS = (ERROR, LOST_ANSWER, PARTITION, INTERRUPT)
+
+
+class Interrupted(BaseException):
+    """Like KeyboardInterrupt, which would end pytest."""
+
+
+def bind(path, **options):
+    return {"type": "bind", "source": path, "target": path, **options}
+
+
+def version_of(image=OLD, mounts=None, **fields):
+    if mounts is None:
+        mounts = [bind(f"{FOLDER}/db"), bind(PHOTOS)]
+    service = {"image": image, "labels": {}, "volumes": mounts, "environment": {"PASSWORD": "hunter2"}}
+    compose = {"name": APP, "services": {"web": service}, "volumes": {}, "networks": {}}
+    return AppVersion(compose, forwards=[Forward("web", 80)], **fields).with_images({}, {})
+
+
+def record_of(version, route="shop", node="a", **fields):
+    entry = {"name": route, "port": naming.FIRST_FORWARD_PORT}
+    stack = {"services": {naming.SUPERVISOR: {routes.EXTENSION: [entry], "deploy": {"labels": {}}}}}
+    images = {TAG: version.images[0]}
+    return DeploymentRecord(1.0, TIMEOUT, False, stack, {}, [], images=images, version=version, node=node, **fields)
+
+
+@dataclass(frozen=True)
+class Call:
+    """A call of a plan. `repetition`: how many calls of this function the node has had before."""
+
+    node: str
+    function: str
+    repetition: int = 0
+
+
+@dataclass(frozen=True)
+class Write:
+    number: int
+    node: str
+    image: str
+
+
+@dataclass
+class Node:
+    """`data`, `staged`: {directory: its writes}; `origins`: {directory: the node that it is a copy from}."""
+
+    name: str
+    installed: AppVersion | None = None
+    running: AppVersion | None = None
+    stopped: list = field(default_factory=list)
+    data: dict = field(default_factory=dict)
+    staged: dict = field(default_factory=dict)
+    origins: dict = field(default_factory=dict)
+    retired: dict = field(default_factory=dict)
+    checkpoint: dict | None = None
+    uploads: dict = field(default_factory=dict)
+    images: set = field(default_factory=set)
+    has_rsync: bool = False
+    is_reachable: bool = True
+
+
+def failing_runs(create, command, fault):
+    """Yield a cluster from `create()` for each call of `command(cluster)`, after a run in which it has failed."""
+    reference = create()
+    command(reference)
+    assert reference.calls
+    for call in reference.calls:
+        print(f"{fault} at {call}")  # pytest shows it after a failure
+        cluster = create()
+        cluster.faults[call] = fault
+        try:
+            command(cluster)
+        except (Failure, Interrupted) as error:
+            cluster.error = error
+        assert call in cluster.calls
+        yield cluster
+
+
+class SimulatedCluster(Cluster):
+    """With a record, the app runs on its node. The method MODULE_FUNCTION stands for that function of a node."""
+
+    manager = "m"
+    dry_run = False
+
+    def __init__(self, record=None):
+        self.site = SiteFacts(ADDRESSES, managers=["m"], backed_up=list(ADDRESSES), ingress="192.0.2.9")
+        self.nodes = {name: Node(name) for name in ADDRESSES}
+        self.record = None
+        self.supervisor = None
+        self.down = set()  # the nodes that Swarm lists as down
+        self.history = {}
+        self.labels = {}  # {label: node}
+        self.replicas = Replicas()
+        self.registry = {TAG: Resolution(NEW.partition("@")[2])}
+        self.declared_volumes = []  # by each image
+        self.crashing_images = set()
+        self.silent_images = set()  # they become ready, but their URLs fail
+        self.backup_errors = {}
+        self.backups = []  # copies of nodes
+        self.restored_version = ""
+        self.writes = []
+        self.calls = []
+        self.passes = []
+        self.faults = {}
+        self.error = None
+        self.output = []
+        self.warnings = []
+        self.logs = []
+        if record:
+            self._store(record)
+            self.supervisor = record.compose
+            self.labels[naming.label_of(APP)] = record.node
+            self.nodes[record.node].installed = record.version
+            self._start(self.nodes[record.node])
+
+    @property
+    def running(self):
+        """{node: the image that it runs}."""
+        return {name: node.running.images[0] for name, node in self.nodes.items() if node.running}
+
+    def repair(self):
+        self.faults.clear()
+        for node in self.nodes.values():
+            node.is_reachable = True
+
+    def _perform(self, name, function, effect):
+        earlier = [call for call in self.calls if (call.node, call.function) == (name, function)]
+        call = Call(name, function, len(earlier))
+        self.calls.append(call)
+        self._write()
+        fault = self.faults.get(call)
+        if fault == INTERRUPT:
+            raise Interrupted
+        if fault == PARTITION:
+            self.nodes[name].is_reachable = False
+        if fault == ERROR or not self.nodes[name].is_reachable:
+            raise Failure(f"{call} has failed")
+        result = effect()
+        if fault == LOST_ANSWER:
+            raise Failure(f"{call} has not answered")
+        return result
+
+    def _write(self):
+        for name, image in self.running.items():
+            node = self.nodes[name]
+            self.writes.append(Write(len(self.writes), name, image))
+            for path in (FOLDER, PHOTOS):
+                node.data.setdefault(path, []).append(self.writes[-1])
+
+    def _start(self, node):
+        assert set(self.running) <= {node.name}, "two copies of the app would run"
+        if not node.stopped:
+            node.running = node.installed
+        self._write()
+
+    def _store(self, record):
+        self.record = record
+        if record.version:
+            self.history[record.version.id] = record
+
+    # -- Cluster -------------------------------------------------------------------------------------------
+
+    def call(self, node, function, /, *args):
+        name = f"{function.__module__.rpartition('.')[2]}_{function.__name__}"
+        return self._perform(node, name, functools.partial(getattr(self, name), self.nodes[node], *args))
+
+    query = call
+
+    def send(self, node, request, read_only):
+        raise NotImplementedError
+
+    @property
+    def placement(self):
+        nodes = {}
+        for name in self.nodes:
+            labels = {label: service_data.HERE for label, holder in self.labels.items() if holder == name}
+            nodes[f"id-{name}"] = NodeDetails(ADDRESSES[name], down=name in self.down, data=labels)
+        return Placement(ADDRESSES, SwarmListing(nodes, {APP: []} if self.supervisor else {}))
+
+    def copy(self, source, target, copy_pass):
+        def effect():
+            assert self.nodes[source].has_rsync
+            receiver = self.nodes[target]
+            assert receiver.has_rsync
+            if receiver.origins.pop(copy_pass.path, None):
+                del receiver.data[copy_pass.path]
+            receiver.staged[copy_pass.path] = list(self.nodes[source].data[copy_pass.path])
+            self.passes.append(copy_pass)
+            return 1
+
+        return self._perform(target, "copy", effect)
+
+    def back_up(self, nodes):
+        def effect():
+            self.backups += [copy.deepcopy(self.nodes[name]) for name in nodes if name not in self.backup_errors]
+            return self.backup_errors
+
+        return self._perform("m", "back_up", effect)
+
+    def restore_data(self, node, record, backup_time):
+        def effect():
+            assert not self.running, "the data of a running app would be replaced"
+            backup = self.backups[int(backup_time)]
+            self.nodes[node].retired = self.nodes[node].data
+            self.nodes[node].data = copy.deepcopy(backup.data)
+            self.restored_version = backup.installed.id
+
+        self._perform(node, "restore_data", effect)
+
+    def upload(self, node, app, sources):
+        self._perform(node, "upload", lambda: self.nodes[node].uploads.update(sources))
+
+    def read_replicas(self):
+        return self.replicas
+
+    def read_record(self, name):
+        return self._perform("m", "read_record", lambda: self.record)
+
+    def save_record(self, name, record):
+        self._perform("m", "save_record", lambda: self._store(record))
+
+    def read_earlier_record(self, app, version_id):
+        return self._perform("m", "read_earlier_record", lambda: self.history.get(version_id))
+
+    def delete_earlier_records(self, app):
+        self._perform("m", "delete_earlier_records", self.history.clear)
+
+    def deploy_supervisor(self, app, record, wait):
+        def effect():
+            self._store(record)
+            self.supervisor = record.compose
+
+        self._perform("m", "deploy_supervisor" if wait else "submit_supervisor", effect)
+
+    def deploy_stack(self, name, record):
+        self._perform("m", "deploy_stack", lambda: self._store(record))
+
+    def remove_stack(self, name, timeout):
+        def effect():
+            assert self.record, "there is nothing to remove"
+            self.record = None
+            self.supervisor = None
+            for node in self.nodes.values():
+                node.running = None
+
+        self._perform("m", "remove_stack", effect)
+
+    def say(self, *lines):
+        self.output += lines
+
+    def warn(self, *lines):
+        self.warnings += lines
+
+    def show_logs(self, lines):
+        self.logs += lines
+
+    # -- the functions of the nodes ------------------------------------------------------------------------
+
+    def placement_move_label(self, manager, label, node_id):
+        assert manager.name in self.site.managers
+        former = self.nodes.get(self.labels.pop(label, ""))
+        if not node_id:
+            return
+        self.labels[label] = node_id.removeprefix("id-")
+        if self.supervisor:  # it follows the label
+            if former and former.is_reachable:
+                former.running = None
+            self._start(self.nodes[self.labels[label]])
+
+    def preflight_inspect(self, node, version):
+        assert "hunter2" not in version.to_text()
+        return NodeReport(installed=node.installed.id if node.installed else "", disks={PHOTOS: f"/{node.name}"})
+
+    def images_resolve(self, node, tags, logins):
+        return self.registry
+
+    def images_pull(self, node, version):
+        node.images.update(version.images)
+        return self.images_inspect(node, version.images)
+
+    def images_inspect(self, node, images):
+        return {image: ImageFacts(self.declared_volumes, []) for image in images if image in node.images}
+
+    def endpoints_request_all(self, node, urls, ingress, timeout):
+        works = bool(set(self.running.values()) - self.silent_images)
+        return dict.fromkeys(urls, Answer(works))
+
+    def control_read_state(self, node, app):
+        if not node.installed:
+            return None
+        return AppState(node.installed.id, {"web": ServiceState(STOPPED if node.stopped else RUNNING)})
+
+    def control_suspend(self, node, app):
+        node.running = None
+
+    def control_resume(self, node, app, timeout):
+        assert node.installed
+        self._start(node)
+
+    def control_call_replica(self, node, app, operation, arguments):
+        if operation == "copy":
+            self.nodes["b"].staged = copy.deepcopy(node.data)
+            return "b"
+        primary = self.nodes[self.replicas.apps[app].primary]
+        if operation == "move":
+            assert node is primary
+            successor = self.nodes[arguments["target"]]
+            successor.data = copy.deepcopy(primary.data)
+        else:
+            assert operation == "take_over"
+            successor = node
+            successor.data = node.staged
+        primary.running = None
+        successor.installed = primary.installed
+        successor.stopped = primary.stopped
+        return successor.name
+
+    def release_activate(self, node, version, timeout, with_data):
+        previous = node.installed
+        stopped = node.stopped
+        node.checkpoint = copy.deepcopy(node.data) if with_data else None
+        node.installed = version
+        node.stopped = []
+        self._start(node)
+        if version.images[0] not in self.crashing_images:
+            return Activation(states={"web": RUNNING}, stopped=stopped)
+        outcome = self.release_roll_back(node, previous, stopped, timeout, with_data)
+        return Activation("web has ended", is_active=False, outcome=outcome, logs={"web": ["bad login hunter2"]})
+
+    def release_roll_back(self, node, previous, stopped, timeout, with_data):
+        if with_data:
+            node.data = node.checkpoint
+        node.running = None
+        node.installed = previous
+        node.stopped = stopped
+        self._start(node)
+        return "rolled back"
+
+    def release_install(self, node, version):
+        node.installed = version
+
+    def release_uninstall(self, node, app):
+        node.installed = None
+        node.running = None
+
+    def storage_measure(self, node, paths):
+        return dict.fromkeys(paths, 1)
+
+    def storage_last_writer(self, node, app):
+        return self.restored_version
+
+    def storage_delete(self, node, app, volumes):
+        assert not self.supervisor, "the data of a deployed app would be deleted"
+        self.release_uninstall(node, app)
+        for item in (FOLDER, *volumes):
+            node.data.pop(item, None)
+
+    def rsync_install_packages(self, node):
+        node.has_rsync = True
+
+    def directory_read_state(self, node, path):
+        return DirectoryState(2**40, has_data=path in node.data, copied_from=node.origins.get(path, ""))
+
+    def directory_list_changes(self, node, path, since, final):
+        return Changes(len(self.writes), [str(write.number) for write in node.data[path][since:]])
+
+    def directory_checksum_original(self, node, path, changed):
+        return Checksum(len(node.data[path]), 0, "")
+
+    def directory_checksum_copy(self, node, path, changed):
+        return Checksum(len(node.staged[path]), 0, "")
+
+    def directory_install(self, node, path, source):
+        assert path not in node.data
+        node.data[path] = node.staged.pop(path)
+        node.origins[path] = source
+        node.stopped = self.nodes[source].stopped
+
+    def directory_finalize(self, node, path):
+        node.origins.pop(path, None)
+
+    def directory_retire(self, node, path):
+        assert not node.running, "a running app would lose its directory"
+        if path not in node.data:
+            return ""
+        node.retired[path] = node.data.pop(path)
+        return f"{path}.moved"
+
+    def directory_retire_copy(self, node, path):
+        if node.origins.pop(path, None):
+            self.directory_retire(node, path)
