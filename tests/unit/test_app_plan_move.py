@@ -196,7 +196,9 @@ def test_the_target_needs_space_for_what_it_does_not_have_yet(copy, needed):
     assert not can_move(original=original, copy=DirectoryState(RESERVE + needed - 1, **copy))
 
 
-@pytest.mark.parametrize(("disks", "free", "expected"), [({PHOTOS: "/mnt"}, 100, True), ({PHOTOS: "/mnt"}, 99, False), ({}, 100, False)])
+@pytest.mark.parametrize(
+    ("disks", "free", "expected"), [({PHOTOS: "/mnt"}, 100, True), ({PHOTOS: "/mnt"}, 99, False), ({}, 100, False)]
+)
 def test_each_disk_of_the_target_needs_space_for_its_own_directories(disks, free, expected):
     original = replace(EMPTY, size=100)
     source = NodeFacts("a", NodeReport(), {FOLDER: original, PHOTOS: original})

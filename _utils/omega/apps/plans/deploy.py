@@ -154,8 +154,9 @@ def best_node(site: SiteFacts, placement: Placement, reports: Mapping[str, NodeR
     """
     claims = {name: (report.has_data, len(report.found)) for name, report in reports.items()}
     best = sorted(name for name, claim in claims.items() if claim == max(claims.values()))
-    if len(best) > 1 and reports[best[0]].has_data:
-        raise Refused("no_node", f"{' and '.join(best)} have data of this app", "choose one with --node")
+    with_data = sorted(name for name, report in reports.items() if report.has_data)
+    if len(with_data) > 1:
+        raise Refused("no_node", f"{' and '.join(with_data)} have data of this app", "choose one with --node")
     # A worker could attract the app's secrets with a false report.
     if len(best) < len(reports) and not set(best) & set(site.managers):
         cause = f"the worker {best[0]} reports that it has data or devices of this app"

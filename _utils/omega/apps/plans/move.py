@@ -115,7 +115,7 @@ def plan_move(facts: MoveFacts, timeout: float) -> Plan:
     plan = Plan(interrupt_hint=f"Run the same command again. If {app} is down meanwhile: rpiomega start {app}")
 
     if not facts.is_switched:
-        if problems := [*_app_problems(facts), *_data_problems(facts)]:
+        if problems := [*_app_problems(facts), *_data_problems(facts), *_space_problems(facts)]:
             raise Refused("cannot_move", "; ".join(problems), "see `rpiomega help apps move-an-app`", app)
         for path, state in facts.source.directories.items():
             plan.notes.append(f"{path}: {units.size(state.size)}, {source} -> {target}")
@@ -157,7 +157,6 @@ def _app_problems(facts: MoveFacts) -> Iterator[str]:
 def _data_problems(facts: MoveFacts) -> Iterator[str]:
     """Yield why the data cannot be copied."""
     target = facts.target.name
-    needed = rsync.RESERVE
     for path, original in facts.source.directories.items():
         copy = facts.target.directories[path]
         if facts.source.report.disks.get(path) == path:
@@ -167,13 +166,20 @@ def _data_problems(facts: MoveFacts) -> Iterator[str]:
         is_reusable = copy.copied_from == facts.source.name and not copy.modified  # from an interrupted move
         if copy.has_data and not is_reusable:
             yield f"{target} already has other data in {path}: rename or remove it first"
-        needed += original.size - copy.staged
-        if is_reusable:
-            needed -= copy.size
 
-    free = facts.target.directories[naming.folder_of(facts.record.app_version.name)].free
-    if free < needed:
-        yield f"{target} has {units.size(free)} free, but {units.size(needed)} are needed"
+
+def _space_problems(facts: MoveFacts) -> Iterator[str]:
+    """Yield the disks of the target that have too little space for what they do not have yet."""
+    needed: dict[str, int] = {}
+    free: dict[str, int] = {}
+    for path, original in facts.source.directories.items():
+        copy = facts.target.directories[path]
+        disk = facts.target.report.disks.get(path, "/")
+        needed[disk] = needed.get(disk, rsync.RESERVE) + original.size - copy.staged - copy.size
+        free.setdefault(disk, copy.free)
+    for disk, size in needed.items():
+        if free[disk] < size:
+            yield f"{facts.target.name} has {units.size(free[disk])} free, but {units.size(size)} are needed in {disk}"
 
 
 @dataclass

@@ -9,7 +9,7 @@ from omega.apps import crashes, endpoints, naming, placement, release
 from omega.apps.cluster import Cluster
 from omega.apps.plans.base import Operation
 from omega.apps.record_store import DeploymentRecord
-from omega.core.errors import Refused
+from omega.core.errors import Failure, Refused
 
 RELEASE_INTERRUPTED = "Unless the new version was ready, it is rolled back: `rpiomega ps` shows the result."
 
@@ -68,17 +68,22 @@ class Release(Operation):
     def undo(self, cluster: Cluster) -> str:
         if not self._activation:  # the node has rolled back by itself, as it must when the connection is lost
             return ""
-        node = self.record.node
         if previous := self._previous_release():
+            return self._return_to(cluster, previous, self._activation.stopped)
+        if not self.fallback and not self.deployed:  # no supervisor would ever stop these containers
+            cluster.call(self.record.node, release.uninstall, self.app)
+        return ""
+
+    def _return_to(self, cluster: Cluster, previous: DeploymentRecord, stopped: list[str]) -> str:
+        node = self.record.node
+        timeout = self.record.timeout
+        try:
             # First the node, because a new supervisor takes its routes' targets from the node's version.
-            stopped = self._activation.stopped
-            timeout = self.record.timeout
             outcome = cluster.call(node, release.roll_back, previous.app_version, stopped, timeout, self.with_data)
             self._commit(cluster, replace(previous, created=time.time()))
-            return outcome
-        if not self.fallback and not self.deployed:  # no supervisor would ever stop these containers
-            cluster.call(node, release.uninstall, self.app)
-        return ""
+        except Failure as error:  # not raised, so that an update still names its backup
+            return f"the rollback failed too: {error}"
+        return outcome
 
     def _previous_release(self) -> DeploymentRecord | None:
         if self.fallback and self.fallback.version != self.record.version:
