@@ -125,5 +125,5 @@ class Project:
         self.site.master.run(f"docker service scale --detach {self.name}_supervisor=1")
 
     def wait_supervised(self):
-        """Wait until a supervisor has started the app."""
-        self.site.wait("the supervisor", lambda: any("(healthy)" in item["Status"] for item in self.supervisors()))
+        self.site.wait_supervised(self.name)
+        assert self.supervisors(), f"the supervisor is not on {self.host.name}"

@@ -147,6 +147,15 @@ class AppSite:
     def wait(self, description, probe):
         return until(probe, TIMEOUT, description, pause=0.1)
 
+    def wait_supervised(self, app):
+        """Wait until the supervisor that Swarm wants to run has started an app."""
+
+        def is_running():
+            tasks = self.master.docker.tasks({"service": f"{app}_supervisor", "desired-state": "running"})
+            return any(task["Status"]["State"] == "running" for task in tasks)
+
+        self.wait(f"the supervisor of {app}", is_running)
+
     def form_swarm(self):
         address = self.master.daemon.address
         self.master.docker.init_swarm(advertise_addr=address)

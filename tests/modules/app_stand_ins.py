@@ -44,13 +44,9 @@ class Salt:
             stack = DeploymentRecord.from_text(record).compose
             self.site.master.run(f"docker stack deploy --resolve-image never -c - {name}", json.dumps(stack))
             if wait:
-                self.site.wait(f"the supervisor of {name}", lambda: self._is_running(name))
+                self.site.wait_supervised(name)
             node.on_event(COMMIT)
         return {"changes": {}, "warnings": [], "services": {}}
-
-    def _is_running(self, name):
-        tasks = self.site.master.docker.tasks({"label": f"{STACK_NAME}={name}", "desired-state": "running"})
-        return any(task["Status"]["State"] == "running" for task in tasks)
 
     def _remove_stack(self, node, name, timeout=300, test=False):
         label = f"{STACK_NAME}={name}"

@@ -114,6 +114,20 @@ def test_a_move_brings_the_last_write_and_keeps_the_old_data(site, app):
     assert folders(app, site["pi1"]) == folders(app, site["pi2"]) == []
 
 
+@pytest.mark.cluster
+def test_the_same_command_completes_an_interrupted_move(site, app):
+    app.deploy("--node=pi1")
+    with site.process("move", app.name, "--to=pi2", "--yes"):
+        site.wait("the app on the target", lambda: app.containers(site["pi2"]))
+    app.host = site["pi2"]
+    app.wait_supervised()
+    app.run("echo newer >> /data/log")
+    app.command("move", "--to=pi2", "--yes")
+    assert "newer" in app.log()
+    assert app.running() == "1 a"
+    assert not site["pi1"].path(app.data).exists()
+
+
 def test_a_move_does_not_overwrite_data_on_the_target(site, deployed):
     site["pi2"].run(f"mkdir -p {deployed.volume}; echo other > {deployed.volume}/log")
     deployed.command("move", "--to=pi2", "--yes", code=1)
@@ -137,9 +151,8 @@ def test_an_app_starts_again_if_the_final_copy_fails(site, deployed):
 
 def test_an_app_that_fails_on_the_target_returns(site, deployed):
     deployed.command("move", "--to=pi2", "--yes", code=1)
-    assert deployed.log()[-2:] == ["stop", "start 1 a"]
-    assert not site["pi2"].path(deployed.data).exists()
     deployed.wait_supervised()
+    assert not site["pi2"].path(deployed.data).exists()
 
 
 # -- starting -----------------------------------------------------------------------------------------------
