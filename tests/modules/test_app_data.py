@@ -11,6 +11,11 @@ from omega.apps import lease
 from omega.apps.version import AppVersion
 from omega.core import layout
 
+# Fails once the app has stopped. The sender's sandbox has the app's folder at /data.
+FAILING_RSYNC = """#!/bin/sh
+[ "$(tail -n 1 /data/volumes/data/log)" != stop ] && exec /usr/local/bin/real-rsync "$@"
+"""
+
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
@@ -65,14 +70,13 @@ def test_nothing_changes_without_consent(site, deployed, words):
 # -- rm -----------------------------------------------------------------------------------------------------
 
 
-def test_rm_keeps_the_data_for_the_next_deployment(site, app):
+def test_rm_keeps_the_data_and_the_app_belongs_to_its_node(site, app):
     app.host = site["pi2"]
     app.deploy("--node=pi2")
     app.command("rm", answer="yes")
     assert app.containers(stopped_too=True) == []
     app.deploy("--node=pi1", code=1)
-    app.deploy()
-    assert app.log() == ["start 1 a", "stop", "start 1 a"]
+    assert app.log() == ["start 1 a", "stop"]
 
 
 def test_rm_with_volumes_deletes_only_the_apps_own_data(site, deployed):
@@ -84,9 +88,11 @@ def test_rm_with_volumes_deletes_only_the_apps_own_data(site, deployed):
         app.deploy("--node=pi1")
         app.run("echo photo > /photos/file; echo letter > /archive/file")
         pi1.run(f"ln -s /srv/photos {app.volume}/link")
+        site["pi2"].run(f"mkdir -p {app.data}.moved/volumes")  # as after a move
         app.command("rm", "--volumes", "--yes")
         assert app.containers(stopped_too=True) == []
     assert not pi1.path(app.data).exists()
+    assert not site["pi2"].path(f"{app.data}.moved").exists()
     assert pi1.run(f"cat /srv/photos/file {archive}/file").split() == ["photo", "letter"]
 
 
@@ -107,11 +113,8 @@ def test_a_move_brings_the_last_write_and_keeps_the_old_data(site, app):
     app.wait_supervised()
     assert app.containers(site["pi1"], stopped_too=True) == []
     (old,) = folders(app, site["pi1"])
-    assert old.name != app.name
+    assert old.name == f"{app.name}.moved"
     assert (old / "volumes/data/log").read_text().splitlines() == ["job", "start 1 a", "stop"]
-
-    app.command("rm", "--volumes", "--yes")
-    assert folders(app, site["pi1"]) == folders(app, site["pi2"]) == []
 
 
 @pytest.mark.cluster
@@ -135,16 +138,14 @@ def test_a_move_does_not_overwrite_data_on_the_target(site, deployed):
 
 
 def test_an_app_starts_again_if_the_final_copy_fails(site, deployed):
-    rsync = site["pi1"].path("/usr/local/bin/rsync")  # the sender, whose sandbox has the app's folder at /data
-    rsync.write_text('#!/bin/sh\n[ "$(tail -n 1 /data/volumes/data/log)" != stop ] && exec /usr/bin/rsync "$@"\n')
-    rsync.chmod(0o755)
-    site["pi2"].path("/srv/node/broken").unlink()
+    pi1 = site["pi1"]
+    pi1.run("cat > /srv/rsync; chmod +x /srv/rsync", FAILING_RSYNC)
+    pi1.run("cp /usr/bin/rsync /usr/local/bin/real-rsync; mount --bind /srv/rsync /usr/bin/rsync")
     log = deployed.log()
     try:
-        deployed.command("move", "--to=pi2", "--yes", code=1)
+        assert "rsync" in deployed.command("move", "--to=pi2", "--yes", code=1).stderr
     finally:
-        rsync.unlink()
-        site["pi2"].path("/srv/node/broken").touch()
+        pi1.run("umount --lazy /usr/bin/rsync")
     assert deployed.log() == [*log, "stop", "start 1 a"]
     assert not site["pi2"].path(deployed.volume).exists()
 

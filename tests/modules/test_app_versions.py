@@ -69,6 +69,7 @@ def test_a_failed_version_is_rolled_back_with_its_files(deployed):
     assert "no such table" in deployed.deploy(version="broken", code=1).stderr
     assert deployed.log() == [*log, "stop", "start broken a", "start 1 a"]
     deployed.command("update")  # refuses unless the master and the node have the same version
+    assert "settings" in deployed.deploy("--dry-run").stdout  # the next attempt sends the file again
 
 
 def test_a_version_that_is_not_ready_in_time_is_rolled_back(deployed):
@@ -160,12 +161,13 @@ def test_a_stopped_app_is_started_only_by_its_owner(deployed):
     deployed.command("stop")
     deployed.publish("b")
     deployed.command("update")
+    deployed.deploy(version="broken", code=1)
     deployed.replace_supervisor()
     assert deployed.row()["services"] == {"main": "stopped"}
-    assert deployed.log() == [*log, "stop"]
+    assert deployed.log() == [*log, "stop", "start broken a"]
     deployed.command("start")
     deployed.command("restart")
-    assert deployed.log() == [*log, "stop", "start 1 a", "stop", "start 1 a"]
+    assert deployed.log() == [*log, "stop", "start broken a", "start 1 a", "stop", "start 1 a"]
 
 
 def test_a_failed_update_is_rolled_back_and_names_the_restore_that_undoes_it(site, app):
