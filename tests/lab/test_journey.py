@@ -477,6 +477,26 @@ def test_an_app_moves_with_its_data(cluster):
     assert node_of_app(cluster, "miniflux") == VICTIM and "Moved" in categories(cluster)
 
 
+@needs_backups_and_alerts
+@needs_shop
+@needs_programs
+def test_salt_operates_apps_without_the_workstation(cluster):
+    """tests/modules/test_app_salt.py has the failures."""
+    assert cluster.salt_all("*", "app.list")[MONITOR]["mosquitto"] == {"broker": "running"}
+    registry.publish_release(
+        engine.connect(), cluster.lab, "eclipse-mosquitto:2", "echo new | tee $out/release $out/salt"
+    )
+    cluster.on(MASTER, f"salt {MASTER} app.update mosquitto", timeout=300)
+    cluster.must("exec", "broker", "--", "test", "-e", "/salt")
+    assert cluster.salt(MONITOR, "app.restart", "mosquitto") == {"broker": "running"}
+
+    target = MONITOR if node_of_app(cluster, "shop") == MASTER else MASTER
+    cluster.on(MASTER, f"salt-call app.move shop {target}", timeout=300)
+    assert node_of_app(cluster, "shop") == target
+    wait_for_shop(cluster, 2)
+    assert cluster.on(MASTER, "grep -rlF 'hello $USER' /var/cache/salt/master/jobs /var/log/salt || true") == ""
+
+
 def node_of_app(cluster, app):
     (node,) = commands.parsed(cluster.rpiomega("ps", app, "--json"))[0]["nodes"]
     return node
@@ -669,3 +689,5 @@ def test_rm_keeps_the_data_until_volumes_is_given(cluster):
     assert "version 2" in cluster.on(node, "cat /srv/rpiomega-data/shop/volumes/data/index.html")
     cluster.must("rm", "shop", "--volumes", "--yes")
     cluster.on(node, "test ! -e /srv/rpiomega-data/shop")
+    folders = "/etc/rpiomega /var/lib/rpiomega /var/cache/salt /run/rpiomega"
+    assert cluster.on(MASTER, f"grep -rlE 'hello [$]+USER' {folders} || true") == "", "a value of its .env is left"

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps import naming, runtime
+from omega.apps import naming, placement, runtime
 from omega.apps.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files
@@ -65,16 +65,7 @@ def is_pinned_here(app: str) -> bool | None:
 
 def take_label(app: str) -> None:
     """Pin an app to this node, so that Swarm moves its supervisor here. Raise AppError."""
-    own = _own_node()["ID"]
-    key = naming.label_of(app)
-    for node in sorted(engine("GET", "/nodes"), key=lambda node: node["ID"] == own):
-        current = node["Spec"].get("Labels") or {}
-        labels = {name: value for name, value in current.items() if name != key}
-        if node["ID"] == own:
-            labels[key] = HERE
-        if labels != current:
-            path = f"/nodes/{node['ID']}/update?version={node['Version']['Index']}"
-            engine("POST", path, {**node["Spec"], "Labels": labels})
+    placement.move_label(naming.label_of(app), _own_node()["ID"])
 
 
 def _own_node() -> Any:

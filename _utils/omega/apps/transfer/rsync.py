@@ -130,7 +130,8 @@ def sandbox(directory: str, writable: bool) -> list[str]:
     # If the other node exhausts the memory, the kernel kills rsync instead of a service.
     command = ["choom", "--adjust", "1000", "--", "bwrap", "--die-with-parent", "--new-session", "--as-pid-1"]
     command += ["--unshare-pid", "--unshare-net", "--unshare-ipc", "--unshare-uts", "--cap-drop", "ALL"]
-    for capability in RECEIVER_CAPABILITIES if writable else SENDER_CAPABILITIES:
+    capabilities = RECEIVER_CAPABILITIES if writable else SENDER_CAPABILITIES
+    for capability in capabilities:
         command += ["--cap-add", capability]
     for path in ("/usr", "/bin", "/lib", "/lib64"):
         command += ["--ro-bind-try", path, path]

@@ -1,0 +1,43 @@
+"""A stand-in for a minion on a node of `app_site`: runs one function of _modules/app.py, without Salt.
+
+The job is a line of JSON on standard input. Each job that the function publishes, and then its result, is a line on
+standard output. The journey runs the same functions through real Salt.
+"""
+
+import json
+import os
+import runpy
+import sys
+import types
+
+
+class CommandExecutionError(Exception):
+    pass
+
+
+class Minions:
+    def start(self, name, function):
+        self.call(name, function)
+
+    def call(self, name, function):
+        print(json.dumps({"node": name, "function": function}), flush=True)
+        return json.loads(input())
+
+
+def main():
+    job = json.loads(input())
+    sys.modules["salt.exceptions"] = types.SimpleNamespace(CommandExecutionError=CommandExecutionError)
+    sys.modules["omega.upgrade.minions"] = types.SimpleNamespace(Minions=Minions)
+    context = {"retcode": 0}
+    dunders = {"__opts__": {"id": job["id"]}, "__pillar__": job["pillar"], "__context__": context}
+    module = runpy.run_path(os.path.join(os.path.dirname(__file__), "app.py"), dunders)
+    try:
+        result = module[job["function"]](*job["args"], **job["kwargs"])
+    except CommandExecutionError as error:
+        result = str(error)
+        context["retcode"] = 1
+    print(json.dumps({"return": result, **context}))
+
+
+if __name__ == "__main__":
+    main()
