@@ -146,8 +146,8 @@ class Cluster(abc.ABC):
         """Return the record of an app's version; None if the master no longer has it. The ID is untrusted."""
         raise NotImplementedError
 
-    def delete_earlier_records(self, app: str) -> None:
-        """Delete the records of all of an app's earlier versions."""
+    def delete_earlier_records(self, name: str) -> None:
+        """Delete the records of all earlier versions of an app or stack."""
         raise NotImplementedError
 
     def restore_data(self, node: str, record: DeploymentRecord, backup_time: float) -> None:

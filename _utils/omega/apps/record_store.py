@@ -7,6 +7,7 @@ To a manager, an app is the stack of its supervisor.
 from __future__ import annotations
 
 import contextlib
+import glob
 import json
 import os
 import re
@@ -23,6 +24,8 @@ VERSIONED = "rpiomega.versioned"  # the label of a config or secret whose name e
 DIGEST_LENGTH = 12  # hexadecimal digits
 EXTERNAL = "rpiomega.external"  # the label of a service that lists its external volumes, separated by commas
 PUBLIC_PERMISSION = "public:"  # the prefix of the permission for a public route
+# With `minion_data_cache`, the master keeps each minion's last pillar (salt/pillar/__init__.py, PillarCache).
+PILLAR_CACHE = "/var/cache/salt/master/pillar"
 HISTORY_LENGTH = 50  # earlier records of an app, for `rpiomega restore app`
 
 
@@ -125,8 +128,10 @@ def history_path(secrets: str, name: str, version: str = "") -> str:
 
 
 def delete_history(secrets: str, name: str) -> None:
-    """Delete all earlier records of an app."""
+    """Delete all earlier records of an app or stack, also from Salt's cache, which the next apply fills again."""
     files.remove_tree(os.path.dirname(history_path(secrets, name)))
+    for cached in glob.glob(f"{PILLAR_CACHE}/*.p"):
+        files.remove(cached)
 
 
 def _add_to_history(secrets: str, name: str, version: str, text: str) -> None:

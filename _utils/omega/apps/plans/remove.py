@@ -53,8 +53,7 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
             if sizes or node == facts.holder:
                 plan.operations.append(DeleteData(name, node, facts.volumes, sizes))
                 deleted.update(sizes)
-        if facts.holder or any(item.startswith("/") for item in deleted):
-            plan.operations.append(DeleteHistory(name))
+        plan.operations.append(DeleteHistory(name))
         volume_labels = [Data(VOLUME, item).label for item in sorted(deleted) if not item.startswith("/")]
         plan.operations.append(RemoveLabels([*volume_labels, naming.label_of(name)]))
     elif facts.holder:
@@ -121,15 +120,15 @@ class DeleteData(Operation):
 
 @dataclass
 class DeleteHistory(Operation):
-    """Deletes the app's earlier records, which have its passwords."""
+    """Deletes the earlier records of an app or stack, which have its passwords."""
 
-    app: str
+    name: str
 
     def describe(self) -> list[str]:
-        return [f"DELETE the versions of {self.app} on the master, with their passwords"]
+        return [f"DELETE the versions of {self.name} on the master, with their passwords"]
 
     def run(self, cluster: Cluster) -> None:
-        cluster.delete_earlier_records(self.app)
+        cluster.delete_earlier_records(self.name)
 
 
 @dataclass

@@ -185,8 +185,8 @@ class SshCluster(Cluster):
     def read_earlier_record(self, app: str, version_id: str) -> DeploymentRecord | None:
         return records.read_version(self.session, app, version_id)
 
-    def delete_earlier_records(self, app: str) -> None:
-        self.call(self.session.site.master.name, record_store.delete_history, layout.SECRETS, app)
+    def delete_earlier_records(self, name: str) -> None:
+        self.call(self.session.site.master.name, record_store.delete_history, layout.SECRETS, name)
 
     # -- Swarm services, through a manager's transaction ---------------------------------------------------
 
