@@ -40,7 +40,8 @@ class Agent:
         self.site, self.name, self.address = site, name, address
         self.folder = site.root / name
         self.config, self.data = self.folder / "config", self.folder / "data"
-        self.url = f"unix://{self.folder}/http.sock"
+        self.socket = f"{self.folder}/http.sock"
+        self.url = f"unix://{self.socket}"
         self.config.mkdir(parents=True)
         self.keeper = Keeper(name, ("--net",), OPEN)
         self.process, self.wanted, self.starts = None, False, 0

@@ -171,18 +171,15 @@ def test_a_script_check_is_rejected_if_scripts_are_disabled(site, load_modules):
 
 
 def test_the_feeder_reports_with_the_nodes_own_token(site, tmp_path):
-    """Runs the program as the unit does; only systemd's response is faked."""
+    """Runs the program as the unit does; only systemd's response and the socket's path differ."""
     agent, systemctl = site["pi2"], tmp_path / "systemctl"
     systemctl.write_text('#!/bin/sh\n[ "$2" = docker ] && echo active || echo failed\n')
     systemctl.chmod(0o755)
-    command = [
-        "env",
-        f"PATH={tmp_path}:{os.environ['PATH']}",
-        sys.executable,
-        "-m",
-        consul_health.__name__,
-        str(agent.config),
-    ]
+    program = (
+        f"import runpy; from omega.core import consul_agent; consul_agent.SOCKET = {agent.socket!r};"
+        f"runpy.run_module({consul_health.__name__!r}, run_name='__main__')"
+    )
+    command = ["env", f"PATH={tmp_path}:{os.environ['PATH']}", sys.executable, "-c", program, str(agent.config)]
     with subprocess.Popen([*agent.keeper.enter("net"), *command], stdout=subprocess.PIPE, text=True) as feeder:
         try:
             until(lambda: status_of(agent, "docker").get("pi2") == "passing", "the engine of this machine is well")

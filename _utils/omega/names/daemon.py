@@ -22,11 +22,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from omega.core import files, local_api, routes
+from omega.core import dockerd, files, local_api, routes
 from omega.names import certificates, mdns
 
 DOCKER_SOCKET = "/var/run/docker.sock"
-DOCKER_PID_FILE = "/var/run/docker.pid"
 RESOLVER_DIRECTORY = Path("/run/rpiomega-names")  # salt/names/resolver.sls
 # In seconds.
 POLL_INTERVAL = 3
@@ -37,7 +36,7 @@ TIMEOUT = 60
 def list_services() -> list[dict[str, Any]]:
     """Return the swarm's services from the Docker API. Raise OSError if they are unavailable."""
     # A connection to the socket would start a stopped dockerd.
-    if not os.path.exists(DOCKER_PID_FILE):
+    if not os.path.exists(dockerd.PID_FILE):
         raise OSError("dockerd is not running")
     response = local_api.request(DOCKER_SOCKET, "GET", "/services", TIMEOUT)
     if response.status != 200:
