@@ -4,6 +4,8 @@ A cluster in memory, for the plans of `omega.apps.plans`: the manager m, and the
 A running app writes to all its directories before each call, and any call can fail in each way of `FAULTS`.
 """
 
+from __future__ import annotations
+
 import copy
 import functools
 from dataclasses import dataclass, field

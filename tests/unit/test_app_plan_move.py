@@ -13,9 +13,11 @@ from simulated_apps import (
     LOST_ANSWER,
     NEW,
     OLD,
+    PARTITION,
     PHOTOS,
     TIMEOUT,
     Call,
+    Node,
     SimulatedCluster,
     bind,
     failing_runs,
@@ -40,7 +42,9 @@ def deployed():
 
 
 def move(cluster, target="b"):
-    prepare(cluster, APP, target, TIMEOUT).run(cluster)
+    plan = prepare(cluster, APP, target, TIMEOUT)
+    if not plan.is_empty:
+        plan.run(cluster)
 
 
 def assert_moved(cluster):
@@ -102,6 +106,34 @@ def test_a_copy_is_verified_once_and_repeated_while_it_is_slow(monkeypatch, seco
     assert [each for each in passes if each.changed is None] == [passes[0]]
     assert [each for each in passes if each.verify] == [passes[1]]
     assert [each for each in passes if each.final] == [passes[-1]]
+
+
+def test_an_app_that_is_not_ready_on_the_target_returns_to_the_source():
+    cluster = deployed()
+    cluster.faults[Call("b", "control_resume")] = ERROR
+    with pytest.raises(Failure):
+        move(cluster)
+    assert cluster.running == {"a": OLD}
+
+
+def test_the_source_stays_stopped_while_the_target_may_run_the_app():
+    cluster = deployed()
+    cluster.faults[Call("b", "control_resume")] = PARTITION
+    with pytest.raises(Failure) as failure:
+        move(cluster)
+    assert cluster.running == {"b": OLD}
+    assert "release_uninstall" in str(failure.value.__notes__)
+
+
+def test_the_owner_sees_the_data_and_the_permissions_before_a_move_and_the_old_data_after_it():
+    cluster = SimulatedCluster(record_of(version_of(), permissions={"privileged": ""}))
+    plan = prepare(cluster, APP, "b", TIMEOUT)
+    assert PHOTOS in str(plan.notes)
+    assert "privileged" in str(plan.notes)
+    assert cluster.nodes["b"] == Node("b")
+    plan.run(cluster)
+    assert f"{PHOTOS}.moved" in str(cluster.output)
+    assert "rpiomega backup now b" in str(cluster.output)
 
 
 def test_a_stopped_app_stays_stopped():
@@ -258,6 +290,7 @@ def test_the_standby_takes_over_without_the_master_and_the_loss_is_announced():
     plan = prepare(cluster, APP, "b", TIMEOUT)
     assert plan.loses_writes
     assert plan.notes
+    assert "all its data" not in str(plan.phrases())
     plan.run(cluster)
     assert cluster.running == {"b": OLD}
 

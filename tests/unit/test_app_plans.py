@@ -92,6 +92,14 @@ def test_a_deployment_without_changes_only_starts_the_app():
     assert "up to date" in cluster.output[0]
 
 
+@pytest.mark.parametrize(("route", "to_send"), [("store", []), ("shop", list(SOURCES))])
+def test_a_changed_route_or_file_is_a_change(route, to_send):
+    cluster = deployed()
+    deploy(cluster, record_of(version_of(), route), to_send)
+    assert "up to date" not in cluster.output[0]
+    assert f"https://{route}.local" in cluster.output[1]
+
+
 def test_a_deployment_replaces_a_lost_supervisor():
     cluster = deployed()
     cluster.supervisor = None
@@ -146,7 +154,8 @@ def test_the_changes_name_services_and_keys_without_values():
     old.compose["services"]["cache"] = old.services["web"]
     new.compose["services"]["db"] = old.services["web"]
     new.services["web"]["environment"] = {"PASSWORD": "other"}
-    expected = ["~ replication: auto", "- service cache", "+ service db", "~ service web: environment"]
+    new.services["web"]["user"] = "root"
+    expected = ["~ replication: auto", "- service cache", "+ service db", "~ service web: environment, user"]
     assert list(describe_changes(old, new, "a")) == expected
 
 
@@ -220,10 +229,14 @@ def test_a_stopped_app_is_not_updated():
     assert not cluster.nodes["a"].images
 
 
-def test_a_dry_run_pulls_nothing():
+def test_a_dry_run_shows_the_update_and_pulls_nothing():
     cluster = deployed()
     cluster.dry_run = True
-    assert plan_update(gather_app(cluster, APP, cluster.record), UpdateOptions(TIMEOUT)).phrases()
+    plan = plan_update(gather_app(cluster, APP, cluster.record), UpdateOptions(TIMEOUT))
+    assert not plan.is_empty
+    assert f"{TAG}@222222222222" in str(plan.notes)
+    assert "previous version if" in str(plan.phrases())
+    assert "supervisor" not in str(plan.phrases())
     assert not cluster.nodes["a"].images
 
 
@@ -281,6 +294,7 @@ def test_a_failed_version_is_rolled_back_and_its_data_only_by_the_update_of_a_re
         command(cluster)
     assert_runs(cluster, OLD)
     assert cluster.supervisor == supervisor
+    assert Call("m", "submit_supervisor") not in cluster.calls
     assert "rolled back" in notes(failure.value)
     if replicate and command is update:
         assert writers(cluster.nodes["a"]) == {OLD}
@@ -460,6 +474,9 @@ def test_a_removal_keeps_the_data_and_does_not_need_its_node(is_reachable):
     assert "DELETE" not in str(remove(cluster).phrases())
     assert not cluster.record
     assert bool(cluster.nodes["a"].installed) != is_reachable
+    assert bool(cluster.warnings) != is_reachable
+    assert f"{FOLDER} on a" in str(cluster.output)
+    assert f"rpiomega rm {APP} --volumes" in str(cluster.output)
     assert_data_is_kept(cluster)
 
 

@@ -1,0 +1,55 @@
+"""Which URLs an app has, and which of them must answer for a version to stay."""
+
+import itertools
+from dataclasses import replace
+
+import pytest
+from simulated_apps import SimulatedCluster, record_of, version_of
+
+from omega.apps import endpoints, rpc
+from omega.apps.endpoints import Answer
+from omega.core.errors import Refused
+
+ROUTES = ["https://shop.local", "https://shop.example.org"]
+PORTS = ["http://192.0.2.1:8080", "https://[::1]:8443", "tcp://192.0.2.1:5432"]
+
+
+def check(ingress, working):
+    version = version_of()
+    version.services["web"]["ports"] = [
+        {"published": "8080", "target": 80},
+        {"published": "8443", "target": 443, "host_ip": "::1"},
+        {"published": "5432", "target": 5432},
+        {"published": "5353", "target": 5353, "protocol": "udp"},
+        {"target": 9000},
+    ]
+    cluster = SimulatedCluster()
+    cluster.site = replace(cluster.site, ingress=ingress, domain="example.org")
+    cluster.endpoints_request_all = lambda node, urls, *_: {url: Answer(url in working) for url in urls}
+    return endpoints.check_app(cluster, record_of(version))
+
+
+def test_all_routes_must_answer():
+    assert list(check("192.0.2.9", ROUTES).answers) == ROUTES + PORTS
+    with pytest.raises(Refused, match=ROUTES[0]):
+        check("192.0.2.9", ROUTES[1:] + PORTS)
+
+
+def test_without_routes_one_port_must_answer():
+    assert list(check("", PORTS[:1]).answers) == PORTS
+    with pytest.raises(Refused):
+        check("", [])
+
+
+@pytest.mark.parametrize(("ingress", "waits_for_all"), [("192.0.2.9", True), ("", False)])
+def test_a_node_waits_for_all_routes_but_only_for_the_first_port(monkeypatch, ingress, waits_for_all):
+    remaining = {"http://fast": itertools.count(1, -1), "http://slow": itertools.count(3, -1)}
+    monkeypatch.setattr(endpoints.urls, "request", lambda url, ingress: (next(remaining[url]) == 0, ""))
+    monkeypatch.setattr(rpc, "sleep", lambda seconds: None)
+    answers = endpoints.request_all(list(remaining), ingress, 5)
+    assert answers == {"http://fast": Answer(True), "http://slow": Answer(waits_for_all)}
+
+
+def test_a_closed_port_does_not_answer():
+    answers = endpoints.request_all(["http://127.0.0.1:1", "tcp://127.0.0.1:1"], "", 0)
+    assert not any(answer.ok for answer in answers.values())

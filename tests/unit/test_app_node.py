@@ -1,0 +1,458 @@
+"""What a node does with an app and its data. tests/modules/test_app_*.py do the same with a real dockerd."""
+
+import shutil
+import socket
+import time
+from datetime import datetime, timezone
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from simulated_docker import SimulatedNode, version_of
+
+from omega.apps import control, naming, preflight, readiness, release, replicas, rpc, storage
+from omega.apps.replicas import AUTO, PoolState, ReplicationError
+from omega.apps.runtime import App, AppError
+from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, Forward, ProjectFile
+from omega.core import dockerd, files
+from omega.core.errors import Cancelled, Failure
+from omega.core.polling import NotYet, TimedOut
+
+NO_WAIT = 0
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    return SimulatedNode(tmp_path, monkeypatch)
+
+
+def activate(version, with_data=False):
+    return release.activate(version, NO_WAIT, with_data)
+
+
+def with_upload(node, image, **fields):
+    """Return a version whose file etc/config contains the name of its image, and upload that file."""
+    path = str(node.folder / "etc/config")
+    incoming = Path(naming.incoming_of("shop"))
+    incoming.mkdir(parents=True)
+    (incoming / naming.staged_name(path)).write_text(image)
+    return version_of(image, [path], files={path: ProjectFile(ALWAYS, image)}, **fields)
+
+
+def assert_active(node, version):
+    image = version.services["web"]["image"]
+    assert node.running - {"db"} == {image}
+    assert node.app.installed() == version
+    assert storage.last_writer("shop") == version.id
+    assert (node.folder / "etc/config").read_text() == image
+    report = preflight.inspect(version.without_settings())
+    assert (report.installed, report.files_to_send, report.problems) == (version.id, [], [])
+
+
+# -- versions ----------------------------------------------------------------------------------------------
+
+
+def test_a_version_replaces_only_the_changed_service_and_its_secrets_are_private(node):
+    activate(with_upload(node, "old"))
+    new = with_upload(node, "new")
+    assert activate(new) == release.Activation(states={"db": "running", "web": "running"})
+    assert_active(node, new)
+    deployed = control.read_state("shop").deployed
+    activate(new)
+    assert control.read_state("shop").deployed == deployed > 0
+    assert node.journal == ["db", "old", "new"]
+    for path in (node.folder, node.app.version_file, naming.running_file_of("shop")):
+        assert not Path(path).stat().st_mode & 0o077
+
+
+@pytest.mark.parametrize("with_data", [False, True])
+@pytest.mark.parametrize("image", ["crashing", "slow", "unhealthy", "ready"])
+def test_a_rollback_restores_the_version_its_files_its_stopped_services_and_on_request_its_data(node, image, with_data):
+    old = with_upload(node, "old", replicate=AUTO)
+    activate(old)
+    control.stop("shop", ["db"])
+    result = activate(with_upload(node, image, replicate=AUTO), with_data)
+    if image == "ready":
+        assert node.running == {"db", image}
+        outcome = release.roll_back(old, result.stopped, NO_WAIT, with_data)
+    else:
+        assert not result.is_active
+        assert result.logs["web"] == [f"the log of {image}"]
+        outcome = result.outcome
+    assert_active(node, old)
+    assert node.app.data_state().stopped == ["db"]
+    assert node.running == {"old"}
+    assert (image in node.journal) != with_data
+    assert ("kept-1" in outcome) == with_data
+
+
+@pytest.mark.parametrize("error", [Cancelled(), OSError("no space"), AppError("compose", "invalid")])
+def test_any_error_rolls_back_to_the_last_version_and_no_further(node, error):
+    activate(with_upload(node, "older"))
+    old = with_upload(node, "old")
+    activate(old)
+    node.start_errors.append(error)
+    assert not activate(old.with_successors({"old": "new"})).is_active
+    assert_active(node, old)
+
+
+def test_a_failed_rollback_is_reported_with_both_causes(node):
+    activate(version_of())
+    node.start_errors += [AppError("compose", "second"), AppError("compose", "first")]
+    result = activate(version_of("new"))
+    assert result.error == "first"
+    assert "second" in result.outcome
+
+
+def test_after_a_power_cut_the_supervisor_has_the_previous_version(node):
+    activate(version_of())
+    node.start_errors.append(SystemExit())
+    with pytest.raises(SystemExit):
+        activate(version_of("new"))
+    assert node.app.installed() == version_of()
+
+
+@pytest.mark.parametrize(("image", "stays"), [("crashing", False), ("slow", True)])
+def test_a_first_version_stays_if_it_is_only_slow_and_its_data_in_any_case(node, image, stays):
+    result = activate(version_of(image))
+    assert result.error
+    assert result.is_active == bool(node.containers) == bool(node.app.installed()) == stays
+    assert node.journal == ["db", image]
+
+
+def test_a_replaced_file_restarts_its_reader_and_a_changed_network_all_services(node):
+    activate(with_upload(node, "old"))
+    version = with_upload(node, "old")
+    activate(version)
+    assert node.journal[2:] == ["old"]
+    version.compose["networks"]["default"]["internal"] = True
+    activate(version)
+    assert node.journal[3:] == ["db", "old"]
+
+
+@pytest.mark.parametrize("link", ["etc", "volumes"])
+def test_nothing_is_created_behind_a_link_that_leaves_the_folder(node, tmp_path, link):
+    outside = tmp_path / "outside"
+    outside.mkdir()
+    version = with_upload(node, "old")
+    (node.folder / link).symlink_to(outside)
+    assert not activate(version).is_active
+    assert not list(outside.iterdir())
+
+
+def test_a_rollback_does_not_follow_a_link_of_the_failed_version(node, tmp_path):
+    old = with_upload(node, "old")
+    activate(old)
+    activate(with_upload(node, "new"))
+    (node.folder / "etc").rename(tmp_path / "outside")
+    (node.folder / "etc").symlink_to(tmp_path / "outside")
+    release.roll_back(old, [], NO_WAIT, with_data=False)
+    assert (tmp_path / "outside/config").read_text() == "new"
+
+
+def test_an_uninstalled_app_leaves_its_data_outside_the_pool_and_no_password(node):
+    activate(version_of(replicate=AUTO))
+    node.add_volume("plain", {naming.APP_LABEL: "shop"})
+    node.add_volume("blog_db", {naming.APP_LABEL: "blog"}, {"o": "bind", "device": "/mnt/blog"})
+    node.add_volume("shop_db", {naming.APP_LABEL: "shop"}, {"o": "bind", "device": f"{node.folder}/volumes/db"})
+    release.uninstall("shop")
+    assert not node.containers
+    assert not node.live_volume.exists()
+    assert not list(node.root.rglob("compose.json"))
+    assert list(node.volumes) == ["plain", "blog_db"]
+    assert node.journal == ["db", "old"]
+
+
+# -- stop and start ----------------------------------------------------------------------------------------
+
+
+def test_a_stopped_service_stays_stopped_until_the_owner_starts_it(node):
+    activate(version_of())
+    control.stop("shop", ["web"])
+    assert node.running == {"db"}
+    assert control.read_state("shop").is_stopped
+    control.suspend("shop")
+    assert not node.running
+    assert not Path(naming.gate_of("shop")).exists()
+    control.resume("shop", NO_WAIT)
+    assert node.running == {"db"}
+    control.stop("shop", ["db"])
+    control.start("shop", ["web"], NO_WAIT)
+    assert node.running == {"old"}
+    assert node.app.data_state().stopped == ["db"]
+
+
+def test_a_restart_does_not_repeat_a_finished_job(node):
+    activate(version_of("job"))
+    control.start("shop", [], NO_WAIT)
+    control.start("shop", [], NO_WAIT, restart=True)
+    assert node.journal == ["db", "job", "db"]
+
+
+def test_an_unknown_app_or_service_and_a_start_that_is_not_ready_are_errors(node):
+    with pytest.raises(Failure, match="shop"):
+        control.stop("shop", [])
+    activate(version_of("slow"))
+    with pytest.raises(Failure, match="cache"):
+        control.stop("shop", ["cache"])
+    with pytest.raises(TimedOut):
+        control.resume("shop", NO_WAIT)
+
+
+def test_without_its_lease_an_app_neither_starts_nor_writes(node):
+    version = version_of(replicate=AUTO)
+    activate(version)
+    node.has_lease = False
+    control.stop("shop", [])
+    assert not node.app.data_state().stopped
+    with pytest.raises(Failure, match="lease"):
+        control.resume("shop", NO_WAIT)
+    assert not node.running
+    assert "lease" in control.read_state("shop").problem
+    assert "lease" in str(preflight.inspect(version).problems)
+
+
+def cancel(seconds):
+    raise Cancelled
+
+
+@pytest.mark.parametrize(
+    "create_request",
+    [
+        lambda: rpc.Request.of(release.activate, version_of("new"), NO_WAIT, False),
+        lambda: rpc.Request.of(release.roll_back, version_of("older"), [], NO_WAIT, False),
+        lambda: rpc.Request.of(release.uninstall, "shop"),
+        lambda: rpc.Request.of(storage.delete, "shop", []),
+        lambda: rpc.Request.of(control.stop, "shop", []),
+        lambda: rpc.Request.of(control.start, "shop", [], NO_WAIT),
+        lambda: rpc.Request.of(control.suspend, "shop"),
+        lambda: rpc.Request.of(control.resume, "shop", NO_WAIT),
+    ],
+)
+def test_each_change_waits_for_the_lock_of_the_app(node, create_request):
+    activate(version_of())
+    with node.app.locked(), pytest.raises(Cancelled):
+        rpc.execute(create_request(), rpc.Caller(sleep=cancel))
+    assert node.running == {"db", "old"}
+
+
+@pytest.mark.parametrize(("kind", "expected"), [("busy", Cancelled), ("refused", ReplicationError)])
+def test_a_call_of_the_replication_daemon_waits_only_for_a_busy_app(node, monkeypatch, kind, expected):
+    def refuse(*arguments):
+        raise ReplicationError(kind, "not now")
+
+    monkeypatch.setattr(replicas, "call", refuse)
+    with pytest.raises(expected):
+        rpc.execute(rpc.Request.of(control.call_replica, "shop", "copy", {}), rpc.Caller(sleep=cancel))
+
+
+# -- readiness ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("open_port", "is_ready"), [(80, True), (81, False)])
+def test_a_routed_service_must_listen_on_its_port(node, open_port, is_ready):
+    node.open_ports.add(open_port)
+    assert bool(activate(version_of(forwards=[Forward("web", 80)])).error) != is_ready
+
+
+@pytest.mark.parametrize(
+    ("protocol", "age", "details", "open_ports", "is_ready"),
+    [
+        ("udp", 0, {}, [], False),
+        ("udp", 20, {}, [], True),
+        ("tcp", 20, {}, [], False),
+        ("tcp", 70, {}, [], True),
+        ("tcp", 0, {}, [80], True),
+        ("tcp", 0, {"Health": {}}, [], True),
+    ],
+)
+def test_a_service_without_a_sign_of_life_must_run_for_a_while(node, protocol, age, details, open_ports, is_ready):
+    version = version_of(service={"ports": [{"protocol": protocol}]})
+    activate(version)
+    started = datetime.fromtimestamp(time.time() - age, timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
+    node.containers["web"]["details"].update(details, StartedAt=started)
+    node.containers["web"]["ExposedPorts"] = {"80/tcp": {}}
+    node.open_ports.update(open_ports)
+    assert activate(version).is_active == is_ready
+
+
+def test_a_service_may_crash_until_the_others_have_been_ready_for_a_while(node, monkeypatch):
+    version = version_of()
+    activate(version)
+    probe = readiness.Readiness(node.app, version, ["db", "web"]).probe
+    node.containers["web"]["State"] = "restarting"
+    steps = [
+        (100, 50, "Up", NotYet),
+        (200, 54, "Up", NotYet),
+        (300, 55, "Up (health: starting)", NotYet),
+        (329, 55, "Up", NotYet),
+        (331, 55, "Up", Failure),
+    ]
+    for now, restarts, database, expected in steps:
+        monkeypatch.setattr(readiness, "time", SimpleNamespace(monotonic=lambda now=now: now, time=time.time))
+        node.containers["web"]["RestartCount"] = restarts
+        node.containers["db"]["Status"] = database
+        with pytest.raises((NotYet, Failure)) as raised:
+            probe()
+        assert raised.type is expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "timeout", "starts"), [("unhealthy", 60, True), ("unhealthy", 0, False), ("compose", 60, False)]
+)
+def test_compose_runs_again_only_for_a_dependency_that_has_recovered_in_time(node, kind, timeout, starts):
+    node.start_errors.append(AppError(kind, "db"))
+    assert release.activate(version_of(), timeout, with_data=False).is_active == starts
+
+
+# -- data --------------------------------------------------------------------------------------------------
+
+
+def test_the_volume_of_a_compose_project_is_adopted_also_after_an_interrupted_copy(node):
+    node.add_volume("shop_db")
+    assert preflight.inspect(version_of()).has_data
+    (node.folder / ".adopting").mkdir(parents=True)
+    activate(version_of())
+    assert (node.folder / "volumes/db/rows").read_text() == "shop_db"
+    assert not node.volumes
+
+
+def test_a_volume_is_kept_if_the_folder_has_data_too(node):
+    volume = node.add_volume("shop_db")
+    (node.folder / "volumes/db/newer").mkdir(parents=True)
+    assert "shop_db" in activate(version_of()).error
+    assert (volume / "rows").exists()
+    assert (node.folder / "volumes/db/newer").exists()
+
+
+def test_a_volume_is_kept_if_its_copy_is_incomplete(node, monkeypatch):
+    def fail_halfway(app, command, description):
+        Path(command[-1]).mkdir()
+        return 1, "no space"
+
+    monkeypatch.setattr(App, "run", fail_halfway)
+    volume = node.add_volume("shop_db")
+    assert not activate(version_of()).is_active
+    assert (volume / "rows").exists()
+
+
+def test_exactly_the_announced_data_is_deleted(node, tmp_path):
+    activate(version_of(binds=[tmp_path / "photos"], replicate=AUTO))
+    copies = [node.folder.with_name(name) for name in ("shop.moved", "shop.before-restore-1", ".rpiomega-moving-shop")]
+    others = [node.folder.with_name(name) for name in ("shop2", "shop2.moved")]
+    for path in copies + others:
+        path.mkdir()
+    node.add_volume("named")
+    node.add_volume("labelled", {dockerd.STACK_NAME: "shop"})
+    node.add_volume("share", {dockerd.STACK_NAME: "shop"}, {"type": "nfs"})
+    node.add_volume("shop_2_db", {dockerd.STACK_NAME: "shop_2"})
+
+    paths = {str(path) for path in (node.folder, node.live_volume.parent, *copies)}
+    assert storage.find("shop", ["named"]).keys() == paths | {"named", "labelled"}
+    storage.delete("shop", ["named"])
+
+    assert not storage.find("shop", ["named"])
+    assert not node.containers
+    assert list(node.volumes) == ["share", "shop_2_db"]
+    assert sorted(node.folder.parent.iterdir()) == others
+    assert (tmp_path / "photos").exists()
+
+
+def test_a_volume_in_use_fails_the_deletion(node, monkeypatch):
+    monkeypatch.setattr(storage, "VOLUME_TIMEOUT", NO_WAIT)
+    node.add_volume("shop_db")
+    node.add_container("other", Mounts=[{"Name": "shop_db"}])
+    with pytest.raises(Failure, match="in use"):
+        storage.delete("shop", ["shop_db"])
+
+
+# -- preflight ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("policy", "content", "is_sent"),
+    [
+        (ALWAYS, "written by the app", True),
+        (UNLESS_MODIFIED, "as sent", True),
+        (UNLESS_MODIFIED, "written by the app", False),
+        (ONCE, "as sent", False),
+        (ONCE, None, True),
+    ],
+)
+def test_a_changed_file_of_the_project_does_not_replace_what_the_app_has_written(node, policy, content, is_sent):
+    path = str(node.folder / "config")
+    files.write(path, "as sent")
+    node.app.update_data_state(sent={path: files.sha256(path)})
+    files.remove(path)
+    if content:
+        files.write(path, content)
+    report = preflight.inspect(version_of(files={path: ProjectFile(policy, "changed")}))
+    assert (path in report.files_to_send) == is_sent
+    assert (path in report.kept_files) != is_sent
+
+
+def test_lost_data_is_a_problem_but_a_new_path_is_not(node, tmp_path):
+    activate(version_of())
+    shutil.rmtree(node.folder / "volumes/db")
+    report = preflight.inspect(version_of(binds=[tmp_path / "photos"]))
+    (problem,) = report.problems
+    assert f"{node.folder}/volumes/db" in problem
+    assert report.new_paths == [str(tmp_path / "photos")]
+
+
+def test_a_disk_is_recorded_and_required_until_the_owner_has_moved_its_data(node, tmp_path, monkeypatch):
+    photos = tmp_path / "ssd/photos"
+    node.mounted += ["/", str(photos.parent)]
+    monkeypatch.setattr("os.path.ismount", lambda path: path in node.mounted)
+    version = version_of(binds=[photos])
+    disks = preflight.inspect(version).disks
+    assert disks == {str(photos): str(photos.parent)}
+    activate(version_of(binds=[photos], disks=disks))
+    node.mounted.pop()
+    assert preflight.inspect(version).problems
+    (photos / "1.jpg").touch()
+    assert not preflight.inspect(version).problems
+
+
+@pytest.mark.parametrize(
+    "cause",
+    [
+        lambda node: node.add_container("web-1", Labels={"com.docker.compose.project": "shop"}),
+        lambda node: node.add_container("store"),
+        lambda node: node.add_container("other", Mounts=[{"Name": node.add_volume("shop_db").name}]),
+        lambda node: node.add_volume("shop_db", {naming.APP_LABEL: "blog"}),
+        lambda node: node.add_volume("shop_db", options={"o": "bind", "device": "/etc"}),
+        lambda node: (node.root / "ttyUSB0").unlink(),
+        lambda node: setattr(node, "pool", None),
+        lambda node: setattr(node, "pool", PoolState("the pool is full")),
+    ],
+)
+def test_a_conflict_or_a_missing_requirement_is_a_problem(node, cause):
+    device = node.root / "ttyUSB0"
+    device.touch()
+    service = {"container_name": "store", "devices": [str(device)]}
+    version = version_of(service=service, replicate=AUTO).without_settings()
+    assert not preflight.inspect(version).problems
+    cause(node)
+    assert preflight.inspect(version).problems
+
+
+def test_a_port_is_a_conflict_unless_the_app_itself_holds_it(node):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        version = version_of(service={"ports": [{"published": port, "host_ip": "127.0.0.1"}]})
+        assert preflight.inspect(version).problems
+        node.add_container("web", Labels={naming.APP_LABEL: "shop"}, Ports=[{"PublicPort": port, "Type": "tcp"}])
+        assert not preflight.inspect(version).problems
+
+
+def test_the_containers_that_share_data_or_a_network_depend_on_the_app(node, tmp_path):
+    photos = tmp_path / "media/photos"
+    network = {"Networks": {"shop_default": {}}}
+    node.add_container("network", NetworkSettings=network)
+    node.add_container("own", NetworkSettings=network, Labels={naming.APP_LABEL: "shop"})
+    node.add_container("supervisor", NetworkSettings=network, Labels={naming.SUPERVISOR_LABEL: "shop"})
+    node.add_container("volume", Mounts=[{"Name": "shop_db"}])
+    for name, path in {"above": photos.parent, "below": photos / "2020", "beside": f"{photos}2", "root": "/"}.items():
+        node.add_container(name, Mounts=[{"Source": str(path)}])
+    assert preflight.inspect(version_of(binds=[photos])).dependents == ["above", "below", "network", "volume"]
