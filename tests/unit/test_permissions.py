@@ -1,6 +1,7 @@
 """What `rpiomega deploy` lists, and what it refuses, of a project from the web. The real Compose reads the files."""
 
 import base64
+import contextlib
 import dataclasses
 import os
 from pathlib import Path
@@ -14,9 +15,11 @@ from omega.apps.mounts import Mount
 from omega.apps.plans import restore
 from omega.apps.record_store import DeploymentRecord
 from rpiomega import site as sites
+from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.apps import app, compose, ingress, node_ports, permissions, stack
 from rpiomega.apps.permissions import ROOT
 from rpiomega.errors import BadInput
+from rpiomega.remote.session import Session
 
 project = test_compose.project
 SHELL = {"AWS_SECRET": "hunter2", "OTHER": "1", "TZ": "UTC"}
@@ -337,3 +340,22 @@ def test_the_candidate_nodes_see_no_password(project):
     version = app.convert(loaded).version
     assert "hunter2" not in version.without_settings().to_text()
     assert version.without_settings().paths() == version.paths()
+
+
+@pytest.mark.parametrize(
+    ("path", "is_new", "asks"),
+    [
+        ("/home/pi/appdata/shop", True, False),
+        ("/opt/shop/config", True, False),
+        ("/home/pi/appdata/shop", False, True),
+        ("/home/pi/bin", True, True),
+        ("/home/pi/code/.git/hooks", True, True),
+        ("/opt/agent/plugins", True, True),
+    ],
+)
+def test_a_new_directory_in_a_usual_place_needs_no_question(project, site, path, is_new, asks):
+    request = PermissionRequest("shop", wanted(project(f"volumes: ['{path}:/config']"), site), allowed=set())
+    session = Session(yes=True)
+    session.site = site
+    with pytest.raises(BadInput) if asks else contextlib.nullcontext():
+        assert request.ask(session, site.master.name, new_paths=[path] if is_new else [])

@@ -223,7 +223,8 @@ def outdated_images() -> list[str]:
 
 def absent_disk(path: str, recorded: str = "") -> str:
     """Return the mount point of a path's disk if it is not mounted, according to `recorded` or /etc/fstab; else ""."""
-    points, mounted = [recorded, *mounts.expected()], mounts.known("1")  # the supervisor has its own mount namespace
+    points = [recorded, *mounts.expected()]
+    mounted = mounts.known("1")  # the supervisor has its own mount namespace
     real = os.path.realpath(path)
     return next((point for point in points if service_data.within(real, point) and point not in mounted), "")
 

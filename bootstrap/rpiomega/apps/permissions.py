@@ -119,6 +119,15 @@ def inherited(
     return previous.permissions.keys() | shared
 
 
+def of_new_directories(name: str, paths: Collection[str]) -> set[str]:
+    """Return the permissions that need no question, because these paths do not exist yet, and so have nobody's files.
+
+    Not so for a hidden directory, or one of another program in /opt: programs load code from there.
+    """
+    usual_place = re.compile(rf"/(home/[^/]+|opt/(appdata|docker|stacks|{re.escape(name)}))(/[^/.][^/]*)+")
+    return {f"path:{path}" for path in paths if usual_place.fullmatch(path)}
+
+
 def deployed_mounts(names: Collection[str], records: Mapping[str, DeploymentRecord]) -> dict[str, list[Mount]]:
     """Return {app or stack: its mounts}. `names`: those in the swarm; without a record, their mounts are unknown."""
     deployed: dict[str, list[Mount]] = {name: [] for name in names}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -19,6 +19,7 @@ from rpiomega.actions import replication
 from rpiomega.actions.build import Builds
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
+from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.apps import app as apps
 from rpiomega.apps import compose, ingress
 from rpiomega.apps.compose import OFF, Project
@@ -61,22 +62,21 @@ class AppDeployment:
         self.version = replace(self.converted.version, replicate="" if mode == OFF else mode)
 
     def deploy(
-        self, record: DeploymentRecord, requested_node: str, problems: list[str], permit: Callable[[str], bool]
+        self, record: DeploymentRecord, requested_node: str, problems: list[str], consent: PermissionRequest
     ) -> None:
         """Deploy the app, and print the result. Raise as `rpiomega.actions.deploy.run.deploy`.
 
         :param record: with the options, and the `images` to keep
         :param problems: of the project, found so far
-        :param permit: takes the node, and returns whether the owner lets the app run there
         """
         cluster = self.cluster
         site = self.session.site
-        problems = [*problems, *self.converted.problems, *replication.problems(site, self.version, self.old)]
+        problems = [*problems, *replication.problems(site, self.version, self.old)]
         compose.refuse(self.project, problems)
         node, report = self._choose_node(requested_node)
         if self.version.replicate:
             compose.refuse(self.project, replication.node_problems(site, self.project.name, node, report))
-        if not permit(node):  # before a build runs any of the project's code
+        if not consent.ask(self.session, node, report.new_paths):  # before a build runs any of the project's code
             return
         cluster.say(*self._notes(node, report))
 

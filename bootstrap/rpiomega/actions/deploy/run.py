@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import dataclasses
-import functools
 import os
-import shlex
 import sys
 import time
-from collections.abc import Callable
+from dataclasses import replace
 
 from omega.apps.plans.facts import resolve_images
 from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
@@ -17,6 +14,7 @@ from rpiomega.actions.build import Builds
 from rpiomega.actions.deploy import app, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
+from rpiomega.actions.deploy.consent import PermissionRequest, agrees
 from rpiomega.actions.services import Swarm
 from rpiomega.apps import compose, ingress, permissions, stack
 from rpiomega.apps.app import Conversion
@@ -29,7 +27,7 @@ APP, STACK = "app", "stack"
 
 
 def deploy(session: Session, project: Project, request: DeployRequest) -> None:
-    """Deploy a project, and print its changes and URLs. A dry run prints only the changes.
+    """Deploy a project, and print its changes and URLs. A dry run prints the plan.
 
     :raises BadInput: the project cannot run as it is, or lacks a permission
     :raises Refused: ``reserved_name``, ``other_kind``; ``not_deployed``: it was refused or rolled back; ``no_answer``:
@@ -42,54 +40,83 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     cluster = SshCluster(session)
     swarm = cluster.swarm
     kind = _choose_kind(session, project, swarm, previous, request.kind)
-    source = os.path.abspath(project.files[0])
-    if (previous.source != source if previous else name in swarm.stacks) and not session.yes:
-        origin = f"from {previous.source}" if previous else "without `rpiomega deploy`"
-        cause = f"{source} would replace {name}, which was deployed {origin}"
-        if not _agrees(session, cause, "choose another name with --name, or replace it with --yes", default=False):
-            return
-    ingress_name = _ingress_name(session, project, request, previous)
-    project = ingress.with_name(project, ingress_name) if ingress_name else project
-    project = dataclasses.replace(project, replicate=request.replicate or project.replicate)
-    owners = {
-        host: key for key, other in swarm.services.items() if other.state.stack != name for host in other.state.hosts
-    }
-    taken = {host.removesuffix(".local"): owner for host, owner in owners.items()}
-    dashboard = session.site.cluster
-    domain = session.site.ingress.domain
-    taken |= dict.fromkeys(session.site.nodes, "a node")
-    taken |= dict.fromkeys([dashboard, f"{dashboard}.{domain}"], "the cluster's dashboard")
+    record = _new_record(project, request, previous)
+    if not _may_replace(session, swarm, name, record.source, previous):
+        return
+
+    needs_name = _needs_name(session, project, request.node or (previous.node if previous else ""))
+    ingress_name = _ingress_name(session, project, request, previous, needs_name)
+    if ingress_name:
+        project = ingress.with_name(project, ingress_name)
+    project = replace(project, replicate=request.replicate or project.replicate)
+
     compose.refuse(project, permissions.problems(project))  # before anything reads the files
     builds = Builds(session, project, request.pull)
-    problems = [*ingress.problems(project, taken), *builds.problems]
-    if not ingress_name and _needs_name(session, project, request.node or (previous.node if previous else "")):
-        problems.append(
-            f"ports 80 and 443 belong to the ingress; add `--ingress {ingress.host_name(name)}` to get a name instead"
-        )
-    pins = {} if request.pull or not previous else previous.images
-    deployed = permissions.deployed_mounts([*swarm.apps, *swarm.stacks], recorded)
     converted = stack.convert(project) if kind == STACK else convert_app(project)
+    problems = [*ingress.problems(project, _taken_names(swarm, name)), *builds.problems, *converted.problems]
+    if needs_name and not ingress_name:
+        option = f"--ingress {ingress.host_name(name)}"
+        problems.append(f"ports 80 and 443 belong to the ingress; add `{option}` to get a name instead")
+
+    deployed = permissions.deployed_mounts([*swarm.apps, *swarm.stacks], recorded)
     wanted = permissions.wanted(project, converted.compose, session.site, kind == STACK, deployed)
-    if not domain and any(permission.startswith(PUBLIC_PERMISSION) for permission in wanted):
+    allowed = set(request.allow) | permissions.inherited(name, record.source, previous, deployed)
+    consent = PermissionRequest(name, wanted, allowed)
+    if not session.site.ingress.domain and any(permission.startswith(PUBLIC_PERMISSION) for permission in wanted):
         session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
-    options = request.timeout, request.with_registry_auth
-    record = DeploymentRecord(time.time(), *options, {}, {}, [], source, pins, ingress_name, permissions=wanted)
-    permit = functools.partial(
-        _permit, session, name, wanted, {*request.allow, *permissions.inherited(name, source, previous, deployed)}
-    )
+
+    record = replace(record, ingress_name=ingress_name, permissions=wanted)
     try:
         if isinstance(converted, Conversion):
             deployment = app.AppDeployment(cluster, project, converted, builds, previous)
-            deployment.deploy(record, request.node, problems, permit)
-        elif request.node:
-            raise BadInput("--node is for apps", "give the stack's services a placement constraint")
-        elif project.replicate not in ("", compose.OFF):
-            raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
+            deployment.deploy(record, request.node, problems, consent)
         else:
-            _deploy_stack(cluster, project, converted, builds, record, problems, permit)
+            _check_stack(project, request, problems)
+            if consent.ask(session):
+                _deploy_stack(cluster, project, converted, builds, record)
     except Refused as error:
         error.subject = error.subject or project.source
         raise
+
+
+def _new_record(project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> DeploymentRecord:
+    """Return a record with the options of a deployment, and the images to keep."""
+    return DeploymentRecord(
+        created=time.time(),
+        timeout=request.timeout,
+        with_registry_auth=request.with_registry_auth,
+        compose={},
+        files={},
+        private_values=[],
+        source=os.path.abspath(project.files[0]),
+        images=previous.images if previous and not request.pull else {},
+    )
+
+
+def _may_replace(session: Session, swarm: Swarm, name: str, source: str, previous: DeploymentRecord | None) -> bool:
+    """Ask before a project replaces another one of the same name."""
+    if previous and previous.source != source:
+        origin = f"from {previous.source}"
+    elif not previous and name in swarm.stacks:
+        origin = "without `rpiomega deploy`"
+    else:
+        return True
+    cause = f"{source} would replace {name}, which was deployed {origin}"
+    hint = "choose another name with --name, or replace it with --yes"
+    return session.yes or agrees(session, cause, hint, default=False)
+
+
+def _taken_names(swarm: Swarm, name: str) -> dict[str, str]:
+    """Return {host name without .local: its owner} of all names but those of the deployment `name`."""
+    site = swarm.site
+    taken = {}
+    for owner, service in swarm.services.items():
+        if service.state.stack != name:
+            for host in service.state.hosts:
+                taken[host.removesuffix(".local")] = owner
+    taken |= dict.fromkeys(site.nodes, "a node")
+    taken |= dict.fromkeys([site.cluster, f"{site.cluster}.{site.ingress.domain}"], "the cluster's dashboard")
+    return taken
 
 
 def _choose_kind(
@@ -127,62 +154,48 @@ def _current_kind(name: str, swarm: Swarm, previous: DeploymentRecord | None) ->
     return ""
 
 
+def _has_ingress_ports(session: Session, project: Project) -> bool:
+    has_web_ports = any(ingress.web_ports(service) for service in project.services.values())
+    return has_web_ports and bool(session.site.ingress.address)
+
+
 def _needs_name(session: Session, project: Project, node: str) -> bool:
     """Return whether a project publishes a port of the ingress, and is not meant for a node without the ingress."""
-    has_ingress = session.site.ingress.address and node not in {*session.site.nodes} - {
-        n.name for n in session.site.managers
-    }
-    in_mesh = not compose.swarm_features(project) or "node.role" not in project.text
-    return bool(has_ingress and in_mesh) and any(map(ingress.web_ports, project.services.values()))
+    if node in session.site.nodes and "manager" not in session.site.nodes[node].roles:
+        return False
+    if compose.swarm_features(project) and "node.role" in project.text:
+        return False
+    return _has_ingress_ports(session, project)
 
 
-def _ingress_name(session: Session, project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> str:
+def _ingress_name(
+    session: Session, project: Project, request: DeployRequest, previous: DeploymentRecord | None, needs_name: bool
+) -> str:
     """Return the name that replaces the ports 80 and 443: from the option, the record, or the user's answer."""
-    if request.ingress and not (
-        session.site.ingress.address and any(map(ingress.web_ports, project.services.values()))
-    ):
-        hint = f"set ingress.address in the site file, or give a service `{routes.EXTENSION}`"
-        raise BadInput("--ingress needs an ingress, and a service that publishes port 80 or 443", hint)
-    if name := request.ingress or (previous.ingress_name if previous else ""):
-        return name
-    name = ingress.host_name(project.name)
+    if request.ingress:
+        if not _has_ingress_ports(session, project):
+            hint = f"set ingress.address in the site file, or give a service `{routes.EXTENSION}`"
+            raise BadInput("--ingress needs an ingress, and a service that publishes port 80 or 443", hint)
+        return request.ingress
+    if previous and previous.ingress_name:
+        return previous.ingress_name
+
     can_ask = session.yes or session.dry_run or sys.stdin.isatty()
-    if can_ask and _needs_name(session, project, request.node or (previous.node if previous else "")):
-        question = (
-            f"ports 80 and 443 belong to the ingress, which can serve {project.name} at https://{name}.local instead"
-        )
-        return name if session.yes or _agrees(session, question, "add --ingress NAME", default=True) else ""
+    if not needs_name or not can_ask:
+        return ""
+    name = ingress.host_name(project.name)
+    question = f"ports 80 and 443 belong to the ingress, which can serve {project.name} at https://{name}.local instead"
+    if session.yes or agrees(session, question, "add --ingress NAME", default=True):
+        return name
     return ""
 
 
-def _permit(session: Session, name: str, wanted: dict[str, str], allowed: set[str], node: str) -> bool:
-    """Print the permissions that a project wants on a node; return whether the user allows them. Raise BadInput."""
-    if wanted:
-        session.say(
-            f"{name} wants more than its own folder and containers:", *permissions.lines(wanted, session.site, node)
-        )
-    new = [] if permissions.ALL in allowed else [key for key in wanted if key not in allowed]
-    if not new:
-        return True
-    statement = f"{name} needs your permission for {', '.join(new)}"
-    if any(wanted[key] == permissions.ROOT for key in new):
-        statement += "; this gives it ROOT ACCESS"
-    hint = f"if you trust the project, add {shlex.join(f'--allow={key}' for key in new)}"
-    if session.yes and not session.dry_run:  # a script's --yes cannot cover what a later version wants
-        raise BadInput(statement, hint)
-    return _agrees(session, statement, hint, default=False)
-
-
-def _agrees(session: Session, statement: str, hint: str, default: bool) -> bool:
-    """Ask whether to go on. A dry run goes on. Raise BadInput if there is no terminal."""
-    if session.dry_run:
-        session.say(f"would ask: {statement}")
-        return True
-    if not sys.stdin.isatty():
-        raise BadInput(statement, hint)
-    session.say(statement)
-    answer = input(f"Continue? [{'Y/n' if default else 'y/N'}] ").strip().lower()
-    return answer in ("y", "yes") if answer else default
+def _check_stack(project: Project, request: DeployRequest, problems: list[str]) -> None:
+    if request.node:
+        raise BadInput("--node is for apps", "give the stack's services a placement constraint")
+    if project.replicate not in ("", compose.OFF):
+        raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
+    compose.refuse(project, problems)
 
 
 def _deploy_stack(
@@ -191,14 +204,9 @@ def _deploy_stack(
     converted: stack.Stack,
     builds: Builds,
     record: DeploymentRecord,
-    problems: list[str],
-    permit: Callable[[str], bool],
 ) -> None:
-    session = cluster.session
-    compose.refuse(project, [*problems, *converted.problems])
-    if not permit(""):
-        return
-    session.say(*(f"note: {note}" for note in (*project.notes, *converted.notes)))
+    for note in project.notes + converted.notes:
+        cluster.say(f"note: {note}")
     images = {name: service["image"] for name, service in project.services.items() if name not in builds.users}
     pins = {image: record.images[image] for image in images.values() if image in record.images}
     # Swarm reports an image that it cannot resolve either.
@@ -209,9 +217,14 @@ def _deploy_stack(
         if name in built:  # Docker's own platform filter is empty for 32-bit ARM
             placement = service["deploy"].setdefault("placement", {})
             placement.setdefault("constraints", []).append(f"node.platform.arch == {builds.architecture}")
-    record = dataclasses.replace(record, compose=converted.compose, files=converted.files, images=pins)
-    auth = record.with_registry_auth or bool(built)
-    record = dataclasses.replace(record, private_values=converted.private_values, with_registry_auth=auth)
+    record = replace(
+        record,
+        compose=converted.compose,
+        files=converted.files,
+        images=pins,
+        private_values=converted.private_values,
+        with_registry_auth=record.with_registry_auth or bool(built),
+    )
     cluster.deploy_stack(project.name, record)
-    if not session.dry_run:
+    if not cluster.dry_run:
         builds.collect()
