@@ -120,8 +120,8 @@ def _return_to(
             app.stop(failed)
             later_data = replicas.call("", "rewind", app.name)
             outcome += f", with the data from before; the later data is kept in {later_data}"
-        elif started := [name for name in stopped if name in failed.services]:
-            app.stop(failed, started)  # the start below skips them, so they would keep running the failed version
+        elif started := [name for name in stopped if name in previous.services]:
+            app.stop(previous, started)  # the start below skips them, so they would keep running the failed version
         _switch(app, failed, previous, _restore_files(app, previous))
         install(previous)
         app.update_data_state(stopped=stopped)
