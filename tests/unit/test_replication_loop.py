@@ -199,6 +199,7 @@ def test_a_takeover_loses_against_a_primary_that_writes_first(cluster, a, b):
 
 def test_an_unhealthy_primary_gives_the_app_up(cluster, a, b):
     a.problem = "the pool is read-only"
+    assert cluster.seconds_until(lambda: not a.state().leased) == TIMING.lease
     cluster.run(AFTER_FAILOVER)
     assert cluster.writer() is b
 

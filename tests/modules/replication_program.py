@@ -1,0 +1,68 @@
+"""`replication_program.py daemon|fence FOLDER`: runs that program for a manager of `replication_site`."""
+
+import errno
+import json
+import pathlib
+import socket
+import sys
+
+from omega.apps import lease
+from omega.replication import fence
+
+
+def run_daemon(folder):
+    import fake_app
+
+    from omega.apps import replicas
+    from omega.apps.runtime import App
+    from omega.core import consul_agent, events, layout
+    from omega.replication import daemon, host, records
+
+    settings = json.loads((folder / "settings.json").read_text())
+    node = settings["node"]
+    replicas.SETTINGS = str(folder / "settings.json")
+    replicas.CERTIFICATES = str(folder)
+    replicas.PORT = settings["port"]
+    layout.APP_VERSIONS = str(folder / "versions")
+    events.PATH = str(folder / "events")
+    consul_agent.URL = settings["consul"]
+    consul_agent.own_token = lambda: settings["token"]
+    records.PREFIX = settings["prefix"]
+
+    App.stop = fake_app.stop
+    App.remove = fake_app.remove
+    host.prepare = lambda *_: ""
+    host.take_label = lambda _: None
+
+    class Server(daemon._Server):
+        def server_bind(self):
+            self.server_address = (settings["managers"][node], replicas.PORT)
+            super().server_bind()
+
+    class Daemon(daemon.Daemon):
+        def _read(self):
+            now = lease.now()
+            super()._read()
+            (folder / f"decided-at-{now}").touch()
+
+    def connect_unless_cut_off(channel, address, connect=socket.socket.connect):
+        if (folder / "cut-off").exists():
+            raise OSError(errno.ENETUNREACH, "Network is unreachable")
+        connect(channel, address)
+
+    daemon._Server = Server
+    daemon.Daemon = Daemon
+    socket.socket.connect = connect_unless_cut_off
+    daemon.main()
+
+
+def main(program, folder):
+    lease.now = lambda: float((folder.parent / "clock").read_text())
+    if program == "fence":
+        fence.main()
+    else:
+        run_daemon(folder)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], pathlib.Path(sys.argv[2]))

@@ -1,0 +1,148 @@
+"""`omega.replication.pool` on a real btrfs file system."""
+
+import os
+import pathlib
+import subprocess
+import time
+
+import pytest
+
+from omega.apps import lease, replicas
+from omega.apps.replicas import ReplicationError
+from omega.core import layout
+from omega.replication import pool
+from omega.replication.pool import AppPool
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="root is needed for mounts")
+
+
+@pytest.fixture
+def primary(short_folder, monkeypatch):
+    """An app with an empty writable subvolume."""
+    script = """
+    mount -t tmpfs tmpfs "$0"
+    cd "$0"
+    truncate --size 128M image
+    mkfs.btrfs --quiet --metadata single --nodesize 4096 image
+    mkdir pool
+    mount -o loop,noatime image pool
+    """
+    monkeypatch.setattr(layout, "POOL", str(short_folder / "pool"))
+    try:
+        subprocess.run(["sh", "-ec", script, short_folder], check=True)
+        app = AppPool("primary")
+        app.create("live-12")
+        yield app
+    finally:
+        subprocess.run(["umount", "--lazy", short_folder], check=True)
+
+
+@pytest.fixture
+def standby(primary):
+    return AppPool("standby")
+
+
+def copy(primary, standby, version="1"):
+    """Send a snapshot, and return the size of its stream."""
+    parent = standby.newest
+    name = primary.begin_snapshot(primary.live, version)
+    blocks = list(primary.send(name, parent))
+    standby.receive(name, version, blocks)
+    standby.commit(name, keep=[parent])
+    primary.commit(name)
+    return sum(map(len, blocks))
+
+
+def test_copies_are_incremental_and_keep_their_versions(primary, standby):
+    content = os.urandom(500_000)
+    pathlib.Path(primary.live, "photo").write_bytes(content)
+    assert copy(primary, standby, "1") > len(content)
+    assert copy(primary, standby, "2") < 10_000
+    copy(primary, standby, "3")
+    assert [name[:8] for name in standby.names()] == ["00000002", "00000003"]
+    assert [standby.version(name) for name in standby.names()] == ["2", "3"]
+    assert sorted(replicas.versions()) == ["2", "3", "3"]
+    assert pathlib.Path(standby.path(standby.newest), "photo").read_bytes() == content
+    assert standby.created(standby.newest) == pytest.approx(time.time(), abs=600)
+    for name in standby.names("version-.*"):  # a version has the app's passwords
+        assert os.stat(standby.path(name)).st_mode & 0o777 == 0o600
+
+
+def test_a_snapshot_is_current_until_the_next_write(primary, standby):
+    assert not primary.is_current("missing")
+    copy(primary, standby)
+    assert primary.is_current(primary.newest)
+    pathlib.Path(primary.live, "unsynced").touch()
+    assert not primary.is_current(primary.newest)
+    primary.clone(primary.create("other"), "of-other")
+    assert not primary.is_current("of-other")
+
+
+def test_kept_data_is_read_only_and_includes_nested_subvolumes(primary):
+    assert primary.live_epoch == 12
+    assert replicas.primaries() == ["primary"]
+    primary.create("live-12/inner")
+    assert primary.nested() == ["inner"]
+    kept = primary.keep_live()
+    assert os.listdir(kept) == ["inner"]
+    assert not os.access(kept, os.W_OK)
+    assert primary.live_epoch is None
+
+
+def test_nothing_is_left_of_half_a_stream(primary, standby):
+    pathlib.Path(primary.live, "photo").write_bytes(os.urandom(500_000))
+    name = primary.begin_snapshot(primary.live, "1")
+    blocks = list(primary.send(name, ""))
+    with pytest.raises(ReplicationError):
+        standby.receive(name, "1", blocks[:2])
+    assert standby.names("0.*") == []
+
+
+def test_a_failed_send_has_no_end_mark(primary):
+    with pytest.raises(ReplicationError):
+        next(primary.send("missing", ""))
+
+
+def test_a_stream_that_was_too_large_waits_for_time_or_space(primary, standby, monkeypatch):
+    def set_spare(size):
+        monkeypatch.setattr(pool, "spare_bytes", lambda: size)
+
+    def filling_stream():
+        set_spare(-1)
+        yield b"data"
+
+    assert 50e6 < pool.spare_bytes() < (1 - pool.used() - pool.RESERVE / 2) * (128 << 20)
+    set_spare(1000)
+    standby.require_space()
+    with pytest.raises(ReplicationError):
+        standby.receive(primary.begin_snapshot(primary.live, "1"), "1", filling_stream())
+    set_spare(2000 + pool.FREED)
+    standby.require_space()
+    set_spare(2000)
+    with pytest.raises(ReplicationError):
+        standby.require_space()
+    later = lease.now() + pool.FULL_RETRY + 1
+    monkeypatch.setattr(lease, "now", lambda: later)
+    standby.require_space()
+
+
+def test_a_read_only_or_missing_pool_is_a_problem(primary, short_folder, monkeypatch):
+    assert not pool.problem()
+    pool.run("mount", "-o", "remount,ro", layout.POOL)
+    assert pool.problem()
+    with pytest.raises(ReplicationError):
+        primary.delete("live-12")
+    monkeypatch.setattr(layout, "POOL", str(short_folder / "missing"))
+    assert pool.problem()
+
+
+def test_an_import_has_a_last_write_that_changed_neither_size_nor_time(primary, tmp_path):
+    def write(text):
+        (tmp_path / "database").write_text(text)
+        os.utime(tmp_path / "database", (1, 1))
+
+    write("old")
+    with pytest.raises(ReplicationError):
+        pool.copy_tree(str(tmp_path), primary.live, 1, lambda: pytest.fail("stopped, although there is no room"))
+    pool.copy_tree(str(tmp_path), primary.live, 1e6, lambda: write("new"))
+    assert pathlib.Path(primary.live, "database").read_text() == "new"
