@@ -103,9 +103,10 @@ def test_no_write_is_lost_by_a_move_a_rewind_or_switching_off(site):
     kept = c.path(c.call("rewind"))
     assert "migrated" in fake_app.entries(kept)
 
+    c.write("rewound")
     c.call("disable")
     assert not c.is_mounted()
-    assert c.data() == {"first", LAST_WRITE}
+    assert c.data() == {"first", LAST_WRITE, "rewound"}
     wait("the copies to be deleted", lambda: not a.call("snapshots") and not b.call("snapshots"))
     assert kept.exists()
 

@@ -111,6 +111,7 @@ def test_a_stream_that_was_too_large_waits_for_time_or_space(primary, standby, m
         set_spare(-1)
         yield b"data"
 
+    assert 0 < pool.used() < 0.5
     assert 50e6 < pool.spare_bytes() < (1 - pool.used() - pool.RESERVE / 2) * (128 << 20)
     set_spare(1000)
     standby.require_space()

@@ -1,6 +1,7 @@
 """The decisions of the replication daemons, on simulated managers. At first, a is the primary and b the standby."""
 
 import contextlib
+import dataclasses
 import pathlib
 import shutil
 
@@ -101,6 +102,20 @@ def test_a_late_response_grants_no_lease(cluster, a, unreachable, slow_request):
     a.unreachable = {unreachable}
     cluster.after[slow_request] = delay
     a.tick()
+    assert not a.state().leased
+
+
+def test_a_late_answer_of_the_former_standby_renews_no_lease(cluster, a, b):
+    def replace_standby():
+        b.cut_power()
+        cluster.site.remove("b")
+        assert a.call("copy") == "c"
+        member.revoke()
+
+    member = a.daemon.replica(APP).member
+    cluster.after["ping"] = replace_standby
+    with a.active():
+        member.ping()
     assert not a.state().leased
 
 
@@ -237,6 +252,13 @@ def test_only_the_owner_fails_over_despite(cluster, a, b, cause):
     b.call("take_over")  # a repeated command succeeds
 
 
+def test_the_owners_takeover_outlasts_the_wait_for_a_reboot(cluster, a, b, monkeypatch):
+    stop_daemon(a, "stopping", monkeypatch)
+    a.cut_power()
+    b.call("take_over")
+    assert cluster.writer() is b
+
+
 def test_a_living_primary_is_not_taken_over_and_the_request_does_not_linger(cluster, a, b):
     a.install(fake_app.version(MANUAL))
     with fails("refused"):
@@ -297,6 +319,14 @@ def test_the_age_of_a_copy_counts_from_before_the_snapshot(cluster, a, b, monkey
     monkeypatch.setattr(DirectoryPool, "is_current", slow_check)
     a.call("copy")
     assert a.state().copy_age == b.state().copy_age == 7
+
+
+def test_the_standby_syncs_its_copy_before_the_primary_deletes_the_parent(cluster, a, b, monkeypatch):
+    synced = []
+    monkeypatch.setattr(DirectoryPool, "sync", lambda _: synced.append((a.snapshots(), b.snapshots()[-1])))
+    a.write("second")
+    a.call("copy")
+    assert any({"first"} in on_primary and "second" in on_standby for on_primary, on_standby in synced)
 
 
 def test_a_failed_copy_is_reported_and_tried_again_early(cluster, a):
@@ -452,6 +482,18 @@ def test_a_handover_whose_response_is_lost_ends_the_lease_for_good(cluster, a, b
     assert cluster.writer() is b
 
 
+def test_the_data_of_an_earlier_epoch_is_neither_sent_nor_mounted(cluster, a):
+    a.write("outdated")
+    member = a.daemon.replica(APP).member
+    with a.active():
+        member.write(dataclasses.replace(member.record, epoch=3, base=a.call("snapshots")[-1]))
+    with fails("refused"):
+        a.call("copy")
+    cluster.run(2 * TICK)
+    assert a.data() == {"first"}
+    assert a.kept() == [{"first", "outdated"}]
+
+
 def test_a_nested_subvolume_is_reported_and_kept(cluster, a):
     a.write("subvolume-1")
     a.call("copy")
@@ -482,6 +524,20 @@ def test_enable_moves_all_data_into_the_pool(blank, a):
     assert a.app.installed().replicate == MANUAL
     assert list(a.folder.parent.iterdir()) == [a.folder]
     assert a.subvolumes("*.new") == []
+
+
+def test_enable_does_not_displace_a_primary_that_has_no_standby_yet(blank, a, b):
+    a.call("enable", mode=AUTO)
+    b.create_plain_folder("", "other")
+    with fails("refused"):
+        b.call("enable", mode=AUTO)
+
+
+def test_a_broken_pool_refuses_operations(cluster, a, monkeypatch):
+    monkeypatch.setattr(pool, "problem", lambda: "the pool is not mounted")
+    with fails("pool"):
+        a.call("delete")
+    assert cluster.record().primary == "a"
 
 
 def test_enable_refuses_a_folder_with_a_disk_in_it(blank, a, monkeypatch):
