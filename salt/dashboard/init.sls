@@ -31,7 +31,11 @@ dashboard.settings:
     - dataset: {{ {
         'cluster': omega.cluster,
         'entries': entries,
-        'backup': {'bucket': omega.backup.bucket, 'max_age': omega.backup.max_age, 'drill': {'every': omega.backup.drill.every}},
+        'backup': {
+          'bucket': omega.backup.bucket,
+          'max_age': omega.backup.max_age,
+          'drill': {'every': omega.backup.drill.every},
+        },
         'formula': {'remote': omega.formula.remote != ''},
         'ingress': {'address': ingress.address, 'domain': ingress.domain, 'dashboard': ingress.dashboard},
         'monitoring': {'receivers': receivers | select | list != []},
