@@ -8,11 +8,13 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
+from omega.apps.replicas import PoolState, ReplicaState
 from omega.consul import discovery
 from omega.secrets.store import Store
 from omega.swarm import removal
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.record import Membership as Published
+from rpiomega.actions import replication
 from rpiomega.cloud import driver
 from rpiomega.cloud.driver import CloudError, Instance
 from rpiomega.commands import cli
@@ -114,6 +116,18 @@ def test_new_secrets_are_created_only_after_the_node_has_lost_their_channels(clu
     assert cluster.served == site_file.read_text()
     for item in ("secret pw", "config c", "photos.key", "db: v"):
         assert item in done.output
+
+
+def test_an_app_that_has_failed_over_is_not_reported_as_lost(cluster, site_file, monkeypatch):
+    managers = "".join(f"    m{host}: {{address: 192.168.1.{host}, roles: [manager]}}\n" for host in (13, 14))
+    site_file.write_text(SITE.replace("  b2:", managers + "  replication: {size: 1G}\n  b2:"))
+    cluster.answers["swarm.exposure"]["data"] = {"diary_supervisor": "folder", "wiki_supervisor": "folder"}
+    apps = {"diary": ReplicaState(primary="m", leased=True), "wiki": ReplicaState(primary="stolen")}
+    monkeypatch.setattr(replication, "gather", lambda _: replication.Replicas({"m": PoolState(apps=apps)}))
+    done = evict(site_file, "--yes")
+    assert done.exit_code == 0, done.output
+    assert "wiki_supervisor" in done.stdout
+    assert "diary_supervisor" not in done.stdout
 
 
 def test_a_cloud_nodes_name_is_free_only_once_its_instance_is_deleted(cluster, site_file, monkeypatch):
