@@ -117,6 +117,7 @@ lint-types:
 lint-others:
 	.venv/bin/ruff check .
 	.venv/bin/ruff format --check .
+	.venv/bin/python -m tests.plain_code
 	.venv/bin/lint-imports --no-logo --no-cache
 	.venv/bin/python -m pytest -qq --noconftest tests/unit/test_import_rules.py
 	.venv/bin/yamllint --strict .

@@ -236,7 +236,8 @@ def _shown(project: Project, path: Path) -> str:
     """Return a path without links, with the current values of its variables, and with ~ for the home directory."""
     variable = re.compile(r"\$\{(\w+)[^}]*\}|\$(\w+)")
     text = variable.sub(lambda match: project.variables.get(match[1] or match[2]) or match[0], str(path))
-    text = os.path.realpath(path) if path.is_absolute() else text
+    if path.is_absolute():
+        text = os.path.realpath(path)
     return re.sub(f"^{re.escape(str(Path.home()))}(?=/|$)", "~", text)
 
 

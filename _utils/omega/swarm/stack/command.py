@@ -60,8 +60,10 @@ class Command:
         self._private_values = [*self.env.values(), *private_values]
         self._contents = contents or {}
         self._options = ["--resolve-image", resolve_image]
-        self._options += ["--prune"] if prune else []
-        self._options += ["--with-registry-auth"] if with_registry_auth else []
+        if prune:
+            self._options.append("--prune")
+        if with_registry_auth:
+            self._options.append("--with-registry-auth")
 
     def prepare_files(self, compose: Compose, folder: str, fetch: Callable[[str, str], str]) -> None:
         """Create private copies of the compose files. The arguments are those of `omega.swarm.stack.files.Files`."""

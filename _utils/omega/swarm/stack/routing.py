@@ -89,7 +89,8 @@ class Routing:
         network = self.network
         if SUPERVISOR_LABEL in labels:
             # Root on a remote node could use the shared network. The app must not route packets through its supervisor.
-            network = network if remote_placement.pinned_node(spec, self._remote) else routes.APPS_NETWORK
+            if not remote_placement.pinned_node(spec, self._remote):
+                network = routes.APPS_NETWORK
             container = {**container, "Sysctls": {"net.ipv4.ip_forward": "0"}}
             task = {**task, "ContainerSpec": container, "Networks": [{"Target": network}]}
         elif not _joins(spec, network):
