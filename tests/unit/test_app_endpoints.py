@@ -1,6 +1,8 @@
 """Which URLs an app has, and which of them must answer for a version to stay."""
 
 import itertools
+import socket
+import threading
 from dataclasses import replace
 
 import pytest
@@ -53,3 +55,23 @@ def test_a_node_waits_for_all_routes_but_only_for_the_first_port(monkeypatch, in
 def test_a_closed_port_does_not_answer():
     answers = endpoints.request_all(["http://127.0.0.1:1", "tcp://127.0.0.1:1"], "", 0)
     assert not any(answer.ok for answer in answers.values())
+
+
+def test_a_route_needs_more_than_an_open_port(monkeypatch):
+    def reset(url, ingress):
+        raise ConnectionResetError
+
+    monkeypatch.setattr(endpoints.urls, "request", reset)
+    monkeypatch.setattr(endpoints, "GREETING_TIMEOUT", 0.01)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"http://127.0.0.1:{server.getsockname()[1]}"
+        assert endpoints.request_all([url], "", 0)[url] == Answer(True, endpoints.NOT_HTTP)
+        assert not endpoints.request_all([url], "127.0.0.1", 0)[url].ok
+
+
+def test_a_proxy_that_closes_the_connection_is_no_answer(monkeypatch):
+    monkeypatch.setattr(endpoints, "GREETING_TIMEOUT", 30)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=lambda: server.accept()[0].close(), daemon=True).start()
+        url = f"tcp://127.0.0.1:{server.getsockname()[1]}"
+        assert not endpoints.request_all([url], "", 0)[url].ok

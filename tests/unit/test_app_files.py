@@ -1,20 +1,69 @@
-"""The master's records, and the directories of a move."""
+"""Versions, the master's records, and the directories of a move."""
 
 import os
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from simulated_apps import APP, record_of, version_of
+from simulated_apps import APP, bind, record_of, version_of
 
 from omega.apps import naming, record_store
 from omega.apps.replicas import AUTO
 from omega.apps.transfer import directory
-from omega.apps.version import ALWAYS, AppVersion, ProjectFile
+from omega.apps.version import ALWAYS, ONCE, AppVersion, ProjectFile
+from omega.core import files, service_data
 from omega.core.errors import Failure
 
 
-def test_a_record_is_private_and_its_history_outlives_it(tmp_path):
+def test_no_password_is_in_a_traceback_or_reaches_a_candidate_node():
+    secret = {"key": "hunter2"}
+    version = version_of(logins=secret)
+    version.services["web"]["labels"] = {service_data.LABEL: service_data.SHARED, **secret}
+    version.compose["volumes"]["share"] = {"name": "share", "driver_opts": {"type": "cifs", "o": "password=hunter2"}}
+    record = replace(record_of(version), compose=secret, files=secret, private_values=["hunter2"])
+    assert "hunter2" not in repr(record)
+    assert "hunter2" not in version.without_settings().to_text()
+    assert version.without_settings().paths() == version.paths()
+
+
+@pytest.mark.parametrize(("policy", "count"), [(ALWAYS, 2), (ONCE, 1)])
+def test_a_changed_file_makes_another_version_unless_it_is_sent_only_once(policy, count):
+    ids = set()
+    for digest in ("1", "2"):
+        version = version_of(files={"/mnt/key": ProjectFile(policy, digest)})
+        version.compose["secrets"] = {"key": {"file": "/mnt/key"}}
+        version.services["web"]["secrets"] = [{"source": "key"}]
+        labelled = version.with_images({}, {})
+        assert labelled.with_images({}, {}) == labelled
+        ids.add(labelled.id)
+    assert len(ids) == count
+
+
+def test_a_volume_of_an_image_does_not_hide_another_mount():
+    version = version_of("web", [bind("/own")])
+    version.services["web"].update(tmpfs=["/memory:size=1m"], volumes_from=["db:ro"])
+    version.compose["services"]["db"] = {"image": "db", "labels": {}, "volumes": [bind("/shared")]}
+    declared = {"web": ["/own/", "/memory", "/shared", "/rows", "/new"], "db": ["/rows"]}
+    mounts = version.with_images({}, declared).services["web"]["volumes"]
+    assert [mount["target"] for mount in mounts] == ["/own", "/new"]
+
+
+@pytest.mark.parametrize(
+    ("service", "expected"),
+    [
+        ({"networks": {"proxy": {}, "own": {}}}, ("shop-web-1", "shop_own")),
+        ({"network_mode": "host", "container_name": "store"}, ("store", "host")),
+    ],
+)
+def test_a_route_prefers_the_own_network_of_an_app(service, expected):
+    version = version_of()
+    version.compose["networks"] = {"proxy": {"name": "proxy", "external": True}, "own": {"name": "shop_own"}}
+    version.services["web"].update(service)
+    assert version.endpoint("web") == expected
+
+
+def test_a_record_is_private_and_its_history_outlives_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(record_store, "PILLAR_CACHE", str(tmp_path))
     secrets = str(tmp_path)
     record = record_of(version_of(files={"/config": ProjectFile(ALWAYS, "1")}))
     stack = replace(record, version=None)
@@ -23,12 +72,13 @@ def test_a_record_is_private_and_its_history_outlives_it(tmp_path):
     record_store.write(secrets, "damaged", "{")
     assert record_store.parse_all(record_store.read_all(secrets)) == {APP: record, "stack": stack}
     assert not [path for path in tmp_path.rglob("*") if path.stat().st_mode & 0o077]
-    assert "hunter2" not in repr(record)
 
     record_store.save(secrets, APP, None)
-    earlier = Path(record_store.history_path(secrets, APP, record.version.id))
+    earlier = Path(record_store.history_path(secrets, APP, record.app_version.id))
     assert earlier.read_text() == record.to_text()
+    (tmp_path / "a.p").touch()
     record_store.delete_history(secrets, APP)
+    assert not (tmp_path / "a.p").exists()
     assert not earlier.exists()
     assert list(record_store.read_all(secrets)) == ["damaged", "stack"]
 
@@ -69,6 +119,7 @@ def copy(tmp_path):
 
 def test_an_untouched_copy_is_reused(copy):
     before = directory.read_state(str(copy))
+    assert not before.is_file
     assert (before.has_data, before.copied_from, before.modified) == (True, "a", False)
     assert (prepare(copy) / "rows").read_text() == "copied"
     after = directory.read_state(str(copy))
@@ -78,12 +129,25 @@ def test_an_untouched_copy_is_reused(copy):
     assert (copy / "rows").exists()
 
 
+def test_a_new_directory_takes_several_passes_one_at_a_time(tmp_path):
+    path = str(tmp_path / APP)
+    state = directory.read_state(path)
+    assert not state.has_data
+    assert not state.is_file
+    (prepare(path) / "rows").touch()
+    staging, lock = directory.prepare(path)
+    with lock:
+        assert files.locked(lock.name)
+    assert Path(staging, "rows").exists()
+
+
 def write_later(copy):
     os.utime(f"{naming.move_directory_of(str(copy))}/origin", (0, 0))  # a real write may have the same timestamp
 
 
 def finalize(copy):
-    directory.finalize(str(copy))
+    for _ in range(2):  # as when an interrupted move is finished
+        directory.finalize(str(copy))
 
 
 def replace_directory(copy):

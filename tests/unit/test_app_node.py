@@ -19,6 +19,7 @@ from omega.core.errors import Cancelled, Failure
 from omega.core.polling import NotYet, TimedOut
 
 NO_WAIT = 0
+REAL_ACCEPTS = readiness._accepts
 
 
 @pytest.fixture
@@ -78,6 +79,7 @@ def test_a_rollback_restores_the_version_its_files_its_stopped_services_and_on_r
     else:
         assert not result.is_active
         assert result.logs["web"] == [f"the log of {image}"]
+        assert ("db" in result.logs) == (image == "slow")
         outcome = result.outcome
     assert_active(node, old)
     assert node.app.data_state().stopped == ["db"]
@@ -94,6 +96,39 @@ def test_any_error_rolls_back_to_the_last_version_and_no_further(node, error):
     node.start_errors.append(error)
     assert not activate(old.with_successors({"old": "new"})).is_active
     assert_active(node, old)
+
+
+def test_a_rollback_restores_several_directories_and_a_changed_network(node):
+    paths = [str(node.folder / name) for name in ("html", "templates")]
+    versions = {}
+    for image in ("old", "new"):
+        for path in paths:
+            Path(naming.incoming_of("shop"), naming.staged_name(path), image).mkdir(parents=True)
+        version = version_of(image, paths, files=dict.fromkeys(paths, ProjectFile(ALWAYS, image)))
+        version.compose["networks"]["default"]["labels"] = {"release": image}
+        version.compose["networks"][image] = {"name": image}
+        assert activate(version).is_active
+        versions[image] = version
+    release.roll_back(versions["old"], [], NO_WAIT, with_data=False)
+    assert [entry.name for path in paths for entry in Path(path).iterdir()] == ["old", "old"]
+    assert node.journal[-2:] == ["db", "old"]
+
+
+def test_a_rollback_goes_on_after_the_caller_has_disconnected(node, monkeypatch):
+    old = version_of(forwards=[Forward("web", 80)])
+    activate(old)
+    monkeypatch.setattr(time, "sleep", lambda seconds: node.open_ports.add(80))
+    request = rpc.Request.of(release.activate, version_of("slow"), 60, False)
+    assert not rpc.execute(request, rpc.Caller(sleep=cancel))["is_active"]
+    assert node.running == {"db", "old"}
+
+
+def test_a_later_version_gets_new_directories_and_networks_without_a_restart_of_other_services(node):
+    activate(version_of())
+    version = version_of("new", [node.folder / "cache"])
+    version.compose["networks"]["extra"] = {"name": "shop_extra"}
+    assert activate(version).is_active
+    assert node.journal == ["db", "old", "new"]
 
 
 def test_a_failed_rollback_is_reported_with_both_causes(node):
@@ -138,6 +173,15 @@ def test_nothing_is_created_behind_a_link_that_leaves_the_folder(node, tmp_path,
     (node.folder / link).symlink_to(outside)
     assert not activate(version).is_active
     assert not list(outside.iterdir())
+
+
+def test_a_link_that_appears_later_fails_the_check_of_the_mounts(node, tmp_path):
+    activate(version_of())
+    control.check_mounts("shop")
+    (node.folder / "volumes").rename(tmp_path / "outside")
+    (node.folder / "volumes").symlink_to(tmp_path / "outside")
+    with pytest.raises(Failure):
+        control.check_mounts("shop")
 
 
 def test_a_rollback_does_not_follow_a_link_of_the_failed_version(node, tmp_path):
@@ -185,6 +229,7 @@ def test_a_stopped_service_stays_stopped_until_the_owner_starts_it(node):
 def test_a_restart_does_not_repeat_a_finished_job(node):
     activate(version_of("job"))
     control.start("shop", [], NO_WAIT)
+    assert node.journal == ["db", "job"]
     control.start("shop", [], NO_WAIT, restart=True)
     assert node.journal == ["db", "job", "db"]
 
@@ -252,7 +297,43 @@ def test_a_call_of_the_replication_daemon_waits_only_for_a_busy_app(node, monkey
 @pytest.mark.parametrize(("open_port", "is_ready"), [(80, True), (81, False)])
 def test_a_routed_service_must_listen_on_its_port(node, open_port, is_ready):
     node.open_ports.add(open_port)
-    assert bool(activate(version_of(forwards=[Forward("web", 80)])).error) != is_ready
+    error = activate(version_of(forwards=[Forward("web", 80)])).error
+    assert ("web" in error) != is_ready
+    assert "db" not in error
+
+
+def test_a_port_is_probed_on_the_address_of_the_container(node, monkeypatch):
+    monkeypatch.setattr(readiness, "_accepts", REAL_ACCEPTS)
+    activate(version_of())
+    node.containers["web"]["NetworkSettings"]["Networks"]["shop_default"] = {"IPAddress": "127.0.0.1"}
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        version = version_of(forwards=[Forward("web", server.getsockname()[1])])
+        readiness.wait(node.app, version, NO_WAIT)
+    with pytest.raises(TimedOut):
+        readiness.wait(node.app, version, NO_WAIT)
+
+
+def test_a_stopped_service_does_not_hide_one_that_is_not_ready(node):
+    activate(version_of("slow"))
+    control.stop("shop", ["db"])
+    with pytest.raises(TimedOut):
+        control.resume("shop", NO_WAIT)
+
+
+def test_a_crash_loop_fails_at_once_if_no_other_service_is_starting(node):
+    activate(version_of())
+    probe = readiness.Readiness(node.app, version_of(), ["db", "web"]).probe
+    node.containers["web"].update(State="restarting", RestartCount=1)
+    with pytest.raises(NotYet):
+        probe()
+    node.containers["web"]["RestartCount"] += readiness.CRASH_LOOP_RESTARTS
+    with pytest.raises(Failure, match="keeps restarting"):
+        probe()
+
+
+def test_a_first_version_with_a_dependency_that_is_still_unhealthy_counts_as_slow(node):
+    node.start_errors.append(AppError("unhealthy", "web"))
+    assert activate(version_of("unhealthy")).is_active
 
 
 @pytest.mark.parametrize(
@@ -312,6 +393,7 @@ def test_the_volume_of_a_compose_project_is_adopted_also_after_an_interrupted_co
     node.add_volume("shop_db")
     assert preflight.inspect(version_of()).has_data
     (node.folder / ".adopting").mkdir(parents=True)
+    (node.folder / "volumes").mkdir()
     activate(version_of())
     assert (node.folder / "volumes/db/rows").read_text() == "shop_db"
     assert not node.volumes
@@ -349,6 +431,7 @@ def test_exactly_the_announced_data_is_deleted(node, tmp_path):
 
     paths = {str(path) for path in (node.folder, node.live_volume.parent, *copies)}
     assert storage.find("shop", ["named"]).keys() == paths | {"named", "labelled"}
+    assert storage.find("shop", ["named"])["named"] > 0
     storage.delete("shop", ["named"])
 
     assert not storage.find("shop", ["named"])
@@ -360,6 +443,7 @@ def test_exactly_the_announced_data_is_deleted(node, tmp_path):
 
 def test_a_volume_in_use_fails_the_deletion(node, monkeypatch):
     monkeypatch.setattr(storage, "VOLUME_TIMEOUT", NO_WAIT)
+    node.pool = None
     node.add_volume("shop_db")
     node.add_container("other", Mounts=[{"Name": "shop_db"}])
     with pytest.raises(Failure, match="in use"):
@@ -423,6 +507,7 @@ def test_a_disk_is_recorded_and_required_until_the_owner_has_moved_its_data(node
         lambda node: node.add_volume("shop_db", {naming.APP_LABEL: "blog"}),
         lambda node: node.add_volume("shop_db", options={"o": "bind", "device": "/etc"}),
         lambda node: (node.root / "ttyUSB0").unlink(),
+        lambda node: node.volumes.pop("media"),
         lambda node: setattr(node, "pool", None),
         lambda node: setattr(node, "pool", PoolState("the pool is full")),
     ],
@@ -430,8 +515,11 @@ def test_a_disk_is_recorded_and_required_until_the_owner_has_moved_its_data(node
 def test_a_conflict_or_a_missing_requirement_is_a_problem(node, cause):
     device = node.root / "ttyUSB0"
     device.touch()
+    node.add_container("unrelated")
+    node.add_volume("media")
     service = {"container_name": "store", "devices": [str(device)]}
     version = version_of(service=service, replicate=AUTO).without_settings()
+    version.compose["volumes"]["media"] = {"name": "media", "external": True}
     assert not preflight.inspect(version).problems
     cause(node)
     assert preflight.inspect(version).problems
@@ -456,3 +544,15 @@ def test_the_containers_that_share_data_or_a_network_depend_on_the_app(node, tmp
     for name, path in {"above": photos.parent, "below": photos / "2020", "beside": f"{photos}2", "root": "/"}.items():
         node.add_container(name, Mounts=[{"Source": str(path)}])
     assert preflight.inspect(version_of(binds=[photos])).dependents == ["above", "below", "network", "volume"]
+
+
+@pytest.mark.parametrize(("name", "absent"), [("SUPERVISOR_SCRIPT", "/nonexistent"), ("COMPOSE_PLUGINS", [])])
+def test_a_node_needs_the_supervisor_and_compose(node, monkeypatch, name, absent):
+    monkeypatch.setattr(preflight, name, absent)
+    assert preflight.inspect(version_of()).problems
+
+
+def test_the_pool_is_not_recorded_as_a_disk(node, monkeypatch):
+    activate(version_of(replicate=AUTO))
+    monkeypatch.setattr("os.path.ismount", lambda path: path in ("/", str(node.folder)))
+    assert not preflight.inspect(version_of()).disks

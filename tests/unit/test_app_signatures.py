@@ -8,9 +8,12 @@ import re
 from pathlib import Path
 from typing import get_args, get_type_hints
 
+import pytest
 from simulated_apps import SimulatedCluster
 
-from omega.apps import control, release
+from omega.apps import control, images, release, rpc
+from omega.apps.cluster import decode_answer
+from omega.core.errors import Failure, Refused
 
 ROOT = Path(__file__).parents[2]
 APPS = ROOT / "_utils/omega/apps"
@@ -59,3 +62,14 @@ def test_the_simulated_functions_take_as_many_arguments_as_the_real_ones():
     for name, function in remote_functions().items():
         if simulated := getattr(cluster, name, None):
             inspect.signature(simulated).bind("node", *inspect.signature(function).parameters)
+
+
+@pytest.mark.parametrize("function", ["os.getcwd", "omega.core.files.read", "omega.apps.storage._folders"])
+def test_a_node_runs_only_public_functions_of_apps(function):
+    with pytest.raises(Failure):
+        rpc.execute(rpc.Request(function, {}), rpc.Caller())
+
+
+def test_an_invalid_answer_of_a_node_is_refused():
+    with pytest.raises(Refused):
+        decode_answer("a", images.resolve, {"shop": {"digest": "evil:latest"}})
