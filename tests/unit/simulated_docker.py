@@ -38,6 +38,7 @@ class SimulatedNode:
         self.root = root
         self.containers = {}  # by ID, which is the name of the service
         self.volumes = {}
+        self.networks = {}
         self.open_ports = set()
         self.mounted = []
         self.has_lease = True
@@ -61,6 +62,7 @@ class SimulatedNode:
         monkeypatch.setattr("os.sync", lambda: None)
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(runtime.local_api, "request", self._request)
+        monkeypatch.setattr(runtime, "own_logins", dict)
         monkeypatch.setattr(App, "compose", self._compose)
         monkeypatch.setattr(release, "process", SimpleNamespace(run=self._logs))
         monkeypatch.setattr(readiness, "_accepts", lambda address, port: port in self.open_ports)
@@ -77,6 +79,9 @@ class SimulatedNode:
     @property
     def journal(self):
         return (self.folder / "journal").read_text().split()
+
+    def networks_of(self, container):
+        return self.containers[container]["NetworkSettings"]["Networks"]
 
     def add_container(self, name, **fields):
         networks = {"Networks": {"bridge": {}}}
@@ -98,7 +103,9 @@ class SimulatedNode:
         if method == "DELETE":
             self._delete(kind, name)
             return SimpleNamespace(status=204, data=None)
-        assert method == "GET"
+        if method == "POST":
+            self._change_network(name, body)
+            return SimpleNamespace(status=200, data=None)
         data = self._inspect(kind, name) if name else self._list(kind, query)
         return SimpleNamespace(status=404 if data is None else 200, data=data)
 
@@ -115,10 +122,22 @@ class SimulatedNode:
         if kind == "volumes":
             return self.volumes.get(name)
         if kind == "images":
-            return {"Config": {}}
+            return None if name == "absent" else {"Config": {}}
+        if kind == "networks":
+            return self.networks.get(name)
         item = self.containers[name]
         state = {"Running": item["State"] != "exited", "Restarting": item["State"] == "restarting"}
         return {**item, "Config": item, "State": state | item["details"]}
+
+    def _change_network(self, route, body):
+        network, _, action = route.rpartition("/")
+        if action == "create":
+            assert body["Name"] not in self.networks
+            self.networks[body["Name"]] = body
+        elif action == "connect":
+            self.networks_of(body["Container"])[network] = {}
+        else:
+            del self.networks_of(body["Container"])[network]
 
     def _delete(self, kind, name):
         if kind == "containers":
@@ -134,7 +153,7 @@ class SimulatedNode:
                 self._up(name, version.services[name])
             elif command == "down":
                 self.containers.pop(name, None)
-            elif self.containers.get(name, {}).get("State") == "running":
+            elif command == "stop" and self.containers.get(name, {}).get("State") == "running":
                 self.containers[name].update(State="exited", Status="Exited (143)")
         if command == "up" and self.start_errors:
             raise self.start_errors.pop()

@@ -10,15 +10,16 @@ from types import SimpleNamespace
 import pytest
 from simulated_docker import SimulatedNode, version_of
 
-from omega.apps import control, naming, preflight, readiness, release, replicas, rpc, storage
+from omega.apps import control, images, naming, preflight, readiness, release, replicas, rpc, runtime, storage
 from omega.apps.replicas import AUTO, PoolState, ReplicationError
 from omega.apps.runtime import App, AppError
 from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, Forward, ProjectFile
-from omega.core import dockerd, files
+from omega.core import dockerd, files, service_data
 from omega.core.errors import Cancelled, Failure
 from omega.core.polling import NotYet, TimedOut
 
 NO_WAIT = 0
+REAL_COMPOSE = App.compose
 REAL_ACCEPTS = readiness._accepts
 
 
@@ -199,7 +200,9 @@ def test_an_uninstalled_app_leaves_its_data_outside_the_pool_and_no_password(nod
     node.add_volume("plain", {naming.APP_LABEL: "shop"})
     node.add_volume("blog_db", {naming.APP_LABEL: "blog"}, {"o": "bind", "device": "/mnt/blog"})
     node.add_volume("shop_db", {naming.APP_LABEL: "shop"}, {"o": "bind", "device": f"{node.folder}/volumes/db"})
+    node.add_container("orphan", Status="Up", Labels={naming.APP_LABEL: "shop", naming.SERVICE_LABEL: "gone"})
     release.uninstall("shop")
+    assert not Path(naming.gate_of("shop")).exists()
     assert not node.containers
     assert not node.live_volume.exists()
     assert not list(node.root.rglob("compose.json"))
@@ -212,7 +215,11 @@ def test_an_uninstalled_app_leaves_its_data_outside_the_pool_and_no_password(nod
 
 def test_a_stopped_service_stays_stopped_until_the_owner_starts_it(node):
     activate(version_of())
+    assert not control.read_state("shop").is_stopped
+    assert control.read_state("shop").should_answer
     control.stop("shop", ["web"])
+    assert Path(naming.gate_of("shop")).exists()
+    assert not control.read_state("shop").should_answer
     assert node.running == {"db"}
     assert control.read_state("shop").is_stopped
     control.suspend("shop")
@@ -289,6 +296,106 @@ def test_a_call_of_the_replication_daemon_waits_only_for_a_busy_app(node, monkey
     monkeypatch.setattr(replicas, "call", refuse)
     with pytest.raises(expected):
         rpc.execute(rpc.Request.of(control.call_replica, "shop", "copy", {}), rpc.Caller(sleep=cancel))
+
+
+def test_a_service_that_exits_cleanly_when_it_is_stopped_is_no_finished_job(node):
+    activate(version_of())
+    control.suspend("shop")
+    node.containers["db"]["Status"] = "Exited (0)"
+    node.containers["db"]["details"]["FinishedAt"] = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
+    control.resume("shop", NO_WAIT)
+    assert node.running == {"db", "old"}
+
+
+def test_nothing_starts_while_a_backup_has_paused_the_app(node):
+    activate(version_of())
+    node.containers["db"]["State"] = "paused"
+    assert control.read_state("shop").is_busy
+    with pytest.raises(Cancelled):
+        App("shop", sleep=cancel).start(version_of("new"))
+    assert "new" not in node.journal
+
+
+def test_a_caller_that_does_not_wait_is_refused_the_lock(node):
+    with node.app.locked(), pytest.raises(AppError), App("shop", sleep=cancel).locked(wait=False):
+        pass
+
+
+@pytest.mark.parametrize("text", ["{", "1", '{"stopped": 1}'])
+def test_a_damaged_state_file_does_not_keep_an_app_from_starting(node, text):
+    files.write(str(node.folder / runtime.STATE_FILE), text)
+    assert activate(version_of()).is_active
+
+
+def test_a_start_creates_external_networks_and_disposable_directories_but_no_external_volume(node, tmp_path):
+    version = version_of(binds=[tmp_path / "cache"], service={"labels": {service_data.LABEL: service_data.DISPOSABLE}})
+    version.compose["volumes"]["media"] = {"name": "media", "external": True}
+    version.compose["networks"]["proxy"] = {"name": "proxy", "external": True}
+    assert "media" in activate(version).error
+    node.add_volume("media")
+    assert activate(version).is_active
+    (tmp_path / "cache").rmdir()
+    control.resume("shop", NO_WAIT)
+    assert (tmp_path / "cache").exists()
+    assert list(node.networks) == ["proxy"]
+
+
+def test_a_node_refuses_an_invalid_name(node):
+    assert not activate(version_of(service={"container_name": "web\nlisten"})).is_active
+
+
+@pytest.mark.parametrize("writer", ["another app", "an external volume"])
+def test_a_link_is_not_followed_in_a_directory_that_a_container_can_write(node, tmp_path, writer):
+    media = tmp_path / "media"
+    media.mkdir()
+    (tmp_path / "private").mkdir()
+    (media / "photos").symlink_to(tmp_path / "private")
+    version = version_of(binds=[media / "photos"])
+    assert not list(node.app.violations(version))
+    if writer == "another app":
+        blog = version_of(binds=[media])
+        blog.compose["name"] = "blog"
+        release.install(blog)
+    else:
+        node.add_volume("media", options={"type": "none", "o": "bind", "device": str(media)})
+        version.compose["volumes"]["media"] = {"name": "media", "external": True}
+    assert any(str(media) in str(violation) for violation in node.app.violations(version))
+
+
+def test_only_the_running_supervisor_joins_the_network_of_an_app_until_it_is_removed(node):
+    common = {"Labels": {naming.SUPERVISOR_LABEL: "shop"}, "HostConfig": {"NetworkMode": "default"}}
+    node.add_container("former", State="exited", Mounts=[{"Source": "/"}], **common)
+    node.add_container("impostor", State="running", Mounts=[{"Source": "/mnt"}], **common)
+    node.add_container("supervisor", State="running", Mounts=[{"Source": "/"}], **common)
+    activate(version_of(forwards=[Forward("web", 80)]))
+    assert [name for name in node.containers if "shop_default" in node.networks_of(name)] == ["supervisor"]
+    release.uninstall("shop")
+    assert list(node.networks_of("supervisor")) == ["bridge"]
+
+
+@pytest.mark.parametrize("error", ["denied", ""])
+def test_a_pull_that_brings_no_image_fails_before_any_container_changes(node, monkeypatch, error):
+    monkeypatch.setattr(runtime.image_pull, "pull", lambda *arguments: error)
+    activate(version_of())
+    with pytest.raises(AppError):
+        images.pull(version_of("absent"))
+    assert not activate(version_of("absent")).is_active
+    assert node.journal == ["db", "old"]
+
+
+def test_an_error_of_the_engine_is_not_taken_for_an_absent_volume(node, monkeypatch):
+    response = SimpleNamespace(status=500, message="disk error", data=None)
+    monkeypatch.setattr(runtime.local_api, "request", lambda *arguments, headers: response)
+    with pytest.raises(AppError, match="disk error"):
+        storage.plain_volumes(version_of())
+
+
+@pytest.mark.parametrize(("output", "kind"), [("container db is unhealthy", "unhealthy"), ("no such file", "compose")])
+def test_a_failure_of_compose_is_classified(node, monkeypatch, output, kind):
+    monkeypatch.setattr(App, "run", lambda *arguments: (1, output))
+    with pytest.raises(AppError) as failure:
+        REAL_COMPOSE(node.app, version_of(), "up")
+    assert failure.value.kind == kind
 
 
 # -- readiness ---------------------------------------------------------------------------------------------
