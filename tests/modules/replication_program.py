@@ -24,6 +24,7 @@ def run_daemon(folder):
     replicas.CERTIFICATES = str(folder)
     replicas.PORT = settings["port"]
     layout.APP_VERSIONS = str(folder / "versions")
+    daemon.MOUNT_POOL = settings["mount_pool"]
     events.PATH = str(folder / "events")
     consul_agent.URL = settings["consul"]
     consul_agent.own_token = lambda: settings["token"]

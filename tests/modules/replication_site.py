@@ -55,7 +55,7 @@ class Manager:
         self.home = site.folder / name
         self.processes = {}
         self._configure()
-        command = ["unshare", "--mount", "sh", "-ec", NAMESPACE, ROOT / "salt/replication/files/pool.sh"]
+        command = ["unshare", "--mount", "sh", "-ec", NAMESPACE, site.settings["mount_pool"]]
         self.namespace = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         assert self.namespace.stdout.readline() == "ready\n"
         self.folder = self.path(naming.folder_of(APP))
@@ -153,7 +153,10 @@ class Site(contextlib.ExitStack):
         super().__init__()
         self.folder = folder
         self.ca = pki.new_ca("test")
+        mount_pool = shutil.copy(ROOT / "salt/replication/files/pool.sh", folder)
+        os.chmod(mount_pool, 0o755)
         self.settings = {
+            "mount_pool": mount_pool,
             "managers": ADDRESSES,
             "port": claims.free_port(),
             "consul": consul.url,

@@ -87,6 +87,11 @@ def test_a_manual_app_fails_over_only_on_command(site):
     command.result()
     assert b.data() == {"first"}
 
+    assert a.spawn("umount", "--lazy", layout.POOL).wait() == 0
+    a.boot()
+    wait("a copy to the rebooted node, whose daemon mounts the pool", lambda: b.call("copy") == "a")
+    assert not a.is_mounted()
+
 
 def test_no_write_is_lost_by_a_move_a_rewind_or_switching_off(site):
     a, b, c = site.replicate(AUTO)

@@ -440,6 +440,22 @@ def test_a_move_loses_no_write(cluster, a, arguments, target):
     assert a.kept() == a.subvolumes("live-*") == []
 
 
+def test_an_app_can_move_back_at_once(cluster, a, b):
+    a.call("move")
+    b.write("on b")
+    b.call("move", target="a")
+    assert a.data() == {"first", LAST_WRITE, "on b"}
+    assert a.kept() == []
+
+
+def test_a_primary_without_a_lease_is_not_ready(cluster, a):
+    a.problem = "Docker is not running"
+    cluster.run(TIMING.lease)
+    cluster.managers["b"].cut_power()
+    with pytest.raises(Failure):
+        a.call("await_primary")
+
+
 def test_a_move_waits_for_the_label(cluster, a, b, monkeypatch):
     take_label = host.take_label
     elected_at = cluster.now + 2 * TICK
