@@ -124,7 +124,7 @@ def test_an_untouched_copy_is_reused(copy):
     assert (prepare(copy) / "rows").read_text() == "copied"
     after = directory.read_state(str(copy))
     assert not after.has_data
-    assert after.staged == before.size > 0
+    assert after.staged == before.size >= len("copied")
     directory.install(str(copy), "a")
     assert (copy / "rows").exists()
 

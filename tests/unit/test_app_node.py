@@ -383,6 +383,12 @@ def test_a_pull_that_brings_no_image_fails_before_any_container_changes(node, mo
     assert node.journal == ["db", "old"]
 
 
+def test_a_pull_reports_the_volumes_and_tcp_ports_of_an_image(node, monkeypatch):
+    config = {"Volumes": {"/data": {}}, "ExposedPorts": {"80/tcp": {}, "53/udp": {}}}
+    monkeypatch.setattr(runtime, "image", lambda name: {"Config": config})
+    assert images.pull(version_of())["old"] == images.ImageFacts(["/data"], [80])
+
+
 def test_an_error_of_the_engine_is_not_taken_for_an_absent_volume(node, monkeypatch):
     response = SimpleNamespace(status=500, message="disk error", data=None)
     monkeypatch.setattr(runtime.local_api, "request", lambda *arguments, headers: response)
