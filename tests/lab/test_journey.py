@@ -487,7 +487,7 @@ def test_salt_operates_apps_without_the_workstation(cluster):
         engine.connect(), cluster.lab, "eclipse-mosquitto:2", "echo new | tee $out/release $out/salt"
     )
     cluster.on(MASTER, f"salt {MASTER} app.update mosquitto", timeout=300)
-    cluster.must("exec", "broker", "--", "test", "-e", "/salt")
+    cluster.must("exec", "mosquitto", "broker", "--", "test", "-e", "/salt")
     assert cluster.salt(MONITOR, "app.restart", "mosquitto") == {"broker": "running"}
 
     target = MONITOR if node_of_app(cluster, "shop") == MASTER else MASTER
