@@ -88,3 +88,16 @@ def test_no_name_becomes_configuration_of_haproxy(container, network):
     compose = {"name": "shop", "services": services, "networks": {"default": {"name": network}}}
     with pytest.raises(Failure):
         supervisor.proxy_configuration(AppVersion(compose, forwards=[Forward("web", 80)]), "10.0.0.2/24", "")
+
+
+def test_a_harmless_mount_does_not_end_the_search_for_links(problems):
+    assert problems({"/srv/b": "/root"}, "/srv/a /srv/b", installed="/srv/a")
+    links = {"/srv/old": "/mnt/disk", "/srv/other": "/mnt"}
+    assert problems(links, "/mnt/disk", installed="/srv/old /srv/other")
+
+
+@pytest.mark.parametrize(("device", "is_refused"), [("/mnt/media", False), ("/etc", True)])
+def test_an_existing_volume_must_bind_the_directory_that_the_version_names(device, is_refused):
+    options = {"type": "none", "o": "bind", "device": "/mnt/media"}
+    problem = mounts.volume_problem({"name": "media", "driver_opts": options}, options | {"device": device}, [])
+    assert bool(problem) == is_refused

@@ -350,7 +350,8 @@ def test_a_link_is_not_followed_in_a_directory_that_a_container_can_write(node, 
     media.mkdir()
     (tmp_path / "private").mkdir()
     (media / "photos").symlink_to(tmp_path / "private")
-    version = version_of(binds=[media / "photos"])
+    (tmp_path / "photos").symlink_to(media / "photos")
+    version = version_of(binds=[tmp_path / "photos"])
     assert not list(node.app.violations(version))
     if writer == "another app":
         blog = version_of(binds=[media])
