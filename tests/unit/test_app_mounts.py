@@ -101,3 +101,8 @@ def test_an_existing_volume_must_bind_the_directory_that_the_version_names(devic
     options = {"type": "none", "o": "bind", "device": "/mnt/media"}
     problem = mounts.volume_problem({"name": "media", "driver_opts": options}, options | {"device": device}, [])
     assert bool(problem) == is_refused
+
+
+def test_the_files_of_configs_and_secrets_are_mounts_too():
+    compose = {"services": {}, "configs": {"a": {"file": "/srv/a"}}, "secrets": {"b": {"file": "/srv/b"}}}
+    assert mounts.of_compose(compose) == [Mount("/srv/a", writable=False), Mount("/srv/b", writable=False)]
