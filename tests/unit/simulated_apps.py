@@ -331,6 +331,10 @@ class SimulatedCluster(Cluster):
             return None
         return AppState(node.installed.id, {"web": ServiceState(STOPPED if node.stopped else RUNNING)})
 
+    def control_check_requirements(self, node, app):
+        if FOLDER not in node.data:
+            raise Failure("waits for its data")
+
     def control_suspend(self, node, app):
         node.running = None
 
@@ -356,7 +360,7 @@ class SimulatedCluster(Cluster):
         successor.stopped = primary.stopped
         return successor.name
 
-    def release_activate(self, node, version, timeout, with_data):
+    def release_activate(self, node, version, timeout, with_data, has_upload=False):
         previous = node.installed
         stopped = node.stopped
         node.checkpoint = copy.deepcopy(node.data) if with_data else None

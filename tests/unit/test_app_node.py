@@ -29,7 +29,7 @@ def node(tmp_path, monkeypatch):
 
 
 def activate(version, with_data=False):
-    return release.activate(version, NO_WAIT, with_data)
+    return release.activate(version, NO_WAIT, with_data, has_upload=True)
 
 
 def with_upload(node, image, **fields):
@@ -54,6 +54,14 @@ def assert_active(node, version):
 # -- versions ----------------------------------------------------------------------------------------------
 
 
+def test_an_update_does_not_install_the_upload_of_an_interrupted_deployment(node):
+    old = with_upload(node, "old")
+    activate(old)
+    with_upload(node, "abandoned")
+    assert release.activate(old.with_successors({"old": "new"}), NO_WAIT, with_data=False).is_active
+    assert (node.folder / "etc/config").read_text() == "old"
+
+
 def test_a_version_replaces_only_the_changed_service_and_its_secrets_are_private(node):
     activate(with_upload(node, "old"))
     new = with_upload(node, "new")
@@ -76,7 +84,7 @@ def test_a_rollback_restores_the_version_its_files_its_stopped_services_and_on_r
     result = activate(with_upload(node, image, replicate=AUTO), with_data)
     if image == "ready":
         assert node.running == {"db", image}
-        outcome = release.roll_back(old, result.stopped, NO_WAIT, with_data)
+        outcome = release.roll_back(old, result.stopped, NO_WAIT, with_data, has_upload=True)
     else:
         assert not result.is_active
         assert result.logs["web"] == [f"the log of {image}"]
@@ -178,11 +186,11 @@ def test_nothing_is_created_behind_a_link_that_leaves_the_folder(node, tmp_path,
 
 def test_a_link_that_appears_later_fails_the_check_of_the_mounts(node, tmp_path):
     activate(version_of())
-    control.check_mounts("shop")
+    control.check_requirements("shop")
     (node.folder / "volumes").rename(tmp_path / "outside")
     (node.folder / "volumes").symlink_to(tmp_path / "outside")
     with pytest.raises(Failure):
-        control.check_mounts("shop")
+        control.check_requirements("shop")
 
 
 def test_a_rollback_does_not_follow_a_link_of_the_failed_version(node, tmp_path):

@@ -193,6 +193,15 @@ def test_an_update_follows_a_backup_and_keeps_the_volumes_of_the_new_image():
     assert [writers(backup) for backup in cluster.backups] == [{OLD}]
 
 
+def test_an_update_does_not_start_an_app_whose_data_is_missing():
+    cluster = deployed()
+    cluster.nodes["a"].running = None
+    cluster.nodes["a"].data.clear()
+    with pytest.raises(Failure):
+        update(cluster)
+    assert (cluster.running, cluster.backups) == ({}, [])
+
+
 def test_no_update_follows_a_failed_backup_not_even_that_of_the_next_app():
     cluster = deployed()
     cluster.backup_errors["a"] = "the bucket is full"

@@ -63,11 +63,11 @@ def resume(name: str, timeout: float) -> None:
     readiness.wait(app, version, timeout)
 
 
-def check_mounts(name: str) -> None:
-    """Raise the first of `App.violations`. For a container that starts without `App.start`."""
+def check_requirements(name: str) -> None:
+    """Raise the `App.missing_requirement` of the installed version, if there is one."""
     app = App(name)
-    for violation in app.violations(_require_version(app)):
-        raise violation
+    if missing := app.missing_requirement(_require_version(app)):
+        raise missing
 
 
 def read_pool() -> Optional[replicas.PoolState]:

@@ -47,7 +47,7 @@ class Activation:
     stopped: list[str] = field(default_factory=list)
 
 
-def activate(version: AppVersion, timeout: float, with_data: bool) -> Activation:
+def activate(version: AppVersion, timeout: float, with_data: bool, has_upload: bool = False) -> Activation:
     """
     Install the uploaded files, start a version, and wait until it is ready. Otherwise roll back.
 
@@ -55,12 +55,15 @@ def activate(version: AppVersion, timeout: float, with_data: bool) -> Activation
 
     :param timeout: seconds for the services to become ready, after the jobs that they depend on have finished
     :param with_data: for a replicated app: a rollback also returns to the data from before
+    :param has_upload: the caller has uploaded files. Otherwise any upload is that of an interrupted deployment
     :raises Failure: no checkpoint of the data could be created; nothing was changed
     """
     app = App(version.name)
     with app.locked():
         previous = app.installed()
         before = app.data_state()
+        if not has_upload:
+            files.remove_tree(naming.incoming_of(app.name))
         if with_data:
             replicas.call("", "checkpoint", app.name)
         try:

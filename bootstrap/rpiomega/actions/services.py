@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Any
 
 from omega.apps import naming
-from omega.apps.control import check_mounts, start, stop
+from omega.apps.control import check_requirements, start, stop
 from omega.apps.naming import SUPERVISOR
 from omega.apps.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.replicas import PoolState
@@ -440,7 +440,7 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
     node = session.node(swarm.placement.app_node(app))
     remote = node.remote
     with about_node(remote.name):
-        node.step(ChangeApps(Request.of(check_mounts, app)))
+        node.step(ChangeApps(Request.of(check_requirements, app)))
     compose = _compose(app, naming.running_file_of(app))
     docker = [*compose, "run", "--rm", "--no-deps", *_compose_options(user, terminal), service]
     return _attach(remote, [*docker, *command], terminal)

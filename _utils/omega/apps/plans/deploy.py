@@ -57,9 +57,12 @@ def plan_deploy(facts: DeployFacts) -> Plan:
     deployed = facts.previous if app in facts.placement.apps else None
     has_same_routes = deployed is not None and deployed.compose == facts.record.compose
     if has_same_routes and facts.report.installed == version.id and not sources and not plan.notes:
-        plan.operations.append(Release(facts.record, deployed, facts.previous, "is up to date"))
+        release = Release(facts.record, deployed, facts.previous, "is up to date")
     else:
-        plan.operations.append(Release(facts.record, deployed, facts.previous, "was deployed", started=facts.started))
+        release = Release(
+            facts.record, deployed, facts.previous, "was deployed", has_upload=bool(sources), started=facts.started
+        )
+    plan.operations.append(release)
 
     if version.replicate:
         plan.follow_up.append(CopyToStandby(app, node, version.replicate))

@@ -23,6 +23,7 @@ class Release(Operation):
     :param fallback: the record to return to if the version does not work
     :param outcome: what the user reads after a success, such as "was updated"
     :param with_data: a replicated app returns to its previous data too
+    :param has_upload: an `Upload` has sent files to install
     :param started: the `time.monotonic` at which the command began, to print its duration
     """
 
@@ -31,6 +32,7 @@ class Release(Operation):
     fallback: DeploymentRecord | None
     outcome: str
     with_data: bool = False
+    has_upload: bool = False
     started: float | None = None
     _activation: release.Activation | None = field(default=None, init=False)
 
@@ -53,7 +55,7 @@ class Release(Operation):
     def run(self, cluster: Cluster) -> None:
         record = self.record
         version = record.app_version
-        result = cluster.call(record.node, release.activate, version, record.timeout, self.with_data)
+        result = cluster.call(record.node, release.activate, version, record.timeout, self.with_data, self.has_upload)
         if result.is_active:
             self._activation = result
             self._commit(cluster, record, wait=not result.error)

@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
+from omega.apps import control
 from omega.apps.cluster import Cluster, SiteFacts
 from omega.apps.images import ImageFacts
 from omega.apps.plans.base import Operation, Plan
@@ -65,7 +66,7 @@ class UpdateFacts:
 
 
 def gather_app(cluster: Cluster, name: str, record: DeploymentRecord) -> UpdateFacts:
-    """Return the facts for an app. Raise Refused: ``no_node``, ``other_version``, ``no_registry``."""
+    """Return the facts for an app. Raise Failure if its node, its data or a registry is unavailable."""
     version = record.app_version
     node = cluster.placement.app_node(name)
     state = read_running_state(cluster, node, version)
@@ -80,6 +81,8 @@ def gather_app(cluster: Cluster, name: str, record: DeploymentRecord) -> UpdateF
     )
     if not facts.newer or facts.is_stopped:
         return facts
+    # A release creates the directories that are absent, so lost data would become empty data.
+    cluster.query(node, control.check_requirements, name)
     return replace(facts, images=read_images(cluster, node, version.with_successors(facts.newer)))
 
 
