@@ -19,7 +19,7 @@ from omega.apps.preflight import NodeReport
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.release import Activation
 from omega.apps.replicas import Replicas
-from omega.apps.runtime import RUNNING, STOPPED, AppState, ServiceState
+from omega.apps.state import RUNNING, STOPPED, AppState, ServiceState
 from omega.apps.transfer.directory import DirectoryState
 from omega.apps.transfer.tree import Changes, Checksum
 from omega.apps.version import AppVersion, Forward

@@ -6,6 +6,7 @@ import pytest
 
 from omega.apps import local_names, runtime, update_check
 from omega.apps.naming import DEFINITION_LABEL, SERVICE_LABEL
+from omega.apps.state import RESTARTING, STOPPED
 from omega.apps.version import AppVersion
 from omega.core import layout, mounts
 from omega.core.errors import Failure
@@ -101,7 +102,7 @@ def test_a_stopped_service_reports_a_pruned_image(app, monkeypatch, image):
     monkeypatch.setattr(app, "containers", list)
     monkeypatch.setattr(runtime, "image", lambda name: image)
     state = app.state(version()).services["a"]
-    assert (state.state, bool(state.error)) == (runtime.STOPPED, image is None)
+    assert (state.state, bool(state.error)) == (STOPPED, image is None)
 
 
 def test_a_container_cannot_lead_a_mount_out_of_the_apps_folder(app, tmp_path):
@@ -117,7 +118,7 @@ def test_a_container_that_restarts_between_two_requests_has_not_ended(app, monke
     state = {"Running": True, "Restarting": False, "ExitCode": 0, "Error": "", "OOMKilled": False}
     monkeypatch.setattr(app, "containers", lambda: [listed])
     monkeypatch.setattr(runtime, "engine", lambda *_: {"State": {**state, "FinishedAt": "2026-01-01T00:00:00Z"}})
-    assert app.state(version()).services["a"].state == runtime.RESTARTING
+    assert app.state(version()).services["a"].state == RESTARTING
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from site_problems import kinds, on_workstation
 from omega.apps import control, lease, record_store, replicas
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.replicas import PoolState, ReplicaState
-from omega.apps.runtime import STOPPED, AppState, ServiceState
+from omega.apps.state import STOPPED, AppState, ServiceState
 from rpiomega.actions import replication
 from rpiomega.actions.deploy import run as deploy
 from rpiomega.apps import app, compose

@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import Any, Optional
 
 from omega.apps import readiness, replicas, runtime
-from omega.apps.runtime import App, AppState
+from omega.apps.runtime import App
+from omega.apps.state import AppState
 from omega.apps.version import AppVersion
 from omega.core.errors import Failure
 from omega.core.polling import NotYet

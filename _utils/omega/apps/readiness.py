@@ -11,7 +11,8 @@ from typing import Any
 
 from omega.apps.images import tcp_ports
 from omega.apps.naming import SERVICE_LABEL
-from omega.apps.runtime import DOWN, FINISHED, RUNNING, STOPPED, App, AppError, engine
+from omega.apps.runtime import App, AppError, engine
+from omega.apps.state import DOWN, FINISHED, RUNNING, STOPPED
 from omega.apps.version import AppVersion
 from omega.core import rfc3339
 from omega.core.errors import Failure

@@ -14,7 +14,8 @@ from dataclasses import dataclass, field
 
 from omega.apps import naming, readiness, replicas, storage
 from omega.apps.naming import SERVICE_LABEL
-from omega.apps.runtime import FAILING, FINISHED, NOT_STARTED, App
+from omega.apps.runtime import App
+from omega.apps.state import FAILING, FINISHED, NOT_STARTED
 from omega.apps.version import AppVersion
 from omega.core import events, files, process
 from omega.core.errors import Cancelled, Failure

@@ -1,8 +1,8 @@
 """
 Start, stop and inspect an app on its node, with Docker Compose. Standard library only.
 
-The app's supervisor (salt/apps/files) and the steps of the workstation's commands use this module; the app's lock
-keeps them apart. Containers are stopped but not removed, which keeps their images on the node.
+The app's `supervisor` and the commands use this module; the app's lock keeps them apart. Containers are stopped but
+not removed, which keeps their images on the node.
 """
 
 from __future__ import annotations
@@ -19,13 +19,27 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, replace
 from typing import Any
 from urllib.parse import quote
 
 from omega.apps import lease, local_names, naming, replicas, rpc, validation
 from omega.apps import mounts as app_mounts
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.apps.state import (
+    DOWN,
+    FAILING,
+    FINISHED,
+    NOT_STARTED,
+    RESTARTING,
+    RUNNING,
+    STARTING,
+    STOPPED,
+    UNHEALTHY,
+    AppState,
+    DataState,
+    ServiceState,
+)
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files, image_pull, layout, local_api, mounts, process, rfc3339, schema, service_data
 from omega.core.errors import ClassifiedFailure, Failure
@@ -37,11 +51,8 @@ IMAGE_BUILDER = "/usr/local/lib/rpiomega/supervisor-image"  # installed by salt/
 STATE_FILE = ".rpiomega.json"  # in the app's folder
 # A container that exits within so many seconds before or after the start of a stop did not end by itself. At a shutdown
 # the supervisor may get its SIGTERM last.
-SHUTDOWN_SKEW, STOP_TIME = 5.0, 600.0
-RUNNING, STARTING, FINISHED, STOPPED = "running", "starting", "finished", "stopped"
-UNHEALTHY, RESTARTING, DOWN = "unhealthy", "restarting", "down"
-FAILING = (UNHEALTHY, RESTARTING, DOWN)
-NOT_STARTED = "not started"  # the error of a service that is DOWN without having run
+SHUTDOWN_SKEW = 5.0
+STOP_TIME = 600.0
 
 
 class AppError(ClassifiedFailure):
@@ -50,77 +61,6 @@ class AppError(ClassifiedFailure):
 
     `kind`: engine, pull, mount, compose, busy, or unhealthy (a dependency is, which may pass).
     """
-
-
-@dataclass(frozen=True)
-class ServiceState:
-    """
-    A service of an app.
-
-    :param state: RUNNING, STARTING, FINISHED (a job), STOPPED (by the owner), or one of FAILING
-    :param error: why it is failing, with the Unix time `since`, if that is known; or why it may not start again
-    :param ports: the published ports, as [ADDRESS:]PORT/PROTOCOL
-    """
-
-    state: str
-    error: str = ""
-    since: float = 0.0
-    ports: list[str] = field(default_factory=list)
-
-
-@dataclass(frozen=True)
-class AppState:
-    """
-    An app on its node.
-
-    :param problem: what keeps it from starting, with a `hint`
-    :param pulling: since which Unix time
-    :param is_busy: a command is changing it, or a backup has paused it
-    :param release: the image of its main service, with a version number if it has one
-    :param deployed: the Unix time of the last deployment or update
-    :param is_outdated: a registry had a newer image at the last check
-    """
-
-    version: str = ""
-    services: dict[str, ServiceState] = field(default_factory=dict)
-    problem: str = ""
-    hint: str = ""
-    pulling: float = 0.0
-    is_busy: bool = False
-    release: str = ""
-    deployed: float = 0.0
-    is_outdated: bool = False
-
-    @property
-    def is_stopped(self) -> bool:
-        """Whether the owner has stopped a service."""
-        return any(service.state == STOPPED for service in self.services.values())
-
-    @property
-    def should_answer(self) -> bool:
-        """Whether all services run undisturbed, so that nothing explains a URL that fails."""
-        return not self.is_busy and all(service.state in (RUNNING, FINISHED) for service in self.services.values())
-
-
-@dataclass(frozen=True)
-class DataState:
-    """
-    The content of STATE_FILE, which is moved, replicated and restored with the data.
-
-    :param version: the ID of the data's last writer
-    :param sent: {path: digest} of the project's files
-    :param finished: {job: its definition}
-    :param stopped: the services that the owner has stopped
-    :param deployed: the Unix time of the last deployment or update
-    :param system_files: the `AppVersion.system_paths` that were a file, socket or device at the last start
-    """
-
-    version: str = ""
-    sent: dict[str, str] = field(default_factory=dict)
-    finished: dict[str, str] = field(default_factory=dict)
-    stopped: list[str] = field(default_factory=list)
-    deployed: float = 0.0
-    system_files: list[str] = field(default_factory=list)
 
 
 def engine(method: str, path: str, body: Any = None, headers: dict[str, str] | None = None) -> Any:

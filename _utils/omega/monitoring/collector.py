@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from omega.apps import naming, replicas, runtime
+from omega.apps.state import FAILING
 from omega.core import constraints, consul_agent, dockerd, local_api, quorum, urls
 from omega.monitoring import watchdog
 from omega.monitoring.settings import MonitoringSettings, read_settings
@@ -228,7 +229,7 @@ def apps(settings: MonitoringSettings) -> Iterator[Sample]:
     for name, app in runtime.states().items():
         yield "app_should_answer", {"app": name}, app.should_answer
         if os.path.isdir(naming.gate_of(name)):
-            failing = [service for service in app.services.values() if service.state in runtime.FAILING]
+            failing = [service for service in app.services.values() if service.state in FAILING]
             yield "app_failing_services", {"app": name}, len(failing)
 
 

@@ -18,7 +18,8 @@ from omega.apps.naming import SUPERVISOR
 from omega.apps.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.replicas import PoolState
 from omega.apps.rpc import Request
-from omega.apps.runtime import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, App, AppState, ServiceState
+from omega.apps.runtime import App
+from omega.apps.state import DOWN, FINISHED, RUNNING, STARTING, STOPPED, UNHEALTHY, AppState, ServiceState
 from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.managers import connect, query_manager
 from rpiomega.errors import BadInput, Refused, about_node

@@ -9,7 +9,7 @@ from typing import Any
 from omega.apps import control, images
 from omega.apps.cluster import Cluster
 from omega.apps.images import ImageFacts
-from omega.apps.runtime import AppState
+from omega.apps.state import AppState
 from omega.apps.version import AppVersion
 from omega.core.errors import Refused
 

@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass
 
 from omega.apps import replicas
-from omega.apps.runtime import AppState
+from omega.apps.state import AppState
 from omega.core import routes
 from omega.core.service_data import ANONYMOUS
 from rpiomega.health.status import replication, services

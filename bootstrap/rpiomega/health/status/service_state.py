@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from omega.apps.runtime import FAILING, STARTING, AppState
+from omega.apps.state import FAILING, STARTING, AppState
 from rpiomega.health.status import replication
 from rpiomega.health.status.view import ClusterView
 from rpiomega.node.steps.services import Service

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from omega.apps import crashes
-from omega.apps.runtime import FAILING, RUNNING, STOPPED, ServiceState
+from omega.apps.state import FAILING, RUNNING, STOPPED, ServiceState
 from omega.core import service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.finding import Finding, apply_hint

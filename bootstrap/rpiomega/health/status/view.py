@@ -10,7 +10,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.apps.runtime import AppState
+from omega.apps.state import AppState
 from omega.core import quorum, rfc3339
 from omega.core.errors import ClassifiedFailure
 from rpiomega.errors import NodeError, is_busy

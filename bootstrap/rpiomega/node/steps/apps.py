@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Optional
 
 from omega.apps import replicas, rpc, runtime
-from omega.apps.runtime import AppState
+from omega.apps.state import AppState
 from omega.core.errors import Cancelled
 from omega.core.schema import Name
 from rpiomega.node.board import Board

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Optional
 from omega.apps import crashes, replicas, runtime
 from omega.apps.crashes import Crashes
 from omega.apps.naming import APP_LABEL
-from omega.apps.runtime import AppState
+from omega.apps.state import AppState
 from omega.core import dockerd, events, layout, mounts, remote_placement, service_data
 from omega.core.schema import Keys, Name
 from rpiomega.node import api, formula_tree, mark, saved, usage
