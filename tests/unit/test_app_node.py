@@ -84,7 +84,7 @@ def test_a_rollback_restores_the_version_its_files_its_stopped_services_and_on_r
     result = activate(with_upload(node, image, replicate=AUTO), with_data)
     if image == "ready":
         assert node.running == {"db", image}
-        outcome = release.roll_back(old, result.stopped, NO_WAIT, with_data, has_upload=True)
+        outcome = release.roll_back(old, result.stopped, NO_WAIT, with_data)
     else:
         assert not result.is_active
         assert result.logs["web"] == [f"the log of {image}"]
