@@ -184,10 +184,14 @@ def serve():
 
         salt rpiomega-2 app.serve
     """
-    site = salt_pillar.site(__pillar__)
+    site = _site()
     master_name = site_nodes.master(site)
     channel.serve(master_name, site_nodes.address(site, master_name))
     return True
+
+
+def _site():
+    return salt_pillar.site(execution.current_pillar(__opts__, __grains__))
 
 
 def _state(name):
@@ -216,7 +220,7 @@ def _seconds(timeout):
 
 def _cluster(test):
     """Return a context manager for the cluster of this master."""
-    site = salt_pillar.site(__pillar__)
+    site = _site()
     master_name = site_nodes.master(site)
     if master_name != __opts__["id"]:
         raise BadInput(f"{__opts__['id']} is not the master", f"run this function on {master_name}")

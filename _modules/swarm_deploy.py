@@ -4,9 +4,6 @@ Deploy and remove the stacks of `rpiomega deploy`. Run these functions on a swar
 Part of the module `swarm`; see swarm.py for the conventions, and omega.swarm.stack.deployed for the protocol.
 """
 
-import salt.pillar
-from salt.exceptions import SaltException
-
 from omega.core import execution
 from omega.core import pillar as salt_pillar
 from omega.swarm import data_labels, minion
@@ -74,12 +71,8 @@ def remove_stack(name, timeout=300, test=False):
 
 
 def _read_records():
-    """Return the master's current records. `pillar.items` would mask them on Salt 3008."""
-    hint = "check the master with `rpiomega doctor`"
-    try:
-        pillar = salt.pillar.get_pillar(__opts__, dict(__grains__), __opts__["id"]).compile_pillar()
-    except SaltException as error:
-        raise SwarmError("refused", f"the master does not send the pillar ({error})", hint) from None
-    if not salt_pillar.secrets(pillar):  # a pillar error must not pass for a deleted record
-        raise SwarmError("refused", "the master cannot render the pillar", hint)
+    """Return the master's current records."""
+    pillar = execution.current_pillar(__opts__, __grains__)
+    if not salt_pillar.secrets(pillar):  # an empty pillar must not pass for a deleted record
+        raise SwarmError("refused", "the master cannot render the pillar", "check the master with `rpiomega doctor`")
     return salt_pillar.stack_records(pillar)

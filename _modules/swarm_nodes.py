@@ -9,8 +9,6 @@ import functools
 import os
 import time
 
-from salt.exceptions import CommandExecutionError
-
 from omega.consul import client, engine_lock
 from omega.core import execution, files
 from omega.core import pillar as salt_pillar
@@ -29,20 +27,10 @@ def __virtual__():
     return __virtualname__
 
 
+@execution.errors_of_node
 def _newest_site():
-    """
-    Return `rpiomega` from a freshly compiled pillar.
-
-    The minion's in-memory pillar dates from its last refresh. After a change of the site file it would lack new
-    managers, and a new node would be treated as removed.
-    """
-    import salt.pillar
-
-    arguments = (__opts__, dict(__grains__), __opts__["id"], __opts__.get("saltenv"))
-    pillar = salt.pillar.get_pillar(*arguments, pillarenv=__opts__.get("pillarenv")).compile_pillar()
-    if pillar.get("_errors"):
-        raise CommandExecutionError(f"{__opts__['id']}: the pillar has errors: {'; '.join(pillar['_errors'])}")
-    return salt_pillar.site(pillar)
+    """Return the current site file. With an older one, a new node would be treated as removed."""
+    return salt_pillar.site(execution.current_pillar(__opts__, __grains__))
 
 
 def _newest_addresses():

@@ -486,7 +486,8 @@ def test_salt_operates_apps_without_the_workstation(cluster):
     registry.publish_release(
         engine.connect(), cluster.lab, "eclipse-mosquitto:2", "echo new | tee $out/release $out/salt"
     )
-    cluster.on(MASTER, f"salt {MASTER} app.update mosquitto", timeout=300)
+    output = cluster.on(MASTER, f"salt {MASTER} app.update mosquitto", timeout=300)
+    assert f"back up {MONITOR}" in output, "the minion has started before the backups were enabled"
     cluster.must("exec", "mosquitto", "broker", "--", "test", "-e", "/salt")
     assert cluster.salt(MONITOR, "app.restart", "mosquitto") == {"broker": "running"}
 

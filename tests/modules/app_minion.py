@@ -26,10 +26,15 @@ class Minions:
 
 def main():
     job = json.loads(input())
-    sys.modules["salt.exceptions"] = types.SimpleNamespace(CommandExecutionError=CommandExecutionError)
+    exceptions = types.SimpleNamespace(CommandExecutionError=CommandExecutionError, SaltException=CommandExecutionError)
+    compiler = types.SimpleNamespace(compile_pillar=lambda: job["pillar"])
+    sys.modules["salt.exceptions"] = exceptions
+    sys.modules["salt.pillar"] = types.SimpleNamespace(get_pillar=lambda *args, **kwargs: compiler)
     sys.modules["omega.upgrade.minions"] = types.SimpleNamespace(Minions=Minions)
     context = {"retcode": 0}
-    dunders = {"__opts__": {"id": job["id"]}, "__pillar__": job["pillar"], "__context__": context}
+    # As on a real minion, this pillar is older than the edit that has enabled the backups.
+    old_pillar = {"rpiomega": {**job["pillar"]["rpiomega"], "backup": {}}}
+    dunders = {"__opts__": {"id": job["id"]}, "__grains__": {}, "__pillar__": old_pillar, "__context__": context}
     module = runpy.run_path(os.path.join(os.path.dirname(__file__), "app.py"), dunders)
     try:
         result = module[job["function"]](*job["args"], **job["kwargs"])

@@ -1,12 +1,12 @@
-"""Translate Failure to Salt's CommandExecutionError, which the CLI prints without a traceback."""
+"""What the execution modules share: errors that Salt prints without a traceback, and the current pillar."""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
-from salt.exceptions import CommandExecutionError
+from salt.exceptions import CommandExecutionError, SaltException
 
 from omega.core.errors import Failure
 
@@ -32,3 +32,23 @@ def _translated(function: Function, text: Callable[[Failure], str]) -> Function:
             raise CommandExecutionError(text(error)) from error
 
     return cast(Function, wrapper)
+
+
+def current_pillar(opts: Mapping[str, Any], grains: Mapping[str, Any]) -> dict[str, Any]:
+    """
+    Have the master compile this minion's pillar now. Raise Failure.
+
+    A running minion's ``__pillar__`` dates from its last refresh, and an apply is none, so it can lack months of edits
+    to the site file. `pillar.items` would mask the values on Salt 3008.
+    """
+    from salt.pillar import get_pillar
+
+    hint = "check the master with `rpiomega doctor`"
+    try:
+        compiler = get_pillar(opts, dict(grains), opts["id"], opts.get("saltenv"), pillarenv=opts.get("pillarenv"))
+        pillar = compiler.compile_pillar()
+    except SaltException as error:
+        raise Failure(f"the master does not send the pillar ({error})", hint) from None
+    if pillar.get("_errors"):
+        raise Failure(f"the pillar has errors: {'; '.join(pillar['_errors'])}", hint)
+    return pillar
