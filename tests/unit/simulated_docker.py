@@ -167,6 +167,7 @@ class SimulatedNode:
         status = STATUS.get(service["image"], "Up")
         state = "running" if status.startswith("Up") else "exited"
         self.add_container(name, Image=service["image"], Labels=labels, State=state, Status=status)
+        self.networks_of(name)["shop_default"] = {"IPAddress": "127.0.0.3"}
         with (self.folder / "journal").open("a") as journal:
             print(service["image"], file=journal)
 

@@ -479,6 +479,23 @@ def test_a_service_without_a_sign_of_life_must_run_for_a_while(node, protocol, a
     assert activate(version).is_active == is_ready
 
 
+@pytest.mark.parametrize("case", ["has lost its address", "is on the host network", "has restarted", "restarts now"])
+def test_an_open_port_does_not_make_a_crashing_service_ready(node, case):
+    """The port may be that of another program of the node, or open only for a moment."""
+    version = version_of(service={"network_mode": "host"} if "host" in case else {})
+    activate(version)
+    web = node.containers["web"]
+    web["ExposedPorts"] = {"1883/tcp": {}}
+    node.open_ports.add(1883)
+    web["details"]["StartedAt"] = "2999-01-01T00:00:00Z"  # young, however slow this test is
+    web["details"]["Restarting"] = case == "restarts now"
+    web["RestartCount"] = int(case == "has restarted")
+    if case == "has lost its address":
+        node.networks_of("web").clear()
+    with pytest.raises(TimedOut):
+        readiness.wait(node.app, version, NO_WAIT)
+
+
 def test_a_service_may_crash_until_the_others_have_been_ready_for_a_while(node, monkeypatch):
     version = version_of()
     activate(version)

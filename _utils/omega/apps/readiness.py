@@ -22,6 +22,8 @@ from omega.core.timer import Timer
 # Seconds for which a service must run to count as ready if it has no health check, and does not accept connections.
 SETTLE_TIME = 10.0
 SETTLE_TIME_WITH_PORTS = 60.0
+# The same if its open port proves little: it has crashed before, or the port may be another program's on the host.
+SETTLE_TIME_LISTENING = 3.0
 # A service may exit until its database is ready. It is in a crash loop after so many restarts, if all other services
 # have been ready for so many seconds.
 CRASH_LOOP_RESTARTS = 5
@@ -115,26 +117,39 @@ class Readiness:
         return container["RestartCount"] - initial
 
     def _problem(self, name: str, state: str, container: dict[str, Any], containers: dict[str, Any]) -> str:
-        if state != RUNNING or not container["State"]["Running"]:
+        # Docker counts a container that waits for its restart as running.
+        if state != RUNNING or not container["State"]["Running"] or container["State"]["Restarting"]:
             return "starting"
         network_owner, network = self._version.endpoint(name)
-        networks = containers.get(network_owner, container)["NetworkSettings"]["Networks"]
-        address = networks.get(network, {}).get("IPAddress") or engine("GET", "/info")["Swarm"]["NodeAddr"]
+        address = _address(containers.get(network_owner, container), network)
         routed = [forward.port for forward in self._version.forwards if forward.service == name]
         for port in routed:
-            if not _accepts(address, port):
+            if not address or not _accepts(address, port):
                 return f"does not listen on port {port}"
-        if routed or "Health" in container["State"]:
+        if "Health" in container["State"]:
             return ""
-        if any(_accepts(address, port) for port in tcp_ports(container["Config"])):
-            return ""
-        return "" if self._has_settled(name, container) else "starting"
 
-    def _has_settled(self, name: str, container: dict[str, Any]) -> bool:
+        exposed = tcp_ports(container["Config"]) if address else []
+        if not routed and not any(_accepts(address, port) for port in exposed):
+            min_age = self._settle_time(name)
+        elif network == "host" or container["RestartCount"]:
+            min_age = SETTLE_TIME_LISTENING
+        else:
+            return ""
+        age = time.time() - rfc3339.seconds(container["State"]["StartedAt"])
+        return "" if age > min_age else "starting"
+
+    def _settle_time(self, name: str) -> float:
         ports = self._version.services[name].get("ports", [])
         publishes_tcp = any(port.get("protocol") != "udp" for port in ports)
-        age = time.time() - rfc3339.seconds(container["State"]["StartedAt"])
-        return age > (SETTLE_TIME_WITH_PORTS if publishes_tcp else SETTLE_TIME)
+        return SETTLE_TIME_WITH_PORTS if publishes_tcp else SETTLE_TIME
+
+
+def _address(container: dict[str, Any], network: str) -> str:
+    """Return a container's address in a network; "" if it has none, as when it has just exited."""
+    if network == "host":
+        return engine("GET", "/info")["Swarm"]["NodeAddr"]
+    return container["NetworkSettings"]["Networks"].get(network, {}).get("IPAddress", "")
 
 
 def _accepts(address: str, port: int) -> bool:
