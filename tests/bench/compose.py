@@ -109,7 +109,9 @@ def _redeploy(meter: Meter) -> dict[str, float]:
 
     def plain() -> None:
         write = f"echo '{BUILT.format(port=8202)}' > compose.yaml; echo '{DOCKERFILE}' > Dockerfile"
-        meter.ssh(f"mkdir -p plain; cd plain; {write}; echo {next(versions)} > code; docker compose up --build --wait")
+        # Not `up --build`: Compose 5 refuses the lab's buildx, which reports no version.
+        start = "docker build --tag plain-web . && docker compose up --wait"
+        meter.ssh(f"mkdir -p plain; cd plain; {write}; echo {next(versions)} > code; {start}")
 
     for name, action, port in (("app", app, 8201), ("plain", plain, 8202)):
         action()
