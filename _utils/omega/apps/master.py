@@ -17,7 +17,7 @@ from omega.apps.placement import Placement
 from omega.apps.plans import move as move_plan
 from omega.apps.plans.base import Plan
 from omega.apps.plans.update import UpdateOptions, gather_app, plan_update
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.record_store import FAILURE_LOG, DeploymentRecord
 from omega.apps.replicas import Replicas
 from omega.apps.transfer.rsync import RECEIVE, SEND, CopyPass
 from omega.core import files, layout
@@ -25,7 +25,6 @@ from omega.core.errors import BadInput, Failure, NodeError, Refused, line
 
 log = logging.getLogger(__name__)
 
-FAILURE_LOG = "/run/rpiomega/app-failure.log"
 MAX_MESSAGES = 1000  # of one app
 
 

@@ -26,6 +26,7 @@ EXTERNAL = "rpiomega.external"  # the label of a service that lists its external
 PUBLIC_PERMISSION = "public:"  # the prefix of the permission for a public route
 # With `minion_data_cache`, the master keeps each minion's last pillar (salt/pillar/__init__.py, PillarCache).
 PILLAR_CACHE = "/var/cache/salt/master/pillar"
+FAILURE_LOG = "/run/rpiomega/app-failure.log"  # written by omega.apps.master
 HISTORY_LENGTH = 50  # earlier records of an app, for `rpiomega restore app`
 
 
@@ -132,6 +133,7 @@ def delete_history(secrets: str, name: str) -> None:
     files.remove_tree(os.path.dirname(history_path(secrets, name)))
     for cached in glob.glob(f"{PILLAR_CACHE}/*.p"):
         files.remove(cached)
+    files.remove(FAILURE_LOG)  # a failed version may have printed its passwords
 
 
 def _add_to_history(secrets: str, name: str, version: str, text: str) -> None:

@@ -21,7 +21,7 @@ class RemovalFacts:
     :param is_deployed: it has a record or services; otherwise only its data is left
     :param resources: what goes, such as "app shop" or "service shop_web"
     :param holder: the node of an app's folder; "" for a stack
-    :param mounts: {a volume or bind mount of its Swarm services, such as "volume shop_db": the nodes that have it}
+    :param mounts: {a place with its data, such as "volume shop_db": the nodes that have it}
     :param volumes: the names of a stack's own volumes
     :param data: {node: its result of `storage.find`}
     """
@@ -162,7 +162,7 @@ class ReportRemoval(Operation):
             cluster.say(f"kept {location}")
         if self.kept and not self.with_data:
             backups = "the backups still include this data; " if cluster.site.backed_up else ""
-            cluster.say(f"{backups}to delete it: rpiomega rm {self.name} --volumes")
+            cluster.say(f"{backups}to delete it, except host paths: rpiomega rm {self.name} --volumes")
 
     def _locations(self) -> list[str]:
         anywhere = "each node that ran its service"

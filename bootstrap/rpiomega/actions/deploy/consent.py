@@ -27,7 +27,8 @@ class PermissionRequest:
         :param new_paths: the directories that this deployment will create there
         :raises BadInput: one is missing, and nobody can be asked
         """
-        harmless = permissions.of_new_directories(self.name, new_paths)
+        known_paths = [key.removeprefix("path:") for key in self.allowed]  # new at an earlier deployment
+        harmless = permissions.of_new_directories(self.name, [*new_paths, *known_paths])
         listed = {
             key: effect for key, effect in self.wanted.items() if effect == permissions.ROOT or key not in harmless
         }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from omega.apps import storage
+from omega.apps import naming, storage
 from omega.apps.plans import move as move_plan
 from omega.apps.plans.remove import RemovalFacts, plan_removal
 from omega.apps.plans.restore import RestoreFacts, plan_restore
@@ -84,11 +84,12 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
 def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFacts:
     placement = cluster.placement
     holder = placement.holder(name)
+    record = cluster.read_record(name)
     facts = RemovalFacts(name, is_deployed=False, holder=holder)
     if with_data:
         # The former nodes of an app have copies too. Any node may have the volumes of a stack.
         nodes = [node for node in cluster.site.addresses if holder in ("", node) or placement.node_id(node)]
-        volumes = _stack_volumes(cluster, name)
+        volumes = _stack_volumes(cluster, name, record)
         facts = replace(facts, volumes=volumes, data=cluster.query_all(nodes, storage.find, name, volumes))
 
     try:
@@ -98,17 +99,21 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
         if error.kind == "not_found" and with_data and has_leftovers:
             return facts
         raise
-    resources = [f"app {name}"] if name in placement.apps else preview["removed"]
-    return replace(facts, is_deployed=True, resources=resources, mounts=preview["kept"])
+    if not record or not record.version:
+        return replace(facts, is_deployed=True, resources=preview["removed"], mounts=preview["kept"])
+    mounts = {f"folder {naming.folder_of(name)}": [holder or record.node]}
+    for path in record.version.host_data():
+        mounts[f"host path {path}"] = [holder or record.node]
+    return replace(facts, is_deployed=True, resources=[f"app {name}"], mounts=mounts)
 
 
-def _stack_volumes(cluster: SshCluster, name: str) -> list[str]:
+def _stack_volumes(cluster: SshCluster, name: str, record: DeploymentRecord | None) -> list[str]:
     """Return the volumes that a stack's services mount under the stack's prefix, except external ones."""
     volumes = set()
     for service in cluster.swarm.services.values():
         if service.state.stack == name:
             volumes |= {data.source for data in service.state.data if data.kind == VOLUME}
-    if record := cluster.read_record(name):
+    if record:
         volumes -= {entry["name"] for entry in record.compose.get("volumes", {}).values() if entry.get("external")}
     return sorted(volume for volume in volumes if volume.startswith(f"{name}_"))
 
@@ -135,7 +140,8 @@ def _restore_facts(cluster: SshCluster, name: str, at: float) -> RestoreFacts:
     try:
         preview = cluster.preview_restore(node, record.app_version, at)
     except NodesFailed as error:
-        error.add_note(f"nothing was changed; for the backups of a former node: rpiomega move {name} --to NODE")
+        error.add_note("nothing was changed; `rpiomega backup list` shows the backups, and a new app has none yet")
+        error.add_note(f"if {name} has moved, its former node has the older ones: rpiomega move {name} --to NODE")
         raise
     summary = restores.describe(node, preview)[0]
     return RestoreFacts(replace(record, node=node), preview["time"], summary, cluster.placement.is_data_missing(name))
