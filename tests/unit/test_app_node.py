@@ -377,7 +377,8 @@ def test_only_the_running_supervisor_joins_the_network_of_an_app_until_it_is_rem
     node.add_container("impostor", State="running", Mounts=[{"Source": "/mnt"}], **common)
     node.add_container("supervisor", State="running", Mounts=[{"Source": "/"}], **common)
     activate(version_of(forwards=[Forward("web", 80)]))
-    assert [name for name in node.containers if "shop_default" in node.networks_of(name)] == ["supervisor"]
+    members = [name for name in node.containers if "shop_default" in node.networks_of(name)]
+    assert members == ["supervisor", "db", "web"]
     release.uninstall("shop")
     assert list(node.networks_of("supervisor")) == ["bridge"]
 
