@@ -283,7 +283,7 @@ def down(client: docker.DockerClient, name: str) -> list[str]:
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda container: pi.remove(client, container), containers))
     removed = [container.name for container in containers]
-    for volume in _volumes(client, name):  # of containers that were removed by hand
+    for volume in _volumes(client, name):  # the USB disk, and those of containers that were removed by hand
         volume.remove(force=True)
         removed.append(f"volume {volume.name}")
     with folders.cache_lock(lambda line: None):

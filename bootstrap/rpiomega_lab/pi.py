@@ -26,6 +26,7 @@ MACHINE_PAUSE = 10  # seconds between probes of a booting machine, on which an S
 REQUEST_TIMEOUT = 15  # seconds for one request to the engine
 CPU_PERIOD = 100_000  # microseconds, as with `docker run --cpus`
 DATA = ("/var/lib/docker", "/var/lib/containerd")
+USB_PORT = "/var/lib/lab-usb"  # a volume that the nodes of a lab share; see usb_disk.py
 CONSOLE_LOG = docker.types.LogConfig(type="json-file", config={"max-size": "2m"})
 # Docker's default profiles forbid system calls and mounts that a board's systemd and dockerd need.
 _UNCONFINED = ["seccomp=unconfined", "apparmor=unconfined"]
@@ -220,6 +221,7 @@ def _create(client: docker.DockerClient, lab: Lab, node: str, image: str) -> Con
     else:
         root = ""
         settings = container_settings(client, lab, node)
+        settings["host_config"]["Binds"].append(f"{lab.network}-usb:{USB_PORT}")
     settings["host_config"] |= {"LogConfig": CONSOLE_LOG, "NetworkMode": lab.network}
     created = client.api.create_container(
         image,

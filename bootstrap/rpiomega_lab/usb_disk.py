@@ -1,0 +1,35 @@
+"""A stand-in for a USB disk: an ext4 image that one virtual Pi at a time mounts. It outlasts the nodes' cards."""
+
+from __future__ import annotations
+
+from rpiomega_lab import engine, pi
+from rpiomega_lab.state import Lab
+
+MOUNT_POINT = "/mnt/usb"
+IMAGE = f"{pi.USB_PORT}/disk.img"
+SIZE = "6G"  # sparse
+
+
+def attach(lab: Lab, node: str) -> None:
+    """Mount the disk on a node, also at its later boots. The first call formats it. Raise LabError.
+
+    No other node may have the disk: `detach` it first.
+    """
+    script = f"""
+        set -e
+        [ -e {IMAGE} ] || mkfs.ext4 -q -m 0 {IMAGE} {SIZE}
+        grep -qs {IMAGE} /etc/fstab || echo '{IMAGE} {MOUNT_POINT} ext4 loop,noatime,nofail 0 0' >> /etc/fstab
+        mkdir -p {MOUNT_POINT}
+        mountpoint -q {MOUNT_POINT} || mount {MOUNT_POINT}
+    """
+    engine.run(pi.find(engine.connect(), lab, node), script)
+
+
+def detach(lab: Lab, node: str) -> None:
+    """Take the disk from a node, even while it is in use. Its empty mount point stays. Raise LabError."""
+    script = f"""
+        set -e
+        sed -i '\\#{IMAGE}#d' /etc/fstab
+        ! mountpoint -q {MOUNT_POINT} || umount --lazy {MOUNT_POINT}
+    """
+    engine.run(pi.find(engine.connect(), lab, node), script)
