@@ -26,6 +26,7 @@ nav:
       - how-to/firewall.md
       - how-to/dns-dhcp.md
       - how-to/apps.md
+      - how-to/updates.md
       - how-to/popular-apps.md
       - how-to/files.md
       - how-to/stacks.md
