@@ -191,13 +191,11 @@ def test_a_corrupt_database_in_a_volume(node, client):
     assert causes["volume:db"].startswith(f"{path}: the SQLite database is damaged: ")
 
 
-def test_an_empty_source_is_not_verified(node, client):
+def test_a_snapshot_without_the_files_of_its_source_is_not_verified(node, client):
     good = manifest.scan([str(node.volume)])["counts"]
     at = manifest.path(node.dirs.run, "volume:db")
-    empty = node.folder / "volumes/empty"
-    empty.mkdir(exist_ok=True)
     manifest.write(at, {"group": "volume:db", "mode": "hot", "volumes": []}, [], good)
-    node.repo.save(empty, at, group="volume:db")
+    node.repo.save("--exclude=_data/*", node.volume, at, group="volume:db")
     node.saved.pop("volume:db")
     state.update(node.dirs.state_file, last={"groups": list(node.saved.values())})
     assert "0 files" in failed(node.drill(client))["volume:db"]

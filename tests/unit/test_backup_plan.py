@@ -590,7 +590,7 @@ def test_a_restored_link_to_the_present_data_proves_nothing(tmp_path):
     (root / str(live)[1:]).mkdir(parents=True)
     (root / str(live)[1:] / "data").symlink_to(live / "data")
     entry = {"path": f"{live}/data/book", "size": 100, "sha256": files.sha256(str(live / "data/book"))}
-    made = {"mode": "pause", "sample": [entry], "counts": {"files": 1, "bytes": 100}}
+    made = {"mode": "pause", "time": 0, "sample": [entry], "counts": {"files": 1, "bytes": 100}}
     assert "symlink" in compare.with_manifest(made, str(root), [f"{live}/data"])[0]
 
 

@@ -94,7 +94,7 @@ _HINTS = {
 
 
 def classify(code: int, lines: list[str], events: list[dict[str, Any]]) -> ResticError | None:
-    """Return the error for a finished restic process, or None if it succeeded.
+    """Return the error for a finished restic process, or None if it succeeded. Vanished files are no error.
 
     :param code: exit code, or the negated signal number
     :param lines: stderr lines that are not JSON
@@ -113,13 +113,21 @@ def classify(code: int, lines: list[str], events: list[dict[str, Any]]) -> Resti
     if code < 0:
         return ResticError("killed", f"restic was killed by signal {-code}", _HINTS["killed"])
     if code == 3:
-        items = [str(event.get("item", "")) for event in events if event.get("message_type") == "error"]
+        errors = [event for event in events if event.get("message_type") == "error"]
+        items = [str(event.get("item", "")) for event in errors if not has_vanished(event)]
+        if errors and not items:
+            return None
         failed = _abbreviate([item for item in items if item]) or cause
         return ResticError("unreadable", f"cannot read {failed}", "check the files with `ls -l`, and see `dmesg`")
     text = " ".join([cause, *messages])
     store_error = kind_of(text, _STORE_ERRORS) if code == 10 else ""
     kind = store_error or _CODES.get(code) or kind_of(text) or "bad_request"
     return ResticError(kind, cause, _HINTS.get(kind, ""))
+
+
+def has_vanished(event: dict[str, Any]) -> bool:
+    """Return whether an event only says that a file or directory was deleted while `restic backup` was reading it."""
+    return event.get("during") == "archival" and _event_message(event).endswith(": no such file or directory")
 
 
 def lock_refused(message: str) -> bool:

@@ -10,6 +10,7 @@ import os
 import re
 import secrets
 import stat
+import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO
 
@@ -63,6 +64,12 @@ def scan(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()) 
     return {"counts": {"files": count, "bytes": size}, "changed": changed, "sample": sample}
 
 
+def count_unchanged(paths: Iterable[str], since: float, exclude: Iterable[str] = ()) -> dict[str, int]:
+    """Return ``{"files", "bytes"}`` of the files below `paths` that have existed unchanged since a Unix time."""
+    sizes = [status.st_size for _, status in _walk(paths, exclude_matcher(exclude)) if status.st_ctime < since]
+    return {"files": len(sizes), "bytes": sum(sizes)}
+
+
 def rehash(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Hash the sampled files again, up to MAX_SAMPLE_BYTES. Call this while the writers are quiesced."""
     result = []
@@ -108,9 +115,9 @@ def write(target: str, metadata: dict[str, Any], sample: list[dict[str, Any]], c
     """Write a manifest.
 
     :param target: the result of `path`
-    :param metadata: node, cluster, group, mode, volumes and, if applicable, dump
+    :param metadata: node, cluster, group, mode, exclude, volumes and, if applicable, dump
     """
-    content = {"version": 1, **metadata, "sample": sample, "counts": counts}
+    content = {"version": 1, "time": time.time(), **metadata, "sample": sample, "counts": counts}
     os.makedirs(os.path.dirname(target), mode=0o700, exist_ok=True)
     files.write(target, json.dumps(content, indent=1, sort_keys=True) + "\n", 0o600)
 

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.backup import confinement
-from omega.backup.errors import ResticError, RetryLimit, classify, lock_refused, timeout_error
+from omega.backup.errors import ResticError, RetryLimit, classify, has_vanished, lock_refused, timeout_error
 from omega.core import layout, restic_release
 from omega.core.snapshots import validated
 
@@ -302,6 +302,8 @@ def _read_errors(
             errors += objects
         elif line.strip():
             lines.append(line.strip())
+        if len(errors) > _MAX_ERROR_LINES:
+            errors.sort(key=has_vanished, reverse=True)  # vanished files must not displace an unreadable one
         del lines[:-_MAX_ERROR_LINES], errors[:-_MAX_ERROR_LINES]
 
 

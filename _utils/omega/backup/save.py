@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any
 from omega.apps import naming, replicas
 from omega.backup import catalog, confinement, container_config, dump, manifest, quiesce, raft, restic
 from omega.backup.errors import ResticError
-from omega.backup.facts import volume_path
+from omega.backup.facts import mount_point, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
-from omega.core import files, layout, process
+from omega.core import files, layout, mounts, process
 from omega.core.service_data import within
 
 if TYPE_CHECKING:
@@ -59,7 +59,32 @@ def save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
     if app := replicated_app(item):
         with _snapshot_of(app, os.path.realpath(naming.folder_of(app))):  # without a client, no container is paused
             return _save_files(replace(context, client=None), item, item.paths)
-    return _save_files(context, item, item.paths)
+    with _sources_stay(item):
+        return _save_files(context, item, item.paths)
+
+
+@contextlib.contextmanager
+def _sources_stay(item: BackupGroup) -> Iterator[None]:
+    """Raise ResticError (missing_path) if a path of the group, or a disk below it, disappears during the block.
+
+    To restic, the files of a disk that was unplugged look like temporary files that have vanished.
+    """
+    before = _sources(item)
+    yield
+    if lost := sorted(path for path, _ in before - _sources(item)):
+        cause = f"deleted or unmounted during the backup: {', '.join(lost)}"
+        raise ResticError("missing_path", cause, "check its disk with `findmnt` and `dmesg`")
+
+
+def _sources(item: BackupGroup) -> set[tuple[str, str]]:
+    """Return (path, its mount point) for the existing paths of a group, and for the disks below them."""
+    excluded = manifest.exclude_matcher(item.exclude)
+    disks = [point for point, kind in mounts.known().items() if not unsupported_reason(kind)]
+    sources = set()
+    for path in filter(os.path.exists, item.paths):
+        sources.add((path, mount_point(path, disks)))
+        sources.update((point, point) for point in paths_below(path, disks) if not excluded(point))
+    return sources
 
 
 def replicated_app(item: BackupGroup) -> str:
@@ -244,6 +269,7 @@ def _write_manifest(
         "cluster": settings.cluster,
         "group": item.name,
         "mode": item.mode,
+        "exclude": item.exclude,
     }
     metadata |= {"volumes": volumes, **(extra or {})}
     manifest.write(manifest.path(context.dirs.run, item.name), metadata, sample, counts)
@@ -294,7 +320,7 @@ def _precopy(
     try:
         summary = _summary(restic.run(context.repository, command, context.progress.event))
     except ResticError as error:
-        if error.kind != "unreadable":  # the service deleted a file during the upload
+        if error.kind != "unreadable":  # the snapshot during the pause decides
             raise
         summary = _summary(error.events)
     return {"id": summary["snapshot_id"], "added": _bytes_added(summary)} if summary.get("snapshot_id") else None

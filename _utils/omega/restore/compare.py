@@ -1,6 +1,7 @@
 """Compares restored files with the manifest of their snapshot. The live files have changed since the backup.
 
 restic verifies that it returns what it stored. This comparison verifies that it stored what was on the disk.
+Temporary files come and go between the manifest and the snapshot, so a file is missed only if the node still has it.
 """
 
 from __future__ import annotations
@@ -10,11 +11,12 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from omega.backup.manifest import count_unchanged
 from omega.core import files
 
 # The manifest is built before the snapshot is taken, so files that change in between differ from it.
-TOLERANCE = 0.1  # allowed relative difference in file count and total size
-FILE_COUNT_SLACK = 10  # a difference of up to this many files is always allowed
+TOLERANCE = 0.1  # allowed relative shortfall in file count and total size
+SLACK = {"files": 10, "bytes": 1 << 20}  # a shortfall that is always allowed
 MIN_MATCHING = 0.5  # fraction of the sample that must match in mode hot
 QUIESCED_MODES = frozenset({"pause", "dump"})
 
@@ -28,7 +30,7 @@ def with_manifest(manifest: dict[str, Any], root: str, paths: Sequence[str], com
     """
     problems = []
     matching = 0
-    sample = manifest["sample"]
+    sample = [entry for entry in manifest["sample"] if not _was_temporary(entry, root, manifest["mode"])]
     for entry in sample:
         location = _restored_path(root, entry["path"])
         if not location:
@@ -45,8 +47,9 @@ def with_manifest(manifest: dict[str, Any], root: str, paths: Sequence[str], com
     if complete:
         locations = {_restored_path(root, path) for path in paths}  # a symlink and its target count once
         sizes = [os.path.getsize(path) for location in locations if location for path in regular_files(location)]
-        problems += _count_mismatch("files", len(sizes), manifest["counts"]["files"], FILE_COUNT_SLACK)
-        problems += _count_mismatch("bytes", sum(sizes), manifest["counts"]["bytes"], 1 << 20)
+        restored = {"files": len(sizes), "bytes": sum(sizes)}
+        if _shortfalls(restored, manifest["counts"]):
+            problems += _shortfalls(restored, count_unchanged(paths, manifest["time"], manifest.get("exclude", ())))
     return problems
 
 
@@ -67,10 +70,23 @@ def _restored_path(root: str, path: str) -> str:
     return next((candidate for candidate in (root + path, root + real) if os.path.realpath(candidate) != real), "")
 
 
-def _count_mismatch(unit: str, actual: int, expected: int, slack: int) -> list[str]:
-    if abs(actual - expected) <= max(slack, expected * TOLERANCE) and not (expected and not actual):
-        return []
-    return [f"restored {actual} {unit}, but the manifest lists {expected}"]
+def _was_temporary(entry: dict[str, Any], root: str, mode: str) -> bool:
+    """Return whether neither the snapshot nor the node has the sampled version of a file."""
+    location = _restored_path(root, entry["path"])
+    if not location or mode == "dump":  # the node never keeps a dump
+        return False
+    if mode == "pause" and os.path.lexists(location):  # another version shows that the pause has missed a writer
+        return False
+    return not any(_has_mtime(path, entry["mtime"]) for path in (location, entry["path"]))
+
+
+def _shortfalls(restored: dict[str, int], expected: dict[str, int]) -> list[str]:
+    problems = []
+    for unit, slack in SLACK.items():
+        missing = expected[unit] - restored[unit]
+        if missing > max(slack, expected[unit] * TOLERANCE) or (missing and not restored[unit]):
+            problems.append(f"restored {restored[unit]} {unit}, but the node had {expected[unit]}")
+    return problems
 
 
 def _has_mtime(path: str, nanoseconds: int) -> bool:
