@@ -229,7 +229,7 @@ def _cluster(test):
         addresses={name: site_nodes.address(site, name) for name in site_nodes.nodes(site)},
         managers=site_nodes.with_role(site, "manager"),
         remote=site_nodes.remote(site),
-        backed_up=site_nodes.backed_up(site) if (site.get("backup") or {}).get("bucket") else [],
+        backed_up=site_nodes.backed_up(site) if site_nodes.has_backups(site) else [],
         ingress=ingress.get("address", ""),
         domain=ingress.get("domain", ""),
         has_pools=bool((site.get("replication") or {}).get("size")),

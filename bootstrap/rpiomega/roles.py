@@ -40,7 +40,7 @@ class Roles(Generic[NodeT]):
 
     @property
     def backed_up(self) -> list[str]:
-        """Return the names of the nodes that have backups if the site has a bucket: all but the cloud nodes."""
+        """Return the names of the nodes that have backups if the site has any: all but the cloud nodes."""
         return [name for name, node in self.nodes.items() if not node.cloud]
 
     @property

@@ -3,7 +3,7 @@
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
 
 {% set has_secrets = 'rpiomega_secrets' in pillar %}
-{% set enabled = omega.backup.bucket != '' %}
+{% set enabled = omega.backup.enabled %}
 
 {% if has_secrets and enabled %}
 backup.restic:

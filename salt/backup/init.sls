@@ -2,7 +2,7 @@
 
 {#- The secrets come from the ext_pillar. A run without it (salt-ssh) leaves the backup setup unchanged. -#}
 {% set has_secrets = 'rpiomega_secrets' in pillar %}
-{% set enabled = omega.backup.bucket != '' %}
+{% set enabled = omega.backup.enabled %}
 {% set timers = {
     'rpiomega-backup': enabled,
     'rpiomega-backup-drill': enabled and omega.backup.drill.every != 'off',

@@ -10,7 +10,7 @@ overrides:
     cache: {packages: false, images: false}
     time: {servers: []}
   cloud:
-    backup: {bucket: ''}
+    backup: {bucket: '', disk: ''}
 
 packages:
   # Build tools, installed on every node.

@@ -60,6 +60,8 @@ site:
     endpoint: ''
     credentials: {}
   backup:
+    disk: ''
+    node: ''
     bucket: ''
     schedule: 00:30
     keep:

@@ -188,9 +188,9 @@ class Store:
         Return the backup secrets of node ``name``.
 
         :return: the result of `omega.secrets.backup.read`; ``{"problem": ...}`` if a file is missing or invalid, so
-            that only the state `backup` fails; None if ``backup.bucket`` is not set, or for a cloud node
+            that only the state `backup` fails; None if the site has no backups, or for a cloud node
         """
-        if not (site.get("backup") or {}).get("bucket") or name not in site_nodes.backed_up(site):
+        if not site_nodes.has_backups(site) or name not in site_nodes.backed_up(site):
             return None
         with self.locked():
             try:

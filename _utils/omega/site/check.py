@@ -55,10 +55,10 @@ def _node_conflicts(site: dict[str, Any]) -> Iterator[Problem]:
         yield Problem(f"{nodes}.{name}.roles", "second_master", f"{masters[0]} is already the master; {hint}")
     if not site_nodes.with_role(site, "manager"):
         yield Problem(nodes, "no_manager", "no node has the role manager; assign the role to 1, 3 or 5 nodes")
-    monitor = site_nodes.monitoring_node(site)
-    if monitor and (monitor not in site["nodes"] or monitor in site_nodes.remote(site)):
-        message = f"{monitor} is not a node at home; name another node, or remove this key to use the master"
-        yield Problem(f"{TOP}.monitoring.node", "unknown_node", message)
+    for section, name in (("monitoring", site_nodes.monitoring_node(site)), ("backup", site_nodes.backup_node(site))):
+        if name and (name not in site["nodes"] or name in site_nodes.remote(site)):
+            message = f"{name} is not a node at home; name another node, or remove this key to use the master"
+            yield Problem(f"{TOP}.{section}.node", "unknown_node", message)
     owners: dict[str, str] = {}
     for name in site_nodes.remote(site):
         entry = site["nodes"][name]

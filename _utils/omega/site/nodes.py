@@ -31,8 +31,22 @@ def remote(site: dict[str, Any]) -> list[str]:
     return [name for name, entry in (site.get("nodes") or {}).items() if is_remote(entry)]
 
 
+def has_backups(site: dict[str, Any]) -> bool:
+    """Return whether the site has a backup target: a disk, a bucket or both."""
+    backup = site.get("backup") or {}
+    return bool(backup.get("disk") or backup.get("bucket"))
+
+
+def backup_node(site: dict[str, Any]) -> str:
+    """Return the name of the node that has the backup disk, or "" if the site has no such disk."""
+    backup = site.get("backup") or {}
+    if not backup.get("disk"):
+        return ""
+    return backup.get("node") or master(site) or ""
+
+
 def backed_up(site: dict[str, Any]) -> list[str]:
-    """Return the names of the nodes that have backups if the site has a bucket: all but the cloud nodes."""
+    """Return the names of the nodes that have backups if the site has any: all but the cloud nodes."""
     return [name for name, entry in nodes(site).items() if not entry.get("cloud")]
 
 

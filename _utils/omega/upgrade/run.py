@@ -214,7 +214,7 @@ class RollingUpgrade:
         return {name: changes.summarize(result) for name, result in results.items()}
 
     def _gather_facts(self) -> dict[str, Any]:
-        backups = self.site.get("backup") if (self.site.get("backup") or {}).get("bucket") else None
+        backups = self.site.get("backup") if site_nodes.has_backups(self.site) else None
         packages = plan.OS in self.request.components
         results = self._call_all("upgrade.facts", packages=packages, backups=backups, timeout=900)
         return {name: result_of(results, name, "upgrade.facts") for name in self.names}

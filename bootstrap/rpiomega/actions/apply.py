@@ -28,7 +28,15 @@ BOOTSTRAP_KEYS = (
     *("network.*", "system.*", "salt.*", "sources.*"),
 )
 # The keys from which the master derives the nodes' secrets.
-SECRET_KEYS = ("nodes.*.roles", "b2.*", "backup.bucket", "ingress.address", "monitoring.*")
+SECRET_KEYS = (
+    "nodes.*.roles",
+    "b2.*",
+    "backup.bucket",
+    "backup.disk",
+    "backup.node",
+    "ingress.address",
+    "monitoring.*",
+)
 
 
 def apply(session: Session, names: Sequence[str], downgrade: bool = False) -> dict[str, states.StateRun]:

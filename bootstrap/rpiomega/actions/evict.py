@@ -141,7 +141,7 @@ class Eviction:
         """Return the commands that the user must run after the eviction, one per line."""
         site = self.session.site
         steps = []
-        has_backups = site.backup.bucket and not self.record.provider
+        has_backups = site.backup.enabled and not self.record.provider
         if not (self.record.exposure and self.record.exposure.data):
             steps.append("rpiomega up   # removes its name from the other nodes")
         elif has_backups:
@@ -150,7 +150,7 @@ class Eviction:
             steps.append("rpiomega status   # shows how to start the services with empty volumes")
         if len(site.managers) == 2:
             steps.append("two managers tolerate no failure: give a third node that role")
-        backup = "backup now" if site.backup.bucket else "backup master FILE"
+        backup = "backup now" if site.backup.enabled else "backup master FILE"
         steps.append(f"rpiomega {backup}   # older copies of the master contain the revoked secrets")
         if has_backups:
             steps.append(f"rpiomega backup delete {self.name}   # later, when you no longer need its retired backups")

@@ -245,7 +245,7 @@ class Removal:
             self._say("unknown to the swarm, Consul and the master" + ("" if request.cloud else ": nothing to do"))
             return
         check_removal(request, facts)
-        if facts.swarm.get("data") and not (request.replace and self.site.backup.bucket):
+        if facts.swarm.get("data") and not (request.replace and self.site.backup.enabled):
             self._say(f"{_describe_data(facts)}; these services do not run without it")
         if facts.responds:
             self._node = self._connect()

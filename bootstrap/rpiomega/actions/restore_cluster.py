@@ -30,7 +30,7 @@ from rpiomega.remote.session import Session
 from rpiomega.site import Site, load
 
 FAILURE_HINT = "fix the cause, or add --skip-failed: a service that you created by hand then starts without that data"
-NO_DATA = "all volumes, folders, swarm secrets and configs, and Consul's data: the site file has no backup.bucket"
+NO_DATA = "all volumes, folders, swarm secrets and configs, and Consul's data: the site has no backups"
 
 
 @dataclass(frozen=True)
@@ -67,18 +67,18 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     archive = master_archive.load(session, source, request.passphrase_file, request.at)
     session.site = load(session.site_file, files=not session.dry_run) if session.site_file.exists() else archive.site
     recovery = Recovery(session, FAILURE_HINT, request.at, request.skip_failed)
-    if not session.site.backup.bucket:
+    if not session.site.backup.enabled:
         if request.at:
             raise BadInput("--at selects a backup, but the site has no backups", "omit --at")
         session.warn("warning: the site has no backups, so no data is restored; if you have a recovery kit, use that")
         recovery.lost.append(NO_DATA)
     elif isinstance(source, EncryptedArchive):
-        session.say(f"the data comes from the backups in bucket {session.site.backup.bucket}")
+        session.say("the data comes from the nodes' backups")
     elif session.dry_run:
         repositories = Repositories(source, restic_program.path())
         for name in session.site.nodes:
             session.say(f"{name}: {_describe_backup(repositories, name, request.at)}")
-    if session.site.backup.bucket and session.site.swarm.enabled and not request.new_swarm:
+    if session.site.backup.enabled and session.site.swarm.enabled and not request.new_swarm:
         require_former_manager(session.site, archive.site)
     if not session.dry_run:
         upload.check_workstation(session)
@@ -88,7 +88,7 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     )
     if completed:
         session.say(f"logs: {session.log_folder}")
-    if completed and session.site.backup.bucket:
+    if completed and session.site.backup.enabled:
         recovery.record_kit(source)
         session.say(f"note: {OLD_MASTER_NOTE}")
     return recovery.lost + recovery.unbuilt_lines() + recovery.down, keys
@@ -149,7 +149,7 @@ def phases(
         bootstrap_phase(session, nodes, reboot=True),
         accept_phase(session, nodes),
     ]
-    if site.backup.bucket:
+    if site.backup.enabled:
         result += [
             recovery.install(nodes, with_consul={salt_master, manager}),
             recovery.restore_data(nodes),

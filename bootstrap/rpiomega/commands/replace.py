@@ -36,5 +36,5 @@ def replace(session: Session, **request: Any) -> None:
     until you run `rpiomega backup init`, and the exit code is 1.
     """
     if replace_node(session, ReplaceRequest(**request)):
-        backup = f"; rpiomega backup now{session.site_option}" if session.site.backup.bucket else ""
+        backup = f"; rpiomega backup now{session.site_option}" if session.site.backup.enabled else ""
         session.say(f"{request['name']} is replaced; next: rpiomega status{session.site_option}{backup}")

@@ -175,10 +175,10 @@ def cluster(session: Session, **request: Any) -> None:
     option = session.site_option
     for line in problems:
         session.say(f"lost: {line}")
-    outcome = "restored" if site.backup.bucket else "set up WITHOUT their data"
+    outcome = "restored" if site.backup.enabled else "set up WITHOUT their data"
     nodes = report.count(len(site.nodes), "node")
     session.say(f"cluster {site.cluster}: {nodes} {outcome} in {time.monotonic() - started:.0f} s")
-    backup = "backup now" if site.backup.bucket else "backup master FILE"
+    backup = "backup now" if site.backup.enabled else "backup master FILE"
     session.say(f"next: rpiomega status{option}; rpiomega {backup}{option}")
     keys.require_complete(f"cluster {site.cluster} is restored{' in part' if problems else ''}")
     if problems:

@@ -119,9 +119,10 @@ class Session:
         return names
 
     def require_backups(self) -> None:
-        """Raise BadInput unless the site has a backup bucket."""
-        if not self.site.backup.bucket:
-            raise BadInput(f"{self.site_file} has no backups: backup.bucket is empty", "see `rpiomega help backup`")
+        """Raise BadInput unless the site has a backup disk or bucket."""
+        if not self.site.backup.enabled:
+            cause = f"{self.site_file} has no backups: backup.disk and backup.bucket are empty"
+            raise BadInput(cause, "run `rpiomega backup init --disk NODE:PATH`, or see `rpiomega help backup`")
 
     def require_swarm(self) -> None:
         """Raise BadInput unless the site runs a swarm."""

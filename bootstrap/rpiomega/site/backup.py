@@ -9,6 +9,7 @@ from pydantic import Field
 from rpiomega.site.values import (
     BackupBucket,
     BackupMode,
+    Folder,
     Pattern,
     ResticVersion,
     SavedPath,
@@ -55,9 +56,13 @@ class NodeBackup(Section):
 
 
 class Backup(Section):
-    """Encrypted backups to a Backblaze B2 bucket, with one restic repository per node."""
+    """Encrypted backups to a disk at home, a Backblaze B2 bucket or both, with one restic repository per node."""
 
-    bucket: BackupBucket = Field("", description="Bucket that `rpiomega backup init` creates; empty: no backups.")
+    disk: Folder = Field("", description="Directory on a mounted disk or NAS share, such as `/mnt/usb`; empty: none.")
+    node: str = Field("", description="Node on which `disk` is mounted; empty: the master.")
+    bucket: BackupBucket = Field(
+        "", description="Bucket for a copy away from home, which `rpiomega backup init` creates; empty: none."
+    )
     schedule: TimeOfDay = Field("00:30", description="Daily start in the node's time zone, delayed by up to an hour.")
     keep: Keep = Keep()
     paths: list[SavedPath] = Field(
@@ -83,7 +88,8 @@ class Backup(Section):
         30,
         ge=1,
         le=3650,
-        description="Days for which the bucket retains pruned, hidden or overwritten files, to survive an attack.",
+        description="Days for which the bucket retains pruned, hidden or overwritten files, and the disk "
+        "all snapshots, to survive an attack.",
     )
     max_age: int = Field(
         36, ge=26, le=8760, description="Hours without a new snapshot after which a backup is overdue."
@@ -95,3 +101,8 @@ class Backup(Section):
         description="Health check URL, requested after each backup (`/start` before, `/fail` on failure); empty: none.",
     )
     restic: Restic = Restic()
+
+    @property
+    def enabled(self) -> bool:
+        """Return whether there is a backup target: a disk, a bucket or both."""
+        return bool(self.disk or self.bucket)

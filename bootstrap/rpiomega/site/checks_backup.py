@@ -17,6 +17,9 @@ def problems(site: Site) -> Iterator[Problem]:
     """Yield the problems in the backup settings of a site that has passed schema validation."""
     yield from _paths(site)
     backup = site.backup
+    if backup.disk and backup.node and backup.node not in site.home_nodes:
+        hint = f"use one of {', '.join(site.home_nodes)}, or remove this key to use the master"
+        yield Problem(("backup", "node"), "unknown_node", f"{backup.node} is not a node at home", hint)
     if backup.immutable > backup.hidden_days:
         cause = f"{backup.hidden_days} is less than backup.immutable, before which B2 cannot delete a file"
         yield Problem(("backup", "hidden_days"), "range", cause, f"use at least {backup.immutable}")

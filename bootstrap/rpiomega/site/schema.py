@@ -89,6 +89,13 @@ class Site(Section, Roles[Node]):
         return self.wireguard.network or self.default_ranges.tunnel
 
     @property
+    def backup_node(self) -> str:
+        """Return the name of the node that has the backup disk, or "" if the site has no such disk."""
+        if not self.backup.disk:
+            return ""
+        return self.backup.node or self.master.name
+
+    @property
     def monitoring_node(self) -> str:
         """Return the name of the node that runs Prometheus, or "" if the site file has no section `monitoring`."""
         if "monitoring" not in self.model_fields_set:

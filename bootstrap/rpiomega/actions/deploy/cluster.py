@@ -56,7 +56,7 @@ class SshCluster(Cluster):
             addresses={name: node.address for name, node in site.nodes.items()},
             managers=[node.name for node in site.managers],
             remote=[name for name, node in site.nodes.items() if node.is_remote],
-            backed_up=list(site.backed_up) if site.backup.bucket else [],
+            backed_up=list(site.backed_up) if site.backup.enabled else [],
             ingress=site.ingress.address,
             domain=site.ingress.domain,
             has_pools=bool(site.replication.size),

@@ -97,7 +97,7 @@ def require_blank(site: Site, name: str, membership: Membership) -> None:
     if Mark(membership.node, membership.cluster, membership.master).of(site, name):
         hint = f"switch it off and connect the new board, or add --host ADDRESS; to repair it: rpiomega doctor {name}"
         if name == site.master.name:
-            unsaved = "" if site.backup.bucket else "the site has no backups, so move its data to other nodes, then "
+            unsaved = "" if site.backup.enabled else "the site has no backups, so move its data to other nodes, then "
             hint = f"{unsaved}retire it with these commands, and take its card out: {' && '.join(_retirement(site))}"
         raise Refused("alive", f"{name} is still running", hint)
     hint = "write a new system to its card, or give the address of the blank board with --host"
@@ -108,7 +108,7 @@ def _retirement(site: Site) -> list[str]:
     """Return the commands that stop a running master's services, save its data and secrets, and switch it off."""
     name = site.master.name
     commands = [f"rpiomega maintenance {name} --stop"] if site.swarm.enabled else []
-    if site.backup.bucket:
+    if site.backup.enabled:
         commands.append(f"rpiomega backup now {name}")
     return [*commands, "rpiomega backup master FILE", f"rpiomega reset {name} --force", f"rpiomega shutdown {name}"]
 

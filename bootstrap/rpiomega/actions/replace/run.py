@@ -96,7 +96,7 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
     if eviction := replacement.eviction:
         replacement.keys.rotate_all()
         session.say(*eviction.report())
-    if files and session.site.backup.bucket and not request.compromised:
+    if files and session.site.backup.enabled and not request.compromised:
         session.say(f"note: {OLD_MASTER_NOTE}")
     if recovery.unbuilt:
         session.warn(*recovery.unbuilt_lines())
@@ -123,7 +123,7 @@ def _validate(site: Site, request: ReplaceRequest) -> None:
         raise BadInput(f"{name} is not the master", "omit --from")
     if request.compromised and name != site.master.name:
         raise BadInput(f"{name} is not the master", f"run `rpiomega remove {name} --compromised`")
-    if request.new_swarm and not (site.backup.bucket and name == site.master.name and site.managers == [site.master]):
+    if request.new_swarm and not (site.backup.enabled and name == site.master.name and site.managers == [site.master]):
         raise BadInput("--new-swarm is only for a master with backups that was the only manager", "omit --new-swarm")
 
 
@@ -186,9 +186,9 @@ class Replacement:
             phases.append(
                 Phase("Fail its replicated apps over", lambda: replication.evacuate(self.session, nodes, True))
             )
-        if site.backup.bucket:
+        if site.backup.enabled:
             phases += [recovery.install(nodes), recovery.restore_data(nodes)]
-        if site.backup.bucket and is_master and self._is_only_consul_server():
+        if site.backup.enabled and is_master and self._is_only_consul_server():
             phases += [
                 recovery.install(nodes, with_consul=nodes),
                 NodePhase("Restore Consul and the swarm", nodes, self._restore_cluster_state),
@@ -262,7 +262,7 @@ class Replacement:
             files = [item for item in files if not within(item.path, PKI)]
         if self._is_only_consul_server():  # with the marker it would wait for other servers
             files = [item for item in files if item.path != CONSUL_MARKER]
-            if not self.site.backup.bucket:
+            if not self.site.backup.enabled:
                 self.recovery.lost.append("Consul starts without its data: the site has no backups")
         written = live.write(self.session.master(), files, resume=True)
         self.session.say(f"{self.name}: {report.count(written, 'file')} written")

@@ -1,0 +1,66 @@
+"""
+The layout of the backup disk, and the addresses at which `omega.backup.server` serves it.
+
+``DISK/rpiomega-CLUSTER/NODE.GENERATION`` is an ordinary restic repository. Its name is also its user name at the REST
+server, whose option ``--private-repos`` confines each user to the folder of that name.
+"""
+
+from __future__ import annotations
+
+import hmac
+import os
+import re
+
+from omega.core import mounts
+from omega.core.service_data import MEMORY_FILE_SYSTEMS, within
+
+UNIT = "rpiomega-rest-server.service"
+# rest_server in salt/rpiomega/defaults.yaml has the same ports.
+PORT = 5497  # for the nodes: append-only
+MAINTENANCE_PORT = 5498  # for the master, which also deletes
+SECRETS = "disk"  # in the master's backup secrets: the server's CA and certificate, and logins/NODE
+MOUNT_HINT = "mount the disk, with an entry in /etc/fstab: see `rpiomega help backup`"
+
+
+def folder(disk: str, cluster: str) -> str:
+    """Return the directory of a cluster's repositories. `disk`: the site's ``backup.disk``."""
+    return f"{disk}/rpiomega-{cluster}"
+
+
+def repository_name(node: str, generation: int) -> str:
+    """Return the name of a repository's directory; see `omega.core.generations`."""
+    return f"{node}.{generation}"
+
+
+def generations_of(node: str, names: list[str]) -> list[int]:
+    """Return a node's generations among the names of directories, oldest first."""
+    matches = [re.fullmatch(rf"{re.escape(node)}\.([1-9][0-9]?)", name) for name in names]
+    return sorted(int(match[1]) for match in matches if match)
+
+
+def url(address: str, port: int, node: str, generation: int) -> str:
+    """Return the restic URL of a repository. It contains no login."""
+    return f"rest:https://{address}:{port}/{repository_name(node, generation)}"
+
+
+def loan_login(phrase: str, node: str) -> str:
+    """Return the server's password for the generations that a node may not read, except while it is restored."""
+    return hmac.new(" ".join(phrase.split()).encode(), f"loan to {node}".encode(), "sha256").hexdigest()
+
+
+def mount_problem(disk: str) -> str:
+    """Return why a directory is not on a mounted disk of its own, or "". Blocks while a NAS does not respond."""
+    try:
+        device = os.stat(f"{disk}/.").st_dev  # the dot triggers an automount
+    except FileNotFoundError:
+        return f"{disk} does not exist"
+    except OSError as error:
+        return f"cannot open {disk} ({error.strerror})"
+    path = os.path.realpath(disk)
+    mounted = mounts.known()
+    point = max((point for point in ["/", *mounted, *mounts.expected()] if within(path, point)), key=len)
+    if point == "/" or mounted.get(point, "autofs") == "autofs" or device == os.stat("/").st_dev:
+        return f"no disk is mounted at {disk}"
+    if mounted[point] in MEMORY_FILE_SYSTEMS:
+        return f"{disk} is in memory ({mounted[point]}), not on a disk"
+    return ""
