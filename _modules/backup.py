@@ -12,6 +12,7 @@ from salt.exceptions import CommandExecutionError
 from omega.backup import catalog, history, plan_volumes, restic, retention, save
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
+from omega.backup.app_catalog import AppCatalog
 from omega.backup.errors import disk_errors
 from omega.core import execution, layout
 from omega.core.errors import Failure
@@ -145,6 +146,27 @@ def list_(volume=""):
         for snapshot in history.snapshots(_load_config()[2])
         if not volume or catalog.has_volume(snapshot, str(volume))
     ]
+
+
+@execution.errors_of_node
+def list_apps(names, source=""):
+    """Return the backups of apps, from each node that had the app at the time. Run it on the master.
+
+    :param names: the apps, as a list or comma-separated
+    :param source: return only this node's backups, even those from a time when it did not have the app
+    :return: dict: for each app a list, oldest first, of ``node``, ``repository``, ``time`` (Unix time), ``snapshots``
+        (IDs), ``size`` (bytes) and ``missing`` (the volumes that only the backup before has)
+    :raises CommandExecutionError: this node is not the master; a repository cannot be read
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt-call --local backup.list_apps shop
+    """
+    apps = AppCatalog()
+    names = names if isinstance(names, list) else str(names).split(",")
+    return {name: [asdict(backup) for backup in apps.backups(name, source)] for name in names}
 
 
 @execution.errors_of_node

@@ -8,12 +8,14 @@ import os
 
 from omega.apps import file_access
 from omega.backup import restic, settings
+from omega.backup.app_catalog import AppCatalog
 from omega.backup.lock import run_lock
 from omega.core import execution
 from omega.docker import engine
 from omega.restore import drill as drills
 from omega.restore import file as restore_file
 from omega.restore import node as restore_node
+from omega.restore import transfer as transfers
 from omega.restore import volume as restore_volume
 from omega.restore.common import RestoreOptions
 
@@ -52,7 +54,7 @@ def file(path, to=None, at=None, dry_run=False):
 
 
 @execution.errors_of_node
-def app_file(app, name, path="", to=None, at=None, dry_run=False):
+def app_file(app, name, path="", to=None, at=None, dry_run=False, snapshots=()):
     """Restore a file or directory in a mount of an app. Each file that differs is kept as NAME.before-restore-DATE.
 
     :param app: the name of the app, which may be running
@@ -61,6 +63,7 @@ def app_file(app, name, path="", to=None, at=None, dry_run=False):
     :param to: as for `file`
     :param at: as for `file`
     :param dry_run: report the actions without performing them
+    :param snapshots: use these snapshots from `transfer`
     :return: as for `file`
     :raises CommandExecutionError: as for `file`; a link is on the way; this node lacks the lease of a replicated app
 
@@ -71,7 +74,7 @@ def app_file(app, name, path="", to=None, at=None, dry_run=False):
         salt-call --local backup_restore.app_file shop /srv/rpiomega-data/shop/project/config settings.yaml
     """
     target = file_access.AppFile(str(app), str(name), str(path))
-    options = RestoreOptions(at, bool(dry_run))
+    options = RestoreOptions(at, bool(dry_run), snapshots=tuple(snapshots))
     return restore_file.restore_app_file(restic.node_repository(), target, options, to, settings.BackupDirs()).as_dict()
 
 
@@ -113,7 +116,7 @@ def volume(name, at=None, dry_run=False, force=False):
 
 
 @execution.errors_of_node
-def node(at=None, dry_run=False, force=False, only=(), app=""):
+def node(at=None, dry_run=False, force=False, only=(), app="", snapshots=()):
     """Restore this node's backup on its replacement board: `backup.paths` outside /etc, then all volumes.
 
     Current data that differs is kept as NAME.before-restore-DATE. A failed item does not stop the others. Login
@@ -125,7 +128,8 @@ def node(at=None, dry_run=False, force=False, only=(), app=""):
     :param dry_run: report the actions without performing them
     :param force: also restore volumes in use: containers are paused for the swap and then restarted
     :param only: list of names from `left` of an earlier restore; by default, everything is restored
-    :param app: for `rpiomega restore app`: use the latest backup that has this app's folder; `only` lists its data
+    :param app: for `rpiomega restore app`: the app whose data `only` lists
+    :param snapshots: the IDs of that app's backup, from `backup.list_apps` or `transfer`
     :return: dict: what, run (ID), snapshot, time, files, bytes, actions (one line per step), kept, seconds and left
         (items not restored: name, why, hint, failed); the exit code is 1 if an item failed
     :raises CommandExecutionError: there is no backup; the repository cannot be read
@@ -136,7 +140,7 @@ def node(at=None, dry_run=False, force=False, only=(), app=""):
 
         salt-call --local backup_restore.node dry_run=True
     """
-    options = RestoreOptions(at, bool(dry_run), bool(force))
+    options = RestoreOptions(at, bool(dry_run), bool(force), snapshots=tuple(snapshots))
     with _optional_engine() as (client, problem):
         report = restore_node.NodeRestore(
             restic.node_repository(), client, settings.load(), options, settings.BackupDirs(), problem, only or (), app
@@ -144,6 +148,29 @@ def node(at=None, dry_run=False, force=False, only=(), app=""):
     if report["stopped"] or any(item["failed"] for item in report["left"]):
         __context__["retcode"] = 1
     return report
+
+
+@execution.errors_of_node
+def transfer(app, snapshots, source, target, path=""):
+    """Copy a backup of an app to another node's repository, until the next `backup.forget`. Run it on the master.
+
+    :param app: the app; no other data is copied
+    :param snapshots: the backup's ``snapshots`` in `backup.list_apps`
+    :param source: its ``repository``
+    :param target: the node that will restore it
+    :param path: copy only this file or directory of the app
+    :return: list: the IDs of the copies, for `node` and `app_file`
+    :raises CommandExecutionError: this is not the master; there is no such repository or snapshot; restic failed
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt-call --local backup_restore.transfer shop '[ID]' rpiomega-2 rpiomega-3
+    """
+    apps = AppCatalog()
+    volumes = apps.volumes(str(app))
+    return transfers.transfer(apps.repository(source), apps.repository(target), snapshots, volumes, path)
 
 
 @execution.errors_of_node

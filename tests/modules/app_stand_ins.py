@@ -2,10 +2,11 @@
 
 import json
 import time
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from omega.apps import naming
 from omega.apps.record_store import DeploymentRecord
+from omega.apps.stays import AppBackup
 from omega.core import layout
 from omega.core.dockerd import STACK_NAME
 from rpiomega.backup import runs
@@ -28,6 +29,7 @@ class Salt:
             "swarm.deploy_stack": self._deploy_stack,
             "swarm.remove_stack": self._remove_stack,
             "backup.plan": self.site.backups.plan,
+            "backup.list_apps": self.site.backups.list_apps,
             "backup_restore.node": self.site.backups.restore,
         }
 
@@ -96,14 +98,21 @@ class Backups:
         self.site[node].run(f"cp -a {layout.APP_DATA}/ {snapshot.folder}")
         self.snapshots.append(snapshot)
 
-    def restore(self, node, app, only, at=0, dry_run=False, **_options):
+    def list_apps(self, node, names, source):
+        (app,) = names
+        backups = [
+            AppBackup(item.node, item.node, item.time, [item.folder], 1, [])
+            for item in self.snapshots
+            if self.site[item.node].path(f"{item.folder}/{app}").exists()
+        ]
+        return {app: [asdict(backup) for backup in backups]}
+
+    def restore(self, node, app, only, snapshots, **_options):
         host = self.site[node.remote.name]
-        snapshot = self._newest(host, app, at or time.time())
+        (snapshot,) = [item for item in self.snapshots if item.folder in snapshots]
         folder = naming.folder_of(app)
         assert f"volume {folder}" in only
         report = {"what": app, "snapshot": "stand-in", "time": snapshot.time, "files": 1, "bytes": 1, "actions": []}
-        if dry_run:
-            return report
         assert not host.containers(f"{naming.APP_LABEL}={app}"), "the app runs during its restore"
         if self.failure == "restore":
             raise CallError("failed", "the stand-in's bucket does not respond", "")
@@ -111,9 +120,3 @@ class Backups:
             return {**report, "left": [{"name": folder, "why": "damaged", "hint": "", "failed": True}]}
         host.run(f"rm -rf {folder}; cp -a {snapshot.folder}/{app} {folder}")
         return report
-
-    def _newest(self, host, app, at):
-        for snapshot in reversed(self.snapshots):
-            if snapshot.node == host.name and snapshot.time <= at and host.path(f"{snapshot.folder}/{app}").exists():
-                return snapshot
-        raise CallError("not_found", f"no backup has {app}", "")

@@ -242,10 +242,13 @@ class SimulatedCluster(Cluster):
     def describe_backup(self, node, volumes):
         return self._perform(node, "describe_backup", lambda: [f"backup of {volume}" for volume in volumes])
 
-    def restore_data(self, node, record, backup_time):
+    def provide_backup(self, node, app, backup):
+        return self._perform("m", "provide_backup", lambda: backup.snapshots)
+
+    def restore_data(self, node, record, snapshots):
         def effect():
             assert not self.running, "the data of a running app would be replaced"
-            backup = self.backups[int(backup_time)]
+            backup = self.backups[int(snapshots[0])]
             self.nodes[node].retired = self.nodes[node].data
             self.nodes[node].data = copy.deepcopy(backup.data)
             self.restored_version = backup.installed.id

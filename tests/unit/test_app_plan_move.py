@@ -133,7 +133,7 @@ def test_the_owner_sees_the_data_and_the_permissions_before_a_move_and_the_old_d
     assert cluster.nodes["b"] == Node("b")
     plan.run(cluster)
     assert f"{PHOTOS}.moved" in str(cluster.output)
-    assert "rpiomega backup now b" in str(cluster.output)
+    assert "rpiomega backup now" in str(cluster.output)
 
 
 def test_a_stopped_app_stays_stopped():

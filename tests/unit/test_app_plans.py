@@ -33,6 +33,7 @@ from omega.apps.plans.update import UpdateOptions, gather_app, gather_stack, pla
 from omega.apps.preflight import NodeReport
 from omega.apps.release import Activation
 from omega.apps.replicas import AUTO
+from omega.apps.stays import AppBackup
 from omega.core import routes
 from omega.core.errors import Failure, Refused
 from omega.core.registry_errors import NOT_FOUND, UNREACHABLE, RegistryProblem
@@ -396,7 +397,7 @@ def updated():
 
 
 def restore(cluster):
-    facts = RestoreFacts(cluster.record, 0, "the first backup", is_data_missing=not cluster.labels)
+    facts = RestoreFacts(cluster.record, AppBackup("a", "a", 0, ["0"], 1, []), is_data_missing=not cluster.labels)
     plan = plan_restore(facts, TIMEOUT)
     assert plan.loses_writes
     plan.run(cluster)

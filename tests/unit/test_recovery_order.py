@@ -92,6 +92,7 @@ def cluster(monkeypatch):
     monkeypatch.setattr(preflight, "membership", lambda _remote: blank)
     monkeypatch.setattr(board, "probe", lambda *_: board.NewBoard("", [], "", blank, cluster.marker))
     monkeypatch.setattr(restore, "run", cluster.restore)
+    monkeypatch.setattr(recovery, "restore_moved_apps", lambda *_: [])
     monkeypatch.setattr(live, "write", cluster.record("secrets", 0))
     monkeypatch.setattr(KeyRevocation, "_run", cluster.record("b2_key"))
     monkeypatch.setattr(apply.Bootstrap, "run", bootstrap)

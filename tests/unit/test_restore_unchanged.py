@@ -33,7 +33,7 @@ def home(tmp_path, monkeypatch):
 
     row = {"id": "1", "time": "2026-01-02T12:00:00Z", "source": None}
     monkeypatch.setattr(
-        restore_file, "_find_path", lambda repository, names, at: (row, names[0], {"files": 3, "bytes": 15})
+        restore_file, "_find_path", lambda repository, names, at, ids: (row, names[0], {"files": 3, "bytes": 15})
     )
     monkeypatch.setattr(fetch, "restore_into", into)
     return home

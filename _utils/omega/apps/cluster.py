@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from typing import ParamSpec
 
     from omega.apps.replicas import Replicas
+    from omega.apps.stays import AppBackup
     from omega.apps.transfer.rsync import CopyPass
 
     P = ParamSpec("P")
@@ -163,8 +164,12 @@ class Cluster(abc.ABC):
         """Delete the records of all earlier versions of an app or stack."""
         raise NotImplementedError
 
-    def restore_data(self, node: str, record: DeploymentRecord, backup_time: float) -> None:
-        """Restore an app's data from the node's backup of this Unix time."""
+    def provide_backup(self, node: str, app: str, backup: AppBackup) -> list[str]:
+        """Copy a backup to a node's repository unless it is there, and return the IDs of its snapshots there."""
+        raise NotImplementedError
+
+    def restore_data(self, node: str, record: DeploymentRecord, snapshots: list[str]) -> None:
+        """Restore an app's data from the result of `provide_backup`."""
         raise NotImplementedError
 
 

@@ -70,6 +70,7 @@ class MountAccess:
     The access to an `AppFile` on this node. Raises Refused unless the node has the app's current data.
 
     :ivar path: of the file on this node. Use it only through `open`, since a container can put links on the way
+    :ivar unresolved_path: the same as the app's version names it, on any node
     """
 
     def __init__(self, file: AppFile) -> None:
@@ -90,6 +91,7 @@ class MountAccess:
             raise Refused("no_data", f"{source} is missing", f"rpiomega restore app {file.app}")
         self._root_status = os.lstat(self._root)
         self._mounted = {os.path.realpath(mount.path) for mount in installed}
+        self.unresolved_path = os.path.normpath(os.path.join(source, file.relative))
         self.path = os.path.normpath(os.path.join(self._root, file.relative))
         if not service_data.within(self.path, self._root):
             raise Refused("not_mounted", f"{file.relative} is not in {file.source}")

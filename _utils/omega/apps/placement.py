@@ -99,6 +99,11 @@ class Placement:
         node_id = self._labelled(app)
         return bool(node_id) and self.swarm.nodes[node_id].data[naming.label_of(app)] == service_data.MISSING
 
+    def is_lost(self, app: str) -> bool:
+        """Return whether no node that is up has an app's folder."""
+        node_id = self._labelled(app)
+        return not node_id or self.swarm.nodes[node_id].down or self.is_data_missing(app)
+
     def app_node(self, app: str) -> str:
         """Return the node of an app. Raise BadInput if there is no such app, Refused if its node is unavailable."""
         if app not in self.apps:

@@ -14,6 +14,7 @@ import re
 from dataclasses import asdict, dataclass, field
 from typing import Any, Optional
 
+from omega.apps import stays
 from omega.apps.version import AppVersion, WebPort
 from omega.core import files, schema
 
@@ -71,6 +72,11 @@ class DeploymentRecord:
             raise ValueError("the record of a stack has no version")
         return self.version
 
+    @property
+    def home(self) -> str:
+        """The node of an app's current `stays.Stay`."""
+        return stays.MANAGERS if self.app_version.replicate else self.node
+
     def to_text(self) -> str:
         """Return the record as JSON. It travels as one string, which Salt neither merges nor converts."""
         return json.dumps(asdict(self), sort_keys=True)
@@ -84,6 +90,11 @@ class DeploymentRecord:
 def path(secrets: str, name: str) -> str:
     """Return the path of a stack's record in the secrets folder `secrets`."""
     return os.path.join(secrets, FOLDER, f"{name}.json")
+
+
+def stays_path(secrets: str, name: str) -> str:
+    """Return the path of the list of an app's nodes; see `omega.apps.stays`."""
+    return os.path.join(secrets, FOLDER, f"{name}.stays")
 
 
 def read_all(secrets: str) -> dict[str, str]:
@@ -111,6 +122,7 @@ def save(secrets: str, name: str, record: Optional[DeploymentRecord]) -> None:
     write(secrets, name, record.to_text() if record else None)
     if record and record.version:
         _add_to_history(secrets, name, record.version.id, record.to_text())
+        stays.add(stays_path(secrets, name), record.home, secrets)
 
 
 def write(secrets: str, name: str, text: str | None) -> None:

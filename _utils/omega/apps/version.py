@@ -176,6 +176,10 @@ class AppVersion:
                 roots.append(path)
         return roots
 
+    def backed_up_volumes(self) -> list[str]:
+        """Return the names of its data in backups. A volume with a mode of its own is not in the folder's snapshot."""
+        return [folder_of(self.name), *self.data_paths(), *sorted(self.names("volumes"))]
+
     def endpoint(self, name: str) -> tuple[str, str]:
         """Return (container name, network name) under which a service is reachable. The network may be "host"."""
         service = self.services[name]

@@ -78,6 +78,17 @@ def has_volume(snapshot: dict[str, Any], name: str) -> bool:
     return f"volume={escape_tag(name)}" in (snapshot.get("tags") or ())
 
 
+def volumes_of(snapshot: dict[str, Any]) -> list[str]:
+    """Return the names of the volumes and bind mounts in a snapshot."""
+    tags = [item for item in snapshot.get("tags") or () if item.startswith("volume=")]
+    return [item.removeprefix("volume=").replace("%2C", ",") for item in tags]
+
+
+def size_of(snapshot: dict[str, Any]) -> int:
+    """Return the total size in bytes of a snapshot's files, from restic's summary."""
+    return int((snapshot.get("summary") or {}).get("total_bytes_processed") or 0)
+
+
 def data_paths(snapshot: dict[str, Any]) -> list[str]:
     """Return the paths that a snapshot contains, except its manifest."""
     return [path for path in snapshot.get("paths") or () if not path.endswith(f"/{MANIFEST}")]

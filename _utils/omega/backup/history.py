@@ -3,19 +3,36 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
 from omega.backup import catalog, restic
-from omega.backup.errors import ResticError
+from omega.backup.errors import ResticError, RestoreError
 from omega.backup.restic import Repository
 from omega.core import generations, layout
 
 EARLIER = "earlier"  # in the configuration directory: GENERATION/repository and GENERATION/password
 
 
-def snapshots(repository: Repository) -> list[dict[str, Any]]:
+def snapshots(repository: Repository, ids: Collection[str] = ()) -> list[dict[str, Any]]:
     """Return rpiomega's snapshots in a repository and in its earlier generations, oldest first; see `source`.
+
+    :param ids: return exactly these snapshots of the repository itself, which may be transferred ones
+    :raises RestoreError: not_found: one of `ids` is missing
+    :raises ResticError: see `restic.run`
+    """
+    if not ids:
+        return merged(_readable_generations(repository))
+    current = replace(repository, folder="")
+    found = [{**item, "source": current} for item in restic.snapshots(current) if item["id"] in ids]
+    if len(found) != len(ids):
+        raise RestoreError("not_found", "a snapshot of that backup no longer exists", "run the command again")
+    return found
+
+
+def merged(repositories: list[Repository]) -> list[dict[str, Any]]:
+    """Return rpiomega's snapshots in the generations of one node. Both are oldest first.
 
     A generation may never have been created, and an old board may have written anything in its place. A generation that
     is missing or does not open is therefore an error only if no other generation is usable.
@@ -24,9 +41,10 @@ def snapshots(repository: Repository) -> list[dict[str, Any]]:
     """
     listed = []
     errors = []
-    for generation in _readable_generations(repository):
+    for generation in repositories:
         try:
-            listed.append([{**item, "source": generation} for item in restic.snapshots(generation, [catalog.TAG])])
+            found = restic.snapshots(generation, [catalog.TAG], lock=False)
+            listed.append([{**item, "source": generation} for item in found])
         except ResticError as error:
             if error.kind not in ("no_repository", "wrong_password"):
                 raise
@@ -34,7 +52,7 @@ def snapshots(repository: Repository) -> list[dict[str, Any]]:
     for problem in errors:
         if problem.kind == "wrong_password" and not any(listed):
             raise problem
-    if not listed:
+    if errors and not listed:
         raise errors[0]
     return generations.merge(listed)
 

@@ -169,12 +169,15 @@ def require_recent(program: str) -> None:
         raise ResticError("missing", f"{restic_release.REQUIREMENT} is not installed", _APPLY_HINT)
 
 
-def snapshots(repository: Repository, tags: Sequence[str] = ()) -> list[dict[str, Any]]:
+def snapshots(repository: Repository, tags: Sequence[str] = (), lock: bool = True) -> list[dict[str, Any]]:
     """Return the validated output of `restic snapshots --json`, oldest first.
 
     :param tags: return only snapshots that have all of these tags
+    :param lock: False: do not wait for an exclusive lock, which a dead node may have left
     """
     options = ["--tag", ",".join(tags)] if tags else []
+    if not lock:
+        options.append("--no-lock")
     return validated((item for item in run(repository, ["snapshots", *options]) if "time" in item), tags)
 
 

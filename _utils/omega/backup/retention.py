@@ -10,23 +10,30 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from omega.backup import catalog, repositories, restic
+from omega.backup.app_catalog import AppCatalog
 from omega.backup.catalog import TAG
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
 from omega.backup.save import PRECOPY_TAG
 from omega.core import files
+from omega.core.errors import Failure
 from omega.core.service_data import is_anonymous
+from omega.core.snapshots import is_transferred
 
 MAX_CLOCK_SKEW = 3600  # seconds
 PRECOPY_MAX_AGE = 86400  # seconds after which a pre-copy snapshot is considered abandoned
 
 
 def plan(
-    snapshots: Sequence[dict[str, Any]], keep: Mapping[str, int], now: float, command: str = "restic"
+    snapshots: Sequence[dict[str, Any]],
+    keep: Mapping[str, int],
+    now: float,
+    command: str = "restic",
+    moved: Collection[str] = (),
 ) -> list[list[str]]:
     """Return the argument lists of the `restic forget` calls for one repository, one call per group.
 
@@ -36,8 +43,11 @@ def plan(
     :param keep: ``daily``, ``weekly`` and ``monthly``: for how many days, weeks and months to keep one snapshot each
     :param now: Unix time
     :param command: shell command prefix for this repository, used in hints
+    :param moved: see `expired_groups`
     :raises ResticError: future: a snapshot is more than MAX_CLOCK_SKEW ahead of `now`
     """
+    transferred = [snapshot["id"] for snapshot in snapshots if is_transferred(snapshot)]
+    snapshots = [snapshot for snapshot in snapshots if not is_transferred(snapshot)]
     future = [snapshot for snapshot in snapshots if catalog.time_of(snapshot) > now + MAX_CLOCK_SKEW]
     if future:
         newest = max(future, key=catalog.time_of)
@@ -60,7 +70,7 @@ def plan(
     if keep.get("monthly"):
         policy += ["--keep-within-monthly", f"{keep['monthly']}m"]
     names = groups(snapshots)
-    obsolete = [*stale_precopies(snapshots, now), *expired_anonymous(snapshots, keep, now)]
+    obsolete = [*stale_precopies(snapshots, now), *expired_groups(snapshots, keep, now, moved), *transferred]
     handled = {catalog.group_of(snapshot) for snapshot in snapshots if snapshot["id"] in obsolete}
     calls = [
         ["forget", "--tag", f"{TAG},group={name}", "--group-by", "host", *policy]
@@ -85,11 +95,15 @@ def stale_precopies(snapshots: Sequence[dict[str, Any]], now: float) -> list[str
     ]
 
 
-def expired_anonymous(snapshots: Sequence[dict[str, Any]], keep: Mapping[str, int], now: float) -> list[str]:
-    """Return the snapshot IDs of anonymous volumes whose latest snapshot is older than the longest period in `keep`.
+def expired_groups(
+    snapshots: Sequence[dict[str, Any]], keep: Mapping[str, int], now: float, moved: Collection[str] = ()
+) -> list[str]:
+    """Return the snapshot IDs of superseded volumes whose latest snapshot is older than the longest period in `keep`.
 
-    Each deployment creates a new anonymous volume, and `--keep-within` counts from the latest snapshot of a group, so
-    restic would keep them forever. Age is measured from the node's latest snapshot, so an offline node loses none.
+    `--keep-within` counts from the latest snapshot of a group, so restic would keep them forever. Age is measured from
+    the node's latest snapshot, so an offline node loses none.
+
+    :param moved: the volumes that another node backs up now. Anonymous ones are superseded by each deployment
     """
     span = 86400 * max(keep["daily"], 7 * keep.get("weekly", 0), 31 * keep.get("monthly", 0))
     by_group: dict[str, list[dict[str, Any]]] = {}
@@ -97,25 +111,26 @@ def expired_anonymous(snapshots: Sequence[dict[str, Any]], keep: Mapping[str, in
         if catalog.group_of(snapshot).startswith("volume:"):
             by_group.setdefault(catalog.group_of(snapshot), []).append(snapshot)
     end = min(now, max((catalog.time_of(item) for item in snapshots), default=now))
-    anonymous = [group for group in by_group.values() if all(map(_only_anonymous, group))]
-    expired = [group for group in anonymous if max(catalog.time_of(item) for item in group) < end - span]
+    superseded = [group for group in by_group.values() if all(_is_superseded(item, moved) for item in group)]
+    expired = [group for group in superseded if max(catalog.time_of(item) for item in group) < end - span]
     return [str(item["id"]) for group in expired for item in group]
 
 
-def _only_anonymous(snapshot: dict[str, Any]) -> bool:
-    """Return whether a snapshot contains only anonymous volumes."""
-    names = [str(tag).partition("=")[2] for tag in snapshot.get("tags") or () if str(tag).startswith("volume=")]
-    return bool(names) and all(map(is_anonymous, names))
+def _is_superseded(snapshot: dict[str, Any], moved: Collection[str]) -> bool:
+    names = catalog.volumes_of(snapshot)
+    return bool(names) and all(is_anonymous(name) or name in moved for name in names)
 
 
-def forget(repository: Repository, keep: Mapping[str, int], now: float | None = None) -> dict[str, int]:
+def forget(
+    repository: Repository, keep: Mapping[str, int], now: float | None = None, moved: Collection[str] = ()
+) -> dict[str, int]:
     """Forget and prune in one repository. Return the snapshot counts {"kept", "removed"}.
 
     :raises ResticError: restic failed; see also `plan`
     """
     restic.unlock(repository)
     before = restic.snapshots(repository)
-    calls = plan(before, keep, time.time() if now is None else now, restic.shell_command(repository))
+    calls = plan(before, keep, time.time() if now is None else now, restic.shell_command(repository), moved)
     for arguments in calls:
         restic.run(repository, arguments)
     after = len(restic.snapshots(repository)) if calls else len(before)
@@ -133,12 +148,20 @@ def forget_all(folder: str, record: str, program: str = "restic") -> dict[str, d
     :raises ResticError: bad_request: this node is not the master
     """
     keep = repositories.read_settings(folder)["keep"]
+    moved = _moved_volumes(folder, program)
     results: dict[str, dict[str, Any]] = {}
     for node, repository in repositories.all_repositories(folder, program).items():
         try:
-            results[node] = {"ok": True, **forget(repository, keep)}
+            results[node] = {"ok": True, **forget(repository, keep, moved=moved.get(node, ()))}
         except ResticError as error:
             results[node] = {"ok": False, "kind": error.kind, "message": error.message, "hint": error.hint}
     os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
     files.write(record, json.dumps({"version": 1, "ended": int(time.time()), "nodes": results}) + "\n", 0o600)
     return results
+
+
+def _moved_volumes(folder: str, program: str) -> dict[str, set[str]]:
+    try:
+        return AppCatalog(folder, program=program).moved_volumes()
+    except Failure:  # then they stay for now; `forget_all` reports an unreadable repository
+        return {}

@@ -7,14 +7,14 @@ import errno
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import naming, replicas
+from omega.apps import lease, naming, replicas
 from omega.backup import catalog, confinement, container_config, dump, manifest, quiesce, raft, restic
 from omega.backup.errors import ResticError
-from omega.backup.facts import mount_point, paths_below, unsupported_reason, volume_path
+from omega.backup.facts import Volume, mount_point, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
@@ -94,6 +94,15 @@ def replicated_app(item: BackupGroup) -> str:
         if item.paths and all(within(path, folder) for path in item.paths):
             return app
     return ""
+
+
+def primary_tags(volumes: Iterable[Volume]) -> list[str]:
+    """Return the tags that mark the folders of replicated apps as current.
+
+    After a failover, the former primary may back up its outdated copy before it learns of that.
+    """
+    names = [volume.name for volume in volumes]
+    return [f"primary={app}" for app in replicas.primaries() if naming.folder_of(app) in names and lease.is_held(app)]
 
 
 def paused_containers(item: BackupGroup) -> list[str]:
@@ -301,6 +310,7 @@ def _backup(
     tags = [catalog.TAG, f"group={item.name}", f"run={context.run}", f"mode={item.mode}"]
     # A dump's path does not name its volumes.
     tags += [f"volume={catalog.escape_tag(volume.name)}" for volume in item.volumes]
+    tags += primary_tags(item.volumes)
     flags = [part for tag in tags for part in ("--tag", tag)]
     all_paths = (*paths, manifest.path(context.dirs.run, item.name))
     if timeout:

@@ -10,6 +10,7 @@ from typing import Any
 
 from omega.core import rfc3339
 
+TRANSFER_HOST = "transfer:"  # begins the host name of a snapshot from `omega.restore.transfer`
 _FAR_FUTURE = "2999-01-01T00:00:00Z"
 
 
@@ -20,13 +21,20 @@ def is_clean_path(path: object) -> bool:
     return path.startswith("/") and posixpath.normpath(path) == path
 
 
+def is_transferred(snapshot: dict[str, Any]) -> bool:
+    """Return whether a snapshot is a temporary copy for the restore of an app that has moved."""
+    return str(snapshot.get("hostname", "")).startswith(TRANSFER_HOST)
+
+
 def validated(entries: Iterable[dict[str, Any]], tags: Collection[str] = ()) -> list[dict[str, Any]]:
     """Return the snapshots that have all of these tags, oldest first. restic has already checked the fields' types.
 
     A malformed snapshot loses its tags and paths, so no restore selects it. It stays in an unfiltered list, because
-    retention must see every snapshot that restic sees.
+    retention must see every snapshot that restic sees. The same goes for another node's snapshot; see `is_transferred`.
     """
     snapshots = [snapshot for snapshot in map(_sanitized, entries) if set(tags) <= set(snapshot.get("tags") or ())]
+    if tags:
+        snapshots = [snapshot for snapshot in snapshots if not is_transferred(snapshot)]
     return sorted(snapshots, key=lambda snapshot: (rfc3339.seconds(snapshot["time"]), snapshot["time"]))
 
 

@@ -120,7 +120,7 @@ class Drill:
         manifest = fetch.read_manifest(self.repository, snapshot)
         if not manifest:
             raise RestoreError("damaged", f"the snapshot has no {MANIFEST}", subject=group)
-        base, complete = self._scratch_parent(_snapshot_size(snapshot))
+        base, complete = self._scratch_parent(catalog.size_of(snapshot))
         paths = catalog.data_paths(snapshot)
         root = tempfile.mkdtemp(prefix=SCRATCH_PREFIX, dir=base)
         try:
@@ -181,8 +181,3 @@ class Drill:
 def _sample_options(manifest: dict[str, Any]) -> list[str]:
     """Return the `restic restore` options that select the sampled files."""
     return [f"--include={restic.escape_pattern(entry['path'])}" for entry in manifest["sample"]]
-
-
-def _snapshot_size(snapshot: dict[str, Any]) -> int:
-    """Return the total size in bytes of a snapshot's files, from restic's summary."""
-    return int((snapshot.get("summary") or {}).get("total_bytes_processed") or 0)

@@ -11,12 +11,13 @@ import tempfile
 from collections.abc import Callable
 from typing import Any
 
-from omega.backup import restic
+from omega.backup import history, restic
 from omega.backup.catalog import format_time, time_of
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.restic import Repository
 from omega.core import files
+from omega.core.service_data import bound_folder, within
 from omega.restore import manifest_schema
 
 MARGIN = 32 << 20  # bytes to leave free on the disk
@@ -102,6 +103,15 @@ def read_manifest(repository: Repository, snapshot: dict[str, Any]) -> dict[str,
             return manifest_schema.validate(json.loads(files.read(restored) or ""))
         except (ValueError, RecursionError) as error:
             raise RestoreError("damaged", f"cannot read the manifest ({error})", "", _describe(snapshot)) from None
+
+
+def saved_path(snapshot: dict[str, Any], path: str) -> str:
+    """Return where a snapshot has a path of an app's version: its node has resolved symlinks, as for `app_data`."""
+    for volume in read_manifest(history.source(snapshot), snapshot).get("volumes", []):
+        root = bound_folder(volume.get("options", {})) or volume["name"]
+        if volume.get("data") and within(path, root):
+            return str(volume["data"] + path.removeprefix(root))
+    return path
 
 
 def require_space(folder: str, required: int, subject: str) -> None:

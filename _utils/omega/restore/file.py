@@ -62,7 +62,7 @@ def restore_file(
     names = [path]
     if follow_links and resolve_parent(path) != path:
         names.append(resolve_parent(path))  # paths in a snapshot never pass through a symlink
-    snapshot, path, size = _find_path(repository, names, at)
+    snapshot, path, size = _find_path(repository, names, at, options.snapshots)
     repository = history.source(snapshot)
     folder = catalog.normalize_path(to) if to else os.path.dirname(path)
     target = os.path.join(folder, os.path.basename(path))
@@ -126,10 +126,13 @@ def restore_app_file(
     start = time.monotonic()
     access = file_access.MountAccess(file)
     path = access.path
+    source = _transferred_path(repository, options.snapshots, access.unresolved_path) if options.snapshots else path
     # A link of the app must not select another's files in the snapshot.
     if to:
-        return restore_file(repository, path, options, to, dirs, follow_links=False)
-    snapshot, _, size = _find_path(repository, [path], catalog.parse_time(options.at))
+        if os.path.basename(source) != os.path.basename(path):  # the former node must not choose what it replaces
+            raise RestoreError("forbidden", f"the backup has it as {source}", "omit --to", path)
+        return restore_file(repository, source, options, to, dirs, follow_links=False)
+    snapshot, _, size = _find_path(repository, [source], catalog.parse_time(options.at), options.snapshots)
     _require_replaceable(access)
     fetch.require_space(layout.APP_DATA, size["bytes"], path)
     report = RestoreReport(
@@ -146,7 +149,7 @@ def restore_app_file(
         files.remove_tree(staging)
         try:
             progress = progress_callback(dirs, path, size["bytes"])
-            restored_path = fetch.restore_into(history.source(snapshot), snapshot, path, staging, progress)
+            restored_path = fetch.restore_into(history.source(snapshot), snapshot, source, staging, progress)
             report.actions += remove_privileges(restored_path)
             kept = file_access.restore(access, restored_path, suffix)
         finally:
@@ -156,6 +159,13 @@ def restore_app_file(
         report.actions.append(f"keep {len(kept) - MAX_LISTED} more as NAME{suffix}")
     report.seconds = round(time.monotonic() - start, 1)
     return report
+
+
+def _transferred_path(repository: Repository, ids: tuple[str, ...], path: str) -> str:
+    for snapshot in history.snapshots(repository, ids):
+        if catalog.covers(snapshot, saved := fetch.saved_path(snapshot, path)):
+            return saved
+    return path
 
 
 def _require_replaceable(access: file_access.MountAccess) -> None:
@@ -220,10 +230,10 @@ def _is_open(target: str) -> bool:
 
 
 def _find_path(
-    repository: Repository, names: list[str], at: float | None
+    repository: Repository, names: list[str], at: float | None, ids: tuple[str, ...]
 ) -> tuple[dict[str, Any], str, dict[str, int]]:
     """Return the snapshot, the one of a path's `names` that it has, and the path's {"files", "bytes"}."""
-    snapshots = history.snapshots(repository)
+    snapshots = history.snapshots(repository, ids)
     path = names[0]
 
     def covers(snapshot: dict[str, Any]) -> bool:
@@ -235,6 +245,8 @@ def _find_path(
             return older[0], name, fetch.measure(history.source(older[0]), older[0], name)
     cause = f"not in the snapshot from {catalog.format_time(catalog.time_of(older[0]))}"
     hint = f"see `rpiomega backup list`; up to {SEARCH_DEPTH} earlier snapshots do not contain it either"
+    if ids:
+        hint = "choose an earlier backup with --at; see `rpiomega backup list --app APP`"
     for snapshot in older[1 : SEARCH_DEPTH + 1]:
         if any(fetch.contains(history.source(snapshot), snapshot, name) for name in names):
             hint = f"use --at '{catalog.format_time(catalog.time_of(snapshot))}', the last snapshot that contains it"

@@ -103,7 +103,7 @@ class NodeRestore:
     :param client: None if Docker is not available
     :param problem: why Docker is not available
     :param only: restore only these items, as named in the report of an earlier restore; empty for all
-    :param app: restore the data of this app, which `only` lists, from the latest run that has the app's folder
+    :param app: restore the data of this app, which `only` lists, from the `options.snapshots`
     """
 
     def __init__(
@@ -127,7 +127,9 @@ class NodeRestore:
         self.only = set(only)
         named = named_paths(settings)
         if app:  # then `only` comes from the master's record, whose paths the owner has allowed
-            named += tuple(item.removeprefix("volume ") for item in self.only if item.startswith("volume /"))
+            volumes = tuple(item.removeprefix("volume ") for item in self.only)
+            named += tuple(filter(is_bind, volumes))
+            self.options = replace(options, app_volumes=volumes)
         self._destinations = Destinations(named)
         self.app = app
         self.report: dict[str, Any] = {}
@@ -146,11 +148,8 @@ class NodeRestore:
                 self._destinations = Destinations(self._destinations.named, self.client.info()["DockerRootDir"])
         if not self.options.dry_run:
             self._unlock()
-        snapshots = history.snapshots(self.repository)
+        snapshots = history.snapshots(self.repository, self.options.snapshots)
         first = state.read(self.dirs.state_file).get("first")
-        if self.app:
-            snapshots = _runs_with_app(snapshots, self.app)
-            first = None
         try:
             name, groups = select_run(snapshots, catalog.parse_time(self.options.at), first)
         except RestoreError as error:
@@ -180,6 +179,8 @@ class NodeRestore:
         if self._read_error:
             for name in sorted(self.only - self._matched):
                 self._not_restored(name, self._read_error.message, f"rpiomega backup list {self.node}", failed=True)
+        elif self.app and f"volume {naming.folder_of(self.app)}" not in self._matched:
+            raise RestoreError("damaged", "the backup lacks the app's folder", "choose another backup with --at")
         if not self.options.dry_run and not self.app:
             failed = [item["name"] for item in self.report["left"] if item["failed"]]
             state.record_restore(self.dirs.state_file, name, self.report["time"], failed)
@@ -303,6 +304,8 @@ class NodeRestore:
                     )
                     continue
                 hint = f"rpiomega restore volume {name} --node {self.node}"
+                if self.app:
+                    hint = "fix the cause, and run the same command again"
                 with self._recording_failure(f"volume {name}", hint, group):
                     self._restore_volume(snapshot, name)
 
@@ -418,14 +421,6 @@ def matches_snapshot(
         if action != "restored" or not os.path.isdir(path) or os.path.islink(path):
             return False
     return True
-
-
-def _runs_with_app(snapshots: list[dict[str, Any]], app: str) -> list[dict[str, Any]]:
-    """Return the snapshots of the runs that have saved an app's folder. Raise RestoreError if there is none."""
-    folder = naming.folder_of(app)
-    saved = catalog.select(snapshots, lambda snapshot: catalog.has_volume(snapshot, folder), f"app {app}", None)
-    runs = {catalog.tag(snapshot, "run") for snapshot in saved}
-    return [snapshot for snapshot in snapshots if catalog.tag(snapshot, "run") in runs]
 
 
 def _nesting_key(group: str, groups: dict[str, dict[str, Any]]) -> tuple[int, str]:

@@ -30,9 +30,10 @@ from omega.backup.settings import BackupDirs
 from omega.core import consul_agent, dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
 from omega.core.service_data import bound_folder, within
+from omega.core.snapshots import is_transferred
 from omega.docker.engine import api_errors
 from omega.restore import dump as dump_restore
-from omega.restore import fetch, ssh_keys, swap
+from omega.restore import fetch, ssh_keys, swap, transfer
 from omega.restore.common import RestoreOptions, RestoreReport, progress_callback
 from omega.restore.destinations import Destinations, remove_privileges
 
@@ -80,7 +81,7 @@ def restore_volume(
             stack.enter_context(run_lock(dirs))
             stack.enter_context(disk_errors(f"volume {name}"))
             recovery = finish(client, name, dirs)
-        backup = _find_backup(repository, client, name, at, options.named)
+        backup = _find_backup(repository, client, name, at, options)
         repository = history.source(backup.snapshot)
         names = [member["name"] for member in backup.manifest["volumes"]] if _is_dump(backup) else [name]
         users = list({item.id: item for member in names for item in containers_using(client, member)}.values())
@@ -175,28 +176,33 @@ def journal_path(dirs: BackupDirs, name: str) -> str:
 
 
 def _find_backup(
-    repository: Repository, client: DockerClient, name: str, at: float | None, named: tuple[str, ...]
+    repository: Repository, client: DockerClient, name: str, at: float | None, options: RestoreOptions
 ) -> VolumeBackup:
     volume = inspect(client, name)
     data = volume_path(volume) if volume else ""
-    snapshots = history.snapshots(repository)
+    snapshots = history.snapshots(repository, options.snapshots)
 
     def matches(snapshot: dict[str, Any]) -> bool:
         return catalog.has_volume(snapshot, name) or bool(data and data in (snapshot.get("paths") or ()))
 
     snapshot = catalog.select(snapshots, matches, f"volume {name}", at)[0]
     manifest = fetch.read_manifest(history.source(snapshot), snapshot)
+    if is_transferred(snapshot):
+        manifest = transfer.confined(manifest, options.app_volumes)
     entry = next((item for item in manifest.get("volumes") or () if item["name"] == name), None)
     saved = _parse_volume(entry) if entry else None
     source = catalog.volume_path(snapshot, name) or (volume_path(saved) if saved else data)
     with api_errors("cannot read Docker's data root"):
-        destinations = Destinations(named, client.info()["DockerRootDir"])
+        destinations = Destinations(options.named, client.info()["DockerRootDir"])
     # A dump rebuilds all volumes of its database.
     members = [_parse_volume(item) for item in manifest["volumes"]] if manifest.get("dump") else []
     if any(member.name == consul_agent.VOLUME for member in members):
         raise RestoreError("forbidden", "the dump would replace the data of the Consul agent", "", f"volume {name}")
     for member in (saved or Volume(name), *members):
-        _check_destination(member, inspect(client, member.name), destinations)
+        existing = inspect(client, member.name)
+        _check_destination(member, existing, destinations)
+        if is_transferred(snapshot):
+            transfer.require_own(existing or member, options.app_volumes)
     return VolumeBackup(snapshot, manifest, source, volume or saved, data, destinations)
 
 

@@ -13,9 +13,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import built_images, consul_agent, layout
+from omega.core.errors import Failure
 from rpiomega.actions import build, master_archive
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.backup_access import lend_access
+from rpiomega.actions.deploy.restore import restore_moved_apps
 from rpiomega.actions.states import StateRun, apply_states
 from rpiomega.backup import restore
 from rpiomega.errors import CallError, NodeError
@@ -51,6 +53,7 @@ class Recovery:
     skip_failed: bool = False
     lost: list[str] = field(default_factory=list)  # one line for each item that was not restored
     down: list[str] = field(default_factory=list)  # one line for each service that is not running
+    outdated: list[str] = field(default_factory=list)  # one line for each app that lacks its newest backup
     unbuilt: set[str] = field(default_factory=set)  # the stacks whose built images were not restored
     _restored: dict[str, dict[str, Any]] = field(default_factory=dict)
 
@@ -66,6 +69,19 @@ class Recovery:
     def restore_data(self, names: Sequence[str]) -> NodePhase:
         """Return the phase that restores the nodes' folders and volumes."""
         return NodePhase("Restore folders and volumes", names, self._restore_data, done=self._has_data)
+
+    def restore_moved_apps(self, names: Sequence[str]) -> Phase:
+        """Return the phase for the apps whose newest backup is from their former node. It needs the swarm."""
+        at = self.at or time.time()  # now: the new boards may soon back up outdated data
+
+        def run() -> None:
+            try:
+                self.outdated = restore_moved_apps(self.session, names, at)
+            except Failure as error:
+                hint = "for each app that has moved lately: rpiomega backup list --app APP"
+                self.outdated = [f"cannot check for newer backups of the apps: {error}; next: {hint}"]
+
+        return Phase("Restore the apps that have moved since their last backup", run)
 
     def start_registry(self, files: Sequence[MasterFile]) -> list[NodePhase]:
         """Return the phase that starts the registry for built images, if the lost master's `files` enable it.

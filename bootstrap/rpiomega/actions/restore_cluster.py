@@ -91,7 +91,7 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     if completed and session.site.backup.enabled:
         recovery.record_kit(source)
         session.say(f"note: {OLD_MASTER_NOTE}")
-    return recovery.lost + recovery.unbuilt_lines() + recovery.down, keys
+    return recovery.lost + recovery.outdated + recovery.unbuilt_lines() + recovery.down, keys
 
 
 def require_former_manager(site: Site, saved_site: Site) -> None:
@@ -162,6 +162,8 @@ def phases(
     result += recovery.start_registry(files)
     result.append(NodePhase("Apply the states", nodes, recovery.apply))
     if site.swarm.enabled:
+        if site.backup.enabled:
+            result.append(recovery.restore_moved_apps(nodes))
         result.append(recovery.wait_for_services(lambda: manager))
     return [*result, recovery.install_tools(nodes)]
 

@@ -9,6 +9,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
+from omega.apps.stays import AppBackup
 from rpiomega.health.finding import Finding
 from rpiomega.health.status.cells import backup_cells
 from rpiomega.health.terminal import print_findings
@@ -54,6 +55,16 @@ def print_snapshots(console: Console, by_node: dict[str, list[dict[str, Any]]]) 
     console.print(table)
     if by_node and not any(by_node.values()):
         console.print("no snapshots", highlight=False)
+
+
+def print_app_backups(console: Console, backups: list[AppBackup]) -> None:
+    """Print the backups of one app."""
+    table = _table("TIME", "NODE", "SIZE", "NOTE")
+    for backup in backups:
+        created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(backup.time))
+        note = f"without {', '.join(backup.missing)}" if backup.missing else ""
+        table.add_row(created, backup.node, size(backup.size), note)
+    console.print(table)
 
 
 def group_lines(result: dict[str, Any], brief: bool = False) -> list[str]:

@@ -49,6 +49,7 @@ class RestoreRequest:
     :param at: use the newest snapshot up to this time, in seconds since 1970; 0: the newest
     :param only: the folders and volumes of a node that failed in an earlier restore; empty: all
     :param app: the app that has the file, or whose data `only` lists
+    :param snapshots: the IDs of that app's backup; see `rpiomega.actions.app_backups`
     """
 
     scope: str
@@ -60,6 +61,7 @@ class RestoreRequest:
     force: bool = False
     only: list[str] = field(default_factory=list)
     app: str = ""
+    snapshots: list[str] = field(default_factory=list)
 
 
 def remaining(restored: dict[str, Any], at: float = 0.0) -> RestoreRequest | None:

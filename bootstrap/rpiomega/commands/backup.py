@@ -5,15 +5,16 @@ from __future__ import annotations
 import shlex
 import sys
 from collections.abc import Callable
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import click
 
 from omega.core.errors import Failure
+from rpiomega.actions import app_backups, master_archive, retired_repositories
 from rpiomega.actions import backup as backups
 from rpiomega.actions import kit as kits
-from rpiomega.actions import master_archive, retired_repositories
 from rpiomega.backup import render
 from rpiomega.backup.account import AdminKey
 from rpiomega.commands import options
@@ -97,9 +98,15 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
 @options.connection(wait=QUERY_WAIT)
 @options.as_json
 @click.option("--volume", default="", metavar="NAME", help="Only snapshots that contain this volume.")
+@click.option("--app", default="", metavar="APP", help="This app's backups, from all nodes that have had it.")
 @options.pass_session
-def list_(session: Session, nodes: tuple[str, ...], volume: str) -> None:
+def list_(session: Session, nodes: tuple[str, ...], volume: str, app: str) -> None:
     """List the snapshots of all nodes, or of those named, oldest first; then the retired repositories."""
+    if app:
+        if nodes or volume:
+            raise click.UsageError("--app takes neither nodes nor --volume")
+        _list_app(session, app)
+        return
     names = session.select_backed_up(nodes)
     snapshots, bulk = backups.list_snapshots(session, names, volume)
     if session.as_json:
@@ -109,10 +116,20 @@ def list_(session: Session, nodes: tuple[str, ...], volume: str) -> None:
         _print_retired(session, names if nodes else [])
     if bulk.errors:
         session.warn(
-            f"not listed: the snapshots of {', '.join(bulk.errors)}. Each node lists its own repository; "
+            f"not listed: the snapshots of {', '.join(bulk.errors)}. For an app's backups, add --app APP; "
             f"to recover a lost node: {'; '.join(map(session.site.replace_command, bulk.errors))}"
         )
     bulk.check()
+
+
+def _list_app(session: Session, app: str) -> None:
+    found = app_backups.list_all(session, [app])[app]
+    if session.as_json:
+        options.print_json([asdict(item) for item in found])
+    elif found:
+        render.print_app_backups(session.console, found)
+    else:
+        session.say(f"no backup has an app {app}")
 
 
 def _print_retired(session: Session, names: list[str]) -> None:

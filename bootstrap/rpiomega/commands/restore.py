@@ -9,7 +9,7 @@ import click
 
 from rpiomega.actions import app_files
 from rpiomega.actions import restore as action
-from rpiomega.actions.deploy.lifecycle import restore_app
+from rpiomega.actions.deploy.restore import AppRestoreRequest, restore_app, select_file_backup
 from rpiomega.actions.restore_cluster import ClusterRestoreRequest, restore_cluster
 from rpiomega.apps.locations import AppPath
 from rpiomega.backup import restore as restores
@@ -32,13 +32,16 @@ def restore() -> None:
 @options.yes
 @options.at
 @options.timeout
+@click.option("--node", default="", type=options.NODE, help="Restore it on this node, because its own is lost.")
+@click.option("--from", "source", default="", metavar="NODE", help="Use the backups that this node has made.")
 @options.pass_session
-def app(session: Session, name: str, at: float, timeout: int) -> None:
+def app(session: Session, **request: Any) -> None:
     """Restore an app's data, and the version that wrote it, from one backup.
 
-    The app is stopped meanwhile. Its current data is kept as NAME.before-restore-DATE.
+    The backup may be from any node that had the app at the time, even a dead one. The app is stopped meanwhile.
+    Its current data is kept as NAME.before-restore-DATE.
     """
-    restore_app(session, name, at, timeout)
+    restore_app(session, AppRestoreRequest(**request))
 
 
 @restore.command()
@@ -78,7 +81,11 @@ def _restore_app_file(session: Session, path: AppPath, at: float, to: str) -> No
     request = RestoreRequest(
         "app_file", app=target.app, name=target.source, path=target.relative, to=to, at=at, dry_run=session.dry_run
     )
-    _restore(session, deployed.node, request)
+    session.require_confirmable()
+    if selected := select_file_backup(deployed, request):
+        _restore(session, deployed.node, selected)
+    elif session.as_json:
+        options.print_json({"node": deployed.node, "result": None, "error": None})
 
 
 @restore.command()

@@ -85,17 +85,20 @@ def _gather(cluster: Cluster, record: DeploymentRecord, holder: str, target: str
     version = record.app_version
     state = read_running_state(cluster, holder, version)
     is_switched = holder == target
-    # The target needs the disks of the host paths, but may keep the app's folder on any disk.
-    folder = naming.folder_of(version.name)
-    host_disks = {path: disk for path, disk in version.disks.items() if not within(path, folder)}
     return MoveFacts(
         record,
         source=_gather_node(cluster, record.node if is_switched else holder, version),
-        target=_gather_node(cluster, target, replace(version, disks=host_disks)),
+        target=_gather_node(cluster, target, with_host_disks(version)),
         is_switched=is_switched,
         is_stopped=state.is_stopped,
         permissions=cluster.describe_permissions(record, target),
     )
+
+
+def with_host_disks(version: AppVersion) -> AppVersion:
+    """Return a version for another node, which needs the disks of the host paths, but may keep the folder anywhere."""
+    folder = naming.folder_of(version.name)
+    return replace(version, disks={path: disk for path, disk in version.disks.items() if not within(path, folder)})
 
 
 def _gather_node(cluster: Cluster, node: str, version: AppVersion) -> NodeFacts:
@@ -142,16 +145,21 @@ def plan_move(facts: MoveFacts, timeout: float) -> Plan:
 def _app_problems(facts: MoveFacts) -> Iterator[str]:
     """Yield what the app would lack on the target, and who would lack the app on the source."""
     version = facts.record.app_version
-    for problem in facts.target.report.problems:
-        yield f"{facts.target.name}: {problem}"
+    yield from target_problems(version, facts.target.name, facts.target.report)
     for container in facts.source.report.dependents:
         yield f"container {container} on {facts.source.name} shares its data or network"
     for volume in version.external("volumes"):
         yield f"its external volume {volume} would stay behind"
-    for path in facts.target.report.new_paths:
+
+
+def target_problems(version: AppVersion, node: str, report: NodeReport) -> Iterator[str]:
+    """Yield what an app would lack on another node, besides its data."""
+    for problem in report.problems:
+        yield f"{node}: {problem}"
+    for path in report.new_paths:
         is_copied = any(within(path, root) for root in version.data_roots())
         if version.paths().get(path) in ("read-only", SHARED) and not is_copied:
-            yield f"{facts.target.name} does not have {path}"
+            yield f"{node} does not have {path}"
 
 
 def _data_problems(facts: MoveFacts) -> Iterator[str]:
@@ -305,7 +313,7 @@ class RetireSource(Operation):
                 cluster.say(f"{self.source} keeps the old data in {kept}")
         cluster.save_record(version.name, self.record)  # last: until then, the same command finishes this move
         if target in cluster.site.backed_up:
-            cluster.say(f"the moved data has no backup on {target} yet: rpiomega backup now {target}")
+            cluster.say("its backups stay available; `restore cluster` knows the new node after: rpiomega backup now")
 
 
 @dataclass

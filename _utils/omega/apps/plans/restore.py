@@ -7,14 +7,16 @@ import time
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from omega.apps import control, images, naming, release, storage
+from omega.apps import control, images, naming, preflight, release, storage
 from omega.apps.cluster import Cluster
 from omega.apps.plans.base import Operation, Plan
 from omega.apps.plans.facts import manager_logins
+from omega.apps.plans.move import target_problems, with_host_disks
 from omega.apps.plans.operations import AssignNode, Release
 from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.stays import AppBackup
 from omega.core import routes
-from omega.core.errors import Failure
+from omega.core.errors import BadInput, Failure, Refused
 
 
 @dataclass(frozen=True)
@@ -22,25 +24,67 @@ class RestoreFacts:
     """
     The facts of a restore.
 
-    :param record: the master's record, with the node that has the app now
-    :param backup_time: the Unix time of the backup
-    :param backup_summary: a line that describes that backup
-    :param is_data_missing: the node is a new card, and its label keeps the supervisor from starting
+    :param record: from `choose_node`
+    :param is_data_missing: the node does not have the app's label yet, so its supervisor does not start there
+    :param lost_node: the node that the app leaves, if any
     """
 
     record: DeploymentRecord
-    backup_time: float
-    backup_summary: str
+    backup: AppBackup
     is_data_missing: bool = False
+    lost_node: str = ""
+
+
+def choose_node(cluster: Cluster, record: DeploymentRecord, requested: str) -> DeploymentRecord:
+    """
+    Return the master's record for the node on which the app is restored.
+
+    :param requested: a new node, for an app whose own is lost; or ""
+    :raises BadInput: the record is that of a stack, or the requested node cannot take apps
+    :raises Refused: ``no_node``: the app's node is unavailable; ``cannot_move``
+    """
+    if not record.version:
+        raise BadInput("this is a stack, not an app", "use `rpiomega restore volume`")
+    app = record.version.name
+    placement = cluster.placement
+    holder = placement.holder(app)
+    can_leave = placement.is_lost(app) and not (holder and record.version.replicate)
+    if requested in ("", holder):
+        if can_leave and not placement.node_id(holder):
+            hint = f"switch it on; if the board is lost: rpiomega restore app {app} --node NODE"
+            raise Refused("no_node", f"{app} is on {holder or record.node}, which is down", hint)
+        return replace(record, node=placement.app_node(app))
+    if not can_leave:
+        cause = f"the cluster may have newer data of {app} than its backup"
+        raise Refused("cannot_move", cause, f"rpiomega move {app} --to {requested}; or omit --node")
+    return _on_new_node(cluster, record, requested)
+
+
+def _on_new_node(cluster: Cluster, record: DeploymentRecord, node: str) -> DeploymentRecord:
+    if {record.node, node} & set(cluster.site.remote) or not cluster.placement.node_id(node):
+        raise BadInput("an app moves only between nodes at home that are in service", "see `rpiomega status`")
+    version = record.app_version
+    report = cluster.query(node, preflight.inspect, with_host_disks(version).without_settings())
+    problems = list(target_problems(version, node, report))
+    problems += [f"container {name} on {node} uses its paths, volumes or networks" for name in report.dependents]
+    if problems:
+        raise Refused("cannot_move", "; ".join(problems), "choose another node", version.name)
+    if record.permissions:
+        cluster.say(f"its permissions on {node}:", *cluster.describe_permissions(record, node))
+    return replace(record, node=node, version=replace(version, disks=report.disks))
 
 
 def plan_restore(facts: RestoreFacts, timeout: int) -> Plan:
     """Return the plan of a restore. `timeout`: seconds for the services to become ready."""
+    notes = []
+    if facts.lost_node:
+        notes.append(f"the app leaves {facts.lost_node}; what it has written there since that backup stays behind")
+        notes.append(f"if {facts.lost_node} is only cut off, switch it off: it runs the app until it reaches a manager")
     return Plan(
-        operations=[RestoreData(facts.record, facts.backup_time)],
+        operations=[RestoreData(facts.record, facts.backup, facts.is_data_missing)],
         # No rollback: the newer version must not start on the older data.
         follow_up=[StartRestoredVersion(facts.record, timeout, facts.is_data_missing)],
-        notes=[facts.backup_summary],
+        notes=notes,
         loses_writes=True,
         interrupt_hint=f"A restore that has started continues on {facts.record.node}; run the same command again.",
     )
@@ -51,23 +95,33 @@ class RestoreData(Operation):
     """Stops the app, and replaces its data."""
 
     record: DeploymentRecord
-    backup_time: float
+    backup: AppBackup
+    is_data_missing: bool
     _is_stopped: bool = field(default=False, init=False)
 
     def describe(self) -> list[str]:
+        node = self.record.node
+        phrases = []
+        if self.backup.repository != node:
+            phrases.append(f"copy that backup to the repository of {node}")
+        if self.is_data_missing:
+            return [*phrases, f"restore it on {node}"]
         return [
-            f"stop {self.record.app_version.name} on {self.record.node}",
+            *phrases,
+            f"stop {self.record.app_version.name} on {node}",
             "replace its data with that backup, and keep the current data under another name",
         ]
 
     def run(self, cluster: Cluster) -> None:
-        cluster.call(self.record.node, control.suspend, self.record.app_version.name)
+        app = self.record.app_version.name
+        snapshots = cluster.provide_backup(self.record.node, app, self.backup)  # may take hours, while the app runs
+        cluster.call(self.record.node, control.suspend, app)
         self._is_stopped = True
-        cluster.restore_data(self.record.node, self.record, self.backup_time)
+        cluster.restore_data(self.record.node, self.record, snapshots)
 
     def undo(self, cluster: Cluster) -> str:
         """Leave the app stopped: some of its directories may be restored, and others not."""
-        if not self._is_stopped:
+        if self.is_data_missing or not self._is_stopped:
             return ""
         app = self.record.app_version.name
         return f"{app} is stopped; to start it with the data that it has now: rpiomega start {app}"
@@ -102,6 +156,7 @@ class StartRestoredVersion(Operation):
         # First, so that neither the supervisor nor the node's own rollback starts the newer version.
         cluster.call(node, release.install, record.app_version)
         if self.is_data_missing:
+            cluster.save_record(app, self.current)  # its node may be new
             AssignNode(app, node).run(cluster)
         self._pull(cluster, record)
         Release(record, deployed=self.current, fallback=None, outcome="was restored").run(cluster)

@@ -19,11 +19,11 @@ from omega.apps.plans.deploy import ReportBackup
 from omega.apps.plans.operations import not_deployed
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.replicas import Replicas
+from omega.apps.stays import AppBackup
 from omega.apps.transfer.rsync import RECEIVE, SEND, CopyPass
-from omega.apps.version import AppVersion
 from omega.core import layout, process
 from omega.core.service_data import BIND
-from rpiomega.actions import backup
+from rpiomega.actions import app_backups, backup
 from rpiomega.actions import restore as node_restore
 from rpiomega.actions.build import stream
 from rpiomega.actions.deploy import backup_summary, records
@@ -167,12 +167,14 @@ class SshCluster(Cluster):
     def describe_backup(self, node: str, volumes: list[str]) -> list[str]:
         return backup_summary.read(self._connect(node), volumes)
 
-    def preview_restore(self, node: str, version: AppVersion, at: float) -> dict[str, Any]:
-        """Return the report of a dry run for the newest backup up to a Unix time, or 0. Raise NodesFailed."""
-        return node_restore.run(self.session, node, _restore_request(version, at, dry_run=True))
+    def provide_backup(self, node: str, app: str, backup: AppBackup) -> list[str]:
+        return app_backups.provide(self.session, app, backup, node)
 
-    def restore_data(self, node: str, record: DeploymentRecord, backup_time: float) -> None:
-        result = node_restore.run(self.session, node, _restore_request(record.app_version, backup_time, dry_run=False))
+    def restore_data(self, node: str, record: DeploymentRecord, snapshots: list[str]) -> None:
+        version = record.app_version
+        only = [f"volume {name}" for name in version.backed_up_volumes()]
+        request = RestoreRequest("node", force=True, only=only, app=version.name, snapshots=snapshots)
+        result = node_restore.run(self.session, node, request)
         self.say(*restores.describe(node, result))
         if failed := restores.failures(result):
             raise NodeError(f"this was not restored: {', '.join(failed)}", "see above")
@@ -274,13 +276,6 @@ class SshCluster(Cluster):
 
     def describe_permissions(self, record: DeploymentRecord, node: str) -> list[str]:
         return permissions.lines(record.permissions, self.session.site, node)
-
-
-def _restore_request(version: AppVersion, at: float, dry_run: bool) -> RestoreRequest:
-    # A volume with a backup mode of its own is not in the snapshot of the app's folder.
-    items = [naming.folder_of(version.name), *version.data_paths(), *sorted(version.names("volumes"))]
-    only = [f"volume {item}" for item in items]
-    return RestoreRequest("node", at=at, dry_run=dry_run, force=True, only=only, app=version.name)
 
 
 def _change_lines(changes: dict[str, dict[str, Any]], details: bool) -> Iterator[str]:

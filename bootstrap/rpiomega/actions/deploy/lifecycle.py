@@ -1,4 +1,4 @@
-"""`rpiomega update`, `move`, `rm` and `restore app`: each gathers facts, gets a plan, and executes it."""
+"""`rpiomega update`, `move` and `rm`: each gathers facts, gets a plan, and executes it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from dataclasses import replace
 from omega.apps import naming, storage
 from omega.apps.plans import move as move_plan
 from omega.apps.plans.remove import RemovalFacts, plan_removal
-from omega.apps.plans.restore import RestoreFacts, plan_restore
 from omega.apps.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
 from omega.apps.record_store import DeploymentRecord
 from omega.core.errors import Failure
@@ -16,8 +15,7 @@ from omega.core.service_data import VOLUME
 from rpiomega.actions.build import collect_images
 from rpiomega.actions.deploy import lock, records
 from rpiomega.actions.deploy.cluster import SshCluster
-from rpiomega.backup import restore as restores
-from rpiomega.errors import BadInput, CallError, ChecksFailed, NodesFailed
+from rpiomega.errors import BadInput, CallError, ChecksFailed
 from rpiomega.remote.session import Session
 
 
@@ -117,32 +115,3 @@ def _stack_volumes(cluster: SshCluster, name: str, record: DeploymentRecord | No
     if record:
         volumes -= {entry["name"] for entry in record.compose.get("volumes", {}).values() if entry.get("external")}
     return sorted(volume for volume in volumes if volume.startswith(f"{name}_"))
-
-
-def restore_app(session: Session, name: str, at: float, timeout: int) -> None:
-    """Restore an app after a confirmation.
-
-    :param at: use the newest backup up to this Unix time; 0: the newest
-    :raises NodeError: the data or the version was not restored
-    """
-    records.require_own(session, name)
-    session.require_confirmable()
-    session.require_backups()
-    cluster = SshCluster(session)
-    cluster.execute(plan_restore(_restore_facts(cluster, name, at), timeout), confirm=True)
-
-
-def _restore_facts(cluster: SshCluster, name: str, at: float) -> RestoreFacts:
-    record = cluster.read_record(name)
-    if not record:
-        hint = "deploy it with `--node` set to the node that has its backups (`rpiomega backup list`), then restore it"
-        raise BadInput(f"the master has no record of {name}", hint)
-    node = cluster.placement.app_node(name)
-    try:
-        preview = cluster.preview_restore(node, record.app_version, at)
-    except NodesFailed as error:
-        error.add_note("nothing was changed; `rpiomega backup list` shows the backups, and a new app has none yet")
-        error.add_note(f"if {name} has moved, its former node has the older ones: rpiomega move {name} --to NODE")
-        raise
-    summary = restores.describe(node, preview)[0]
-    return RestoreFacts(replace(record, node=node), preview["time"], summary, cluster.placement.is_data_missing(name))

@@ -98,10 +98,13 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
         session.say(*eviction.report())
     if files and session.site.backup.enabled and not request.compromised:
         session.say(f"note: {OLD_MASTER_NOTE}")
+    session.warn(*recovery.outdated)
     if recovery.unbuilt:
         session.warn(*recovery.unbuilt_lines())
         cause = f"{request.name} is replaced, but the images of {', '.join(sorted(recovery.unbuilt))} are missing"
         raise NodeError(cause, "run `rpiomega deploy` again for each of these stacks, then `rpiomega status`")
+    if recovery.outdated:
+        raise NodeError(f"{request.name} is replaced, but an app may lack its newest data", "see above")
     if recovery.down:
         cause = f"{request.name} is replaced, but {report.count(len(recovery.down), 'service')} did not start"
         raise NodeError(cause, "rpiomega status")
@@ -196,10 +199,10 @@ class Replacement:
         phases += recovery.start_registry(self.files)
         phases.append(Phase("Apply the states on the node and on the managers", self._apply))
         if site.swarm.enabled:
-            phases += [
-                Phase("End the node's maintenance, if any", self._end_maintenance),
-                recovery.wait_for_services(lambda: connect_manager(self.session, avoid=self.name)[0]),
-            ]
+            phases.append(Phase("End the node's maintenance, if any", self._end_maintenance))
+            if site.backup.enabled:
+                phases.append(recovery.restore_moved_apps(nodes))
+            phases.append(recovery.wait_for_services(lambda: connect_manager(self.session, avoid=self.name)[0]))
         if self.eviction:
             phases += self.eviction.rotation_phases()
         return [*phases, recovery.install_tools(nodes), Phase("Mark the replacement as complete", self._finish)]

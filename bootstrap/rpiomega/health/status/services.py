@@ -122,6 +122,8 @@ def _diagnose_data(cluster: ClusterView, name: str, service: Service, data: Data
     node = holder.name
     if holder.state != "ready" and cluster.may_be_lost(node):
         hint = f"switch {node} on; if the board is lost: {cluster.site.replace_command(node)}"
+        if is_app:
+            hint += f", or rpiomega restore app {name} --node NODE"
         return node, f"its {data} is on {node}, which is offline", hint
     if holder.state != "ready":
         cause = f"its {data} is on {node}, which the swarm lists as {holder.state}"

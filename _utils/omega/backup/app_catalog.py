@@ -1,0 +1,129 @@
+"""Finds an app's backups in the repositories of the nodes that have had it. Only the master can open them all."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Collection
+from typing import Any
+
+from omega.apps import naming, record_store, stays
+from omega.apps.stays import MANAGERS, AppBackup, Stay
+from omega.backup import catalog, history, repositories
+from omega.backup.config_files import MAINTENANCE
+from omega.backup.errors import ResticError
+from omega.backup.restic import Repository
+from omega.core import job, layout
+from omega.core.errors import BadInput
+from omega.core.generations import GenerationRecord
+
+CLOCK_SKEW = 60  # seconds; a snapshot further in the future would hide all later backups
+
+
+class AppCatalog:
+    """The backups of all apps. Each repository is listed at most once. The methods raise Failure.
+
+    :param folder: the master's /etc/rpiomega/backup
+    :param secrets: the master's secrets folder
+    :ivar repositories: by `AppBackup.repository`
+    """
+
+    def __init__(self, folder: str = layout.BACKUP_CONFIG, secrets: str = layout.SECRETS, program: str = "restic"):
+        self.repositories = repositories.all_repositories(folder, program)
+        if os.path.isdir(os.path.join(folder, MAINTENANCE, "retired")):
+            self.repositories |= repositories.all_repositories(folder, program, "retired")
+        self._secrets = secrets
+        self._nodes = GenerationRecord.load(os.path.join(secrets, "backup")).nodes
+        records = record_store.parse_all(record_store.read_all(secrets))
+        self._records = {name: record for name, record in records.items() if record.version}
+        self._listed: dict[str, list[dict[str, Any]]] = {}
+
+    def repository(self, name: str) -> Repository:
+        """Return the repository of an `AppBackup`, or the current one of a node."""
+        if name not in self.repositories:
+            raise BadInput(f"the master knows no backup repository of {name}", "rpiomega apply")
+        return self.repositories[name]
+
+    def volumes(self, app: str) -> list[str]:
+        """Return `AppVersion.backed_up_volumes`; of an app that was removed, only its folder."""
+        if app in self._records:
+            return self._records[app].app_version.backed_up_volumes()
+        return [naming.folder_of(app)]
+
+    def backups(self, app: str, source: str = "") -> list[AppBackup]:
+        """Return the backups that nodes made while they had an app, oldest first.
+
+        :param source: return all that this node has made instead, on the owner's word
+        """
+        app_stays = [Stay(source)] if source else self._stays(app)
+        nodes = {stay.node for stay in app_stays}
+        managers = {name for name, entry in self._nodes.items() if entry.role != "worker"}
+        if MANAGERS in nodes:
+            nodes |= managers
+
+        def had_app(node: str, snapshot: dict[str, Any]) -> bool:
+            holder = stays.node_at(app_stays, catalog.time_of(snapshot))
+            if holder == MANAGERS:
+                return node in managers and f"primary={app}" in snapshot["tags"]
+            return holder == node
+
+        found = []
+        for node in nodes & self._nodes.keys():
+            earlier: set[str] = set()
+            for run in _runs(self._snapshots(node), self.volumes(app)):
+                if any(catalog.has_volume(item, naming.folder_of(app)) and had_app(node, item) for item in run):
+                    saved = {name for item in run for name in catalog.volumes_of(item)}.intersection(self.volumes(app))
+                    found.append(self._describe(node, run, sorted(earlier - saved)))
+                    earlier = saved
+        return sorted(found, key=lambda backup: backup.time)
+
+    def moved_volumes(self) -> dict[str, set[str]]:
+        """Return {node: the volumes of the apps that have left it, and have a complete backup from a later node}."""
+        moved: dict[str, set[str]] = {}
+        for app in self._records:
+            backups = self.backups(app)
+            for backup in backups:
+                if backup.node != backups[-1].node and not backups[-1].missing:
+                    moved.setdefault(backup.node, set()).update(self.volumes(app))
+        return moved
+
+    def _stays(self, app: str) -> list[Stay]:
+        recorded = stays.read(record_store.stays_path(self._secrets, app))
+        if not recorded and app in self._records:
+            return [Stay(self._records[app].home)]
+        return recorded
+
+    def _snapshots(self, node: str) -> list[dict[str, Any]]:
+        if node not in self._listed:
+            names = [f"{node}.{number + 1}" for number in range(len(self._nodes[node].passwords))] + [node]
+            generations = [self.repositories[name] for name in names if name in self.repositories]
+            try:
+                self._listed[node] = history.merged(generations)
+            except ResticError as error:
+                if error.kind != "no_repository":  # as after `rpiomega backup delete`
+                    error.subject = f"the backups of {node}"
+                    raise
+                job.note(f"the backups of {node} no longer exist")
+                self._listed[node] = []
+        return self._listed[node]
+
+    def _describe(self, node: str, run: list[dict[str, Any]], missing: list[str]) -> AppBackup:
+        names = {repository.url: name for name, repository in self.repositories.items()}
+        return AppBackup(
+            node=node,
+            repository=names[history.source(run[-1]).url],
+            time=catalog.time_of(run[-1]),
+            snapshots=[snapshot["id"] for snapshot in run],
+            size=sum(map(catalog.size_of, run)),
+            missing=missing,
+        )
+
+
+def _runs(snapshots: list[dict[str, Any]], volumes: Collection[str]) -> list[list[dict[str, Any]]]:
+    """Group the snapshots that have any of these volumes by their backup run."""
+    runs: dict[str, list[dict[str, Any]]] = {}
+    for snapshot in snapshots:
+        is_past = catalog.time_of(snapshot) < time.time() + CLOCK_SKEW
+        if is_past and any(catalog.has_volume(snapshot, name) for name in volumes):
+            runs.setdefault(catalog.tag(snapshot, "run"), []).append(snapshot)
+    return list(runs.values())

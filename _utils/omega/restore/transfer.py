@@ -1,0 +1,113 @@
+"""Copies an app's snapshots from a former node's repository to that of its current node.
+
+The current node gets neither the other's password nor other apps' data. The former node may have forged the snapshots'
+tags and paths, so the copies get a host name that hides them from all but a restore by ID; see `is_transferred`.
+Retention deletes them.
+"""
+
+from __future__ import annotations
+
+import copy
+import os
+import secrets
+from collections.abc import Collection
+from pathlib import PurePosixPath
+from typing import Any
+
+from omega.backup import catalog, history, restic
+from omega.backup.errors import RestoreError
+from omega.backup.facts import Volume, is_bind, paths_below
+from omega.backup.restic import Repository, escape_pattern
+from omega.core import job, layout
+from omega.core.service_data import bound_folder, within
+from omega.core.snapshots import TRANSFER_HOST
+from omega.restore import fetch
+
+
+def transfer(
+    source: Repository, target: Repository, ids: Collection[str], volumes: Collection[str], path: str = ""
+) -> list[str]:
+    """On the master, copy snapshots, and return their IDs in `target`. Data that is already there is skipped.
+
+    :param volumes: of the app; a snapshot also has those of other apps if they share a host path with it
+    :param path: copy only this file or directory of the app, as for `fetch.saved_path`
+    :raises RestoreError: not_found, damaged
+    :raises ResticError: see `restic.run`
+    """
+    host = TRANSFER_HOST + secrets.token_hex(8)
+    for repository in (source, target):
+        restic.unlock(repository)  # its node may have died during a drill
+    for snapshot in history.snapshots(source, ids):
+        excludes = [f"--exclude={pattern}" for pattern in _excludes(snapshot, volumes, path)]
+        # Without --forget, this adds a snapshot, and keeps the original.
+        restic.run(source, ["rewrite", "--new-host", host, *excludes, snapshot["id"]])
+
+    job.progress("copying the backup")
+    origin = ["--from-repo", source.url, "--from-password-file", source.password_file]
+    restic.run(target, ["copy", "--no-lock", "--host", host, *origin])  # restic locks the target anyway
+    copies = [snapshot["id"] for snapshot in restic.snapshots(target) if snapshot.get("hostname") == host]
+    if len(copies) != len(ids):
+        raise RestoreError("damaged", f"{len(copies)} of {len(ids)} snapshots were copied", "run the command again")
+    return copies
+
+
+def confined(manifest: dict[str, Any], volumes: Collection[str]) -> dict[str, Any]:
+    """Return a transferred manifest in which the container that loads a dump gets only the app's `volumes`."""
+    manifest = copy.deepcopy(manifest)
+    for volume in manifest.get("volumes", []):
+        if os.path.dirname(volume["name"]) == layout.APP_DATA:
+            volume["disk"] = ""  # each node has its own `app_data`
+    if container := manifest.get("container"):
+        dumped = [volume["name"] for volume in manifest["volumes"]]  # new directories take their place
+        container["mounts"] = [
+            mount
+            for mount in container["mounts"]
+            if mount["type"] == "tmpfs" or mount["source"] in dumped or _is_own_path(mount["source"], volumes)
+        ]
+    return manifest
+
+
+def require_own(volume: Volume, volumes: Collection[str]) -> None:
+    """Raise RestoreError (forbidden) if restoring a volume would replace other data than the app's `volumes`."""
+    path = volume.name if is_bind(volume.name) else bound_folder(volume.options)
+    if volume.name not in volumes or (path and not _is_own_path(path, volumes)):
+        cause = "the backup of the app's former node would replace data that is not the app's"
+        raise RestoreError("forbidden", cause, "choose another backup with --at", f"volume {volume.name}")
+
+
+def _is_own_path(path: str, volumes: Collection[str]) -> bool:
+    """Only the outermost paths count: the same backup may have put a symlink in place of the others."""
+    roots = _outermost(set(filter(is_bind, volumes)))
+    return is_bind(path) and any(within(os.path.realpath(path), os.path.realpath(root)) for root in roots)
+
+
+def _outermost(paths: set[str]) -> set[str]:
+    return paths - {inner for path in paths for inner in paths_below(path, paths)}
+
+
+def _excludes(snapshot: dict[str, Any], volumes: Collection[str], path: str) -> list[str]:
+    manifest_paths = set(snapshot["paths"]).difference(catalog.data_paths(snapshot))
+    if path:
+        return _all_but({fetch.saved_path(snapshot, path), *manifest_paths})
+    if set(catalog.volumes_of(snapshot)) <= set(volumes) or catalog.mode_of(snapshot) == "dump":
+        return []
+    saved = fetch.read_manifest(history.source(snapshot), snapshot).get("volumes", [])
+    own_paths = {volume["data"] for volume in saved if volume["name"] in volumes and volume.get("data")}
+    return _all_but(own_paths | manifest_paths)
+
+
+def _all_but(paths: set[str]) -> list[str]:
+    """Return the patterns that exclude all but these paths.
+
+    A negated pattern cannot reach into an excluded directory (restic manual, "Excluding Files"), so this excludes the
+    siblings on each level.
+    """
+    children: dict[PurePosixPath, set[PurePosixPath]] = {}
+    for path in map(PurePosixPath, _outermost(paths)):
+        for child, parent in zip([path, *path.parents], path.parents):
+            children.setdefault(parent, set()).add(child)
+    patterns = []
+    for parent in sorted(children):
+        patterns.append(escape_pattern(str(parent)).rstrip("/") + "/*")
+        patterns += [f"!{escape_pattern(str(child))}" for child in children[parent]]
+    return patterns

@@ -1,0 +1,133 @@
+"""`rpiomega restore app` and `restore file APP:PATH`, and the apps that the restore of their node has not covered."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+
+from omega.apps import record_store, stays
+from omega.apps.plans.restore import RestoreFacts, choose_node, plan_restore
+from omega.apps.record_store import DeploymentRecord
+from omega.apps.stays import AppBackup
+from omega.core import layout
+from omega.core.errors import Failure
+from omega.core.service_data import bound_folder, within
+from rpiomega.actions import app_backups
+from rpiomega.actions.app_files import DeployedApp
+from rpiomega.actions.deploy import lock, records
+from rpiomega.actions.deploy.cluster import SshCluster
+from rpiomega.backup.restore import RestoreRequest
+from rpiomega.errors import BadInput, Refused
+from rpiomega.remote.session import Session
+
+
+@dataclass(frozen=True)
+class AppRestoreRequest:
+    """The arguments of `rpiomega restore app`.
+
+    :param at: use the newest backup up to this Unix time; 0: the newest
+    :param timeout: seconds for the services to become ready
+    :param node: the new node of an app whose node is lost
+    :param source: use this node's backups, even from a time when it did not have the app
+    """
+
+    name: str
+    at: float
+    timeout: int
+    node: str = ""
+    source: str = ""
+
+
+def restore_app(session: Session, request: AppRestoreRequest) -> None:
+    """Restore an app after a confirmation.
+
+    :raises Refused: ``no_backup``, ``unfinished_move``, ``locked``; see also `choose_node`
+    :raises NodeError: the data or the version was not restored
+    """
+    records.require_own(session, request.name)
+    session.require_confirmable()
+    session.require_backups()
+    cluster = SshCluster(session)
+    with lock.hold(session, request.name, request.timeout):
+        facts = gather(cluster, request)
+        session.say(*app_backups.describe(request.name, facts.backup))
+        cluster.execute(plan_restore(facts, request.timeout), confirm=True)
+
+
+def gather(cluster: SshCluster, request: AppRestoreRequest) -> RestoreFacts:
+    """Return the facts of a restore. The errors are those of `restore_app`."""
+    name = request.name
+    recorded = cluster.read_record(name)
+    if not recorded:
+        raise BadInput(f"the master has no record of {name}", "deploy it on any node, then restore it")
+    record = choose_node(cluster, recorded, request.node)
+    holder = cluster.placement.holder(name)
+    if holder == record.node and recorded.home != record.home and not request.source:
+        cause = f"the move of {name} from {recorded.node} is unfinished, so either node may have its newest backup"
+        raise Refused("unfinished_move", cause, f"rpiomega move {name} --to {holder}; or add --from NODE")
+    backup = app_backups.find(cluster.session, name, request.at, request.source)
+    if holder != record.node:
+        return RestoreFacts(record, backup, is_data_missing=True, lost_node=holder or recorded.node)
+    return RestoreFacts(record, backup, cluster.placement.is_data_missing(name))
+
+
+def select_file_backup(app: DeployedApp, request: RestoreRequest) -> RestoreRequest | None:
+    """Return the request for an app's file with the backup to use; None if a dry run would have to copy that first.
+
+    :raises Refused: ``no_backup``
+    """
+    session = app.cluster.session
+    version = app.record.app_version
+    folders = {item["name"]: bound_folder(item.get("driver_opts", {})) for item in version.compose["volumes"].values()}
+    path = posixpath.normpath(posixpath.join(folders.get(request.name, request.name), request.path))
+    if not any(within(path, root) for root in version.data_roots()):
+        return request  # such as a read-only host path, which belongs to the node
+    stays_path = record_store.stays_path(layout.SECRETS, version.name)
+    if all(stay.node == app.node for stay in app.cluster.query(session.site.master.name, stays.read, stays_path)):
+        return request
+
+    backup = app_backups.find(session, version.name, request.at)
+    if backup.repository == app.node:
+        return replace(request, at=backup.time)
+    if request.dry_run:
+        session.warn(*app_backups.describe(version.name, backup), f"would copy {path} from it to {app.node}")
+        return None
+    return replace(request, snapshots=app_backups.provide(session, version.name, backup, app.node, path))
+
+
+def restore_moved_apps(session: Session, nodes: Collection[str], at: float) -> list[str]:
+    """Restore the apps that came to some restored nodes after their last backups.
+
+    :param at: the Unix time up to which the nodes were restored
+    :return: a line with the next step for each app that does not have its newest backup afterwards
+    """
+    apps = {name: record for name, record in records.read(session).items() if record.version}
+    cluster = SshCluster(session)
+    apps = {name: replace(record, node=cluster.placement.holder(name) or record.node) for name, record in apps.items()}
+    apps = {name: record for name, record in apps.items() if record.node in nodes}
+    if not apps:
+        return []
+    problems = []
+    for name, backups in app_backups.list_all(session, apps).items():
+        record = apps[name]
+        backup = app_backups.newest(backups, at)
+        if backup and backup.node != record.node and (cause := _restore_if_missing(cluster, record, backup)):
+            command = f"rpiomega restore app {name} --node {record.node} --at '{app_backups.time_of(backup)}'"
+            problems.append(f"app {name}: its newest backup is from {backup.node}, but {cause}; next: {command}")
+    return problems
+
+
+def _restore_if_missing(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup) -> str:
+    """Return why the app was not restored, or "". Older data may have been in use since, so the owner decides."""
+    name = record.app_version.name
+    if cluster.placement.holder(name) and not cluster.placement.is_data_missing(name):
+        return f"the restore of {record.node} has brought older data"
+    if backup.missing:
+        return f"it lacks {', '.join(backup.missing)}"
+    cluster.say(*app_backups.describe(name, backup))
+    try:
+        cluster.execute(plan_restore(RestoreFacts(record, backup, is_data_missing=True), record.timeout))
+    except Failure as error:
+        return f"its restore has failed: {error.message}"
+    return ""
