@@ -101,7 +101,7 @@ class Eviction:
             # Before the firewall: the demotion of one of two managers needs that manager's vote.
             title = "Remove the compromised board from the swarm, and revoke the join tokens"
             phases.append(Phase(title, self._evict, done=self._is_rotating))
-        if (site.firewall.enabled or site.monitoring_node) and self.name not in site.nodes:
+        if states.lists_nodes(site) and self.name not in site.nodes:
             phases.append(Phase("Remove it from the firewalls", lambda: self._apply(states.ADMISSION)))
         phases.append(Phase("Rotate Consul's secrets, and restart its agents", self._rotate_consul))
         if site.swarm.enabled:

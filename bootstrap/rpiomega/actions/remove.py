@@ -209,7 +209,7 @@ class Removal:
         phases.append(
             Phase("Revoke its Consul token and secrets", self._revoke_consul, done=lambda: not self.facts.in_consul)
         )
-        if (self.site.firewall.enabled or self.site.monitoring_node) and not self.request.reset:
+        if states.lists_nodes(self.site) and not self.request.reset:
             title = "Remove its address from the other nodes' firewalls"
             phases.append(Phase(title, self._update_firewalls, done=lambda: self.facts.removed))
         return [*phases, Phase("Delete its Salt key", self._delete_key, done=lambda: not self.facts.has_key)]
@@ -358,7 +358,7 @@ class Removal:
         return self._master.call("rpiomega.removal", node=self.name)["consul"] != "alive"
 
     def _update_firewalls(self) -> None:
-        """Update the remaining nodes' firewall, tunnel and monitoring. A node that is down does not stop this."""
+        """Update the remaining nodes' states that list the nodes. A node that is down does not stop this."""
         others = [name for name in self.site.nodes if name != self.name]
         runs = states.apply_highstate(self.session, others, mods=states.ADMISSION)
         for name in states.failed_nodes(runs):
