@@ -117,6 +117,7 @@ def goals(results: dict) -> list[tuple[str, float | None, str, str, float]]:
     tunnel = results.get("cloud", {}).get("tunnel", {})
     throughput = tunnel.get("overlay", MISSING) / tunnel.get("bare", MISSING)
     memory = sum(_master_memory(results).values()) or MISSING
+    first_drill = value(results, "disk", "first drill") / 60
     return [
         ("Blank nodes to a swarm, against Ansible", setup, "times as long", "at most", 1),
         ("`salt '*' state.apply` without changes, against Ansible", salt_apply, "times as fast", "at least", 5),
@@ -128,6 +129,7 @@ def goals(results: dict) -> list[tuple[str, float | None, str, str, float]]:
         ("Memory of Salt, Consul and Docker on the master", memory, "MiB", "at most", 450),
         ("Throughput of an overlay network, against the bare tunnel", throughput, "times", "at least", 0.7),
         ("A remote task answers after its link has returned", tunnel.get("recovery", MISSING), "s", "at most", 30),
+        ("From a mounted disk to a passed drill, in two commands", first_drill, "minutes", "at most", 5),
         *_monitoring_goals(results),
         *_app_goals(results),
         *_compose_goals(results),

@@ -24,6 +24,7 @@ from rpiomega.remote.session import Session
 from rpiomega_lab import lifecycle, sitefile
 from rpiomega_lab.engine import LabError
 from tests.bench.apps import apps
+from tests.bench.backup_disk import disk
 from tests.bench.cloud import cloud
 from tests.bench.compose import compose, computing
 from tests.bench.meter import Meter
@@ -150,6 +151,7 @@ SECTIONS = {
     "apps": (apps, 3),
     "computing": (computing, 3),
     "compose": (compose, 3),
+    "disk": (disk, 3),
     "monitoring": (monitoring, 3),
     "replication": (replication, 3),
 }
