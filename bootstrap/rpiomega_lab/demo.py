@@ -13,7 +13,8 @@ from typing import Any
 
 import click
 
-from rpiomega_lab import diary, engine, everywhere, household, ingress, pi, remote, sitefile, smoke, vendor
+from rpiomega import site
+from rpiomega_lab import diary, engine, everywhere, household, ingress, pi, remote, sitefile, smoke, usb_disk, vendor
 from rpiomega_lab.cloud import apis
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
@@ -31,6 +32,7 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     lab = _start(bring_up, phases)
     log = phases.log
     sitefile.update(lab, {"monitoring": {}})
+    has_backups = _plug_in_disk(lab)
     with phases.phase("rpiomega bootstrap"):
         bootstrap(lab, log)
     with phases.phase(ACCEPT_ALL):
@@ -38,8 +40,6 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
         accept(lab, log)  # verifies the fingerprints, and waits until the minions are connected
     with phases.phase("rpiomega apply"):
         _rpiomega(lab, "apply", log)
-    with phases.phase("rpiomega verify"):
-        _rpiomega(lab, "verify", log)
     with phases.phase("Test published ports and the overlay network"), smoke.service(lab):
         smoke.answers(lab)
         smoke.overlay_traffic(lab)
@@ -51,6 +51,12 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
         if lab.ingress:
             _rpiomega(lab, shlex.join(["ca", "--out", str(lab.ca_file)]), log)
             household.check_by_name(lab)
+    if has_backups:
+        with phases.phase("rpiomega backup now, and backup drill"):
+            _rpiomega(lab, "backup now", log)
+            _rpiomega(lab, "backup drill", log)
+    with phases.phase("rpiomega verify"):
+        _rpiomega(lab, "verify", log)
     phases.print_total()
     for command in ("status", "ps"):
         click.echo()
@@ -147,6 +153,20 @@ def _start(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
     for line in vendor.describe(engine.connect(), lab):
         click.echo(f"  {line}")
     return lab
+
+
+def _plug_in_disk(lab: Lab) -> bool:
+    """Give the master a disk for the backups. Return False if this host cannot, as without loop devices."""
+    if site.load(lab.site_file).backup.disk:  # from an earlier run; the owner may have moved it since
+        return True
+    try:
+        usb_disk.attach(lab, lab.node_names()[0])
+    except LabError as error:
+        usb_disk.detach(lab, lab.node_names()[0])
+        click.echo(f"  No backups: this host cannot mount the virtual USB disk ({error.message})")
+        return False
+    sitefile.update(lab, {"backup": {"disk": usb_disk.MOUNT_POINT}})
+    return True
 
 
 def _rpiomega(lab: Lab, command: str, log: Path | None = None) -> None:
