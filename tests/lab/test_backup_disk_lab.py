@@ -1,0 +1,159 @@
+"""Backups to a disk at home: a hostile node, an absent, full and read-only disk, retention, a move and a new board.
+
+Its own lab has no bucket. With RPIOMEGA_LAB, the lab's disk must be on the second node, where the tests also leave it.
+"""
+
+import contextlib
+import json
+import os
+
+import pytest
+from lab_cluster import Cluster
+
+from omega.core import backup_disk, layout, silence
+from rpiomega import site
+from rpiomega_lab import remote, state, usb_disk
+from rpiomega_lab.usb_disk import MOUNT_POINT
+
+pytestmark = pytest.mark.long
+
+HOLDER, OTHER = "rpiomega-2", "rpiomega-3"
+CONFIG = f"{layout.BACKUP_CONFIG}/disk"
+LETTER = "/home/pi/letter.txt"
+AS_NODE = f"cd {CONFIG}; IFS=: read -r RESTIC_REST_USERNAME RESTIC_REST_PASSWORD < login"
+
+
+@pytest.fixture(scope="module")
+def cluster(make_lab):
+    """A cluster whose backups on the disk have a letter of HOLDER and of OTHER."""
+    if name := os.environ.get("RPIOMEGA_LAB"):
+        made = Cluster(state.existing(name))
+    else:
+        made = Cluster(make_lab("backupdisk", 3))
+        made.edit_site(monitoring={})
+        made.set_up()
+        usb_disk.attach(made.lab, HOLDER)
+    if not site.load(made.lab.site_file).backup.disk:
+        made.must("backup", "init", "--disk", f"{HOLDER}:{MOUNT_POINT}")
+    for node in (HOLDER, OTHER):
+        made.on(node, f"echo from {node} > {LETTER}")
+    made.must("backup", "now", HOLDER, OTHER)
+    return made
+
+
+def findings(cluster, *command):
+    """Return (node, check) of a command's findings about the disk and about failed jobs."""
+    found = json.loads(cluster.rpiomega(*command, "--json").stdout)["findings"]
+    checks = ("backup-disk", "backup-failed", "drill-failed")
+    return [(finding["node"], finding["check"]) for finding in found if finding["check"].startswith(checks)]
+
+
+def wait_for_metric(cluster, node, name, value):
+    line = f"rpiomega_{name}{{}} {value}.0"
+    cluster.wait(line, lambda: line in cluster.on(node, f"cat {silence.TEXT_DIR}/rpiomega.prom"))
+
+
+def url_of(cluster, node):
+    return cluster.on(node, f"cat {CONFIG}/repository").removeprefix("rest:")
+
+
+def snapshots(cluster, node):
+    """Return the IDs of a node's snapshots, as the disk has them."""
+    name = url_of(cluster, node).rpartition("/")[2]
+    return cluster.on(HOLDER, f"ls {backup_disk.folder(MOUNT_POINT, cluster.lab.name)}/{name}/snapshots").split()
+
+
+def request(cluster, method, url):
+    """Send a request from OTHER, with its login; return the status, or 0 without a response."""
+    curl = remote.quote("curl", "-sm5", "-o/dev/null", "-w%{http_code}", "--cacert", "ca.pem", "-X", method, url)
+    return int(cluster.on(OTHER, f'{AS_NODE}; {curl} -u "$RESTIC_REST_USERNAME:$RESTIC_REST_PASSWORD"', check=False))
+
+
+@contextlib.contextmanager
+def absent(cluster):
+    usb_disk.detach(cluster.lab, HOLDER)
+    try:
+        yield
+        assert cluster.on(HOLDER, f"ls -A {MOUNT_POINT}") == "", "this is on the card"
+    finally:
+        usb_disk.attach(cluster.lab, HOLDER)
+
+
+@contextlib.contextmanager
+def full(cluster):
+    cluster.on(HOLDER, f"fallocate -l 1T {MOUNT_POINT}/filler; cat /dev/zero >> {MOUNT_POINT}/filler", check=False)
+    try:
+        yield
+    finally:
+        cluster.on(HOLDER, f"rm {MOUNT_POINT}/filler")
+
+
+@contextlib.contextmanager
+def read_only(cluster):
+    cluster.on(HOLDER, f"mount -o remount,ro {MOUNT_POINT}")
+    try:
+        yield
+    finally:
+        cluster.on(HOLDER, f"mount -o remount,rw {MOUNT_POINT}")
+
+
+def test_a_node_neither_deletes_its_history_nor_reads_anothers(cluster):
+    before = snapshots(cluster, OTHER)
+    own = f"{url_of(cluster, OTHER)}/snapshots/{before[0]}"
+    assert [request(cluster, method, own) for method in ("GET", "DELETE", "POST")] == [200, 403, 403]
+    assert request(cluster, "GET", f"{url_of(cluster, cluster.master)}/config") == 401
+    maintenance = own.replace(f":{backup_disk.PORT}/", f":{backup_disk.MAINTENANCE_PORT}/")
+    assert request(cluster, "DELETE", maintenance) in (0, 401)
+    assert snapshots(cluster, OTHER) == before
+
+
+@pytest.mark.parametrize("fault", [absent, full, read_only])
+def test_a_fault_is_reported_once_and_ends_without_an_apply(cluster, fault):
+    with fault(cluster):
+        assert cluster.rpiomega("backup", "now", OTHER, timeout=150).returncode == 1
+        assert cluster.rpiomega("backup", "drill", OTHER, timeout=150).returncode == 1
+        assert findings(cluster, "status") == [(HOLDER, "backup-disk")]
+        wait_for_metric(cluster, HOLDER, "backup_disk_failed", 1)
+        wait_for_metric(cluster, OTHER, "backup_missed_disk", 1)
+    wait_for_metric(cluster, HOLDER, "backup_disk_failed", 0)
+    assert findings(cluster, "backup", "status") == [(HOLDER, "backup-disk-missed")]
+    cluster.must("backup", "now", OTHER)
+    assert findings(cluster, "backup", "status") == []
+
+
+def test_the_master_deletes_old_snapshots_and_the_drill_passes(cluster):
+    before = set(snapshots(cluster, OTHER))
+    restic = "restic --repository-file repository --password-file password --cacert ca.pem --no-cache"
+    for day in (1, 2, 3):
+        tags = f"rpiomega,group=files,mode=hot,run=old{day}"
+        backup = f"{restic} backup --tag {tags} --time '2020-01-0{day} 00:00:00' {LETTER}"
+        cluster.on(OTHER, f"set -a; {AS_NODE}; {backup}")
+    old = set(snapshots(cluster, OTHER)) - before
+    cluster.on(cluster.master, "systemctl start rpiomega-backup-forget", timeout=900)
+    assert old - set(snapshots(cluster, OTHER))
+    cluster.must("backup", "drill", OTHER)
+
+
+def test_the_disk_moves_to_another_node_with_its_history(cluster):
+    for source, target in ((HOLDER, OTHER), (OTHER, HOLDER)):
+        usb_disk.detach(cluster.lab, source)
+        usb_disk.attach(cluster.lab, target)
+        cluster.edit_site(backup={"node": target})
+        cluster.must("apply")
+        assert cluster.on(source, f"systemctl is-active {backup_disk.UNIT}", check=False) == "inactive"
+        cluster.on(source, f"rm {LETTER}")
+        cluster.must("restore", "file", f"{source}:{LETTER}", "--yes")
+        assert cluster.on(source, f"cat {LETTER}") == f"from {source}"
+        cluster.must("backup", "now", source)
+        assert findings(cluster, "status") == []
+
+
+def test_a_blank_board_with_the_disk_replaces_its_node(cluster):
+    cluster.new_cards(HOLDER)
+    usb_disk.attach(cluster.lab, HOLDER)
+    cluster.must("replace", HOLDER, "--yes", *cluster.admin_key)
+    assert cluster.on(HOLDER, f"cat {LETTER}") == f"from {HOLDER}"
+    cluster.must("backup", "now")
+    cluster.must("backup", "drill")
+    cluster.wait_healthy()
+    cluster.must("verify")
