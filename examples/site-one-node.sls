@@ -7,3 +7,4 @@ rpiomega:
   network: {manage: false}
   journal: {storage: volatile, max_use: 32M}      # spares the card
   upgrades: {security: true}
+  # backup: {disk: /mnt/usb}                      # once a disk is mounted there

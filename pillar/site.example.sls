@@ -50,6 +50,11 @@ rpiomega:
     image: hashicorp/consul:1.22.7
     archive: ""
 
+  # Nightly backups. disk: where a disk or a NAS is mounted, such as /mnt/usb; bucket: adds a copy away from home.
+  backup:
+    disk: ""
+    bucket: ""
+
   # The Backblaze B2 command on every node; credentials: `rpiomega help states`
   b2:
     enabled: true

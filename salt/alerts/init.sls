@@ -79,7 +79,12 @@ alerts.rules:
     - name: {{ monitoring.rules_dir }}/rpiomega.yml
     - source: salt://alerts/files/rules.yml.jinja
     - template: jinja
-    - context: {{ {'cluster': omega.cluster, 'monitoring': monitoring, 'cloud_nodes': cloud_nodes} | json }}
+    - context: {{ {
+        'cluster': omega.cluster,
+        'monitoring': monitoring,
+        'cloud_nodes': cloud_nodes,
+        'backup_node': omega.backup.node,
+      } | json }}
     - show_changes: False
     - mode: '0644'
     - require:

@@ -32,10 +32,13 @@ dashboard.settings:
         'cluster': omega.cluster,
         'entries': entries,
         'backup': {
+          'enabled': omega.backup.enabled,
+          'disk': omega.backup.disk,
           'bucket': omega.backup.bucket,
           'max_age': omega.backup.max_age,
           'drill': {'every': omega.backup.drill.every},
         },
+        'backup_node': omega.backup.node,
         'formula': {'remote': omega.formula.remote != ''},
         'ingress': {'address': ingress.address, 'domain': ingress.domain, 'dashboard': ingress.dashboard},
         'monitoring': {'receivers': receivers | select | list != []},

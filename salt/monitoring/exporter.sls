@@ -2,7 +2,7 @@
 {% from 'rpiomega/map.jinja' import omega, node, roles, packages with context %}
 {% import 'monitoring/package.jinja' as package with context %}
 {% set monitoring = omega.monitoring %}
-{% set has_backups = omega.backup.bucket != '' %}
+{% set has_backups = omega.backup.enabled %}
 {#- The limit of a drill is twice its interval, as in `rpiomega status`. #}
 {% set drill_days = {'weekly': 14, 'monthly': 62}.get(omega.backup.drill.every, 0) %}
 
@@ -31,6 +31,9 @@ monitoring.collector.settings:
         consul_config: {{ omega.consul.config_dir }}/consul.json
         backup_max_age: {{ omega.backup.max_age * 3600 if has_backups else 0 }}
         drill_max_age: {{ drill_days * 86400 if has_backups else 0 }}
+        {%- if omega.backup.node == grains['id'] %}
+        backup_disk: {{ omega.backup.disk | json }}
+        {%- endif %}
         certificates:
           consul: {{ omega.consul.config_dir }}/tls/cert.pem
           consul-ca: {{ omega.consul.config_dir }}/tls/ca.pem

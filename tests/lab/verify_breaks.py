@@ -324,6 +324,7 @@ BREAKS = {
     ),
     "secrets of backups missing": Break(["backup_secrets_are_private_and_exist_only_if_configured"], site=SAVED),
     "no timers of backups": Break(["backup_timers_follow_the_configured_schedule"], site=SAVED),
+    "no backup disk": Break(["the_backup_disk_is_reachable_over_tls"], site={"backup": {"disk": "/mnt/usb"}}),
     "never saved": Break(["the_newest_backup_is_not_overdue"], site=SAVED),
     "agent stopped": Break(
         [

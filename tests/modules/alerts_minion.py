@@ -26,6 +26,7 @@ class Minion:
         self.root = root
         opts = formula_minion.options(root)
         pillar = {"rpiomega": {"cluster": "omega", "nodes": NODES, "monitoring": monitoring}}
+        pillar["rpiomega"]["backup"] = {"disk": "/mnt/usb", "node": "pi2"}
         pillar["rpiomega_deputy"] = site_nodes.monitoring_deputy(pillar["rpiomega"])
         pillar["rpiomega_secrets"] = {} if secrets is None else {"alerts": secrets}
         opts.update(id=name, pillar=pillar, grains={**grains, "id": name})

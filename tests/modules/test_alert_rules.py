@@ -222,6 +222,22 @@ def test_overdue_backups_and_drills_alert_unless_their_failure_has(history):
     history.expect(98, ["BackupOverdue node=pi3", "DrillOverdue node=pi3", "BackupFailed node=pi4"])
 
 
+def test_a_full_backup_disk_is_one_alert_until_the_missed_backups_are_made(history):
+    history.set("pi2", "rpiomega_backup_disk_failed", 1, (4, 9))
+    history.set("pi2", "rpiomega_backup_disk_free_ratio", 0, (4, 9))
+    history.set("pi3", "rpiomega_backup_missed_disk", 1, (7, 10))
+    history.set("pi4", "rpiomega_backup_missed_disk", 1, (7, 12))
+    alert = "BackupDiskFailed node=pi2"
+    history.expect(14, [alert], {6.5: [alert], 12: [alert], 14: []})
+
+
+def test_a_nearly_full_nas_alerts_and_the_disk_of_a_dead_node_does_not(history):
+    history.set("pi2", "rpiomega_backup_disk_free_ratio", 0.05)
+    history.outages.append(("pi2", 6, 30))
+    history.set("pi4", "rpiomega_backup_missed_disk", 1, (7, 30))
+    history.expect(11, ["DiskFull node=pi2", PI2_DOWN])
+
+
 def test_a_failover_is_one_alert_and_its_absent_standby_none(history):
     history.outages.append(("pi2", 5, 30))
     history.service("shop", 1, (0, 5), pinned_node="pi2")

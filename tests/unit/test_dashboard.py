@@ -448,11 +448,13 @@ def test_the_households_page_needs_the_password_once():
 def household(tmp_path, monkeypatch):
     """`household(answers)` returns the snapshot of a manager whose nodes send these bytes; the others are off."""
     site = data.site()
-    backup = {"bucket": True, "max_age": True, "drill": {"every"}}
+    backup = {"disk": True, "bucket": True, "max_age": True, "drill": {"every"}}
     ingress = {"address", "domain", "dashboard"}
     outline = site.model_dump(include={"cluster": True, "backup": backup, "ingress": ingress, "swarm": {"enabled"}})
     keys = [field.name for field in dataclasses.fields(site_outline.NodeOutline)]
     outline["entries"] = [{key: getattr(node, key) for key in keys} for node in site.nodes.values()]
+    outline["backup"]["enabled"] = site.backup.enabled
+    outline["backup_node"] = site.backup_node
     outline.update(formula={"remote": False}, monitoring={"receivers": False}, monitoring_node="", monitoring_deputy="")
     (tmp_path / "site.json").write_text(json.dumps(outline))
 

@@ -81,6 +81,14 @@ def test_written_bytes_are_those_of_the_whole_card(collector):
     assert metrics(collector)["root_written_bytes_total"] == 512_000
 
 
+def test_an_absent_disk_is_not_a_failure_of_each_node(collector):
+    drill = {"ok": False, "disk_unavailable": True}
+    targets = {"disk": {"ok": False, "unavailable": True}}
+    backup_state.update(str(collector.BACKUP_STATE), last={"ok": False}, drill=drill, targets=targets)
+    found = metrics(collector, backup_max_age=100, backup_disk="/mnt/absent")
+    assert {series for series, value in found.items() if value == 1} == {"backup_disk_failed", "backup_missed_disk"}
+
+
 def test_a_failed_backup_keeps_the_time_of_the_last_success(collector):
     def backup_metrics():
         found = metrics(collector, backup_max_age=100)

@@ -19,6 +19,7 @@ UNIT = "rpiomega-rest-server.service"
 PORT = 5497  # for the nodes: append-only
 MAINTENANCE_PORT = 5498  # for the master, which also deletes
 SECRETS = "disk"  # in the master's backup secrets: the server's CA and certificate, and logins/NODE
+SETUP_HINT = "mount a disk, and run `rpiomega backup init --disk NODE:PATH`; see `rpiomega help backup`"
 MOUNT_HINT = "mount the disk, with an entry in /etc/fstab: see `rpiomega help backup`"
 
 

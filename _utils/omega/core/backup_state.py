@@ -60,3 +60,21 @@ def invalid_keys(state: dict[str, Any]) -> list[str]:
         except ValueError:
             invalid.append(key)
     return invalid
+
+
+def missed_disk(state: dict[str, Any]) -> bool:
+    """Return whether the backup disk did not take the last backup, through no fault of the node's data."""
+    return bool(state.get("targets", {}).get("disk", {}).get("unavailable"))
+
+
+def backup_failed(state: dict[str, Any]) -> bool:
+    """Return whether the last backup failed for another reason than `missed_disk`, which all nodes share."""
+    if missed_disk(state):
+        return not state["targets"].get("bucket", {}).get("ok", True)
+    return bool(state.get("last")) and not state["last"].get("ok")
+
+
+def drill_failed(state: dict[str, Any]) -> bool:
+    """Return whether the last drill failed for another reason than an unavailable backup disk."""
+    drill = state.get("drill") or {}
+    return bool(drill) and not drill.get("ok") and not drill.get("disk_unavailable")

@@ -6,6 +6,8 @@ import os
 import re
 
 AUTOMOUNT = "x-systemd.automount"
+# Options of a mount that refuses writes without being `ro`: ext4 after an error (fs/ext4/super.c, since Linux 6.15).
+REFUSING = {"emergency_ro", "shutdown"}
 
 
 def known(pid: str = "self") -> dict[str, str]:
@@ -41,6 +43,27 @@ def fstab(path: str = "/etc/fstab") -> dict[str, tuple[str, list[str]]]:
 def expected() -> list[str]:
     """Return the mount points that `fstab` has besides the root file system."""
     return [point for point, (kind, _) in fstab().items() if kind != "swap" and point != "/"]
+
+
+def is_read_only(path: str) -> bool:
+    """Return whether the file system that contains a path refuses writes. Raise OSError."""
+    return bool(os.statvfs(path).f_flag & os.ST_RDONLY or _options(path) & REFUSING)
+
+
+def _options(path: str) -> set[str]:
+    """Return the options of the mount that contains a path; empty if they cannot be read."""
+    path = os.path.realpath(path)
+    found = ("", set[str]())
+    try:
+        with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as stream:
+            table = [line.split() for line in stream]
+    except OSError:
+        return set()
+    for _device, point, _kind, options, *_ in table:
+        # The later of two mounts at one point covers the earlier one.
+        if len(point) >= len(found[0]) and os.path.commonpath([point, path]) == point:
+            found = point, set(options.split(","))
+    return found[1]
 
 
 def plain(text: str) -> str:

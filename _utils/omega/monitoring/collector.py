@@ -23,7 +23,7 @@ from typing import Any
 
 from omega.apps import naming, replicas, runtime
 from omega.apps.state import FAILING
-from omega.core import constraints, consul_agent, dockerd, local_api, quorum, urls
+from omega.core import backup_state, constraints, consul_agent, disk_health, dockerd, local_api, quorum, urls
 from omega.monitoring import watchdog
 from omega.monitoring.settings import MonitoringSettings, read_settings
 
@@ -116,11 +116,25 @@ def backups(settings: MonitoringSettings) -> Iterator[Sample]:
     if settings.drill_max_age:
         yield "drill_max_age_seconds", {}, settings.drill_max_age
     state = json.loads(BACKUP_STATE.read_text()) if BACKUP_STATE.exists() else {}
-    for job, success, result in (("backup", "success", "last"), ("drill", "proven", "drill")):
+    for job, success in (("backup", "success"), ("drill", "proven")):
         if state.get(success):
             yield f"{job}_last_success_timestamp_seconds", {}, state[success]
-        if state.get(result):
-            yield f"{job}_failed", {}, not state[result].get("ok")
+    if state.get("last"):
+        yield "backup_failed", {}, backup_state.backup_failed(state)
+    if "disk" in state.get("targets", {}):
+        yield "backup_missed_disk", {}, backup_state.missed_disk(state)
+    if state.get("drill"):
+        yield "drill_failed", {}, backup_state.drill_failed(state)
+
+
+def backup_disk(settings: MonitoringSettings) -> Iterator[Sample]:
+    """Yield the health of the backup disk, on the node that has it."""
+    if not settings.backup_disk:
+        return
+    health = disk_health.probe(settings.backup_disk)
+    yield "backup_disk_failed", {}, bool(health.fault)
+    if health.size:
+        yield "backup_disk_free_ratio", {}, round(health.free / health.size, 4)
 
 
 @functools.lru_cache(maxsize=256)
@@ -255,7 +269,7 @@ def series(name: str, labels: dict[str, str]) -> str:
 
 def collect(settings: MonitoringSettings) -> tuple[str, dict[str, str]]:
     """Return the content of the text file, and {source: error message} of the sources that failed."""
-    sources = [power, system, backups, certificates, apps]
+    sources = [power, system, backups, backup_disk, certificates, apps]
     if settings.manager:
         sources += [consul, swarm, replication]
     values = {}

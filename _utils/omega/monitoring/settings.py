@@ -30,6 +30,7 @@ class MonitoringSettings:
     consul_config: str = ""  # the path of the agent's consul.json
     backup_max_age: int = 0  # seconds; 0 without backups
     drill_max_age: int = 0  # seconds; 0 without drills
+    backup_disk: str = ""  # its path, on the node that has it
     certificates: dict[str, str] = field(default_factory=dict)  # kind -> glob pattern of its files
     history: str = ""  # Prometheus's directory, on the monitoring node
     deputy: Optional[DeputySettings] = None  # on its deputy

@@ -11,6 +11,7 @@ from rpiomega.backup import runs
 from rpiomega.backup.account import Account, AdminKey
 from rpiomega.backup.init import BackupSetup
 from rpiomega.errors import NodeError
+from rpiomega.health.doctor import backup_targets
 from rpiomega.health.doctor.backup import check
 from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.backup import BackupState
@@ -99,6 +100,7 @@ def status(session: Session, names: list[str]) -> tuple[dict[str, BackupState], 
     findings = [Finding(name, "unreachable", "error", error.message, error.hint) for name, error in errors.items()]
     for name, state in states.items():
         findings += check(name, state, session.site)
+    findings += backup_targets.check(session.site, states)
     return states, ordered(findings)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from dataclasses import asdict
 from typing import Any
 
 from rich.console import Console
@@ -14,7 +15,7 @@ from rpiomega.health.finding import Finding
 from rpiomega.health.status.cells import backup_cells
 from rpiomega.health.terminal import print_findings
 from rpiomega.node.backup import BackupState
-from rpiomega.remote.report import count, size
+from rpiomega.remote.report import age, count, size
 
 BACKUP_TIMER = "rpiomega-backup.timer"
 States = dict[str, BackupState]  # by node name; an unreachable node is missing
@@ -40,7 +41,7 @@ def print_status(console: Console, names: list[str], states: States, findings: l
         table.add_row(name, *backup_cells(states.get(name)), next_run, *totals, stored)
     console.print(table)
     for name, node in nodes.items():
-        for line in group_lines(node.get("last") or {}):
+        for line in [*_target_lines(states.get(name)), *group_lines(node.get("last") or {})]:
             console.print(f"{name}: {line}", highlight=False, soft_wrap=True)
     print_findings(console, findings)
 
@@ -121,9 +122,26 @@ def _node_status(backup: BackupState | None) -> dict[str, Any]:
         "bytes_added": _total(groups, "bytes_added"),
         "bytes_total": _total(groups, "bytes_total"),
         "stored": state.get("stored"),
+        "targets": state.get("targets") or {},
+        "disk": asdict(backup.disk) if backup.disk else None,
         "last": last or None,
         "drill": state.get("drill") or None,
     }
+
+
+def _target_lines(backup: BackupState | None) -> list[str]:
+    """Return a line for each target of a node that has two; the table shows only the better one."""
+    if not backup or len(backup.state.get("targets", {})) < 2:
+        return []
+    lines = []
+    for target, result in backup.state["targets"].items():
+        line = f"{target}: no backup yet"
+        if succeeded_at := result.get("success"):
+            line = f"{target}: {age(backup.now - succeeded_at)} old, {size(result.get('stored') or 0)} stored"
+        if not result.get("ok", True):
+            line += "; the last backup FAILED"
+        lines.append(line)
+    return lines
 
 
 def _table(*columns: str) -> Table:

@@ -19,6 +19,7 @@ from rpiomega.backup import render
 from rpiomega.backup.account import AdminKey
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, ChecksFailed, on_interrupt
+from rpiomega.health.doctor import backup_targets
 from rpiomega.remote import report
 from rpiomega.remote.session import Session
 
@@ -88,6 +89,7 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
     if session.as_json:
         click.echo(render.status_json(names, facts, findings))
     else:
+        session.say(f"backups: {backup_targets.summary(session.site, facts)}")
         render.print_status(session.console, names, facts, findings)
     if any(finding.severity == "error" for finding in findings):
         raise ChecksFailed

@@ -39,6 +39,8 @@ class DrillOutline:
 
 @dataclass(frozen=True)
 class BackupOutline:
+    enabled: bool
+    disk: str
     bucket: str
     max_age: int  # hours
     drill: DrillOutline
@@ -73,6 +75,7 @@ class SiteOutline(Roles[NodeOutline]):
     cluster: str
     entries: list[NodeOutline]
     backup: BackupOutline
+    backup_node: str
     formula: FormulaOutline
     ingress: IngressOutline
     monitoring: MonitoringOutline

@@ -12,8 +12,9 @@ import time
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.core import files, generations, layout
+from omega.core import disk_health, files, generations, layout
 from omega.core.backup_state import StateFile, invalid_keys
+from omega.core.disk_health import DiskHealth
 from omega.core.schema import Keys, Timestamp
 from rpiomega.node import backup_kit, mark
 from rpiomega.node.board import Board
@@ -21,6 +22,7 @@ from rpiomega.node.errors import StepError
 
 STATE = f"{layout.BACKUP_STATE}/state.json"
 PROGRESS = f"{layout.BACKUP_RUNTIME}/progress.json"
+SERVER_SETTINGS = f"{layout.BACKUP_CONFIG}/server.json"
 LOCK = f"{layout.BACKUP_RUNTIME}/lock"
 UNITS = {"backup": "rpiomega-backup", "drill": "rpiomega-backup-drill", "forget": "rpiomega-backup-forget"}
 KINDS = ("timer", "service")
@@ -57,6 +59,7 @@ class BackupState:
     :param retention: the master's record of repository maintenance
     :param kit: None except on the master
     :param exposed_keys: on the master: the key files whose B2 key a former board or role knows
+    :param disk: None except on the node that serves the backup disk
     """
 
     now: float = 0.0
@@ -69,6 +72,7 @@ class BackupState:
     retention: dict[str, Any] = field(default_factory=dict)
     kit: Optional[Kit] = None
     exposed_keys: list[str] = field(default_factory=list)
+    disk: Optional[DiskHealth] = None
 
 
 def read(board: Board) -> BackupState:
@@ -93,7 +97,16 @@ def read(board: Board) -> BackupState:
         retention=document(board, layout.RETENTION_RECORD)[0],
         kit=kit(board),
         exposed_keys=[name for name, value in keys.items() if value == generations.EXPOSED],
+        disk=_probe_disk(board, state),
     )
+
+
+def _probe_disk(board: Board, state: dict[str, Any]) -> DiskHealth | None:
+    disk = document(board, SERVER_SETTINGS)[0].get("disk")
+    if not disk:
+        return None
+    docker_root = document(board, layout.DOCKER_CONFIG)[0].get("data-root", layout.DEFAULT_DOCKER_ROOT)
+    return disk_health.probe(disk, [*state.get("binds", ()), f"{docker_root}/volumes"])
 
 
 def document(board: Board, path: str) -> tuple[dict[str, Any], str]:

@@ -15,7 +15,7 @@ from omega.apps.plans.operations import RELEASE_INTERRUPTED, AssignNode, NameSea
 from omega.apps.preflight import NodeReport
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.version import AppVersion
-from omega.core import units
+from omega.core import backup_disk, units
 from omega.core.errors import Failure, Refused
 from omega.core.service_data import within
 
@@ -278,7 +278,8 @@ class ReportBackup(Operation):
 
     def run(self, cluster: Cluster) -> None:
         if self.node not in cluster.site.backed_up:
-            cluster.say(f"note: the data on {self.node} has no backup: see `rpiomega help backup`")
+            hint = "cloud nodes have none" if cluster.site.backed_up else backup_disk.SETUP_HINT
+            cluster.say(f"note: the data on {self.node} has no backup: {hint}")
             return
         for path, size in cluster.query(self.node, storage.measure, self.paths).items():
             amount = "too large to measure quickly" if size == storage.UNKNOWN_SIZE else units.size(size)

@@ -148,7 +148,7 @@ def _details(
 
 def _backup(cluster: ClusterView, nodes: list[str], data: list[str]) -> str:
     """Return the age of the oldest backup that the data needs; "" if a node that is offline may have it."""
-    if not cluster.site.backup.bucket:
+    if not cluster.site.backup.enabled:
         return "not set up"
     ages: dict[str, float] = {}
     for node, backup in cluster.backups.items():  # after a move, the previous node has the last backup

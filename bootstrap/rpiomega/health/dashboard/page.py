@@ -14,6 +14,7 @@ from markupsafe import Markup
 
 from rpiomega.health.dashboard import apps, gauges, shortcuts, timeline
 from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.doctor import backup_targets
 from rpiomega.health.finding import Finding, grouped
 from rpiomega.health.status import cells
 from rpiomega.health.status.evaluate import evaluate
@@ -112,7 +113,7 @@ def render(snapshot: Snapshot, live: bool, host: str = "") -> str:
     tiles = apps.tiles(cluster)
     nodes = [_node_row(snapshot, name) for name in cluster.site.all_nodes]
     measured = {name for node in nodes for name, gauge in node.current.items() if gauge.value is not None}
-    backed_up = cluster.site.backed_up if cluster.site.backup.bucket else []
+    backed_up = cluster.site.backed_up if cluster.site.backup.enabled else []
     return _TEMPLATES.get_template("page.html").render(
         script=SCRIPT if live else "",
         refresh_interval=REFRESH_INTERVAL,
@@ -126,6 +127,7 @@ def render(snapshot: Snapshot, live: bool, host: str = "") -> str:
         event_days=timeline.DAYS,
         metrics={name: metric for name, metric in gauges.METRICS.items() if name in measured},
         nodes=nodes,
+        backup_targets=backup_targets.summary(cluster.site, cluster.backups),
         backup_days=BACKUP_DAYS,
         backups={
             name: (backup_days(cluster.backups.get(name), cluster.now), *cells.backup_cells(cluster.backups.get(name)))

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from omega.core.backup_state import backup_failed, drill_failed
 from omega.core.errors import steps
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node.backup import BackupState
@@ -33,7 +34,7 @@ def check(name: str, facts: BackupState | None, site: AnySite) -> Iterator[Findi
 
     :param facts: None if the node was not queried
     """
-    if not site.backup.bucket or not facts:
+    if not site.backup.enabled or not facts:
         return
     if facts.problem:
         hint = f"if the file is damaged, delete it on {name}; then rpiomega backup now {name}"
@@ -96,7 +97,7 @@ def _timers(name: str, facts: BackupState, site: AnySite) -> Iterator[Finding]:
 def _last_backup(name: str, facts: BackupState, site: AnySite) -> Iterator[Finding]:
     last = facts.state.get("last") or {}
     succeeded_at = facts.state.get("success") or 0
-    failed = bool(last) and not last.get("ok")
+    failed = backup_failed(facts.state)
     command = f"rpiomega backup now {name}"
     hint = f"{backup_hint(last)}; then {command}" if failed and backup_hint(last) else command
     seconds = facts.now - succeeded_at if succeeded_at else 0
@@ -108,6 +109,7 @@ def _last_backup(name: str, facts: BackupState, site: AnySite) -> Iterator[Findi
         if failed:
             message = f"the last backup failed: {failure_cause(last)}; {last_success}"
             yield Finding(name, "backup-failed", "warning", message, hint)
+        yield from _outdated_copies(name, facts, site)
         return
     if facts.running == "backup" and not failed:
         message = f"a backup is running; {last_success}" if succeeded_at else "the first backup is running"
@@ -117,6 +119,15 @@ def _last_backup(name: str, facts: BackupState, site: AnySite) -> Iterator[Findi
     if failed:
         message += f"; the last run failed: {failure_cause(last)}"
     yield Finding(name, "backup-age" if succeeded_at else "backup-never", "error", message, hint)
+
+
+def _outdated_copies(name: str, facts: BackupState, site: AnySite) -> Iterator[Finding]:
+    """Yield an error for a target that has fallen behind the other, which has a recent backup."""
+    for target, result in facts.state.get("targets", {}).items():
+        succeeded_at = result.get("success")
+        if succeeded_at and facts.now - succeeded_at > site.backup.max_age * HOUR:
+            message = f"the last successful backup to the {target} is {age(facts.now - succeeded_at)} old"
+            yield Finding(name, "backup-copy", "error", message, f"rpiomega backup now {name}")
 
 
 def _mode_warnings(name: str, facts: BackupState) -> Iterator[Finding]:
@@ -146,9 +157,11 @@ def _last_drill(name: str, facts: BackupState, site: AnySite) -> Iterator[Findin
     passed_at = facts.state.get("proven")
     interval = DRILL_INTERVALS.get(site.backup.drill.every)
     command = f"rpiomega backup drill {name}"
-    if drill and not drill.get("ok"):
+    if drill_failed(facts.state):
         message = f"the last restore drill failed: {failure_cause(drill)}"
         yield Finding(name, "drill-failed", "error", message, drill_hint(name, drill))
+    elif drill.get("disk_unavailable"):
+        yield Finding(name, "drill-missed", "warning", "the last restore drill did not reach the backup disk", command)
     elif passed_at and facts.now - passed_at < -MAX_CLOCK_SKEW:
         yield _future_date(name, "drill-age", "the last restore drill", passed_at, command)
     elif interval and not passed_at and facts.state.get("success"):

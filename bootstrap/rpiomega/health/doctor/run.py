@@ -7,10 +7,12 @@ import threading
 from dataclasses import dataclass
 
 from rpiomega.errors import NodeError, Stopped, is_busy
-from rpiomega.health.doctor import ports
+from rpiomega.health.doctor import backup_targets, ports
 from rpiomega.health.doctor.evaluate import evaluate
 from rpiomega.health.finding import Finding, ordered
+from rpiomega.node.backup import BackupState
 from rpiomega.node.doctor.ports import Endpoint
+from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.doctor import BARRIER_TIMEOUT, BoardFacts, Examine
 from rpiomega.remote import boundary, reach
 from rpiomega.remote.bulk import Row
@@ -33,6 +35,7 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
     site = session.site
     remotes: dict[str, Remote] = {}
     facts: dict[str, BoardFacts] = {}
+    backups: dict[str, BackupState] = {}
     remote_nodes = [name for name, node in site.nodes.items() if node.is_remote]
 
     def examine(row: Row) -> None:
@@ -43,10 +46,12 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
         is_manager = "manager" in site.nodes[row.name].roles
         step = Examine(proxy, remote_nodes if is_manager else [], site.wireguard.mtu)
         facts[row.name] = Node(remote, row.event).step(step, dry_run=True)
+        if row.name == site.backup_node:
+            backups[row.name] = Node(remote, row.event).step(ReadBackupState(), dry_run=True)
 
     unreachable = session.run(names, examine, quiet=True, all_at_once=True).errors
     probes, untested = _probe_ports(session, remotes, facts)
-    findings = [*evaluate(site, facts), *ports.evaluate(probes)]
+    findings = [*evaluate(site, facts), *ports.evaluate(probes), *backup_targets.check(site, backups)]
     for check, errors in (("unreachable", unreachable), ("port-test", untested)):
         for name, error in errors.items():
             hint = f"{error.hint} (log: {session.log_folder / name}.log)"

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from omega.core.quorum import majority
 from rpiomega import __version__, revision
-from rpiomega.health.doctor import backup, storage
+from rpiomega.health.doctor import backup, backup_targets, storage
 from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
 from rpiomega.health.status import remote, replication, services
 from rpiomega.health.status.service_state import waits_for_maintenance
@@ -40,6 +40,7 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
         *_unfinished_joins(cluster),
         *services.check(cluster),
         *replication.check(cluster),
+        *backup_targets.check(cluster.site, cluster.backups),
     ]
     for name in cluster.facts:
         findings += _node(cluster, name)

@@ -21,7 +21,7 @@ Results = dict[type, Any]  # by the class of the step
 def steps(site: AnySite, name: str) -> list[Step[Any]]:
     """Return the steps for a node. None of them changes anything."""
     result: list[Step[Any]] = [ReadClusterStatus(site.ingress.address)]
-    if site.backup.bucket and name in site.backed_up:
+    if site.backup.enabled and name in site.backed_up:
         result.append(ReadBackupState())
     if name in (site.monitoring_node, site.monitoring_deputy):
         result.append(ReadMonitoringHealth(name == site.monitoring_node, bool(site.monitoring.receivers)))

@@ -8,6 +8,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
+from rpiomega.health.doctor import backup_targets
 from rpiomega.health.finding import Finding
 from rpiomega.health.status.cells import backup_cells, swarm_cell
 from rpiomega.health.status.services import app_node
@@ -21,7 +22,7 @@ COLUMNS = ("node", "address", "roles", "swarm", "consul", "docker", "b2", "conta
 
 
 def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
-    """Print the node table, the two quorums, the service table, and the findings by cause."""
+    """Print the node table, the two quorums, the backups' targets, the service table, and the findings by cause."""
     node_rows = [{**row, "node": row["name"], "roles": ",".join(row["roles"])} for row in rows(cluster)]
     columns = [column for column in COLUMNS if any(row.get(column) for row in node_rows)]
     table = Table(*map(str.upper, columns), box=None, pad_edge=False, header_style="bold")
@@ -31,6 +32,7 @@ def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
     out.print(f"{f'swarm {cluster.cluster_id}'.strip()}: {_swarm_summary(cluster)}", highlight=False)
     stale = " (cached by the agents, may be stale)" if cluster.consul_stale else ""
     out.print(f"Consul: {_consul_summary(cluster)}{stale}", highlight=False)
+    out.print(f"backups: {backup_targets.summary(cluster.site, cluster.backups)}", highlight=False, soft_wrap=True)
     if cluster.services:
         out.print("", _service_table(cluster), "")
     print_findings(out, findings)
@@ -75,7 +77,7 @@ def rows(cluster: ClusterView) -> list[dict[str, Any]]:
             "b2": facts.b2,
             "containers": facts.swarm.running,
         }
-        if cluster.site.backup.bucket:
+        if cluster.site.backup.enabled:
             row["backup"], row["proven"] = backup_cells(cluster.backups.get(name))
         result.append(row)
     return result

@@ -10,12 +10,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Optional
 
-from omega.core import layout
+from omega.core import layout, mounts
 from rpiomega.node.board import Board
 
 FOLDERS = ("/", "/etc", "/var", layout.DEFAULT_DOCKER_ROOT, layout.DEFAULT_CONTAINERD_ROOT, "/boot", "/boot/firmware")
-# Options of a mount that refuses writes without being `ro`: ext4 after an error (fs/ext4/super.c, since Linux 6.15).
-REFUSING = {"emergency_ro", "shutdown"}
 BLOCK = b"\0" * 4096
 WRITES = 24
 TIMEOUT = 3.0
@@ -52,7 +50,7 @@ def file_systems(board: Board, folders: Sequence[str] = ()) -> dict[str, FileSys
         if not os.path.isdir(path):
             continue
         state = os.statvfs(path)
-        read_only = bool(state.f_flag & os.ST_RDONLY) or bool(_options(path) & REFUSING)
+        read_only = mounts.is_read_only(path)
         key = os.stat(path).st_dev, read_only
         if key in seen:
             continue
@@ -64,22 +62,6 @@ def file_systems(board: Board, folders: Sequence[str] = ()) -> dict[str, FileSys
             read_only=read_only,
         )
     return by_path
-
-
-def _options(path: str) -> set[str]:
-    """Return the options of the mount that contains a path; empty if they cannot be read."""
-    path = os.path.realpath(path)
-    found = ("", set[str]())
-    try:
-        with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as stream:
-            table = [line.split() for line in stream]
-    except OSError:
-        return set()
-    for _device, point, _kind, options, *_ in table:
-        # The later of two mounts at one point covers the earlier one.
-        if len(point) >= len(found[0]) and os.path.commonpath([point, path]) == point:
-            found = point, set(options.split(","))
-    return found[1]
 
 
 def write_latency(board: Board) -> WriteLatency:

@@ -8,14 +8,30 @@ import pytest
 
 FOLDER = "/etc/rpiomega/backup"
 STATE = "/var/lib/rpiomega/backup/state.json"
-FILES = ("repository", "password", "aws", "settings.json")
+TARGET_FILES = {
+    "disk": ("settings.json", "disk/repository", "disk/password", "disk/login", "disk/ca.pem"),
+    "bucket": ("settings.json", "repository", "password", "aws"),
+}
+# Ends with 0 if the server at the URL in the first file has a certificate from the CA in the second.
+HANDSHAKE = """
+import socket, ssl, sys, urllib.parse
+url = urllib.parse.urlsplit(open(sys.argv[1]).read().removeprefix("rest:"))
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+context.load_verify_locations(sys.argv[2])
+context.wrap_socket(socket.create_connection((url.hostname, url.port), 20), server_hostname=url.hostname)
+"""
+
+
+def targets(site):
+    """Return the names of the site's backup targets."""
+    return [target for target in TARGET_FILES if site["backup"][target]]
 
 
 @pytest.fixture
 def enabled(site):
     """Skip the check if the site has no backups."""
-    if not site["backup"]["bucket"]:
-        pytest.skip("the site has no backup.bucket")
+    if not targets(site):
+        pytest.skip("the site has no backups")
 
 
 @pytest.mark.usefixtures("enabled")
@@ -30,21 +46,28 @@ def test_restic_is_new_enough(host):
 
 
 def test_backup_secrets_are_private_and_exist_only_if_configured(host, site, node):
-    present = [name for name in FILES if host.file(f"{FOLDER}/{name}").exists]
-    if not site["backup"]["bucket"]:
-        assert present == [], f"{FOLDER}/{present[0]} exists, and the site has no backup.bucket"
+    present = {name for names in TARGET_FILES.values() for name in names if host.file(f"{FOLDER}/{name}").exists}
+    expected = {name for target in targets(site) for name in TARGET_FILES[target]}
+    assert present <= expected, f"{FOLDER}/{min(present - expected)} exists, and the site has no such backup target"
+    assert present == expected, f"{FOLDER}/{min(expected - present)} is missing"
+    if not expected:
         return
-    missing = [name for name in FILES if name not in present]
-    assert missing == [], f"{FOLDER}/{missing[0]} is missing"
     listing = host.check_output(f"find {FOLDER} -printf '%m %u %p\\n'").splitlines()
     for line in listing:
         mode, user, path = line.split(" ", 2)
         assert user == "root", f"{path} belongs to {user}"
         assert mode in ("600", "700"), f"{path} has mode {mode}"
-    has_maintenance = host.file(f"{FOLDER}/maintenance").exists
-    assert has_maintenance == ("master" in node["roles"]), (
-        f"{FOLDER}/maintenance is {'present' if has_maintenance else 'missing'}"
-    )
+    for target, path in (("disk", f"{FOLDER}/disk/maintenance"), ("bucket", f"{FOLDER}/maintenance")):
+        is_needed = target in targets(site) and "master" in node["roles"]
+        assert host.file(path).exists == is_needed, f"{path} is {'missing' if is_needed else 'present'}"
+
+
+@pytest.mark.hint("rpiomega backup status")
+def test_the_backup_disk_is_reachable_over_tls(host, site):
+    if not site["backup"]["disk"]:
+        pytest.skip("the site has no backup.disk")
+    result = host.run("python3 -c %s %s %s", HANDSHAKE, f"{FOLDER}/disk/repository", f"{FOLDER}/disk/ca.pem")
+    assert result.rc == 0, result.stderr.strip().rpartition("\n")[2]
 
 
 @pytest.mark.usefixtures("enabled")
@@ -68,7 +91,10 @@ def test_the_newest_backup_is_not_overdue(host, site):
     assert actual.exists, "no backup has run on this node yet"
     state = json.loads(actual.content_string)
     cause = (state.get("last") or {}).get("message") or "no cause is recorded"
-    assert state.get("success"), f"no backup has succeeded on this node yet: {cause}"
-    hours = (time.time() - state["success"]) / 3600
     limit = site["backup"]["max_age"]
-    assert hours <= limit, f"the newest backup is {hours:.0f} h old, and backup.max_age is {limit} h: {cause}"
+    for target in targets(site):
+        # A restored node knows only the time of the backup that it came from.
+        succeeded_at = state.get("targets", {}).get(target, state).get("success")
+        assert succeeded_at, f"no backup to the {target} has succeeded on this node yet: {cause}"
+        hours = (time.time() - succeeded_at) / 3600
+        assert hours <= limit, f"the {target}'s newest backup is {hours:.0f} h old (backup.max_age: {limit}): {cause}"

@@ -1,0 +1,105 @@
+"""The health of the backup disk, for `status` and the metrics.
+
+The probe reads only what the kernel has in memory, so a sleeping disk stays asleep. A fault that only a write reveals
+is reported by the next backup: see `omega.core.backup_state.missed_disk`.
+"""
+
+from __future__ import annotations
+
+import os
+import queue
+import shutil
+import threading
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from omega.core import backup_disk, mounts
+
+TIMEOUT = 20.0  # seconds; a NAS may have to spin up
+MIN_FREE_BYTES = 50_000_000  # a few of restic's packs
+SYS = Path("/sys")
+TCP_TABLES = Path("/proc/net")
+_TCP_LISTEN = "0A"  # the kernel's include/net/tcp_states.h
+_probe_lock = threading.Lock()
+
+
+@dataclass(frozen=True)
+class DiskHealth:
+    """The result of `probe`.
+
+    :param fault: why the disk takes no backups: absent, hanging, read_only, errors, full or not_served; "" if it does
+    :param free: bytes; like `size`, 0 if unknown
+    :param shared: the paths with data that are on the same device as the backups
+    """
+
+    fault: str = ""
+    free: int = 0
+    size: int = 0
+    shared: list[str] = field(default_factory=list)
+
+
+def probe(disk: str, data_paths: Sequence[str] = ()) -> DiskHealth:
+    """Return the health of the disk at a path, within TIMEOUT seconds; at once while an earlier probe still hangs.
+
+    :param data_paths: the candidates for `DiskHealth.shared`
+    """
+    if not _probe_lock.acquire(blocking=False):
+        return DiskHealth("hanging")
+    results: queue.Queue[DiskHealth] = queue.Queue()
+
+    def work() -> None:
+        try:
+            health = _examine(disk, data_paths)
+        except OSError:
+            health = DiskHealth("errors")
+        finally:
+            _probe_lock.release()
+        results.put(health)
+
+    threading.Thread(target=work, daemon=True).start()
+    try:
+        return results.get(timeout=TIMEOUT)
+    except queue.Empty:
+        return DiskHealth("hanging")
+
+
+def _examine(disk: str, data_paths: Sequence[str]) -> DiskHealth:
+    if backup_disk.mount_problem(disk) or _is_unplugged(disk):
+        return DiskHealth("absent")
+    usage = shutil.disk_usage(disk)
+    shared = [path for path in data_paths if os.path.exists(path) and _drive(path) == _drive(disk)]
+    return DiskHealth(_fault(disk, usage.free), usage.free, usage.total, shared)
+
+
+def _fault(disk: str, free: int) -> str:
+    if mounts.is_read_only(disk):
+        return "read_only"
+    error_count = SYS / "fs/ext4" / _device(disk).name / "errors_count"  # since the last fsck
+    if error_count.exists() and int(error_count.read_text()):
+        return "errors"
+    if free < MIN_FREE_BYTES:
+        return "full"
+    return "" if _is_listening(backup_disk.PORT) else "not_served"
+
+
+def _device(path: str) -> Path:
+    """Return the directory in /sys of a path's block device. It does not exist for a NAS or btrfs, whose major is 0."""
+    number = os.stat(path).st_dev
+    return (SYS / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
+
+
+def _drive(path: str) -> Path:
+    device = _device(path)
+    return device.parent if (device / "partition").exists() else device
+
+
+def _is_unplugged(disk: str) -> bool:
+    """Return whether a mount has outlived its device."""
+    return os.major(os.stat(disk).st_dev) != 0 and not _device(disk).exists()
+
+
+def _is_listening(port: int) -> bool:
+    """Read the kernel's tables: the server would log each connection that ends without a TLS handshake."""
+    rows = [line.split() for table in TCP_TABLES.glob("tcp*") for line in table.read_text().splitlines()]
+    return any(row[1].endswith(f":{port:04X}") and row[3] == _TCP_LISTEN for row in rows)
