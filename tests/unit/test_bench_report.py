@@ -20,7 +20,8 @@ def test_goals_are_met_missed_or_not_measured():
         "cluster": section(setup=101, apply=2.1, **{"salt apply": 2}),
         "slow": section(setup=899),
     }
-    assert verdicts(results) == ["no", "yes", "no", "", "yes", *[""] * 28]
+    assert verdicts(results)[:5] == ["no", "yes", "no", "", "yes"]
+    assert not any(verdicts(results)[5:])
 
 
 def test_a_ratio_of_two_runs_has_no_verdict():

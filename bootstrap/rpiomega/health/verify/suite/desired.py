@@ -29,6 +29,9 @@ def read_site(path):
     merged["docker"]["bridge_pools"] = ranges.bridges
     if "monitoring" in site_file and not merged["monitoring"]["node"]:
         merged["monitoring"]["node"] = master
+    backup = merged["backup"]
+    backup["node"] = (backup["node"] or master) if backup["disk"] else ""
+    backup["enabled"] = bool(backup["disk"] or backup["bucket"])
     if any(map(is_remote, merged["nodes"].values())):
         from rpiomega.site import instances, load
 
