@@ -200,7 +200,8 @@ def forget(folder=layout.BACKUP_CONFIG, record=layout.RETENTION_RECORD, program=
     The timer ``rpiomega-backup-forget`` calls this function on the master.
 
     A repository with a snapshot dated in the future is skipped and reported, because restic counts back from the latest
-    snapshot and would expire all others. Pruned data stays hidden in the bucket for ``backup.hidden_days`` days.
+    snapshot and would expire all others. Pruned data stays hidden in the bucket for ``backup.hidden_days`` days;
+    the disk keeps all snapshots for that long.
 
     :param folder: configuration directory that the state ``backup`` writes on the master
     :param record: file to write the result to

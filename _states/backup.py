@@ -65,7 +65,7 @@ def restic_installed(
 
 @core_files.disk_errors_returned
 def configured(name=FOLDER, settings=None):
-    """Ensure that this node's repository URL, password, B2 key and settings are written to a directory.
+    """Ensure that this node's repository URLs, credentials and settings are written to a directory.
 
     The master also gets the maintenance credentials for all repositories.
 
@@ -81,6 +81,8 @@ def configured(name=FOLDER, settings=None):
             - settings: {keep: {daily: 7}}
     """
     ret = _ret(name, f"{name} is up to date")
+    if __opts__["test"] and (settings or {}).get("disk") and "backup" not in pillar.secrets(__pillar__):
+        return _pending(ret, f"would write {name}, once the master has this site file")
     try:
         desired = config_files.render(
             __opts__["id"], pillar.site(__pillar__), pillar.secrets(__pillar__), settings or {}
@@ -111,18 +113,20 @@ def unconfigured(name=FOLDER):
     if __opts__["test"]:
         return _pending(ret, f"would remove {len(ret['changes'])} files in {name}")
     config_files.apply(name, {}, ret["changes"])
-    return {**ret, "comment": f"removed {len(ret['changes'])} files in {name}; the repository stays in the bucket"}
+    return {**ret, "comment": f"removed {len(ret['changes'])} files in {name}; the repositories are kept"}
 
 
 @core_files.disk_errors_returned
-def repositories_present(name=FOLDER, program="restic"):
+def repositories_present(name=FOLDER, program="restic", server_timeout=0):
     """Ensure that every node has a repository that the recovery passphrase also opens. Apply this on the master.
 
-    An existing repository is never overwritten and no key is removed. A repository that has disappeared is reported
-    instead of recreated. A failure does not stop the other repositories, unless the object store is unavailable.
+    An existing repository is never overwritten and no key is removed. A repository that has disappeared from the
+    bucket is reported instead of recreated; a blank disk gets new repositories, with a warning. A failure does not stop
+    the other repositories. On a site with a disk, an unavailable target is only a warning.
 
     :param name: the directory that `configured` wrote
     :param program: the restic executable
+    :param server_timeout: seconds to wait for the disk's server, if it is new or does not know the master's login yet
     :return: state return; ``changes`` maps each node to the change made
 
     .. code-block:: yaml
@@ -132,40 +136,21 @@ def repositories_present(name=FOLDER, program="restic"):
             - name: /etc/rpiomega/backup
     """
     ret = _ret(name, "all repositories exist")
-    recovery = os.path.join(name, config_files.MAINTENANCE, "recovery")
+    setup = repositories.RepositorySetup(name, program, bool(__opts__["test"]), server_timeout)
     try:
         restic.require_recent(program)
-        configured_repositories = repositories.all_repositories(name, program)
+        setup.run()
     except restic.ResticError as error:
         if __opts__["test"] and error.kind in ("missing", "bad_request"):
             # A real run would have installed restic and written the files by now.
             comment = "would create missing repositories once restic and its settings are installed"
             return _pending(ret, f"{comment} ({error})")
         return _failed(ret, error)
-    problems = []
-    existing = []
-    recorded = repositories.recorded_urls(name)
-    for node, repository in configured_repositories.items():
-        try:
-            status = repositories.probe(repository, recovery)
-            if not status.exists and repository.url in recorded:
-                raise repositories.missing_error(repository, name)
-            if status.change and not __opts__["test"]:
-                repositories.initialize(repository, recovery, status)
-            existing.append(repository.url)
-        except restic.ResticError as error:
-            problems.append(f"{node}: {error}")
-            if error.transient or error.kind == "killed":
-                break  # the other repositories would also fail, each after a timeout of minutes
-            continue
-        if status.change:
-            ret["changes"][node] = status.change
-    if not __opts__["test"]:
-        repositories.record_urls(name, existing)
-        if not problems and (warnings := repositories.add_recovery_key_to_retired(name, recovery, program)):
-            ret["warnings"] = warnings
-    if problems:
-        return _failed(ret, "\n".join(problems), {} if __opts__["test"] else ret["changes"])
+    ret["changes"] = setup.changes
+    if setup.warnings:
+        ret.update(warnings=setup.warnings, comment="see the warnings")
+    if setup.problems:
+        return _failed(ret, "\n".join(setup.problems), {} if __opts__["test"] else ret["changes"])
     if not ret["changes"]:
         return ret
     if __opts__["test"]:

@@ -13,6 +13,10 @@ base:
     {#- Before Consul, the swarm and the caches listen. After docker, whose packages usually bring nftables. #}
     - firewall
     - wireguard
+    {#- Early, because the master needs the server for its state `backup`. #}
+    {% if omega.backup.node == grains['id'] %}
+    - backup.server
+    {% endif %}
     {% if 'master' in roles %}
     - image_cache
     {#- The first Consul server needs up to 10 s to elect itself, and does so while the packages are installed. #}

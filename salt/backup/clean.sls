@@ -1,6 +1,9 @@
-{#- Stops the backups. The bucket, the master's keys in /etc/rpiomega/secrets/backup and the restic package are kept. -#}
+{#- Stops the backups. The repositories, the master's secrets and the restic package are kept. -#}
 {% set jobs = ['rpiomega-backup', 'rpiomega-backup-drill', 'rpiomega-backup-forget'] %}
 {% set stamp = '/usr/local/lib/rpiomega/restic.json' %}
+
+include:
+  - backup.server_clean
 
 backup.clean.units:
   service.dead:

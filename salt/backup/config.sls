@@ -25,6 +25,7 @@ backup.files:
 backup.repositories:
   backup.repositories_present:
     - name: /etc/rpiomega/backup
+    - server_timeout: {{ 10 if omega.backup.node == grains['id'] else 90 }}
     - require:
       - backup: backup.files
 {% endif %}

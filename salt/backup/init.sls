@@ -19,6 +19,7 @@
     'rpiomega-backup-forget': 'Sat *-*-* ' ~ forget_hour ~ ':' ~ minute ~ ':00'} %}
 
 include:
+  - backup.server
   - backup.config
 
 {#- Units are removed only if they exist. An `onlyif` would make Salt load every state module in search of

@@ -61,6 +61,7 @@ firewall.ruleset:
         pull_port: {{ omega.registry.ports.pull }}
         channel_port: {{ omega.apps.channel_port }}
         replication_port: {{ omega.replication.port }}
+        backup_ports: {{ omega.rest_server.ports | json }}
         pools: {{ pools | json }}
         ingress_address: {{ omega.ingress.address | json }}
         ingress_clients: {{ (private_networks if omega.ingress.address and 'manager' in roles else []) | json }}

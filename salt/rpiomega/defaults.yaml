@@ -66,6 +66,20 @@ replication:
   pool: /srv/rpiomega-pool
   settings: /etc/rpiomega/replication.json
 
+# restic's REST server for the backup disk. omega.core.backup_disk has the same ports.
+rest_server:
+  ports: {nodes: 5497, maintenance: 5498}
+  settings: /etc/rpiomega/backup/server.json
+  unit: /etc/systemd/system/rpiomega-rest-server.service
+  # These releases get the vendor's binary.
+  not_packaged_in: [bullseye, bookworm, jammy, noble]
+  releases: https://github.com/restic/rest-server/releases/download
+  folder: /opt/rpiomega/rest-server
+  version: 0.14.0
+  sha256:
+    amd64: 4c9c95bc079a0334e81fad379b19dc5c3353c71c2c88d652cafce2081c2b1c66
+    arm64: cef139cbe8b27b16bda731d17f093b0aa466b8c60b136c12d78b6f2bff3daf22
+
 b2:
   venv: /opt/rpiomega/b2
 

@@ -96,7 +96,7 @@ def test_a_corrupt_state_file_is_read_as_empty_and_replaced(tmp_path, text):
     found = state.read(str(path))
     assert (found["last"], found["success"], found.get("files"), found.get("current")) == (None, None, None, None)
     assert not state.record_interruption(str(path))
-    state.record_start(str(path), "one")
+    state.record_start(str(path), "one", {})
     assert state.record_interruption(str(path))
     assert json.loads(path.read_text())["last"]["message"] == state.INTERRUPTED
     kept = tmp_path / "state.json.damaged"
@@ -119,11 +119,11 @@ def test_a_run_continues_if_progress_cannot_be_written(tmp_path):
 def test_a_success_in_another_bucket_does_not_count(tmp_path):
     path = str(tmp_path / "state.json")
     state.update(path, success=5, proven=6, files={"files": 7})  # of a release that did not record the repository
-    state.record_start(path, "one", "s3:https://a/first/hosts/pi1")
+    state.record_start(path, "one", {"bucket": "s3:https://a/first/hosts/pi1"})
     assert (state.read(path)["success"], state.read(path)["proven"]) == (5, 6)
-    state.record_start(path, "two", "s3:https://a/first/hosts/pi1")
+    state.record_start(path, "two", {"bucket": "s3:https://a/first/hosts/pi1"})
     assert state.read(path)["success"] == 5
-    state.record_start(path, "three", "s3:https://a/second/hosts/pi1")
+    state.record_start(path, "three", {"bucket": "s3:https://a/second/hosts/pi1"})
     assert (state.read(path)["success"], state.read(path)["proven"], state.read(path)["files"]) == (None, None, {})
 
 

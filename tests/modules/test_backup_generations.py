@@ -104,8 +104,9 @@ class Cluster:
         """Write the state file of a node that has backed up. All nodes share the master's board."""
         path = f"{self.board.root}{backup_facts.STATE}"
         state.record_restore(path, "a1", 1000, list(failed))
-        state.record_start(path, "b2", repository.url)
-        state.record_result(path, {"ended": 2000, "ok": ok, "groups": []})
+        state.record_start(path, "b2", {"bucket": repository.url})
+        report = {"ended": 2000, "ok": ok, "groups": [], "message": "", "hint": ""}
+        state.record_target_result(path, "bucket", report, all_groups=True)
 
     def delete(self, node):
         self.session.yes = True

@@ -165,11 +165,11 @@ def test_a_restored_node_reports_its_source_backup_until_its_first_own(tmp_path)
 
 def test_the_history_has_the_complete_runs_of_a_month_in_the_current_repository(tmp_path):
     path, day = str(tmp_path / "state.json"), 86400
-    state.record_start(path, "one", "s3:https://a/first")
+    state.record_start(path, "one", {"bucket": "s3:https://a/first"})
     for ended, ok, all_groups in ((1, True, True), (20, False, True), (30, True, False), (40, True, True)):
         state.record_result(path, {"ended": ended * day, "ok": ok, "groups": []}, all_groups)
     assert state.read(path)["history"] == [{"ended": 20 * day, "ok": False}, {"ended": 40 * day, "ok": True}]
-    state.record_start(path, "two", "s3:https://a/second")
+    state.record_start(path, "two", {"bucket": "s3:https://a/second"})
     assert state.read(path)["history"] == []
 
 

@@ -2,6 +2,9 @@
 
 Scheduled backups read only these files, so they work without the Salt master. On the master, the ``maintenance``
 subdirectory holds the credentials for maintaining the repositories of all nodes.
+
+The bucket's files are in the directory itself. The subdirectory ``disk`` has the same layout for the disk, with
+``login`` and ``ca.pem`` in place of ``aws``.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from typing import Any
 from omega.backup.history import EARLIER
 from omega.backup.settings import BackupSettings
 from omega.core import built_images, files
+from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
 from omega.site import nodes as site_nodes
 
@@ -34,30 +38,23 @@ def render(name: str, site: dict[str, Any], secrets: Mapping[str, Any], settings
         raise Failure(cause, "run `salt-call saltutil.refresh_pillar` and check the master's log")
     if "problem" in credentials:
         raise Failure(credentials["problem"])
-    master = "maintenance" in credentials
+    master = "recovery" in credentials
     node_settings = {
         **settings,
         "paths": backup_paths(name, site, settings, has_registry=master and "registry" in secrets),
         "node": name,
         "cluster": site.get("cluster", ""),
         "roles": site_nodes.roles(site, name),
-        "region": credentials["region"],
+        "region": credentials.get("region", ""),
         "master": master,
     }
-    rendered = {
-        "repository": credentials["repository"] + "\n",
-        "password": credentials["password"] + "\n",
-        "aws": _aws_credentials(credentials),
-        "settings.json": json.dumps(node_settings, indent=1, sort_keys=True) + "\n",
-    }
-    rendered.update(_repository_files(EARLIER, credentials.get("earlier") or {}))
+    rendered = {"settings.json": json.dumps(node_settings, indent=1, sort_keys=True) + "\n"}
     if master:
-        rendered.update(_repository_files(f"{MAINTENANCE}/retired", credentials.get("retired") or {}))
-        rendered[f"{MAINTENANCE}/aws"] = _aws_credentials(credentials["maintenance"])
         rendered[f"{MAINTENANCE}/recovery"] = credentials["recovery"] + "\n"
-        for node, password in credentials["passwords"].items():
-            rendered[f"{MAINTENANCE}/nodes/{node}/password"] = password + "\n"
-            rendered[f"{MAINTENANCE}/nodes/{node}/repository"] = credentials["urls"][node] + "\n"
+    if "repository" in credentials:
+        rendered.update(_target_files("", credentials))
+    if DISK in credentials:
+        rendered.update(_target_files(f"{DISK}/", credentials[DISK]))
     return rendered
 
 
@@ -76,8 +73,7 @@ def backup_paths(name: str, site: dict[str, Any], settings: Mapping[str, Any], h
 def diff(folder: str, desired: Mapping[str, str]) -> dict[str, str]:
     """Return the changes needed below `folder` as {path: "written", "mode" or "removed"}, without applying them.
 
-    Unmanaged files directly in `folder` are left alone; unexpected files in ``maintenance`` and ``earlier`` are
-    removed.
+    Unmanaged files directly in `folder` are left alone; unexpected files in our subdirectories are removed.
     """
     changes = {}
     for directory in sorted({os.path.dirname(os.path.join(folder, path)) for path in desired} | {folder}):
@@ -109,12 +105,25 @@ def apply(folder: str, desired: Mapping[str, str], changes: Mapping[str, str]) -
     _remove_empty_directories(folder)
 
 
-def _repository_files(folder: str, repositories: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
+def _target_files(prefix: str, secrets: Mapping[str, Any]) -> dict[str, str]:
+    """Return the files of one target. `secrets`: see `omega.secrets.backup.read`."""
+    folders = {"": secrets, f"{MAINTENANCE}/": secrets.get("maintenance") or {}}
+    for generation, access in (secrets.get("earlier") or {}).items():
+        folders[f"{EARLIER}/{generation}/"] = access
+    for name, access in (secrets.get("retired") or {}).items():
+        folders[f"{MAINTENANCE}/retired/{name}/"] = access
+    for node, url in (secrets.get("urls") or {}).items():
+        folders[f"{MAINTENANCE}/nodes/{node}/"] = {"repository": url, "password": secrets["passwords"][node]}
     return {
-        f"{folder}/{name}/{file}": access[file] + "\n"
-        for name, access in repositories.items()
-        for file in ("repository", "password")
+        prefix + folder + name: text for folder, access in folders.items() for name, text in _files_of(access).items()
     }
+
+
+def _files_of(access: Mapping[str, Any]) -> dict[str, str]:
+    rendered = {name: access[name] + "\n" for name in ("repository", "password", "login", "ca.pem") if name in access}
+    if "key" in access:
+        rendered["aws"] = _aws_credentials(access)
+    return rendered
 
 
 def _aws_credentials(key: Mapping[str, str]) -> str:
@@ -122,7 +131,7 @@ def _aws_credentials(key: Mapping[str, str]) -> str:
 
 
 def _is_managed(path: str) -> bool:
-    return path in ("repository", "password", "aws", "settings.json") or path.split("/")[0] in (MAINTENANCE, EARLIER)
+    return path.split("/")[0] in ("repository", "password", "aws", "settings.json", MAINTENANCE, EARLIER, DISK)
 
 
 def _existing_files(folder: str) -> list[str]:

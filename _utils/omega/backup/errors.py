@@ -46,7 +46,7 @@ _CODES = {10: "no_repository", 11: "locked", 12: "wrong_password", 130: "killed"
 
 # The first match wins. Order matters: the store also reports a cap or a wrong clock as a denied request.
 _MESSAGES = (
-    ("no_space", r"no space left on device|disk quota exceeded"),
+    ("no_space", r"no space left on device|disk quota exceeded|Insufficient Storage"),
     ("capped", r"cap[ _]exceeded|usage cap"),
     ("clock", r"RequestTimeTooSkewed|request time and the|not yet valid|clock skew"),
     ("wrong_password", r"wrong password or no key found"),
@@ -91,6 +91,14 @@ _HINTS = {
     "damaged": "check the repository with `rpiomega backup drill NODE`; delete nothing until the cause is known",
     "killed": "see `journalctl -u rpiomega-backup`, and check `dmesg` for an out-of-memory kill",
 }
+_SERVER_LOG = "`journalctl -u rpiomega-rest-server`"
+DISK_HINTS = {  # for a repository on the backup disk
+    "no_repository": "check that the right disk is mounted; for a blank disk, run `rpiomega apply`",
+    "denied": "the disk's server does not know this login: run `rpiomega apply`",
+    "unreachable": f"check that the disk is mounted on its node, and see {_SERVER_LOG} there",
+    "busy": f"the disk may be failing or read-only: see `dmesg` and {_SERVER_LOG} on its node",
+    "no_space": "check the free space on the backup disk and in /var/cache/rpiomega with `df -h`",
+}
 
 
 def classify(code: int, lines: list[str], events: list[dict[str, Any]]) -> ResticError | None:
@@ -133,13 +141,14 @@ def has_vanished(event: dict[str, Any]) -> bool:
 def lock_refused(message: str) -> bool:
     """Return whether a message says that restic cannot write its lock file, for a reason that needs user action."""
     about_lock = "Save(<lock/" in message or "unable to create lock" in message
-    return about_lock and bool(kind_of(message, ("capped", "denied", "no_space")))
+    is_read_only = "unexpected HTTP response (500)" in message  # the REST server's answer to any failed write
+    return about_lock and (is_read_only or bool(kind_of(message, ("capped", "denied", "no_space"))))
 
 
 def kind_of(message: str, kinds: Collection[str] = ()) -> str:
     """Return the error kind of a restic or object store message, or "". If given, only `kinds` are considered."""
     # Ignore URLs: a bucket could be named timeout-403.
-    text = re.sub(r"(s3:)?https?://[^\s\"']+", "URL", re.sub(r"(following location\?)\s*\S+", r"\1", message))
+    text = re.sub(r"(s3:|rest:)?https?://[^\s\"']+", "URL", re.sub(r"(following location\?)\s*\S+", r"\1", message))
     return next((kind for kind, pattern in _MESSAGES if (not kinds or kind in kinds) and re.search(pattern, text)), "")
 
 

@@ -89,7 +89,7 @@ class PlanDraft:
     skipped: list[SkippedItem] = field(default_factory=list)
     failed: list[FailedItem] = field(default_factory=list)
     separate: list[str] = field(default_factory=list)  # paths of volume groups, which the group `files` excludes
-    opted_out: list[str] = field(default_factory=list)  # bind mounts that the user excluded from backups
+    opted_out: list[str] = field(default_factory=list)  # excluded bind mounts, and the backup disk's repositories
 
     def skip_foreign_mounts(self, folder: str, separate: list[str]) -> list[str]:
         """Record the remote and virtual mount points below a backed-up directory as skipped, and return them.

@@ -10,20 +10,20 @@ from typing import Any
 from omega.backup import catalog, restic
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.restic import Repository
-from omega.core import generations, layout
+from omega.core import backup_targets, generations, job, layout
 
 EARLIER = "earlier"  # in the configuration directory: GENERATION/repository and GENERATION/password
 
 
 def snapshots(repository: Repository, ids: Collection[str] = ()) -> list[dict[str, Any]]:
-    """Return rpiomega's snapshots in a repository and in its earlier generations, oldest first; see `source`.
+    """Return rpiomega's snapshots on all targets and in all generations, oldest first; see `source`.
 
     :param ids: return exactly these snapshots of the repository itself, which may be transferred ones
     :raises RestoreError: not_found: one of `ids` is missing
     :raises ResticError: see `restic.run`
     """
     if not ids:
-        return merged(_readable_generations(repository))
+        return from_targets([_readable_generations(target) for target in restic.targets(repository)])
     current = replace(repository, folder="")
     found = [{**item, "source": current} for item in restic.snapshots(current) if item["id"] in ids]
     if len(found) != len(ids):
@@ -31,7 +31,29 @@ def snapshots(repository: Repository, ids: Collection[str] = ()) -> list[dict[st
     return found
 
 
-def merged(repositories: list[Repository]) -> list[dict[str, Any]]:
+def from_targets(targets: list[list[Repository]]) -> list[dict[str, Any]]:
+    """Return rpiomega's snapshots of one node, oldest first. `targets`: its generations on each, nearest first.
+
+    :raises ResticError: a target cannot be read, and no other has a snapshot. If another has, the user gets a note
+    """
+    if len(targets) == 1:
+        return merged(targets[0])
+    listed = []
+    errors = {}
+    for repositories in filter(None, targets):
+        try:
+            restic.require_reachable(repositories[0])
+            listed.append(merged(repositories, restic.SHORT_RETRY))
+        except ResticError as error:
+            errors[repositories[0].target] = error
+    if errors and not any(listed):
+        raise min(errors.values(), key=lambda error: error.transient)  # the workstation can remedy a denied key
+    for target, problem in errors.items():
+        job.note(f"skipped the {target}, which may have newer backups: {problem.message}")
+    return backup_targets.merge(listed)
+
+
+def merged(repositories: list[Repository], retry_seconds: float = 0) -> list[dict[str, Any]]:
     """Return rpiomega's snapshots in the generations of one node. Both are oldest first.
 
     A generation may never have been created, and an old board may have written anything in its place. A generation that
@@ -43,7 +65,8 @@ def merged(repositories: list[Repository]) -> list[dict[str, Any]]:
     errors = []
     for generation in repositories:
         try:
-            found = restic.snapshots(generation, [catalog.TAG], lock=False)
+            impatient = replace(generation, retry_seconds=retry_seconds or generation.retry_seconds)
+            found = restic.snapshots(impatient, [catalog.TAG], lock=False)
             listed.append([{**item, "source": generation} for item in found])
         except ResticError as error:
             if error.kind not in ("no_repository", "wrong_password"):
@@ -67,10 +90,15 @@ def _readable_generations(repository: Repository) -> list[Repository]:
     current = replace(repository, folder="")
     if not repository.folder:
         return [current]
-    folder = repository.folder
+    earlier = _earlier_folders(repository.folder)
     if os.path.isdir(layout.BACKUP_LOAN):
-        folder = layout.BACKUP_LOAN
-        current = replace(current, aws_file=os.path.join(folder, "aws"))
-    earlier = os.path.join(folder, EARLIER)
-    numbers = filter(str.isdigit, os.listdir(earlier)) if os.path.isdir(earlier) else ()
-    return [*(restic.open_folder(current, os.path.join(earlier, name)) for name in sorted(numbers, key=int)), current]
+        loan = restic.target_folder(layout.BACKUP_LOAN, repository.target)
+        current = restic.with_credentials(current, loan)
+        earlier.update(_earlier_folders(loan))
+    return [*(restic.open_folder(current, earlier[number]) for number in sorted(earlier)), current]
+
+
+def _earlier_folders(folder: str) -> dict[int, str]:
+    parent = os.path.join(folder, EARLIER)
+    names = os.listdir(parent) if os.path.isdir(parent) else []
+    return {int(name): os.path.join(parent, name) for name in names if name.isdigit()}

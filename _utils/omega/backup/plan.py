@@ -20,7 +20,7 @@ from omega.backup.modes import DEFAULT_MODE
 from omega.backup.plan_volumes import plan_volumes
 from omega.backup.restic import escape_pattern
 from omega.backup.settings import BackupSettings
-from omega.core import layout
+from omega.core import backup_disk, layout
 from omega.core.service_data import within
 
 
@@ -46,6 +46,8 @@ def plan(
     :param binds: `BackupPlan.binds` of the previous run
     """
     draft = PlanDraft(facts, settings, dict(binds or {}))
+    if settings.disk:  # on every node: several may mount the same NAS
+        draft.opted_out.append(backup_disk.folder(settings.disk, settings.cluster))
     plan_volumes(draft)
     _plan_files(draft)
     if facts.engine_problem:

@@ -6,14 +6,15 @@ import hashlib
 import json
 import os
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.backup import restic
 from omega.backup.config_files import MAINTENANCE
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
-from omega.core import files
+from omega.core import files, polling
+from omega.core.backup_targets import DISK
 
 RECORD = "repositories.json"  # in the configuration directory: URLs of the repositories known to have existed
 TIMEOUT = 120  # seconds per restic call; restic itself would retry an unreachable store for 15 minutes
@@ -35,22 +36,101 @@ class RepositoryStatus:
         return "" if self.has_recovery_key else "recovery key added"
 
 
-def all_repositories(folder: str, program: str = "restic", kind: str = "nodes") -> dict[str, Repository]:
-    """Return {node: its repository, opened with the maintenance key}.
+def all_repositories(
+    folder: str, program: str = "restic", kind: str = "nodes", target: str = ""
+) -> dict[str, Repository]:
+    """Return {node: its repository on one target, opened with the maintenance credentials}.
 
     :param folder: the master's /etc/rpiomega/backup
     :param kind: ``nodes``; or ``retired`` for the repositories that no node backs up to, by NODE.GENERATION
+    :param target: one of `restic.configured_targets`; by default the nearest
     :raises ResticError: bad_request: the maintenance files are missing
     """
-    nodes = os.path.join(folder, MAINTENANCE, kind)
-    try:
-        names = sorted(os.listdir(nodes))
-    except OSError as error:
-        cause = f"cannot read {nodes} ({error.strerror})"
-        raise ResticError("bad_request", cause, "apply the state `backup` on the master") from None
-    aws_file = os.path.join(folder, MAINTENANCE, "aws")
-    template = Repository("", "", aws_file, read_settings(folder)["region"], program=program)
-    return {name: restic.open_folder(template, os.path.join(nodes, name)) for name in names}
+    own = restic.target_repository(folder, target or restic.configured_targets(folder)[0])
+    maintenance = os.path.join(own.folder, MAINTENANCE)
+    if not os.path.isdir(os.path.join(maintenance, "nodes")):
+        raise ResticError("bad_request", f"{maintenance}/nodes is missing", "apply the state `backup` on the master")
+    parent = os.path.join(maintenance, kind)
+    names = sorted(os.listdir(parent)) if os.path.isdir(parent) else []
+    template = replace(restic.with_credentials(own, maintenance), program=program, folder="")
+    return {name: restic.open_folder(template, os.path.join(parent, name)) for name in names}
+
+
+@dataclass
+class RepositorySetup:
+    """Creates the missing repositories on all targets, and collects the outcome.
+
+    :param folder: the master's /etc/rpiomega/backup
+    :param server_timeout: seconds to wait for the disk's node, which may be applying the same change
+    """
+
+    folder: str
+    program: str = "restic"
+    dry_run: bool = False
+    server_timeout: float = 0
+    changes: dict[str, str] = field(default_factory=dict, init=False)  # by node
+    problems: list[str] = field(default_factory=list, init=False)
+    warnings: list[str] = field(default_factory=list, init=False)
+
+    @property
+    def _recovery(self) -> str:
+        return os.path.join(self.folder, MAINTENANCE, "recovery")
+
+    def run(self) -> None:
+        """Set up each target. Raise ResticError (bad_request) if the maintenance files are missing."""
+        targets = restic.configured_targets(self.folder)
+        for target in targets:
+            repositories = all_repositories(self.folder, self.program, target=target)
+            try:
+                if DISK in targets:
+                    self._wait_for_server(next(iter(repositories.values())))
+                self._set_up_target(target, repositories)
+            except ResticError as error:
+                # A disk gets unplugged, and a restore from it must work without the bucket.
+                outcome = self.warnings if DISK in targets else self.problems
+                outcome.append(f"skipped the repositories of the {target}: {error}; then apply again")
+
+    def _wait_for_server(self, repository: Repository) -> None:
+        if repository.target != DISK or self.dry_run:
+            restic.require_reachable(repository)
+            return
+        is_new = repository.url not in recorded_urls(self.folder)
+
+        def is_pending(error: BaseException) -> bool:
+            return isinstance(error, ResticError) and (error.kind == "denied" or (is_new and error.transient))
+
+        polling.until(
+            lambda: _accepts_login(repository),
+            self.server_timeout,
+            "the server of the backup disk",
+            retry_on=is_pending,
+            failure=lambda timeout: timeout.error,
+            extend=False,
+        )
+
+    def _set_up_target(self, target: str, repositories: dict[str, Repository]) -> None:
+        for node, repository in repositories.items():
+            label = f"{node} (disk)" if target == DISK else node
+            try:
+                self._set_up(label, repository)
+            except ResticError as error:
+                if error.transient or error.kind == "killed":
+                    raise  # the other repositories would also fail, each after a timeout of minutes
+                self.problems.append(f"{label}: {error}")
+        if not (self.dry_run or self.problems):
+            self.warnings += add_recovery_key_to_retired(self.folder, self._recovery, self.program, target)
+
+    def _set_up(self, label: str, repository: Repository) -> None:
+        status = probe(repository, self._recovery)
+        if not status.exists and repository.url in recorded_urls(self.folder):
+            if repository.target != DISK:
+                raise missing_error(repository, self.folder)
+            self.warnings.append(f"{label}: this disk lacks the earlier backups; run `rpiomega backup now`")
+        if not self.dry_run:
+            initialize(repository, self._recovery, status)
+            record_urls(self.folder, [repository.url])
+        if status.change:
+            self.changes[label] = status.change
 
 
 def read_settings(folder: str) -> dict[str, Any]:
@@ -126,18 +206,16 @@ def initialize(repository: Repository, recovery: str, status: RepositoryStatus) 
         restic.run(repository, arguments, timeout=TIMEOUT)
 
 
-def add_recovery_key_to_retired(folder: str, recovery: str, program: str = "restic") -> list[str]:
+def add_recovery_key_to_retired(folder: str, recovery: str, program: str = "restic", target: str = "") -> list[str]:
     """Let the recovery passphrase open the repositories that no node backs up to. Each is checked once per passphrase.
 
     An old board may have written anything to such a repository, so a failure is only a warning.
 
     :return: one warning for each repository that failed
     """
-    if not os.path.isdir(os.path.join(folder, MAINTENANCE, "retired")):
-        return []
     digest = hashlib.sha256(restic.read_config(recovery).encode()).hexdigest()[:16]
     warnings = []
-    for repository in all_repositories(folder, program, "retired").values():
+    for repository in all_repositories(folder, program, "retired", target).values():
         entry = f"{repository.url}#{digest}"
         if entry in recorded_urls(folder):
             continue
@@ -151,6 +229,16 @@ def add_recovery_key_to_retired(folder: str, recovery: str, program: str = "rest
     return warnings
 
 
+def _accepts_login(repository: Repository) -> bool:
+    """Return True, or raise the ResticError of a server that is unavailable or rejects the login."""
+    try:
+        _open(repository)
+    except ResticError as error:
+        if error.transient or error.kind in ("denied", "killed"):
+            raise
+    return True
+
+
 def _open(repository: Repository) -> None:
     restic.run(repository, ["cat", "config", "--no-lock"], timeout=TIMEOUT)
 
@@ -161,4 +249,9 @@ def _wrong_password_error(repository: Repository) -> ResticError:
         "restore the previous /etc/rpiomega/secrets/backup/generations.json on the master, or start new repositories "
         "with `rpiomega backup init --rotate-all`"
     )
+    if repository.target == DISK:
+        hint = (
+            "the disk has the backups of another cluster of this name: restore that with `rpiomega restore cluster`, "
+            "or rename its folder rpiomega-CLUSTER on the disk and apply again"
+        )
     return ResticError("wrong_password", cause, hint)

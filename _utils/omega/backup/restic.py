@@ -1,4 +1,4 @@
-"""Runs restic, parses its JSON output and raises `ResticError`. Secrets are passed only as file paths."""
+"""Runs restic, parses its JSON output and raises `ResticError`. No secret is in its arguments."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.backup import confinement
-from omega.backup.errors import ResticError, RetryLimit, classify, has_vanished, lock_refused, timeout_error
-from omega.core import layout, restic_release
+from omega.backup.errors import DISK_HINTS, ResticError, RetryLimit, classify, has_vanished, lock_refused, timeout_error
+from omega.core import backup_targets, layout, restic_release
+from omega.core.backup_targets import BUCKET, DISK
 from omega.core.snapshots import validated
 
 # With these settings, a backup of 922 MB in 8,153 files used 94 MB of memory instead of 168 MB.
@@ -30,6 +31,7 @@ _PR_SET_PDEATHSIG = 1  # prctl(2)
 _READ_ONLY_COMMANDS = ("snapshots", "ls", "restore", "dump", "cat", "stats")
 _MAX_ERROR_LINES = 200
 RETRY_LIMIT = RetryLimit  # tests substitute shorter limits
+SHORT_RETRY = 30  # seconds; the disk does not throttle, and containers may be paused meanwhile
 _STOP_TIMEOUT = 20  # seconds for restic to remove its lock after SIGINT
 
 
@@ -39,6 +41,9 @@ class Repository:
 
     `key` is the ID of the key that the password opens; restic tries that key first. `folder` is the configuration
     directory, in which `omega.backup.history` finds the earlier generations of a node's own repository.
+
+    A repository in the bucket has an `aws_file`. One on the disk has a `login_file` (USER:PASSWORD) and a `ca_file`.
+    `fallback` is the same node's repository on the other target; see `targets`.
     """
 
     url: str
@@ -49,6 +54,15 @@ class Repository:
     program: str = "restic"
     key: str = ""
     folder: str = ""
+    login_file: str = ""
+    ca_file: str = ""
+    fallback: Repository | None = None
+    retry_seconds: float = 0  # replaces `RetryLimit.other`
+
+    @property
+    def target(self) -> str:
+        """DISK or BUCKET."""
+        return DISK if self.login_file else BUCKET
 
 
 def escape_pattern(path: str) -> str:
@@ -61,35 +75,83 @@ def shell_command(repository: Repository) -> str:
     names = {"AWS_SHARED_CREDENTIALS_FILE": repository.aws_file, "AWS_DEFAULT_REGION": repository.region}
     variables = [f"{name}={value}" for name, value in names.items() if value]
     options = ["-r", repository.url, "--password-file", repository.password_file]
+    if repository.login_file:
+        login = "RESTIC_REST_USERNAME RESTIC_REST_PASSWORD"
+        script = f'IFS=: read {login} <"$0"; export {login}; exec "$@"'
+        options += ["--cacert", repository.ca_file]
+        return shlex.join(["sudo", "sh", "-c", script, repository.login_file, repository.program, *options])
     return shlex.join(["sudo", "env", *variables, repository.program, *options])
 
 
-def node_repository(folder: str | None = None) -> Repository:
-    """Return this node's repository.
+def target_folder(folder: str, target: str) -> str:
+    """Return the directory of a target's files in a configuration directory; see `omega.backup.config_files`."""
+    return os.path.join(folder, DISK) if target == DISK else folder
 
-    :param folder: directory with `repository`, `password`, `aws` and `settings.json`; defaults to layout.BACKUP_CONFIG
+
+def configured_targets(folder: str) -> list[str]:
+    """Return the targets that a configuration directory has, nearest first.
+
+    :raises ResticError: bad_request: it has none
+    """
+    found = [name for name in (DISK, BUCKET) if os.path.exists(os.path.join(target_folder(folder, name), "repository"))]
+    if not found:
+        raise ResticError("bad_request", f"backups are not configured: {folder} names no repository", _APPLY_HINT)
+    return found
+
+
+def target_repository(folder: str, target: str) -> Repository:
+    """Return this node's repository on one target. Raise as `node_repository` does."""
+    directory = target_folder(folder, target)
+    if target == DISK:
+        template = Repository("", "", ca_file=os.path.join(directory, "ca.pem"), retry_seconds=SHORT_RETRY)
+    else:
+        settings = json.loads(read_config(os.path.join(folder, "settings.json"), "{}") or "{}")
+        template = Repository("", "", region=str(settings.get("region") or ""))
+    return replace(open_folder(template, directory), folder=directory)
+
+
+def node_repository(folder: str | None = None) -> Repository:
+    """Return this node's nearest repository: that on the disk, if the site has one.
+
+    :param folder: the configuration directory; defaults to layout.BACKUP_CONFIG
     :raises ResticError: bad_request: a file is missing or unreadable
     """
     directory = folder or layout.BACKUP_CONFIG
-    url = read_config(os.path.join(directory, "repository")).strip()
-    settings = json.loads(read_config(os.path.join(directory, "settings.json"), "{}") or "{}")
-    aws = os.path.join(directory, "aws")
-    return Repository(
-        url=url,
-        password_file=os.path.join(directory, "password"),
-        aws_file=aws if os.path.exists(aws) else "",
-        region=str(settings.get("region") or ""),
-        folder=directory,
-    )
+    nearest, *others = (target_repository(directory, target) for target in configured_targets(directory))
+    return replace(nearest, fallback=others[0] if others else None)
+
+
+def targets(repository: Repository) -> list[Repository]:
+    """Return the result of `node_repository` as one repository for each target, nearest first."""
+    found = [replace(repository, fallback=None)]
+    if repository.fallback:
+        found.append(replace(repository.fallback, program=repository.program, cache=repository.cache))
+    return found
+
+
+def with_credentials(repository: Repository, folder: str) -> Repository:
+    """Return the repository with the B2 key (`aws`) or the disk's `login` of a folder, if the folder has one."""
+    if os.path.exists(path := os.path.join(folder, "aws")):
+        return replace(repository, aws_file=path)
+    if os.path.exists(path := os.path.join(folder, "login")):
+        return replace(repository, login_file=path)
+    return repository
 
 
 def open_folder(template: Repository, folder: str) -> Repository:
-    """Return the repository of a folder with `repository` and `password`, with the B2 key and settings of `template`.
+    """Return the repository of a folder with `repository` and `password`. What the folder lacks comes from `template`.
 
     :raises ResticError: bad_request: the URL is missing or unreadable
     """
     url = read_config(os.path.join(folder, "repository")).strip()
-    return replace(template, url=url, password_file=os.path.join(folder, "password"), key="")
+    return replace(with_credentials(template, folder), url=url, password_file=os.path.join(folder, "password"), key="")
+
+
+def require_reachable(repository: Repository) -> None:
+    """Raise ResticError (unreachable) within seconds if a repository's server accepts no connection."""
+    if problem := backup_targets.connection_problem(repository.url):
+        hint = DISK_HINTS["unreachable"] if repository.target == DISK else "check this node's network and DNS"
+        raise ResticError("unreachable", f"the backup {repository.target} is not available ({problem})", hint)
 
 
 def run(
@@ -108,6 +170,8 @@ def run(
     :param timeout: seconds; None for no timeout
     :raises ResticError: restic failed; `events` holds its output
     """
+    if repository.target == DISK:
+        require_reachable(repository)
     read_only = arguments[0] in _READ_ONLY_COMMANDS
     try:
         return _run(repository, arguments, on_event, timeout, read_only)
@@ -147,7 +211,14 @@ def _run(
         )
     except OSError as error:
         raise ResticError("missing", f"cannot start {repository.program} ({error.strerror})", _APPLY_HINT) from None
-    return _follow(process, on_event, timeout, lock_optional)
+    retry_limit = RETRY_LIMIT()
+    retry_limit.other = repository.retry_seconds or retry_limit.other
+    try:
+        return _follow(process, on_event, timeout, lock_optional, retry_limit)
+    except ResticError as error:
+        if repository.target == DISK:
+            error.hint = DISK_HINTS.get(error.kind, error.hint)
+        raise
 
 
 def _writable_directories(repository: Repository, arguments: Sequence[str]) -> list[str] | None:
@@ -179,6 +250,17 @@ def snapshots(repository: Repository, tags: Sequence[str] = (), lock: bool = Tru
     if not lock:
         options.append("--no-lock")
     return validated((item for item in run(repository, ["snapshots", *options]) if "time" in item), tags)
+
+
+def repository_id(repository: Repository) -> str:
+    """Return the ID that a repository got when it was created. Raise ResticError."""
+    # `run` reads one JSON object from each line, but this command indents its output.
+    command = [repository.program, "cat", "config", "--no-lock", "--no-cache"]
+    try:
+        output = subprocess.run(command, env=_environment(repository), capture_output=True, timeout=300, check=True)
+        return str(json.loads(output.stdout)["id"])
+    except (subprocess.SubprocessError, ValueError, KeyError):
+        raise ResticError("unreachable", f"cannot read the ID of {repository.url}", "try again") from None
 
 
 def unlock(repository: Repository) -> None:
@@ -224,6 +306,10 @@ def _environment(repository: Repository) -> dict[str, str]:
     environment["RESTIC_CACHE_DIR"] = repository.cache
     if repository.aws_file:
         environment["AWS_SHARED_CREDENTIALS_FILE"] = repository.aws_file
+    if repository.login_file:
+        # restic reads this login from no file. Only root can read the environment of root's processes.
+        user, _, password = read_config(repository.login_file).strip().partition(":")
+        environment.update(RESTIC_REST_USERNAME=user, RESTIC_REST_PASSWORD=password, RESTIC_CACERT=repository.ca_file)
     if repository.key:
         environment["RESTIC_KEY_HINT"] = repository.key  # each key that restic tries takes a second on a small board
     if repository.region:
@@ -235,7 +321,8 @@ def _follow(
     process: subprocess.Popen[str],
     on_event: Callable[[dict[str, Any]], Any] | None,
     timeout: float | None,
-    lock_optional: bool = False,
+    lock_optional: bool,
+    retry_limit: RetryLimit,
 ) -> list[dict[str, Any]]:
     """Read stdout and stderr until restic exits. Return its events or raise its error."""
     lines: list[str] = []
@@ -243,7 +330,7 @@ def _follow(
     events: list[dict[str, Any]] = []
     abort_reasons: list[ResticError] = []
     reader = threading.Thread(
-        target=_read_errors, args=(process, lines, errors, abort_reasons, lock_optional), daemon=True
+        target=_read_errors, args=(process, lines, errors, abort_reasons, lock_optional, retry_limit), daemon=True
     )
     reader.start()
     expired = threading.Event()
@@ -291,8 +378,8 @@ def _read_errors(
     errors: list[dict[str, Any]],
     abort_reasons: list[ResticError],
     lock_optional: bool,
+    retry_limit: RetryLimit,
 ) -> None:
-    retry_limit = RETRY_LIMIT()
     for line in process.stderr or ():
         problem = None if abort_reasons else retry_limit.exceeded(line.strip(), time.monotonic())
         if lock_optional and not abort_reasons and lock_refused(line):

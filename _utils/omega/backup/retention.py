@@ -10,21 +10,23 @@ from __future__ import annotations
 import json
 import os
 import time
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from omega.backup import catalog, repositories, restic
 from omega.backup.app_catalog import AppCatalog
 from omega.backup.catalog import TAG
+from omega.backup.disk_retention import MAX_CLOCK_SKEW, DiskRetention
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
 from omega.backup.save import PRECOPY_TAG
 from omega.core import files
+from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
 from omega.core.service_data import is_anonymous
 from omega.core.snapshots import is_transferred
 
-MAX_CLOCK_SKEW = 3600  # seconds
 PRECOPY_MAX_AGE = 86400  # seconds after which a pre-copy snapshot is considered abandoned
 
 
@@ -122,16 +124,23 @@ def _is_superseded(snapshot: dict[str, Any], moved: Collection[str]) -> bool:
 
 
 def forget(
-    repository: Repository, keep: Mapping[str, int], now: float | None = None, moved: Collection[str] = ()
+    repository: Repository,
+    keep: Mapping[str, int],
+    now: float | None = None,
+    moved: Collection[str] = (),
+    disk: DiskRetention | None = None,
 ) -> dict[str, int]:
     """Forget and prune in one repository. Return the snapshot counts {"kept", "removed"}.
 
+    :param disk: for a repository on the backup disk
     :raises ResticError: restic failed; see also `plan`
     """
     restic.unlock(repository)
     before = restic.snapshots(repository)
-    calls = plan(before, keep, time.time() if now is None else now, restic.shell_command(repository), moved)
-    for arguments in calls:
+    now = time.time() if now is None else now
+    calls = plan(before, keep, now, restic.shell_command(repository), moved)
+    allowed = disk.restrict(repository, calls, before, now) if disk else calls
+    for arguments in allowed:
         restic.run(repository, arguments)
     after = len(restic.snapshots(repository)) if calls else len(before)
     if calls:
@@ -140,22 +149,28 @@ def forget(
 
 
 def forget_all(folder: str, record: str, program: str = "restic") -> dict[str, dict[str, Any]]:
-    """Forget and prune in the repositories of all nodes. A failed repository does not stop the others.
+    """Forget and prune in the repositories of all nodes, on all targets. A failure does not stop the others.
 
     :param folder: the master's /etc/rpiomega/backup
     :param record: file that receives ``{"version": 1, "ended": Unix time, "nodes": the return value}``
-    :return: node -> ``{"ok": True, "kept", "removed"}`` or ``{"ok": False, "kind", "message", "hint"}``
+    :return: node -> ``{"ok": True, "kept", "removed"}`` or ``{"ok": False, "kind", "message", "hint"}``; the
+        counts are summed over the targets
     :raises ResticError: bad_request: this node is not the master
     """
-    keep = repositories.read_settings(folder)["keep"]
-    moved = _moved_volumes(folder, program)
-    results: dict[str, dict[str, Any]] = {}
-    for node, repository in repositories.all_repositories(folder, program).items():
-        try:
-            results[node] = {"ok": True, **forget(repository, keep, moved=moved.get(node, ()))}
-        except ResticError as error:
-            results[node] = {"ok": False, "kind": error.kind, "message": error.message, "hint": error.hint}
+    settings = repositories.read_settings(folder)
     os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
+    moved = _moved_volumes(folder, program)
+    totals: dict[str, Counter[str]] = {}
+    failures: dict[str, dict[str, Any]] = {}
+    for target in restic.configured_targets(folder):
+        disk = DiskRetention(f"{record}.seen", settings["hidden_days"]) if target == DISK else None
+        for node, repository in repositories.all_repositories(folder, program, target=target).items():
+            counts = totals.setdefault(node, Counter())
+            try:
+                counts.update(forget(repository, settings["keep"], moved=moved.get(node, ()), disk=disk))
+            except ResticError as error:
+                failures[node] = {"ok": False, "kind": error.kind, "message": error.message, "hint": error.hint}
+    results = {node: failures.get(node, {"ok": True, **counts}) for node, counts in totals.items()}
     files.write(record, json.dumps({"version": 1, "ended": int(time.time()), "nodes": results}) + "\n", 0o600)
     return results
 

@@ -1,4 +1,4 @@
-"""Runs a backup of this node, group by group. A failed group does not stop the others."""
+"""Runs a backup of this node, target by target and group by group. A failure does not stop the others."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 CLOCK_TIMEOUT = 180  # seconds to wait for time synchronization; without a network, a board boots with a wrong clock
 # After one of these errors, the remaining groups would fail too.
 _FATAL_KINDS = frozenset(
-    {"unreachable", "denied", "wrong_password", "no_repository", "capped", "clock", "missing", "busy"}
+    {"unreachable", "denied", "wrong_password", "no_repository", "capped", "clock", "missing", "busy", "no_space"}
 )
 _RECHECK_TIMEOUT = 60  # seconds for the store to respond after a group's containers were unpaused
 _QUERY_TIMEOUT = 1800  # seconds to read the repository's size or keys
@@ -47,7 +47,7 @@ def run(
     synchronised: Callable[[], bool | None] = clock.synchronised,
     clock_timeout: float = CLOCK_TIMEOUT,
 ) -> dict[str, Any]:
-    """Back up this node. Return the report, which is also stored as `last` in state.json.
+    """Back up this node to each target. Return the report, which is also stored as `last` in state.json.
 
     :param only: names of the groups to save; empty for all
     :param consul_snapshot: writes a Consul snapshot into the given directory
@@ -58,39 +58,69 @@ def run(
     with run_lock(dirs, 0):
         state.record_interruption(dirs.state_file)
         run_id = time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime()) + secrets.token_hex(3)
-        state.record_start(dirs.state_file, run_id, repository.url)
+        targets = restic.targets(repository)
+        state.record_start(dirs.state_file, run_id, {item.target: item.url for item in targets})
         _ping(settings, "/start")
-        report: dict[str, Any] = {"id": run_id, "started": int(time.time()), "ok": False, "message": "", "hint": ""}
-        report.update(groups=[], skipped=[])
-        progress = Progress(dirs.progress)
-        repository = replace(repository, key=state.read(dirs.state_file).get("key") or "")
+        reports = {item.target: _new_report(run_id) for item in targets}
         try:
-            _save_groups(
-                save.RunContext(run_id, settings, dirs, repository, progress),
-                report,
-                only,
-                consul_snapshot,
-                synchronised,
-                clock_timeout,
-            )
-        except (Failure, OSError) as error:
-            report["message"], report["hint"] = _cause_and_hint(error)
-        except BaseException as error:  # a signal or a bug: a partial run must not count as a success
-            report["message"] = f"interrupted by {type(error).__name__}"
-            report["hint"] = "see `journalctl -u rpiomega-backup`; the next backup starts over"
-            raise
+            for item in targets:
+                context = save.RunContext(run_id, settings, dirs, with_key_hint(item, dirs), Progress(dirs.progress))
+                with _recorded(context, reports[item.target], all_groups=not only):
+                    _save_groups(context, reports[item.target], only, consul_snapshot, synchronised, clock_timeout)
         finally:
-            report["ended"] = int(time.time())
-            failed = [item for item in report["groups"] if not item["ok"]]
-            if failed and not report["message"]:
-                report["message"] = "; ".join(f"{item['name']}: {item['message']}" for item in failed)
-                report["hint"] = steps((item.get("hint", "") for item in failed), "rpiomega backup status")
-            report["ok"] = not report["message"] and bool(report["groups"])
+            report = _combine(reports)
             state.record_result(dirs.state_file, report, all_groups=not only)
         _ping(settings, "" if report["ok"] else "/fail")
-        if any(item["ok"] for item in report["groups"]):
-            _record_repository_facts(dirs, repository)
+        for item in reversed(targets):  # the node's `stored` is that of the nearest
+            if any(group["ok"] for group in reports[item.target]["groups"]):
+                _record_repository_facts(dirs, with_key_hint(item, dirs))
         return report
+
+
+def with_key_hint(repository: restic.Repository, dirs: BackupDirs) -> restic.Repository:
+    """Return one of this node's repositories with the `key` that an earlier backup has recorded."""
+    return replace(repository, key=state.read_target(dirs.state_file, repository.target).get("key") or "")
+
+
+def _new_report(run_id: str) -> dict[str, Any]:
+    started = int(time.time())
+    return {"id": run_id, "started": started, "ok": False, "message": "", "hint": "", "groups": [], "skipped": []}
+
+
+@contextlib.contextmanager
+def _recorded(context: save.RunContext, report: dict[str, Any], all_groups: bool) -> Iterator[None]:
+    """Complete and record the report of one target after the block. A failure does not stop the next target."""
+    try:
+        yield
+    except (Failure, OSError) as error:
+        report["message"], report["hint"] = _cause_and_hint(error)
+    except BaseException as error:  # a signal or a bug: a partial run must not count as a success
+        report["message"] = f"interrupted by {type(error).__name__}"
+        report["hint"] = "see `journalctl -u rpiomega-backup`; the next backup starts over"
+        raise
+    finally:
+        report["ended"] = int(time.time())
+        failed = [item for item in report["groups"] if not item["ok"]]
+        if failed and not report["message"]:
+            report["message"] = "; ".join(f"{item['name']}: {item['message']}" for item in failed)
+            report["hint"] = steps((item.get("hint", "") for item in failed), "rpiomega backup status")
+        report["ok"] = not report["message"] and bool(report["groups"])
+        state.record_target_result(context.dirs.state_file, context.repository.target, report, all_groups)
+
+
+def _combine(reports: dict[str, dict[str, Any]]) -> dict[str, Any]:
+    """Return a run's report from {target: report}. Its groups are those of the nearest target that saved the most."""
+    best = max(reports.values(), key=lambda report: sum(group["ok"] for group in report["groups"]))
+    message = best["message"]
+    if any(report["message"] != message for report in reports.values()):
+        message = "; ".join(f"{target}: {report['message']}" for target, report in reports.items() if report["message"])
+    return {
+        **best,
+        "ended": int(time.time()),
+        "ok": all(report["ok"] for report in reports.values()),
+        "message": message,
+        "hint": steps((report["hint"] for report in reports.values()), "rpiomega backup status"),
+    }
 
 
 def release(dirs: BackupDirs, settings: BackupSettings) -> dict[str, Any]:
@@ -202,10 +232,11 @@ def _record_repository_facts(dirs: BackupDirs, repository: restic.Repository) ->
         for event in restic.run(repository, ["stats", "--mode", "raw-data", "--no-lock"], timeout=_QUERY_TIMEOUT):
             if "total_size" in event:
                 state.update(dirs.state_file, stored=event["total_size"])
+                state.update_target(dirs.state_file, repository.target, stored=event["total_size"])
         if not repository.key:
             for key in restic.run(repository, ["key", "list", "--no-lock"], timeout=_QUERY_TIMEOUT):
                 if key.get("current"):
-                    state.update(dirs.state_file, key=key["id"])
+                    state.update_target(dirs.state_file, repository.target, key=key["id"])
 
 
 def _reachable_after_unpause(context: save.RunContext, item: BackupGroup, error: ResticError) -> bool:

@@ -19,6 +19,7 @@ from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import files, layout, mounts, process
+from omega.core.backup_targets import BUCKET
 from omega.core.service_data import within
 
 if TYPE_CHECKING:
@@ -167,7 +168,7 @@ def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) 
                 raise
         # The master is pruning the repository. Wait for its lock while the containers are running.
         restic.run(context.repository, ["snapshots", "--latest", "1"])
-    if precopy:
+    if precopy and context.repository.target == BUCKET:  # the disk is append-only
         # Harmless if it fails: retention removes stale pre-copy snapshots.
         with contextlib.suppress(ResticError):
             restic.run(context.repository, ["forget", precopy["id"]], timeout=300)
@@ -287,7 +288,7 @@ def _write_manifest(
 def _arguments(
     context: RunContext, item: BackupGroup, paths: tuple[str, ...], parent: dict[str, Any] | None
 ) -> list[str]:
-    upload = context.settings.upload
+    upload = context.settings.upload if context.repository.target == BUCKET else 0
     options = ["--host", context.settings.node, "--no-scan"]
     if upload:
         options += ["--limit-upload", str(upload)]

@@ -61,6 +61,7 @@ class BackupSettings:
     volumes: dict[str, str] = field(default_factory=dict)
     upload: int = 0  # bandwidth limit in KiB/s; 0 is unlimited
     ping: str = ""
+    disk: str = ""  # the directory of the backup disk, on whichever node
     docker_url: str = SOCKET
 
 
@@ -89,6 +90,7 @@ def load(folder: str | None = None) -> BackupSettings:
         exclude=tuple(content.get("exclude") or ()),
         volumes=dict(content.get("volumes") or {}),
         upload=int(content.get("upload") or 0),
+        disk=str(content.get("disk") or ""),
         ping=str(content.get("ping") or ""),
         docker_url=str(content.get("docker_url") or BackupSettings.docker_url),
     )

@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import time
+from collections.abc import Mapping
 from typing import Any
 
 from omega.core import files
@@ -51,15 +52,39 @@ def update(path: str, **changes: Any) -> dict[str, Any]:
         return content
 
 
-def record_start(path: str, run: str, repository: str = "") -> None:
+def record_start(path: str, run: str, repositories: Mapping[str, str]) -> None:
     """Record that a run has started, so that a run that never finishes is reported too.
 
-    :param repository: repository URL; if it changed, the results for the previous repository are discarded
+    :param repositories: {target: URL}. The results for any other repository are discarded
     """
+    previous = read(path).get("targets") or {}
+    kept = {name: entry for name, entry in previous.items() if entry.get("repository") == repositories.get(name)}
     reset: dict[str, Any] = {}
-    if read(path).get("repository") not in (None, repository):
-        reset = {"success": None, "proven": None, "drill": None, "files": {}, "stored": None, "key": "", "history": []}
-    update(path, current={"id": run, "started": int(time.time())}, repository=repository, **reset)
+    if previous and not kept:
+        reset = {"success": None, "proven": None, "drill": None, "files": {}, "stored": None, "history": []}
+    targets = {name: kept.get(name, {"repository": url}) for name, url in repositories.items()}
+    update(path, current={"id": run, "started": int(time.time())}, targets=targets, **reset)
+
+
+def read_target(path: str, target: str) -> dict[str, Any]:
+    """Return the record of one target, or {}; see `omega.core.backup_state.TargetState`."""
+    return dict((read(path).get("targets") or {}).get(target) or {})
+
+
+def update_target(path: str, target: str, **changes: Any) -> None:
+    """Replace keys in the record of one target. The caller must hold the run lock."""
+    targets = read(path).get("targets") or {}
+    update(path, targets={**targets, target: {**targets.get(target, {}), **changes}})
+
+
+def record_target_result(path: str, target: str, report: dict[str, Any], all_groups: bool) -> None:
+    """Record a run's result on one target. A complete backup on any target counts as the node's last success."""
+    snapshots = {item["name"]: item["snapshot"] for item in report["groups"] if item["ok"]}
+    result = {"ok": report["ok"], "message": report["message"], "hint": report["hint"], "snapshots": snapshots}
+    if report["ok"] and all_groups:
+        result["success"] = report["ended"]
+        update(path, success=report["ended"])
+    update_target(path, target, **result)
 
 
 def record_first_run(path: str, now: float) -> None:

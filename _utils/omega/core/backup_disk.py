@@ -10,6 +10,7 @@ from __future__ import annotations
 import hmac
 import os
 import re
+from dataclasses import dataclass
 
 from omega.core import mounts
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, within
@@ -21,6 +22,31 @@ MAINTENANCE_PORT = 5498  # for the master, which also deletes
 SECRETS = "disk"  # in the master's backup secrets: the server's CA and certificate, and logins/NODE
 SETUP_HINT = "mount a disk, and run `rpiomega backup init --disk NODE:PATH`; see `rpiomega help backup`"
 MOUNT_HINT = "mount the disk, with an entry in /etc/fstab: see `rpiomega help backup`"
+_LOCATION = re.compile(
+    r"((?:(?P<user>[a-z_][\w-]*)@)?(?P<host>\w[\w.-]*)(:(?P<port>\d{1,5}))?:)?(?P<path>(/[^/\0\n]+)+)/?", re.ASCII
+)
+
+
+@dataclass(frozen=True)
+class DiskLocation:
+    """Where the disk is mounted, and the SSH login there: ``[[USER@]HOST[:PORT]:]PATH``. Omitted parts are empty."""
+
+    path: str
+    host: str = ""
+    user: str = ""
+    port: int = 0
+
+    @classmethod
+    def parse(cls, text: str) -> DiskLocation:
+        """Return the location in a text. Raise ValueError."""
+        match = _LOCATION.fullmatch(text)
+        if not match:
+            raise ValueError(f"{text} is not of the form HOST:/PATH or /PATH")
+        return cls(match["path"], match["host"] or "", match["user"] or "", int(match["port"] or 0))
+
+    def __str__(self) -> str:
+        login = f"{self.user}@{self.host}" if self.user else self.host
+        return ":".join(str(part) for part in (login, self.port, self.path) if part)
 
 
 def folder(disk: str, cluster: str) -> str:
@@ -44,9 +70,11 @@ def url(address: str, port: int, node: str, generation: int) -> str:
     return f"rest:https://{address}:{port}/{repository_name(node, generation)}"
 
 
-def loan_login(phrase: str, node: str) -> str:
-    """Return the server's password for the generations that a node may not read, except while it is restored."""
-    return hmac.new(" ".join(phrase.split()).encode(), f"loan to {node}".encode(), "sha256").hexdigest()
+def loan_login(phrase: str, node: str, generation: int) -> str:
+    """Return USER:PASSWORD for a generation that a node may not read, except while its new board is restored."""
+    user = repository_name(node, generation)
+    password = hmac.new(" ".join(phrase.split()).encode(), f"loan of {user}".encode(), "sha256").hexdigest()
+    return f"{user}:{password}"
 
 
 def mount_problem(disk: str) -> str:
@@ -58,6 +86,8 @@ def mount_problem(disk: str) -> str:
     except OSError as error:
         return f"cannot open {disk} ({error.strerror})"
     path = os.path.realpath(disk)
+    if path != disk:  # backups exclude the repositories by their path
+        return f"{disk} is another name of {path}, which backup.disk must name instead"
     mounted = mounts.known()
     point = max((point for point in ["/", *mounted, *mounts.expected()] if within(path, point)), key=len)
     if point == "/" or mounted.get(point, "autofs") == "autofs" or device == os.stat("/").st_dev:

@@ -35,6 +35,20 @@ JobResult = Annotated[
 Restored = Annotated[dict[str, Any], Keys({}, time=Timestamp, failed=list[str])]
 CurrentRun = Annotated[dict[str, Any], Keys({"id": str, "started": Timestamp})]
 PastRun = Annotated[dict[str, Any], Keys({"ended": Timestamp, "ok": bool})]
+TargetState = Annotated[
+    dict[str, Any],
+    Keys(
+        {},
+        repository=str,
+        key=str,  # the ID of the node's key in the repository
+        stored=int,  # bytes
+        success=Timestamp,  # of the last complete backup
+        ok=bool,  # this and the following keys describe the last run
+        message=str,
+        hint=str,
+        snapshots=dict[str, str],  # {group: snapshot ID}
+    ),
+]
 _TYPES: dict[str, Any] = {
     "last": Optional[JobResult],
     "drill": Optional[JobResult],
@@ -45,7 +59,7 @@ _TYPES: dict[str, Any] = {
     "restored": Optional[Restored],
     "stored": Optional[int],
     "files": dict[str, int],
-    "key": str,
+    "targets": dict[str, TargetState],
     "binds": dict[str, str],
 }
 StateFile = Annotated[dict[str, Any], Keys({}, **_TYPES)]

@@ -5,9 +5,11 @@ Whoever has opened a restic repository knows its master key, which cannot be cha
 starts a new repository, its next generation, when it leaves the cluster, is compromised or loses a role. The
 earlier generations are retired. An ordinary new board continues the repository, with a new B2 key.
 
-Each generation is a folder inside the previous generation: ``hosts/pi2``, ``hosts/pi2/2``, ``hosts/pi2/2/3``. restic
-ignores that folder. A B2 key is restricted to one prefix, so it covers one generation and all later generations. A new
-generation thus needs no new key, and a new key can exclude the earlier generations.
+In the bucket, each generation is a folder inside the previous one: ``hosts/pi2``, ``hosts/pi2/2``, ``hosts/pi2/2/3``.
+restic ignores that folder. A B2 key is restricted to one prefix, so it covers one generation and all later generations.
+A new generation thus needs no new key, and a new key can exclude the earlier generations.
+
+The disk has the same generations with the same passwords; see `omega.core.backup_disk`.
 """
 
 from __future__ import annotations

@@ -18,12 +18,15 @@ from omega.core.errors import Failure
 
 FOLDER = f"{layout.SECRETS}/backup"
 MARK = "kit.json"
-FIELDS = ("cluster", "bucket", "endpoint", "region", "key_id", "key", "recovery", "master", "nodes")
+DISK_FILE = "disk.json"  # written by `omega.secrets.backup`
+FILES = (DISK_FILE, "bucket.json", "reader", "recovery")
+BUCKET_FIELDS = ("bucket", "endpoint", "region", "key_id", "key")
+FIELDS = ("cluster", "disk", *BUCKET_FIELDS, "recovery", "master", "nodes")
 
 
 def digest(fields: dict[str, Any]) -> str:
     """Return the SHA-256 of a kit's FIELDS, which include the key and the passphrase."""
-    content = {name: sorted(fields[name]) if name == "nodes" else fields[name] for name in FIELDS}
+    content = {name: sorted(fields[name]) if name == "nodes" else fields[name] for name in FIELDS if name in fields}
     return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
 
 
@@ -45,22 +48,37 @@ def fields(master: str, folder: str = FOLDER) -> dict[str, Any]:
     :param master: the master's node name; a restore reads the master's files only from that node's repository
     :raises Failure: a file is missing or damaged
     """
-    hint = "run `rpiomega backup init` on the workstation"
-    try:
-        bucket = json.loads(_read(folder, "bucket.json"))
-        kit = {name: bucket[name] for name in ("cluster", "bucket", "endpoint", "region")}
-        reader = key_file(_read(folder, "reader"))
-        kit.update(key_id=reader["key_id"], key=reader["key"], recovery=_read(folder, "recovery").strip())
-    except (OSError, ValueError, KeyError, TypeError):
-        raise Failure(
-            "bucket.json, or the key or the passphrase of the kit, is missing or damaged", hint, folder
-        ) from None
-    if not kit["recovery"]:
-        raise Failure("the passphrase of the kit is empty", hint, folder)
-    kit["master"] = master
+    texts = dict.fromkeys(FILES, "")
+    for name in FILES:
+        with contextlib.suppress(OSError, ValueError):
+            texts[name] = _read(folder, name)
     nodes = os.path.join(folder, "nodes")
     names = os.listdir(nodes) if os.path.isdir(nodes) else []
-    kit["nodes"] = sorted(name for name in names if os.path.exists(os.path.join(nodes, name, "key")))
+    return from_files(master, texts, [name for name in names if os.path.exists(os.path.join(nodes, name, "key"))])
+
+
+def from_files(master: str, texts: dict[str, str], key_holders: list[str]) -> dict[str, Any]:
+    """Return the kit's FIELDS, without those of a target that the site lacks.
+
+    :param texts: the content of each of FILES; "" if it is missing
+    :param key_holders: the nodes that have a B2 key
+    :raises Failure: a file is missing or damaged
+    """
+    hint = "run `rpiomega backup init` on the workstation"
+    kit: dict[str, Any] = {"master": master, "recovery": texts["recovery"].strip(), "nodes": sorted(key_holders)}
+    try:
+        if texts[DISK_FILE]:
+            disk = json.loads(texts[DISK_FILE])
+            kit.update(cluster=disk["cluster"], disk=disk["disk"], nodes=sorted({*key_holders, *disk["nodes"]}))
+        if texts["bucket.json"] or not texts[DISK_FILE]:
+            bucket = json.loads(texts["bucket.json"])
+            reader = key_file(texts["reader"])
+            kit.update({name: bucket[name] for name in ("cluster", "bucket", "endpoint", "region")})
+            kit.update(key_id=reader["key_id"], key=reader["key"])
+    except (ValueError, KeyError, TypeError):  # a traceback could quote a secret
+        raise Failure(f"{DISK_FILE}, bucket.json or the kit's key is missing or damaged", hint, FOLDER) from None
+    if not kit["recovery"]:
+        raise Failure("the passphrase of the kit is missing or empty", hint, FOLDER)
     return kit
 
 

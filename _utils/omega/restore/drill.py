@@ -12,7 +12,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import catalog, restic, state
@@ -21,6 +21,7 @@ from omega.backup.lock import run_lock
 from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.progress import Progress
 from omega.backup.restic import Repository
+from omega.backup.run import with_key_hint
 from omega.backup.settings import BackupDirs
 from omega.core.errors import Failure, line
 from omega.restore import check, compare, fetch
@@ -37,7 +38,7 @@ _WEEK = 7 * 86400
 
 @dataclass
 class Drill:
-    """One restore drill.
+    """One restore drill, of all targets.
 
     :param client: None if Docker is not available
     :param parts: `restic check` reads one of this many parts of the repository
@@ -62,18 +63,26 @@ class Drill:
         """
         with run_lock(self.dirs, LOCK_TIMEOUT):
             self._clean_up()
-            self.repository = replace(self.repository, key=state.read(self.dirs.state_file).get("key") or "")
             started = int(time.time())
-            self._check("snapshots", self._check_snapshots)
-            for group, snapshot in self._latest.items():
-                self._check(group, functools.partial(self._check_group, group, snapshot))
-            self._check("repository", self._check_repository)
+            nearest, *others = restic.targets(self.repository)
+            self._check_target(nearest)
+            for repository in others:
+                self._check_target(repository, f" ({repository.target})")
             failed = [entry for entry in self._checks if not entry["ok"]]
             cause = "; ".join(f"{entry['name']}: {entry['message']}" for entry in failed)
             ended = int(time.time())
             report = {"started": started, "ended": ended, "ok": not failed, "message": cause, "checks": self._checks}
             state.update(self.dirs.state_file, drill=report, **({} if failed else {"proven": ended}))
             return report
+
+    def _check_target(self, repository: Repository, suffix: str = "") -> None:
+        """Run the checks of one target. `suffix` is appended to their names."""
+        self.repository = with_key_hint(repository, self.dirs)
+        self._latest = {}
+        self._check(f"snapshots{suffix}", self._check_snapshots)
+        for group, snapshot in self._latest.items():
+            self._check(group + suffix, functools.partial(self._check_group, group, snapshot))
+        self._check(f"repository{suffix}", self._check_repository)
 
     def _check(self, name: str, action: Callable[[], str | None]) -> None:
         """Run one check, which may return a note, and record its result. A failure does not stop the drill."""
@@ -112,8 +121,7 @@ class Drill:
 
     def _last_backup(self) -> dict[str, str]:
         """Return {group: snapshot ID} for the groups that the last backup saved successfully."""
-        last = state.read(self.dirs.state_file).get("last") or {}
-        return {entry["name"]: entry["snapshot"] for entry in last.get("groups") or () if entry.get("ok")}
+        return dict(state.read_target(self.dirs.state_file, self.repository.target).get("snapshots") or {})
 
     def _check_group(self, group: str, snapshot: dict[str, Any]) -> str:
         """Restore one group into a scratch directory and validate it. Return a note; raise on the first problem."""

@@ -189,11 +189,10 @@ class NodeRestore:
 
     def _unlock(self) -> None:
         """Remove stale locks. If the old board died during a drill or a prune, its lock would block every read."""
-        try:
-            restic.unlock(self.repository)
-        except ResticError as error:
-            if error.kind not in ("no_repository", "wrong_password", "denied"):  # `history` may find another way
-                raise
+        for repository in restic.targets(self.repository):
+            with contextlib.suppress(ResticError):  # `history` finds another way, or reports the error
+                restic.require_reachable(repository)
+                restic.unlock(replace(repository, retry_seconds=restic.SHORT_RETRY))
 
     def _is_selected(self, *names: str) -> bool:
         """Return whether an item is to be restored, given its alternative names."""

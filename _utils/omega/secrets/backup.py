@@ -3,6 +3,7 @@ Read the backup secrets on the master for a node's pillar.
 
 `rpiomega backup init` writes ``bucket.json``, ``nodes/NODE/key``, ``maintenance``, ``reader`` and ``recovery``. The
 repositories of each node and their passwords are recorded here on first use; see `omega.core.generations`.
+A site with only a disk needs just ``recovery``, which the workstation sends with the site file.
 """
 
 from __future__ import annotations
@@ -11,11 +12,15 @@ import json
 import os
 import pathlib
 import re
-from typing import Any
+from typing import Any, Protocol
 
 from omega.b2 import files
-from omega.core import generations
+from omega.core import files as core_files
+from omega.core import generations, recovery_kit
+from omega.core.backup_disk import DiskLocation
+from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
+from omega.secrets.backup_disk import DiskKeys, DiskTarget
 from omega.site import nodes as site_nodes
 
 INIT_HINT = "run `rpiomega backup init` on the workstation"
@@ -25,7 +30,43 @@ class BackupSecretsError(Failure):
     """A secret file is missing or invalid. The message names the file, and never quotes its content."""
 
 
-def read(root: str | pathlib.Path, site: dict[str, Any], name: str) -> dict[str, Any]:
+class Target(Protocol):
+    """What differs between the bucket and the disk."""
+
+    def access(self, node: str, generation: int) -> dict[str, str]:
+        """Return ``repository``, the URL at which a node reaches one of its repositories, and any login for it."""
+
+    def credentials(self, node: str) -> dict[str, str]:
+        """Return what a node needs for all of its repositories."""
+
+    def maintenance_url(self, node: str, generation: int) -> str:
+        """Return the URL at which the master reaches a repository."""
+
+    def maintenance_credentials(self) -> dict[str, str]:
+        """Return the master's credentials for all repositories."""
+
+
+class BucketTarget:
+    """The B2 bucket, with the keys that `rpiomega backup init` has written to `folder`; see `Target`."""
+
+    def __init__(self, folder: pathlib.Path, site: dict[str, Any]) -> None:
+        self._folder = folder
+        self._bucket = _bucket(folder / "bucket.json", site)
+
+    def access(self, node: str, generation: int) -> dict[str, str]:
+        return {"repository": generations.url(self._bucket, node, generation)}
+
+    def credentials(self, node: str) -> dict[str, str]:
+        return {"region": self._bucket["region"], **_key(self._folder / generations.key_path(node))}
+
+    def maintenance_url(self, node: str, generation: int) -> str:
+        return generations.url(self._bucket, node, generation)
+
+    def maintenance_credentials(self) -> dict[str, str]:
+        return _key(self._folder / "maintenance")
+
+
+def read(root: str | pathlib.Path, site: dict[str, Any], name: str, disk: DiskKeys | None = None) -> dict[str, Any]:
     """
     Return a node's backup secrets. The master also gets the secrets for maintaining all repositories.
 
@@ -33,41 +74,73 @@ def read(root: str | pathlib.Path, site: dict[str, Any], name: str) -> dict[str,
 
     :param root: the master's secrets directory
     :param site: the site file's content
-    :return: dict: repository, password, region, key_id, key, earlier ({generation: {repository, password}}, those that
-        the node may read); for the master also maintenance ({key_id, key}), recovery (the passphrase), passwords
+    :param disk: None for a site without a backup disk
+    :return: dict. For the bucket: repository, password, region, key_id, key, earlier ({generation: {repository,
+        password}}, those that the node may read); for the master also maintenance ({key_id, key}), passwords
         ({node: password}), urls ({node: repository}), retired ({NODE.GENERATION: {repository, password}}, all
-        repositories that no node backs up to)
+        repositories that no node backs up to). ``disk`` has the same for the disk, with logins in place of keys.
+        The master gets ``recovery`` (the passphrase), and the disk's node gets ``server``
     :raises Failure: a file is missing, invalid or readable by others, or belongs to another cluster or bucket
     """
     folder = pathlib.Path(root) / "backup"
-    bucket = _bucket(folder / "bucket.json", site)
-    account = _key(folder / generations.key_path(name))
+    bucket = BucketTarget(folder, site) if site["backup"].get("bucket") else None
     phrase = _recovery(folder / "recovery")
-    names = site_nodes.backed_up(site)
     record = generations.GenerationRecord.load(str(folder))
-    record.set_roles({node: site_nodes.roles(site, node) for node in names}, phrase)
+    record.set_roles({node: site_nodes.roles(site, node) for node in site_nodes.backed_up(site)}, phrase)
+    if not bucket:  # a key that does not exist cannot be exposed
+        record.keys = {path: state for path, state in record.keys.items() if (folder / path).exists()}
     record.save(str(folder))
-    current = {node: len(record.nodes[node].passwords) for node in names}
-
-    def access(node: str, generation: int) -> dict[str, str]:
-        password = record.nodes[node].passwords[generation - 1]
-        return {"repository": generations.url(bucket, node, generation), "password": password}
-
-    secrets: dict[str, Any] = {**access(name, current[name]), "region": bucket["region"], **account}
-    earlier = range(record.nodes[name].oldest, current[name])
-    secrets["earlier"] = {str(generation): access(name, generation) for generation in earlier}
+    secrets = _target_secrets(bucket, record, site, name) if bucket else {}
+    if disk:
+        target = DiskTarget(disk, site, record)
+        secrets[DISK] = _target_secrets(target, record, site, name)
+        if site_nodes.backup_node(site) == name:
+            secrets["server"] = target.server_settings(phrase)
     if site_nodes.master(site) == name:
-        secrets["maintenance"] = _key(folder / "maintenance")
         secrets["recovery"] = phrase
-        secrets["passwords"] = {node: access(node, current[node])["password"] for node in names}
-        secrets["urls"] = {node: access(node, current[node])["repository"] for node in names}
+        _record_disk_location(folder, site)
+    return secrets
+
+
+def _target_secrets(
+    target: Target, record: generations.GenerationRecord, site: dict[str, Any], name: str
+) -> dict[str, Any]:
+    current = {node: len(record.nodes[node].passwords) for node in site_nodes.backed_up(site)}
+
+    def access(generation: int) -> dict[str, str]:
+        return {**target.access(name, generation), "password": record.nodes[name].passwords[generation - 1]}
+
+    secrets: dict[str, Any] = {**access(current[name]), **target.credentials(name)}
+    earlier = range(record.nodes[name].oldest, current[name])
+    secrets["earlier"] = {str(generation): access(generation) for generation in earlier}
+    if site_nodes.master(site) == name:
+        secrets["maintenance"] = target.maintenance_credentials()
+        secrets["passwords"] = {node: record.nodes[node].passwords[-1] for node in current}
+        secrets["urls"] = {node: target.maintenance_url(node, generation) for node, generation in current.items()}
         secrets["retired"] = {
-            f"{node}.{generation}": access(node, generation)
+            f"{node}.{generation}": {"repository": target.maintenance_url(node, generation), "password": password}
             for node, entry in record.nodes.items()
-            for generation in range(1, len(entry.passwords) + 1)
+            for generation, password in enumerate(entry.passwords, 1)
             if generation != current.get(node)
         }
     return secrets
+
+
+def _record_disk_location(folder: pathlib.Path, site: dict[str, Any]) -> None:
+    """Write what the recovery kit says about the disk. The code that reads the file cannot parse the site file."""
+    path = str(folder / recovery_kit.DISK_FILE)
+    node = site_nodes.backup_node(site)
+    if not node:
+        core_files.remove(path)
+        return
+    users = site.get("users") or {}
+    location = DiskLocation(
+        site["backup"]["disk"], site_nodes.address(site, node), users.get("admin", ""), users.get("port", 0)
+    )
+    fields = {"cluster": site.get("cluster", "omega"), "disk": str(location), "nodes": site_nodes.backed_up(site)}
+    text = json.dumps(fields) + "\n"
+    if core_files.read(path) != text:
+        core_files.write(path, text, 0o600, folder)
 
 
 def _bucket(path: pathlib.Path, site: dict[str, Any]) -> dict[str, Any]:

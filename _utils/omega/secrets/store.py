@@ -13,6 +13,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       monitoring/<file>          the secrets of the alert receivers, written by the owner
       lego/  certificates/       the ACME account and certificate; see omega.core.acme
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
+      backup/disk/               the CA, certificate and logins of the backup disk's server
       stacks/<name>.json         written by `rpiomega deploy`; see omega.apps.record_store
 
 Whoever has this directory controls the cluster. Back it up together with the site file.
@@ -33,11 +34,12 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from omega.b2 import files
-from omega.core import acme, built_images, layout, pki
+from omega.core import acme, backup_disk, built_images, layout, pki
 from omega.core import files as core_files
 from omega.core.errors import Failure
 from omega.secrets import alerts
 from omega.secrets import backup as backup_secrets
+from omega.secrets.backup_disk import DiskKeys
 from omega.site import nodes as site_nodes
 
 if TYPE_CHECKING:
@@ -194,9 +196,27 @@ class Store:
             return None
         with self.locked():
             try:
-                return backup_secrets.read(self.root, site, name)
+                return backup_secrets.read(self.root, site, name, self._disk_keys(site))
             except Failure as error:
                 return {"problem": str(error)}
+
+    def _disk_keys(self, site: dict[str, Any]) -> DiskKeys | None:
+        node = site_nodes.backup_node(site)
+        if not node:
+            return None
+        folder = f"backup/{backup_disk.SECRETS}"
+        ca, ca_key = self._server_authority(folder, f"{site.get('cluster', 'omega')} backups")
+        cert, key = self._certificate(f"{folder}/server", ca, ca_key, node, [], [site_nodes.address(site, node)])
+        seeds = {name: self._read_or_create(f"{folder}/logins/{name}", _uuid) for name in site_nodes.backed_up(site)}
+        return DiskKeys(ca.decode(), cert.decode(), key.decode(), seeds)
+
+    def _server_authority(self, folder: str, name: str) -> tuple[bytes, bytes]:
+        """Return (certificate, key) of the CA of a single server, and renew the certificate when it is due."""
+        ca, ca_key = self._pair(f"{folder}/ca.pem", f"{folder}/ca-key.pem", lambda: pki.new_ca(name))
+        renewed = pki.renewed_ca(ca, ca_key)
+        if renewed != ca:
+            _write(self.root / folder / "ca.pem", renewed)
+        return renewed, ca_key
 
     def registry_for(self, site: dict[str, Any], name: str) -> dict[str, Any] | None:
         """
@@ -210,18 +230,14 @@ class Store:
             return None
         address = site_nodes.address(site, master)
         with self.locked():
-            authority = f"{site.get('cluster', 'omega')} registry"
-            ca, ca_key = self._pair("registry/ca.pem", "registry/ca-key.pem", lambda: pki.new_ca(authority))
-            renewed = pki.renewed_ca(ca, ca_key)
-            if renewed != ca:
-                _write(self.root / "registry/ca.pem", renewed)
+            ca, ca_key = self._server_authority("registry", f"{site.get('cluster', 'omega')} registry")
             passwords = {
                 access: self._read_or_create(f"registry/{access}.password", _uuid).decode()
                 for access in built_images.PORTS
             }
-            secrets: dict[str, Any] = {"ca": renewed.decode()}
+            secrets: dict[str, Any] = {"ca": ca.decode()}
             if name == master:
-                cert, key = self._certificate("registry/server", renewed, ca_key, master, [], [address])
+                cert, key = self._certificate("registry/server", ca, ca_key, master, [], [address])
                 secrets.update(cert=cert.decode(), key=key.decode(), passwords=passwords)
         if "manager" in site_nodes.roles(site, name):
             secrets["logins"] = {

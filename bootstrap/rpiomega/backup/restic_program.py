@@ -80,7 +80,17 @@ def _from_vendor(folder: Path) -> str:
 
 
 def _from_debian(scratch: Path) -> str:
-    """Unpack Debian's package without root, using apt with private state folders. apt verifies Debian's signature."""
+    program = unpack_debian_program("restic", scratch)
+    if not _is_recent(program):
+        raise Failure("Debian's package does not run here")
+    return program
+
+
+def unpack_debian_program(name: str, scratch: Path) -> str:
+    """Unpack a package of Debian into an empty folder; return the path of its program of the same name. Raise Failure.
+
+    This needs no root: apt gets private state folders. It verifies Debian's signature.
+    """
     for folder in ("lists/partial", "cache/archives/partial", "etc"):
         (scratch / folder).mkdir(parents=True)
     (scratch / "status").touch()
@@ -99,11 +109,9 @@ def _from_debian(scratch: Path) -> str:
         "Acquire::IndexTargets::deb::DEP-11::DefaultEnabled": "false",
     }
     command = ["apt-get", *(part for key, value in options.items() for part in ("-o", f"{key}={value}"))]
-    for step in (["update"], ["download", "restic"]):
+    for step in (["update"], ["download", name]):
         process = subprocess.run([*command, *step], cwd=scratch, capture_output=True, check=False, timeout=APT_TIMEOUT)
         if process.returncode:
             raise Failure(f"cannot download Debian's package ({last_line(process.stderr or process.stdout)})")
-    subprocess.run(["dpkg-deb", "-x", str(next(scratch.glob("restic_*.deb"))), str(scratch / "x")], check=True)
-    if not _is_recent(program := str(scratch / "x/usr/bin/restic")):
-        raise Failure("Debian's package does not run here")
-    return program
+    subprocess.run(["dpkg-deb", "-x", str(next(scratch.glob("*.deb"))), str(scratch / "x")], check=True)
+    return str(scratch / "x/usr/bin" / name)

@@ -10,6 +10,7 @@ from rpiomega.site.values import (
     BackupBucket,
     BackupMode,
     Folder,
+    Name,
     Pattern,
     ResticVersion,
     SavedPath,
@@ -59,7 +60,7 @@ class Backup(Section):
     """Encrypted backups to a disk at home, a Backblaze B2 bucket or both, with one restic repository per node."""
 
     disk: Folder = Field("", description="Directory on a mounted disk or NAS share, such as `/mnt/usb`; empty: none.")
-    node: str = Field("", description="Node on which `disk` is mounted; empty: the master.")
+    node: Name = Field("", description="Node at home on which `disk` is mounted; unset: the master.")
     bucket: BackupBucket = Field(
         "", description="Bucket for a copy away from home, which `rpiomega backup init` creates; empty: none."
     )
@@ -94,7 +95,7 @@ class Backup(Section):
     max_age: int = Field(
         36, ge=26, le=8760, description="Hours without a new snapshot after which a backup is overdue."
     )
-    upload: int = Field(0, ge=0, le=10_000_000, description="Upload limit in KiB/s; 0: unlimited.")
+    upload: int = Field(0, ge=0, le=10_000_000, description="Upload limit to the bucket in KiB/s; 0: unlimited.")
     drill: Drill = Drill()
     ping: Url = Field(
         "",
