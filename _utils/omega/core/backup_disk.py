@@ -22,8 +22,8 @@ MAINTENANCE_PORT = 5498  # for the master, which also deletes
 SECRETS = "disk"  # in the master's backup secrets: the server's CA and certificate, and logins/NODE
 SETUP_HINT = "mount a disk, and run `rpiomega backup init --disk NODE:PATH`; see `rpiomega help backup`"
 MOUNT_HINT = "mount the disk, with an entry in /etc/fstab: see `rpiomega help backup`"
-_LOCATION = re.compile(
-    r"((?:(?P<user>[a-z_][\w-]*)@)?(?P<host>\w[\w.-]*)(:(?P<port>\d{1,5}))?:)?(?P<path>(/[^/\0\n]+)+)/?", re.ASCII
+LOCATION = re.compile(
+    r"((?:(?P<user>[a-z_][\w-]*)@)?(?P<host>\w[\w.-]*)(:(?P<port>\d{1,5}))?:)?(?P<path>(/[^/\0\n]+)+)/?"
 )
 
 
@@ -39,7 +39,7 @@ class DiskLocation:
     @classmethod
     def parse(cls, text: str) -> DiskLocation:
         """Return the location in a text. Raise ValueError."""
-        match = _LOCATION.fullmatch(text)
+        match = LOCATION.fullmatch(text)
         if not match:
             raise ValueError(f"{text} is not of the form HOST:/PATH or /PATH")
         return cls(match["path"], match["host"] or "", match["user"] or "", int(match["port"] or 0))
@@ -61,7 +61,7 @@ def repository_name(node: str, generation: int) -> str:
 
 def generations_of(node: str, names: list[str]) -> list[int]:
     """Return a node's generations among the names of directories, oldest first."""
-    matches = [re.fullmatch(rf"{re.escape(node)}\.([1-9][0-9]?)", name) for name in names]
+    matches = [re.fullmatch(rf"{re.escape(node)}\.([1-9][0-9]{{0,2}})", name) for name in names]
     return sorted(int(match[1]) for match in matches if match)
 
 

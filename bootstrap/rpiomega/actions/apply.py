@@ -56,14 +56,17 @@ def apply(session: Session, names: Sequence[str], downgrade: bool = False) -> di
 def up(session: Session, names: Sequence[str], reboot: bool) -> dict[str, states.StateRun]:
     """Bootstrap nodes, accept their keys and apply the highstate; return the result of `apply`.
 
-    The master is always included, because it serves the site file. The managers admit new nodes, so they get the
-    highstate too.
+    The master is always included, because it serves the site file. The managers and the node with the backup disk admit
+    new nodes, so they get the highstate too.
 
     :param reboot: reboot the boards that need it
     :raises Refused: ``missing_secrets``, before any board is changed
     """
     boards = session.select([session.site.master.name, *names])
-    run = Apply(session, session.select([*boards, *(node.name for node in session.site.managers)]))
+    admitting = [node.name for node in session.site.managers]
+    if session.site.backup_node:
+        admitting.append(session.site.backup_node)
+    run = Apply(session, session.select([*boards, *admitting]))
     if secrets.required(session.site, run.names):
         secrets.require_present(session, run.names, _probe_master(session))
     check, _send, highstate = run.phases()  # the bootstrap sends the site file and the formula
@@ -196,7 +199,7 @@ class Apply:
         master = self._connect(row)
         inventory = master.step(upload.inventory_step(session), dry_run=True)
         formula = upload.formula_step(session, master.remote, row, inventory)
-        outcomes = master.steps([formula, upload.master_step(self.site, inventory)], session.dry_run)
+        outcomes = master.steps([formula, *upload.master_steps(self.site, inventory)], session.dry_run)
         if session.dry_run:
             self._unsent_formula = formula.commit not in ("", inventory.formula)
         elif outcomes[Master].status == "changed":

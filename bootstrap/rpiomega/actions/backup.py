@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from omega.core.generations import key_path
+from omega.core.generations import EXPOSED, key_path
 from omega.core.schema import Keys, Timestamp
-from rpiomega.actions.states import apply_states
-from rpiomega.backup import runs
+from rpiomega.actions.states import apply_on_node, apply_states
+from rpiomega.backup import phrase, runs
 from rpiomega.backup.account import Account, AdminKey
 from rpiomega.backup.init import BackupSetup
 from rpiomega.errors import NodeError
@@ -16,6 +16,8 @@ from rpiomega.health.doctor.backup import check
 from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.backup_disk import ReplaceDiskLogins
+from rpiomega.node.steps.backup_secrets import BackupSecrets
 from rpiomega.node.steps.membership import ReadMembership
 from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Bulk, Row
@@ -27,20 +29,25 @@ LIST_TIMEOUT = 900.0  # seconds
 Snapshot = Annotated[dict[str, Any], Keys({"id": str, "time": Timestamp, "group": str, "mode": str, "run": str})]
 
 
-def init(session: Session, admin_key: AdminKey, **options: bool) -> list[str] | None:
+def init(session: Session, admin_key: AdminKey | None, **options: bool) -> list[str] | None:
     """Set up the bucket and its keys, and give the nodes the keys that were replaced. `options`: see `BackupSetup`.
 
+    :param admin_key: None for a site without a bucket; a rotation also covers the disk
     :return: the commands that the user must run next; None if there was nothing to do
     :raises NodesFailed: a node did not get its new key
     """
     site = session.site
+    if admin_key is None:
+        return _rotate_without_bucket(session, options.get("rotate", False), options.get("rotate_all", False))
     account = Account(*admin_key, endpoint=site.b2.endpoint)
     setup = BackupSetup(site, account, session.master(), session.say, session.dry_run, **options)
     if not setup.run():
         return None
     written = setup.secrets.files
     replaced = setup.secrets.replace
-    if replaced:
+    if site.backup.disk and (setup.rotate or setup.rotate_all):
+        _rotate_disk_logins(session)
+    elif replaced:
         _deliver_keys(session, [name for name in site.nodes if key_path(name) in replaced or name == site.master.name])
     is_new = any(path not in replaced for path in written)
     commands = [_apply_command(site, setup.master)] if is_new else []
@@ -49,6 +56,35 @@ def init(session: Session, admin_key: AdminKey, **options: bool) -> list[str] | 
     if is_new or "reader" in written:
         commands.append("rpiomega backup kit")
     return [] if session.dry_run else commands
+
+
+def _rotate_without_bucket(session: Session, rotate: bool, rotate_all: bool) -> list[str] | None:
+    master = session.master()
+    stored = master.step(BackupSecrets(), dry_run=True)
+    rotate_all |= stored.keys.get("recovery") == EXPOSED
+    if not (rotate or rotate_all):
+        return None
+    commands = ["rpiomega backup now"]
+    if rotate_all:
+        session.say(f"{'would ' if session.dry_run else ''}generate the recovery phrase, and start new repositories")
+        following = {name: number + 1 for name, number in stored.generations.items()}
+        step = BackupSecrets({"recovery": phrase.generate() + "\n"}, {"recovery": ""}, following, {"recovery": ""})
+        master.step(step, session.dry_run)
+        commands.append("rpiomega backup kit")
+    _rotate_disk_logins(session)
+    return [] if session.dry_run else commands
+
+
+def _rotate_disk_logins(session: Session) -> None:
+    session.say(f"{'would ' if session.dry_run else ''}replace the logins and the certificate of the disk's server")
+    if session.dry_run:
+        return
+    site = session.site
+    session.master().step(ReplaceDiskLogins(site.backed_up, certificates=True))
+    try:
+        apply_on_node(session, site.backup_node, ["backup.server"])  # first: the master needs the new server
+    finally:
+        _deliver_keys(session, site.backed_up)
 
 
 def _apply_command(site: Site, master: Node) -> str:

@@ -6,19 +6,23 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from omega.core import generations
+from omega.core import backup_disk, generations
+from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
 from omega.core.generations import DELETED, EXPOSED, key_path
 from rpiomega.actions import backup
 from rpiomega.backup import kit as kits
-from rpiomega.backup.account import Account, AdminKey, kit_account
-from rpiomega.backup.discovery import newest_generation
+from rpiomega.backup.account import Account, AdminKey
+from rpiomega.backup.discovery import list_disk
 from rpiomega.backup.init import BackupSetup
+from rpiomega.backup.targets import BucketTarget
 from rpiomega.errors import NodeError, Refused, Stopped
+from rpiomega.node.steps.backup_disk import ReplaceDiskLogins
 from rpiomega.node.steps.backup_secrets import BackupLoan, BackupSecrets, BackupSecretsResult
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import Phase
 from rpiomega.remote.session import Session
+from rpiomega.site import Site
 
 OLD_MASTER_NOTE = (
     "the old master's card contains all backup keys and the recovery phrase; unless you have erased or destroyed it, "
@@ -28,7 +32,7 @@ OLD_MASTER_NOTE = (
 
 @dataclass
 class KeyRevocation:
-    """Revokes the B2 keys of boards that leave the cluster. Run `phases`, and call `require_complete` at the end.
+    """Revokes the B2 keys and disk logins of boards that leave. Run `phases`, and `require_complete` at the end.
 
     A node that is in the site file gets a new key, and keeps its repository. The repository of any other node, or of a
     stolen master, is retired. Without the admin key, the master records the old key as exposed, until
@@ -51,17 +55,20 @@ class KeyRevocation:
         :param resumed: returns whether an earlier run has already set up a node's new board
         :param restored_master: the master's secrets come from a backup, so any node may have a newer key or repository
         """
-        if not self.session.site.backup.bucket:
+        if not self.session.site.backup.enabled:
             return []
-        title = "Revoke the old B2 key"
+        title = "Revoke the old B2 key" if self.session.site.backup.bucket else "Revoke the old login to the disk"
         if any(map(self._retires, self.names)):
             title += ", and retire its backup repository"
         return [Phase(title, lambda: self._run(resumed, restored_master))]
 
     def rotate_all(self) -> None:
-        """Replace all backup secrets of a stolen master, if the admin key is at hand."""
+        """Replace all backup secrets of a stolen master, unless a bucket's admin key is not at hand."""
         session = self.session
-        if not self.problem or (admin_key := self.admin_key()) is None:
+        if not self.problem:
+            return
+        admin_key = None
+        if session.site.backup.bucket and (admin_key := self.admin_key()) is None:
             return
         try:
             commands = backup.init(session, admin_key) or []
@@ -84,39 +91,52 @@ class KeyRevocation:
         session = self.session
         master = self.session.master()
         stored = master.step(BackupSecrets(), dry_run=True)
-        names = [name for name in self.names if key_path(name) in stored.present]
+        names = [name for name in self.names if key_path(name) in stored.present or name in stored.generations]
         names = [name for name in names if name in session.site.nodes or stored.keys.get(key_path(name)) != DELETED]
         if not names:
             return
         old_boards = [name for name in names if not resumed(name)]
+        if session.site.backup.disk:
+            master.step(ReplaceDiskLogins(old_boards))
         retired = list(filter(self._retires, old_boards))
         known = self._discover(stored, session.site.backed_up if restored_master else retired)
         changed = {name: number for name, number in known.items() if number > stored.generations.get(name, 1)}
         changed |= {name: known[name] + 1 for name in retired}
         # A node with a newer repository than recorded also has a newer key, which the restored master does not know.
-        exposed = dict.fromkeys(map(key_path, [*old_boards, *changed]), EXPOSED)
+        exposed = {path: EXPOSED for path in map(key_path, [*old_boards, *changed]) if path in stored.present}
         if self.stolen_master:
             # The keys stay valid for now: the kit's key is needed to resume the replacement.
             master.step(BackupSecrets(generations=changed, keys={**exposed, "recovery": EXPOSED}))
-            self.problem = "the stolen master's B2 keys and recovery phrase would open the next backups"
+            self.problem = "the stolen master's backup keys and recovery phrase would open the next backups"
             return
         stored = master.step(BackupSecrets(generations=changed, keys=exposed))
         pending = [name for name in names if stored.keys.get(key_path(name)) == EXPOSED]
-        if pending and (cause := self._revoke(pending, restored_master)):
+        if pending and session.site.backup.bucket and (cause := self._revoke(pending, restored_master)):
             self.problem = f"the old B2 key of {', '.join(pending)} is not revoked: {cause}"
             session.say(f"{self.problem}; continuing")
 
     def _discover(self, stored: BackupSecretsResult, names: list[str]) -> dict[str, int]:
-        """Return node -> its newest generation, according to the master or the bucket."""
-        known = {name: stored.generations.get(name, 1) for name in names}
-        if not names:
-            return known
+        """Return node -> its newest generation, according to the master or a target."""
+        site = self.session.site
+        known = {name: [stored.generations.get(name, 1)] for name in names}
+        if names and site.backup.disk:
+            with self._optional("on the disk"):
+                repositories = list_disk(self.session)
+                for name in names:
+                    known[name] += backup_disk.generations_of(name, repositories)
+        if names and site.backup.bucket and stored.bucket:
+            with self._optional("in the bucket"):
+                bucket = BucketTarget(kits.read_from_master(self.session.master().remote, site.master.name))
+                for name in names:
+                    known[name] += bucket.generations(name)
+        return {name: max(numbers) for name, numbers in known.items()}
+
+    @contextlib.contextmanager
+    def _optional(self, place: str) -> Iterator[None]:
         try:
-            kit = kits.read_from_master(self.session.master().remote, self.session.site.master.name)
-            return {name: newest_generation(kit_account(kit), kit["bucket"], name, known[name]) for name in names}
+            yield
         except Failure as error:
-            self.session.warn(f"warning: cannot check for repositories that the master does not know: {error.message}")
-            return known
+            self.session.warn(f"warning: cannot check for newer repositories {place}: {error.message}")
 
     def _revoke(self, names: list[str], restored_master: bool) -> str:
         """Replace or delete the keys of nodes at B2. Return the cause of a failure; empty on success."""
@@ -139,7 +159,7 @@ class KeyRevocation:
 
 @contextlib.contextmanager
 def lend_access(session: Session, row: Row, denied: bool) -> Iterator[bool]:
-    """Lend a new board the kit's read-only key, and the passwords of all earlier repositories of its node.
+    """Lend a new board the kit's read-only key, and the credentials of all earlier repositories of its node.
 
     Only for a board that has not yet joined the swarm, and so has run no containers. The files are kept in memory.
 
@@ -154,10 +174,12 @@ def lend_access(session: Session, row: Row, denied: bool) -> Iterator[bool]:
         yield False
         return
     kit = kits.read_from_master(master.remote, session.site.master.name)
-    files = {"aws": kits.aws_credentials(kit)}
-    for number, password in enumerate(kits.read_passwords(master.remote, name)[:-1], 1):
-        files[f"earlier/{number}/repository"] = generations.url(kit, name, number)
-        files[f"earlier/{number}/password"] = password
+    passwords = kits.read_passwords(master.remote, name)
+    files = {}
+    if session.site.backup.bucket:
+        files |= _bucket_loan(kit, name, passwords[:-1])
+    if session.site.backup.disk:  # the node has logins of its own for the later generations
+        files |= _disk_loan(session.site, kit, name, passwords[: stored.oldest.get(name, 1) - 1])
     node = session.node(name, row)
     try:
         node.step(BackupLoan(files))
@@ -165,3 +187,21 @@ def lend_access(session: Session, row: Row, denied: bool) -> Iterator[bool]:
     finally:
         with contextlib.suppress(NodeError, Stopped):  # the state `backup` also ends the loan
             node.step(BackupLoan())
+
+
+def _bucket_loan(kit: kits.Kit, node: str, passwords: list[str]) -> dict[str, str]:
+    files = {"aws": kits.aws_credentials(kit)}
+    for number, password in enumerate(passwords, 1):
+        files[f"earlier/{number}/repository"] = generations.url(kit, node, number)
+        files[f"earlier/{number}/password"] = password
+    return files
+
+
+def _disk_loan(site: Site, kit: kits.Kit, node: str, passwords: list[str]) -> dict[str, str]:
+    address = site.nodes[site.backup_node].address
+    files = {}
+    for number, password in enumerate(passwords, 1):
+        files[f"{DISK}/earlier/{number}/repository"] = backup_disk.url(address, backup_disk.PORT, node, number)
+        files[f"{DISK}/earlier/{number}/password"] = password
+        files[f"{DISK}/earlier/{number}/login"] = backup_disk.loan_login(kit["recovery"], node, number)
+    return files

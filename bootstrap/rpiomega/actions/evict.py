@@ -28,7 +28,7 @@ from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
 from rpiomega.site import Site, SiteError, instances
-from rpiomega.site.document import TOP, comment_out
+from rpiomega.site.document import TOP, comment_out, with_values
 from rpiomega.site.load import parse
 
 GUIDE = "`rpiomega help stolen-board`"
@@ -169,8 +169,13 @@ class Eviction:
         """Return the site file's text with the node commented out, and its site. Raise BadInput."""
         path = self.session.site_file
         keys = [(TOP, "nodes", self.name), (TOP, "b2", "credentials", self.name)]
+        text = path.read_text(encoding="utf-8")
+        if self.session.site.backup_node == self.name:
+            master = self.session.site.master.name
+            text = with_values(text, {"backup.node": master})
+            self.session.warn(f"warning: {self.name} had the backup disk: mount one on {master}, then `rpiomega apply`")
         try:
-            text = comment_out(path.read_text(encoding="utf-8"), keys)
+            text = comment_out(text, keys)
             return text, instances.located(parse(text, path, files=False))
         except (ValueError, SiteError):
             raise entry_in_site_file(self.session, self.name) from None

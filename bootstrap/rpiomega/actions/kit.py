@@ -9,11 +9,12 @@ from pathlib import Path
 from typing import Any
 
 from omega.core import generations
+from omega.core.backup_disk import DiskLocation
 from omega.core.files import replacing
 from rpiomega.backup import kit as kits
-from rpiomega.backup import restic_program
 from rpiomega.backup.account import kit_account
-from rpiomega.backup.repositories import Repositories, RepositoryError
+from rpiomega.backup.repositories import Repositories, open_repositories
+from rpiomega.backup.targets import RepositoryError, Target, locate_disk
 from rpiomega.errors import BadInput, ChecksFailed, NodeError, Refused
 from rpiomega.node import backup_kit
 from rpiomega.node.steps.backup_secrets import BackupKit
@@ -47,25 +48,21 @@ def write(session: Session, path: Path | None, overwrite: bool) -> tuple[Path, P
     return files
 
 
-def check(session: Session, kit: dict[str, Any]) -> None:
+def check(session: Session, kit: dict[str, Any], disk: DiskLocation | None = None) -> None:
     """Open every repository with the kit alone, then record the check on the master if it is reachable.
 
+    :param disk: see `locate_disk`
+    :raises NodeError: the disk is unavailable
     :raises ChecksFailed: a repository did not open
     :raises Refused: ``stale``: the master has a newer key, phrase or list of nodes
     """
-    repositories = Repositories(kit, restic_program.path(session.say))
-    failed = False
-    session.say(f"opening {len(kit['nodes'])} repositories with {repositories.restic}")
-    for node in kit["nodes"]:
-        try:
-            session.say(f"{node}: opens, {report.count(len(repositories.snapshots(node)), 'snapshot')}")
-        except RepositoryError as error:
-            if error.kind == "no_repository" and node not in session.site.backed_up:  # see `rpiomega backup delete`
-                session.say(f"{node}: has left the cluster, and has no repository")
-                continue
-            session.warn(f"{error.subject}: {error.message}", f"  next: {error.hint}")
-            failed = True
-    if failed:
+    site = session.site if session.has_site_file else None
+    with open_repositories(session, kit, site, locate_disk(kit, site, disk)) as repositories:
+        session.say(f"opening the repositories of {report.count(len(kit['nodes']), 'node')} with {repositories.restic}")
+        results = [
+            _opens(session, repositories, target, node) for target in repositories.targets for node in kit["nodes"]
+        ]
+    if not all(results):
         raise ChecksFailed
     try:
         current = session.master().step(BackupKit(backup_kit.digest(kit), int(time.time())))
@@ -74,9 +71,22 @@ def check(session: Session, kit: dict[str, Any]) -> None:
         return
     if not current:
         missing = [name for name in session.site.backed_up if name not in kit["nodes"]]
-        reason = f"it lacks {', '.join(missing)}" if missing else "its key, phrase, master or nodes have changed"
+        reason = f"it lacks {', '.join(missing)}" if missing else "its disk, key, phrase, master or nodes have changed"
         raise Refused("stale", f"this kit opens its repositories, but is stale: {reason}", "rpiomega backup kit")
     session.say(f"the kit is complete and current; {session.site.master.name} recorded the check")
+
+
+def _opens(session: Session, repositories: Repositories, target: Target, node: str) -> bool:
+    try:
+        snapshots = repositories.snapshots_of(target, node)
+    except RepositoryError as error:
+        if error.kind == "no_repository" and node not in session.site.backed_up:  # see `rpiomega backup delete`
+            session.say(f"{node}: has left the cluster, and has no repository {target.place}")
+            return True
+        session.warn(f"{error.subject}: {error.message}", f"  next: {error.hint}")
+        return False
+    session.say(f"{node}: opens, {report.count(len(snapshots), 'snapshot')} {target.place}")
+    return True
 
 
 def download_repository(
@@ -92,6 +102,8 @@ def download_repository(
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", node):
         raise BadInput(f"{node} is not a valid node name")
     kit = kit or kits.read_from_master(session.master().remote, session.site.master.name)
+    if "bucket" not in kit:
+        raise BadInput("only a bucket keeps deleted files", "for an earlier backup on the disk, restore with --at")
     account = kit_account(kit)
     bucket = kit["bucket"]
     marker = _start_download(folder, {"bucket": bucket, "node": node, "at": at})

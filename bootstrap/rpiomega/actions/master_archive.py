@@ -5,12 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from omega.core import authorized_keys
-from rpiomega.backup import restic_program, site_files
+from omega.core.backup_disk import DiskLocation
+from rpiomega.backup import site_files
 from rpiomega.backup.archive import content, encrypted, live, snapshot
 from rpiomega.backup.archive.content import MasterArchive
 from rpiomega.backup.archive.encrypted import EncryptedArchive
 from rpiomega.backup.kit import Kit
-from rpiomega.backup.repositories import Repositories
+from rpiomega.backup.repositories import Repositories, open_repositories
 from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.formula import SITE_FILES
 from rpiomega.node.steps.inventory import SERVED
@@ -54,7 +55,13 @@ def check(file: Path, passphrase_file: Path | None) -> MasterArchive:
     return encrypted.read(file).decrypt(encrypted.get_passphrase(passphrase_file))
 
 
-def load(session: Session, source: Source, passphrase_file: Path | None = None, at: float = 0) -> MasterArchive:
+def load(
+    session: Session,
+    source: Source,
+    passphrase_file: Path | None = None,
+    at: float = 0,
+    disk: DiskLocation | None = None,
+) -> MasterArchive:
     """Return a lost master's archive. Restore the site file and the files that it names, if they are missing.
 
     Without any site, the current folder becomes the site. Call this before the first use of `session.site`. A dry run
@@ -62,6 +69,7 @@ def load(session: Session, source: Source, passphrase_file: Path | None = None, 
 
     :param passphrase_file: for an archive file; None: prompt
     :param at: for a kit: use the newest backup up to this time, in seconds since 1970; 0: the newest
+    :param disk: where the backup disk is now; the site file is changed accordingly
     :raises Refused: ``other_cluster``, ``other_master``, ``other_bucket``: the source does not match the site file;
         ``outdated_keys``: see `admins.conflicts`;
         ``no_backup_keys``; the kinds of `EncryptedArchive.decrypt`, `snapshot.find` and `snapshot.read`
@@ -76,15 +84,34 @@ def load(session: Session, source: Source, passphrase_file: Path | None = None, 
         _require_matching_archive(site or archive.site, archive, source.name)
         session.say(f"{source.name}: {archive.describe()}")
         _restore_site_files(session, archive, lambda key, _name: archive.read(f"{SITE_FILES}/{key}"))
+        _record_disk(session, disk)
         return archive
 
     if site:
         _require_matching_kit(site, source)
-    repositories = Repositories(source, restic_program.path(session.say))
+    with open_repositories(session, source, site, disk) as repositories:
+        archive = _read_backup(session, repositories, site.master.name if site else source["master"], at)
+    if repositories.disk and (disk or not site):
+        _record_disk(session, repositories.disk.location)
+    return archive
+
+
+def _record_disk(session: Session, location: DiskLocation | None) -> None:
+    """Write the place of the backup disk to the site file, if the disk is on a node and the file says otherwise."""
+    if session.dry_run or not location:
+        return
+    site = load_site(session.site_file, files=False)
+    name = next((name for name, node in site.home_nodes.items() if location.host in (name, *node.destinations)), "")
+    if name and (name, location.path) != (site.backup_node, site.backup.disk):
+        site_files.set_disk(session.site_file, name, location.path)
+        session.say(f"{session.site_file}: the backup disk is now {location.path} on {name}")
+
+
+def _read_backup(session: Session, repositories: Repositories, master: str, at: float) -> MasterArchive:
     session.say(f"reading the master's backup with {repositories.restic}")
-    newest = snapshot.find(repositories, site.master.name if site else source["master"], at)
+    newest = snapshot.find(repositories, master, at)
     archive = snapshot.read(repositories, newest)
-    session.say(f"{newest}: {archive.describe()}")
+    session.say(f"{newest} {repositories.place_of(master, newest.id)}: {archive.describe()}")
 
     def read_copy(key: str, name: str) -> bytes:
         if key.startswith(CONSUL_ARCHIVE):  # too large for an archive
@@ -116,9 +143,10 @@ def _require_matching_archive(site: Site, archive: MasterArchive, name: str) -> 
     if master != site.master.name:
         cause = f"{name} is for the master {master}, but the site file gives that role to {site.master.name}"
         raise Refused("other_master", cause, f"give the role master back to {master}, or use a newer archive")
-    if site.backup.bucket and not archive.read(content.BUCKET_FILE):
+    needed = content.BUCKET_FILE if site.backup.bucket else snapshot.RECOVERY_PHRASE
+    if site.backup.enabled and not archive.read(needed):
         cause = f"{name} was saved before `rpiomega backup init`, so it cannot open the backups"
-        hint = "use the recovery kit; if there are no backups, remove backup.bucket from the site file"
+        hint = "use the recovery kit; if there are no backups, remove the section `backup` from the site file"
         raise Refused("no_backup_keys", cause, hint)
 
 
@@ -126,8 +154,12 @@ def _require_matching_kit(site: Site, kit: Kit) -> None:
     if kit["cluster"] != site.cluster:
         cause = f"the kit is for cluster {kit['cluster']}, but the site file is for cluster {site.cluster}"
         raise Refused("other_cluster", cause, OTHER_CLUSTER_HINT)
-    if kit["bucket"] != site.backup.bucket:
-        cause = f"the kit is for bucket {kit['bucket']}, but backup.bucket is {site.backup.bucket or 'empty'}"
+    bucket = kit.get("bucket", "")
+    if site.backup.disk and not (bucket and site.backup.bucket):  # the bucket was added or removed since
+        return
+    if bucket != site.backup.bucket or not site.backup.enabled:
+        target = f"bucket {bucket}" if bucket else "a disk that the site file lacks"
+        cause = f"the kit is for {target}, and backup.bucket is {site.backup.bucket or 'empty'}"
         raise Refused("other_bucket", cause, "correct the site file, or move it away to restore the saved site file")
 
 

@@ -18,8 +18,9 @@ from rpiomega.actions import build, master_archive
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.backup_access import lend_access
 from rpiomega.actions.deploy.restore import restore_moved_apps
-from rpiomega.actions.states import StateRun, apply_states
+from rpiomega.actions.states import StateRun, apply_on_node, apply_states
 from rpiomega.backup import restore
+from rpiomega.backup.discovery import list_disk
 from rpiomega.errors import CallError, NodeError
 from rpiomega.node import backup_kit
 from rpiomega.node.steps.backup_secrets import BackupKit
@@ -56,6 +57,26 @@ class Recovery:
     outdated: list[str] = field(default_factory=list)  # one line for each app that lacks its newest backup
     unbuilt: set[str] = field(default_factory=set)  # the stacks whose built images were not restored
     _restored: dict[str, dict[str, Any]] = field(default_factory=dict)
+
+    def serve_disk(self) -> list[Phase]:
+        """Return the phase in which the backup disk's server learns the new boards' logins; none without a disk."""
+        if not self.session.site.backup.disk:
+            return []
+        return [Phase("Serve the backup disk", self._serve_disk)]
+
+    def _serve_disk(self) -> None:
+        """Raise NodeError if the only backups are unavailable: the nodes would start without their data."""
+        session = self.session
+        site = session.site
+        try:
+            apply_on_node(session, site.backup_node, ["packages.proxy", "firewall", "backup.server"])
+            if not list_disk(session):
+                hint = "mount the disk with the backups; if it is lost, remove backup.disk from the site file for now"
+                raise NodeError(f"{site.backup.disk} has no backups of this cluster", hint, subject=site.backup_node)
+        except NodeError as error:
+            if not site.backup.bucket:
+                raise
+            session.warn(f"warning: restoring from the bucket, without the disk: {error}; later run `rpiomega apply`")
 
     def install(self, names: Sequence[str], with_consul: Collection[str] = ()) -> NodePhase:
         """Return the phase that installs what a restore needs; on the nodes `with_consul`, Consul too."""

@@ -8,17 +8,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from omega.core.backup_disk import DiskLocation
 from omega.core.rfc3339 import seconds
 from rpiomega.actions import master_archive
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.backup_access import OLD_MASTER_NOTE, KeyRevocation
 from rpiomega.actions.recovery import Recovery
-from rpiomega.backup import restic_program
 from rpiomega.backup.account import AdminKey
 from rpiomega.backup.archive import live
 from rpiomega.backup.archive.content import CONSUL_MARKER, MINION_KEYS, MasterArchive
 from rpiomega.backup.archive.encrypted import EncryptedArchive
-from rpiomega.backup.repositories import Repositories
+from rpiomega.backup.repositories import Repositories, open_repositories
 from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
@@ -43,6 +43,7 @@ class ClusterRestoreRequest:
     :param force: also replace files on the master that differ
     :param skip_failed: continue even if a folder or volume cannot be restored
     :param admin_key: see `KeyRevocation`
+    :param disk: where the backup disk is now, if not where the site file or the kit says
     """
 
     source: master_archive.Source = field(repr=False)
@@ -52,10 +53,11 @@ class ClusterRestoreRequest:
     force: bool = False
     skip_failed: bool = False
     admin_key: Callable[[], AdminKey | None] = lambda: None
+    disk: DiskLocation | None = None
 
 
 def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[list[str], KeyRevocation]:
-    """Restore the cluster. A dry run contacts no node, so it also works beside a live cluster.
+    """Restore the cluster. A dry run only reads the backups, so it also works beside a live cluster.
 
     :return: one line for each item that was not restored, and for each service that is down; and the revocation of the
         old boards' B2 keys, for the caller to check
@@ -64,7 +66,7 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     """
     session.print_steps = False
     source = request.source
-    archive = master_archive.load(session, source, request.passphrase_file, request.at)
+    archive = master_archive.load(session, source, request.passphrase_file, request.at, request.disk)
     session.site = load(session.site_file, files=not session.dry_run) if session.site_file.exists() else archive.site
     recovery = Recovery(session, FAILURE_HINT, request.at, request.skip_failed)
     if not session.site.backup.enabled:
@@ -75,9 +77,10 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
     elif isinstance(source, EncryptedArchive):
         session.say("the data comes from the nodes' backups")
     elif session.dry_run:
-        repositories = Repositories(source, restic_program.path())
-        for name in session.site.nodes:
-            session.say(f"{name}: {_describe_backup(repositories, name, request.at)}")
+        own_site = session.site if session.site_file.exists() else None
+        with open_repositories(session, source, own_site, request.disk) as repositories:
+            for name in session.site.nodes:
+                session.say(f"{name}: {_describe_backup(repositories, name, request.at)}")
     if session.site.backup.enabled and session.site.swarm.enabled and not request.new_swarm:
         require_former_manager(session.site, archive.site)
     if not session.dry_run:
@@ -151,6 +154,7 @@ def phases(
     ]
     if site.backup.enabled:
         result += [
+            *recovery.serve_disk(),
             recovery.install(nodes, with_consul={salt_master, manager}),
             recovery.restore_data(nodes),
             restore_state("Restore Consul", salt_master, "consul"),

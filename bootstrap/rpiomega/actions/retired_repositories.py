@@ -4,29 +4,35 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from omega.core import generations
+from omega.core import backup_disk, generations
 from rpiomega.backup import kit as kits
 from rpiomega.backup.account import Account, AdminKey, kit_account
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.backup_disk import DeleteRetiredRepositories
 from rpiomega.node.steps.backup_secrets import BackupSecrets
 from rpiomega.remote.report import size
 from rpiomega.remote.session import Session
 
 
 def sizes(session: Session, names: Collection[str] = ()) -> dict[str, int]:
-    """Return node -> the bytes that B2 stores for its retired repositories, for the nodes that have any.
+    """Return node -> the bytes of its retired repositories on all targets, for the nodes that have any.
 
     :param names: empty: all nodes, including those that have left the cluster
-    :raises Failure: the master or B2 is unreachable
+    :raises Failure: the master or a target is unreachable
     """
     master = session.master()
     recorded = master.step(BackupSecrets(), dry_run=True).generations
     current = {name: number for name, number in recorded.items() if number > 1 and (name in names or not names)}
     if not current:
         return {}
-    kit = kits.read_from_master(master.remote, session.site.master.name)
-    stored = {name: _call(kit_account(kit), "stored_bytes", kit["bucket"], name, current[name]) for name in current}
+    stored = dict.fromkeys(current, 0)
+    if session.site.backup.bucket:
+        kit = kits.read_from_master(master.remote, session.site.master.name)
+        stored = {name: _call(kit_account(kit), "stored_bytes", kit["bucket"], name, current[name]) for name in current}
+    if session.site.backup.disk:
+        for name, number in current.items():
+            stored[name] += _delete_from_disk(session, name, number, dry_run=True)
     return {name: amount for name, amount in stored.items() if amount}
 
 
@@ -44,24 +50,36 @@ def delete(session: Session, name: str, admin_key: Callable[[], AdminKey], force
         cause = f"{name} has no retired repository, and a current repository cannot be deleted"
         raise Refused("not_retired", cause, "`rpiomega backup list` ends with the retired repositories")
     current = stored.generations[name]
-    bucket = stored.bucket["bucket"]
+    site = session.site
+    urls = []
+    retired = []
+    if site.backup.disk:
+        urls.append(backup_disk.url(site.nodes[site.backup_node].address, backup_disk.PORT, name, current))
+        retired += [f"{backup_disk.repository_name(name, number)} on the disk" for number in range(1, current)]
+    if site.backup.bucket:
+        urls.append(generations.url(stored.bucket, name, current))
+        retired += [f"{generations.prefix(name, number)} in the bucket" for number in range(1, current)]
     if not force:
-        _require_newer_backup(session, name, generations.url(stored.bucket, name, current))
-    retired = ", ".join(generations.prefix(name, number) for number in range(1, current))
-    session.say(f"{name}: permanently delete the retired repositories in bucket {bucket} ({size(total)}): {retired}")
-    if name in session.site.backed_up:
-        session.say(f"{name}: keep the current repository {generations.prefix(name, current)}")
+        _require_newer_backup(session, name, urls)
+    session.say(f"{name}: permanently delete the retired repositories ({size(total)}): {', '.join(retired)}")
+    if name in site.backed_up:
+        session.say(f"{name}: keep the current repository, number {current}")
     if not session.confirm():
         return
-    locked = _call(Account(*admin_key(), endpoint=session.site.b2.endpoint), "delete_files", bucket, name, current)
+    locked = 0
+    if site.backup.bucket:
+        account = Account(*admin_key(), endpoint=site.b2.endpoint)
+        locked = _call(account, "delete_files", stored.bucket["bucket"], name, current)
+    if site.backup.disk:
+        _delete_from_disk(session, name, current)
     session.say(f"{name}: {size(total - locked)} deleted")
     if locked:
         days = session.site.backup.hidden_days
         session.say(f"{name}: {size(locked)} under object lock could only be hidden; B2 deletes that in {days} days")
 
 
-def _require_newer_backup(session: Session, name: str, url: str) -> None:
-    """Raise Refused (``last_backup``) unless a node has all its data, and has backed it up to the repository `url`."""
+def _require_newer_backup(session: Session, name: str, urls: list[str]) -> None:
+    """Raise Refused (``last_backup``) unless a node has all its data, and has backed it up to each of `urls`."""
     hint = f"rpiomega backup now {name}"
     if name not in session.site.backed_up:
         reason = "it has left the cluster"
@@ -76,12 +94,19 @@ def _require_newer_backup(session: Session, name: str, url: str) -> None:
         if failed := (state.get("restored") or {}).get("failed"):
             reason = f"its restore left out {', '.join(failed)}"
             hint = f"rpiomega restore node {name}"
-        elif state.get("repository") == url and any(run["ok"] for run in state.get("history") or ()):
+        elif set(urls) <= {item.get("repository") for item in state.get("targets", {}).values() if item.get("success")}:
             return
         else:
             reason = "its current repository has no complete backup"
     cause = f"the retired repositories may have the only backup of {name}: {reason}"
     raise Refused("last_backup", cause, f"{hint}; to delete them anyway, add --force")
+
+
+def _delete_from_disk(session: Session, node: str, current: int, dry_run: bool = False) -> int:
+    """Delete the generations before `current`, and return the bytes that they still take."""
+    site = session.site
+    step = DeleteRetiredRepositories(site.backup.disk, site.cluster, node, current)
+    return session.node(site.backup_node).step(step, dry_run)
 
 
 def _call(account: Account, operation: str, bucket: str, node: str, current: int) -> int:

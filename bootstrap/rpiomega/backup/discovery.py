@@ -1,9 +1,12 @@
-"""Finds the newest generation of a node's repository in the bucket; see `omega.core.generations`."""
+"""Finds the newest generation of a node's repository on a target; see `omega.core.generations`."""
 
 from __future__ import annotations
 
 from omega.core.generations import prefix
 from rpiomega.backup.account import Account
+from rpiomega.errors import about_node
+from rpiomega.node.steps.backup_disk import ListDiskRepositories
+from rpiomega.remote.session import Session
 
 MAX_GENERATION = 100  # a node can create any number of folders below its own prefix
 
@@ -16,3 +19,10 @@ def newest_generation(account: Account, bucket: str, node: str, known: int = 1) 
     ):
         generation += 1
     return generation
+
+
+def list_disk(session: Session) -> list[str]:
+    """Return the names of the repositories on the site's backup disk. Raise NodeError if the disk is unavailable."""
+    site = session.site
+    with about_node(site.backup_node):
+        return session.node(site.backup_node).step(ListDiskRepositories(site.backup.disk, site.cluster), dry_run=True)

@@ -109,7 +109,7 @@ class BackupSetup:
         if "recovery" not in stored.present or self.rotate_all:
             self._report("generate the recovery phrase")
             self.secrets.files["recovery"] = phrase.generate() + "\n"
-        if stored.bucket and self.rotate_all:
+        if "recovery" in stored.present and self.rotate_all:
             self._start_repositories(stored)
         if not stored.bucket:
             self.secrets.files["bucket.json"] = self._bucket_file(current, admin["s3_endpoint"])

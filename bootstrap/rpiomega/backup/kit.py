@@ -12,7 +12,9 @@ from typing import Any
 
 import segno
 
-from omega.core import generations
+from omega.core import backup_disk, generations, recovery_kit
+from omega.core.backup_disk import DiskLocation
+from omega.core.errors import Failure
 from omega.core.git import query
 from omega.core.process import last_line
 from rpiomega import __version__, paths
@@ -22,10 +24,12 @@ from rpiomega.node import backup_kit
 from rpiomega.remote.ssh import Remote
 from rpiomega.revision import is_checkout
 
-Kit = dict[str, Any]  # the keys are backup_kit.FIELDS; `nodes` is a list, all other values are strings
+# The keys are backup_kit.FIELDS, without those of a target the site lacks. `nodes` is a list, the rest are strings.
+Kit = dict[str, Any]
 
 LABELS = {  # label on the page -> field
     "cluster": "cluster",
+    "disk": "disk",
     "bucket": "bucket",
     "endpoint": "endpoint",
     "region": "region",
@@ -35,7 +39,12 @@ LABELS = {  # label on the page -> field
     "master": "master",
     "nodes": "nodes",
 }
-PATTERNS = {"endpoint": r"https?://[^\s/@]+/?", "bucket": r"[A-Za-z0-9-]{6,63}", "region": r"\S+"}
+PATTERNS = {
+    "disk": backup_disk.LOCATION.pattern,
+    "endpoint": r"https?://[^\s/@]+/?",
+    "bucket": r"[A-Za-z0-9-]{6,63}",
+    "region": r"\S+",
+}
 COMPARE_HINT = "compare it with the printed page"
 PAGE = """\
 rpiomega recovery kit of cluster {cluster}, {date}
@@ -53,20 +62,34 @@ To restore the cluster you need this page, and a Linux machine with git and Pyth
     cd rpiomega && python3 -m venv .venv && .venv/bin/pip install . && . .venv/bin/activate
 2. Type the lines from `cluster` to `check` above into a file, kit.txt, in a new folder.
 3. Prepare blank boards (`rpiomega help boards`) with your SSH key, at the addresses of the lost nodes.
-4. Restore, in the folder of kit.txt. The site file and its files come from the backup; restic is downloaded.
+{mount}4. Restore, in the folder of kit.txt. The site file and its files come from the backup; restic is downloaded.
     rpiomega restore cluster --from kit.txt --dry-run    # shows what would be restored
     rpiomega restore cluster --from kit.txt    # all boards are lost
     rpiomega replace {master} --from kit.txt    # only the master is lost
 
 As a last resort, restore by hand on any machine with restic 0.17 or newer (https://restic.net):
-    export AWS_ACCESS_KEY_ID='{key_id}'  AWS_SECRET_ACCESS_KEY='(the key above)'  AWS_DEFAULT_REGION={region}
-    export RESTIC_REPOSITORY=s3:{endpoint}/{bucket}/hosts/{master}     # each node has its own repository
-    (after a theft or a lost role, a node continues in a subfolder: hosts/{master}/2, hosts/{master}/2/3, ...)
+{repositories}\
+  Then:
     restic --no-lock snapshots                                # the password is the recovery phrase above
     restic --no-lock restore latest --tag group=files --target ./restored
     restic --no-lock restore latest --tag group=volume:NAME --target ./restored    # a volume's files, or its dump
     restic --no-lock restore latest --tag group=salt --target ./restored           # the master's secrets and site file
-
+"""
+MOUNT_DISK = """\
+   Mount the backup disk at {path} on the board {host}, with an entry in /etc/fstab.
+   If you mount it on another board or path, add --disk ADDRESS:PATH to the commands below.
+"""
+OPEN_DISK = """\
+  From the disk, mounted at {path}, as root:
+    export RESTIC_REPOSITORY={folder}/{master}.1     # one for each node; take the highest number
+"""
+OPEN_BUCKET = """\
+  From the bucket:
+    export AWS_ACCESS_KEY_ID='{key_id}'  AWS_SECRET_ACCESS_KEY='(the key above)'  AWS_DEFAULT_REGION={region}
+    export RESTIC_REPOSITORY=s3:{endpoint}/{bucket}/hosts/{master}     # each node has its own repository
+    (after a theft or a lost role, a node continues in a subfolder: hosts/{master}/2, hosts/{master}/2/3, ...)
+"""
+BUCKET_PAST = """
 If an attacker deleted or overwrote backups, download an earlier state (`rpiomega help restore`):
     rpiomega backup past {master} --kit kit.txt --at '2026-05-01 03:00' --into ./repository
 """
@@ -78,21 +101,19 @@ def read_from_master(remote: Remote, master: str) -> Kit:
     :param master: the master's node name
     :raises Refused: ``unreadable``, ``damaged``
     """
-    files = " && ".join(f"cat {name} && printf '\\0'" for name in ("bucket.json", "reader", "recovery"))
-    process = remote.run(remote.as_root(f"cd {backup_kit.FOLDER} && {files} && ls -d nodes/*/key"))
+    files = "; ".join(f"cat {name}; printf '\\0'" for name in recovery_kit.FILES)
+    process = remote.run(remote.as_root(f"cd {backup_kit.FOLDER} || exit; {files}; ls -d nodes/*/key || true"))
     if process.returncode:
         cause = f"cannot read the backup secrets on the master: {last_line(process.stderr)}"
         raise Refused("unreadable", cause, backup_kit.INIT)
+    *texts, key_paths = process.stdout.decode(errors="replace").split("\0")
+    key_holders = re.findall(r"^nodes/(.+)/key$", key_paths, re.MULTILINE)
     try:
-        bucket_text, reader_text, recovery, key_paths = process.stdout.decode().split("\0")
-        bucket = json.loads(bucket_text)
-        key = backup_kit.key_file(reader_text)
-        kit = {name: bucket[name] for name in ("cluster", "bucket", "endpoint", "region")}
-        kit |= {"key_id": key["key_id"], "key": key["key"], "recovery": phrase.parse(recovery)}
-    except (ValueError, KeyError, TypeError):  # a traceback could quote a secret
-        cause = f"bucket.json or reader in {backup_kit.FOLDER} on the master is damaged"
-        raise Refused("damaged", cause, f"move the damaged file away, then {backup_kit.INIT}") from None
-    return kit | {"master": master, "nodes": sorted(path.split("/")[1] for path in key_paths.splitlines())}
+        kit = recovery_kit.from_files(master, dict(zip(recovery_kit.FILES, texts)), key_holders)
+    except Failure as error:
+        hint = f"move a damaged file away, then {backup_kit.INIT}"
+        raise Refused("damaged", f"in {backup_kit.FOLDER} on the master, {error.message}", hint) from None
+    return kit | {"recovery": phrase.parse(kit["recovery"])}
 
 
 def read_passwords(remote: Remote, node: str) -> list[str]:
@@ -152,8 +173,21 @@ def render_page(kit: Kit, now: float, install: str = "") -> str:
     :param now: seconds since 1970
     :param install: from `install_instructions`; by default those of this checkout
     """
-    return PAGE.format(
-        **{name: kit[name] for name in ("cluster", "key_id", "region", "bucket", "endpoint", "master")},
+    page = PAGE
+    mount = ""
+    repositories = ""
+    if "disk" in kit:
+        disk = DiskLocation.parse(kit["disk"])
+        mount = MOUNT_DISK.format(path=disk.path, host=disk.host)
+        repositories += OPEN_DISK.format(path=disk.path, folder=backup_disk.folder(disk.path, kit["cluster"]), **kit)
+    if "bucket" in kit:
+        page += BUCKET_PAST
+        repositories += OPEN_BUCKET.format(**kit)
+    return page.format(
+        cluster=kit["cluster"],
+        master=kit["master"],
+        mount=mount,
+        repositories=repositories,
         date=time.strftime("%Y-%m-%d", time.localtime(now)),
         lines=_format_lines(kit),
         install=install or install_instructions(),
@@ -174,21 +208,24 @@ def parse(text: str) -> Kit:
     :raises Refused: ``missing_field``, ``invalid_field``, ``checksum``; see also `phrase.parse`
     """
     kit = _parse_lines(text)
+    optional = ["disk"]
+    if "disk" in kit and not kit.keys() & set(recovery_kit.BUCKET_FIELDS):
+        optional += recovery_kit.BUCKET_FIELDS
     for label, field in LABELS.items():
-        if not kit.get(field):
+        if field not in optional and not kit.get(field):
             raise Refused(
                 "missing_field", f"the kit has no line `{label}:`", "type all lines from `cluster` to `check`"
             )
     kit["recovery"] = phrase.parse(kit["recovery"])
     for field, pattern in PATTERNS.items():
-        if not re.fullmatch(pattern, kit[field]):
+        if field in kit and not re.fullmatch(pattern, kit[field]):
             raise Refused("invalid_field", f"the kit's {field} is invalid", COMPARE_HINT)
     for name in (kit["master"], *kit["nodes"]):
         if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", name):
             raise Refused("invalid_field", f"{name} is not a valid node name", COMPARE_HINT)
     checksum = kit.pop("check", "")
     if checksum and checksum != _checksum(kit):
-        hint = "compare key, endpoint, master and nodes with the printed page"
+        hint = "compare disk, key, endpoint, master and nodes with the printed page"
         raise Refused("checksum", "the kit does not match its line `check:`", hint)
     return kit
 
@@ -207,7 +244,7 @@ def _without_credentials(url: str) -> str:
 
 def _format_lines(kit: Kit) -> str:
     values = kit | {"nodes": " ".join(kit["nodes"])}
-    lines = [f"{label + ':':<17}{values[field]}" for label, field in LABELS.items()]
+    lines = [f"{label + ':':<17}{values[field]}" for label, field in LABELS.items() if field in kit]
     return "\n".join([*lines, f"check: {_checksum(kit)}"])
 
 

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from omega.core.files import replacing
+from omega.core import files
 from rpiomega.node.steps.formula import WIFI_SECRET
 from rpiomega.site import selection
 from rpiomega.site.document import IDENTITY, KNOWN_HOSTS, flatten, named_files, settings, with_values
@@ -59,8 +59,19 @@ def restore(text: str, folder: Path, read_copy: ReadCopy, trusted: bool, say: Ca
     return text
 
 
+def with_disk(text: str, node: str, disk: str) -> str:
+    """Return a site file's text with the backup disk at the path `disk` on `node`."""
+    return with_values(text, {"backup.disk": disk, "backup.node": node})
+
+
+def set_disk(site_file: Path, node: str, disk: str) -> None:
+    """Change a site file as `with_disk` does."""
+    path = str(site_file.resolve())
+    files.write(path, with_disk(site_file.read_text(encoding="utf-8"), node, disk), files.mode_of(path) or 0o644)
+
+
 def write_private(path: Path, data: bytes) -> None:
     """Write a file atomically with mode 0600, and create its folder."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    with replacing(str(path.absolute())) as stream:
+    with files.replacing(str(path.absolute())) as stream:
         stream.write(data)

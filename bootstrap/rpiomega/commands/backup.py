@@ -11,8 +11,9 @@ from typing import Any
 
 import click
 
+from omega.core.backup_disk import DiskLocation
 from omega.core.errors import Failure
-from rpiomega.actions import app_backups, master_archive, retired_repositories
+from rpiomega.actions import app_backups, backup_disk, master_archive, retired_repositories
 from rpiomega.actions import backup as backups
 from rpiomega.actions import kit as kits
 from rpiomega.backup import render
@@ -174,22 +175,42 @@ def _require_admin_key(admin_key: Callable[..., AdminKey]) -> AdminKey:
 @options.connection()
 @options.dry_run
 @options.admin_key
+@click.option("--disk", metavar="[NODE:]PATH", callback=options.parse_disk, help="Back up to the disk mounted here.")
 @click.option("--rotate", is_flag=True, help="Replace all keys; the recovery phrase stays the same.")
 @click.option("--rotate-all", is_flag=True, help="Replace all keys and the recovery phrase; start new repositories.")
 @click.option("--change-bucket", is_flag=True, help="Apply the site file's settings to the cluster's existing bucket.")
 @options.pass_session
-def init(session: Session, admin_key: Callable[..., AdminKey], **flags: bool) -> None:
-    """Create the bucket and its keys at Backblaze B2, and copy the keys to the master.
+def init(session: Session, admin_key: Callable[..., AdminKey], disk: DiskLocation | None, **flags: bool) -> None:
+    """Set up backups to a disk at home, or to the site file's bucket at Backblaze B2.
 
-    Also revokes the keys of removed nodes, and the keys that a replaced board or a former manager knows. The
-    command is idempotent. Run it again after an interruption, and after adding a node to the site file.
+    --disk writes the disk to the site file, applies that, and makes the first backup. It also moves or replaces a disk.
+
+    Otherwise the command creates the bucket and its keys, and copies the keys to the master. It revokes the keys of
+    removed nodes, and those that a replaced board or a former manager knows. Run it again after an interruption, and
+    after adding a node to a site with a bucket.
     """
+    if disk and any(flags.values()):
+        raise click.UsageError("--disk cannot be combined with --rotate, --rotate-all or --change-bucket")
+    if disk:
+        _init_disk(session, disk)
+        return
     session.require_backups()
-    commands = backups.init(session, _require_admin_key(admin_key), **flags)
-    if commands is None:
+    bucket = session.site.backup.bucket
+    commands = backups.init(session, _require_admin_key(admin_key) if bucket else None, **flags)
+    if commands is None and not bucket:
+        _init_disk(session, DiskLocation(session.site.backup.disk))
+    elif commands is None:
         session.say("the bucket, its keys and the master's files match the site file: nothing to do")
     elif commands:
         session.say(f"next: {'; '.join(command + session.site_option for command in commands)}")
+
+
+def _init_disk(session: Session, disk: DiskLocation) -> None:
+    if not backup_disk.set_up(session, disk):
+        return
+    with on_interrupt("The first backup continues: `rpiomega backup now` reattaches."):
+        _run(session, (), "backup")
+    session.say(f"next: rpiomega backup drill{session.site_option}; rpiomega backup kit{session.site_option}")
 
 
 @backup.command()
@@ -201,8 +222,11 @@ def init(session: Session, admin_key: Callable[..., AdminKey], **flags: bool) ->
 )
 @click.option("--overwrite", is_flag=True, help="Replace an existing file.")
 @click.option("--check", type=options.Kit(), help="Test that this kit opens every repository.")
+@options.disk
 @options.pass_session
-def kit(session: Session, out: Path | None, overwrite: bool, check: dict[str, Any] | None) -> None:
+def kit(
+    session: Session, out: Path | None, overwrite: bool, check: dict[str, Any] | None, disk: DiskLocation | None
+) -> None:
     """Write the recovery kit: one page that opens every backup after master and workstation are lost.
 
     --check opens every repository with nothing but the kit. It uses this machine's restic, and downloads restic if
@@ -211,7 +235,7 @@ def kit(session: Session, out: Path | None, overwrite: bool, check: dict[str, An
     if check and (out or overwrite):
         raise click.UsageError("--check cannot be combined with --out or --overwrite")
     if check:
-        kits.check(session, check)
+        kits.check(session, check, disk)
     elif str(out) == "-":
         click.echo(kits.render(session)[0], nl=False)
     else:

@@ -25,6 +25,7 @@ from typing import Any, TypeVar
 import click
 from click.shell_completion import CompletionItem
 
+from omega.core.backup_disk import DiskLocation
 from omega.core.errors import Failure
 from rpiomega.remote.session import Session
 from rpiomega.site import selection
@@ -205,6 +206,22 @@ admin_key = click.option(
     type=click.Path(path_type=Path, dir_okay=False),
     callback=_admin_key_source,
     help="B2's admin key: a file with `key_id: ...` and `key: ...`, mode 0600; default: prompt. It stays here.",
+)
+
+
+def parse_disk(_context: click.Context, _parameter: click.Parameter, text: str | None) -> DiskLocation | None:
+    """Convert the value of an option --disk."""
+    try:
+        return DiskLocation.parse(text) if text else None
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+disk = click.option(
+    "--disk",
+    metavar="[ADDRESS:]PATH",
+    callback=parse_disk,
+    help="Where the backup disk is mounted now: on a board, or on this machine. Default: as in the site file or kit.",
 )
 
 

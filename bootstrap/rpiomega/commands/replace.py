@@ -20,6 +20,7 @@ from rpiomega.remote.session import Session
 @click.option("--host", default="", metavar="ADDRESS", help="The new board's current address, if not that of NODE.")
 @click.option("--from", "source", type=options.KitOrArchive(), help="For the master: its archive or the recovery kit.")
 @options.passphrase_file
+@options.disk
 @options.admin_key
 @options.at
 @click.option("--new-swarm", is_flag=True, help="For the master, if it was the only manager: create a new swarm.")
@@ -32,8 +33,8 @@ def replace(session: Session, **request: Any) -> None:
     and the new board on; leave the site file unchanged. Run the command again to resume after an interruption.
     If the master still runs, the command refuses, and lists the commands that retire it without losing data.
 
-    With backups, the node keeps its repository and gets a new B2 key. Without the admin key, the old key stays valid
-    until you run `rpiomega backup init`, and the exit code is 1.
+    With backups, the node keeps its repository and gets new credentials. Without the admin key, an old B2 key stays
+    valid until you run `rpiomega backup init`, and the exit code is 1.
     """
     if replace_node(session, ReplaceRequest(**request)):
         backup = f"; rpiomega backup now{session.site_option}" if session.site.backup.enabled else ""

@@ -156,6 +156,7 @@ def _restore(session: Session, node: str, request: RestoreRequest) -> None:
     "--from", "source", type=options.KitOrArchive(), required=True, help="The recovery kit, or the master archive."
 )
 @options.passphrase_file
+@options.disk
 @options.admin_key
 @options.connection()
 @options.dry_run
@@ -169,6 +170,7 @@ def cluster(session: Session, **request: Any) -> None:
 
     You need only the recovery kit or the master archive; a missing site file is restored from it. Data comes from the
     backups. A site without backups gets its secrets, keys and compose files, a new swarm, and no data.
+    Mount a backup disk on one of the boards first, with an entry in /etc/fstab.
 
     The blank boards must have the addresses of the lost nodes, or those that the site file gives as `host`. Run the
     command again to resume after an interruption. Exits with 1 if data is lost or a service is down, or if the old

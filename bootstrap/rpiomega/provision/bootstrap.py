@@ -169,7 +169,7 @@ class Bootstrap:
         # Salt comes first: other nodes wait for its build, and the user of its packages must read the site file.
         steps = self._salt(remote, row, inventory.salt, is_master=True)
         steps.append(upload.formula_step(self.session, remote, row, inventory))
-        return self._run_steps(remote, row, [*steps, upload.master_step(self.site, inventory)])[Master].result
+        return self._run_steps(remote, row, [*steps, *upload.master_steps(self.site, inventory)])[Master].result
 
     def _prepare(self, node: Node, name: str, identity: Identity) -> str:
         """Renew the identity of a cloned card, and disable SSH password authentication if the site requires it.

@@ -7,11 +7,15 @@ import shutil
 import tempfile
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from omega.core import files as core_files
 from omega.core import image_archive
+from rpiomega.backup import phrase
 from rpiomega.errors import NodeError
 from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.step import Step
+from rpiomega.node.steps.backup_secrets import RecoveryPhrase
 from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
 from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltSpec, ServedFile
 from rpiomega.node.steps.master import Master
@@ -47,9 +51,12 @@ def inventory_step(session: Session) -> ReadInventory:
     return ReadInventory(salt_spec(site), list(served_files(session).values()), site.formula.branch)
 
 
-def master_step(site: Site, inventory: Inventory) -> Master:
-    """Return the step that configures the Salt master, including the managers' peer permissions."""
-    return Master(inventory.salt.kind, [node.name for node in site.managers])
+def master_steps(site: Site, inventory: Inventory) -> list[Step[Any]]:
+    """Return the steps that configure the Salt master, including the managers' peer permissions."""
+    steps: list[Step[Any]] = [Master(inventory.salt.kind, [node.name for node in site.managers])]
+    if site.backup.disk:
+        steps.append(RecoveryPhrase(phrase.generate()))
+    return steps
 
 
 def served_files(session: Session) -> dict[Path, ServedFile]:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from omega.core.backup_disk import DiskLocation
 from omega.core.polling import until
 from omega.core.service_data import within
 from rpiomega.actions import master_archive, replication, states
@@ -52,6 +53,7 @@ class ReplaceRequest:
     :param at: restore the newest backup up to this time, in seconds since 1970; 0: the newest
     :param admin_key: see `KeyRevocation`
     :param compromised: for a master that was stolen: replace every secret that its card had
+    :param disk: with `source`: where the backup disk is now, if not where the site file or the kit says
     """
 
     name: str
@@ -62,6 +64,7 @@ class ReplaceRequest:
     at: float = 0.0
     admin_key: Callable[[], AdminKey | None] = lambda: None
     compromised: bool = False
+    disk: DiskLocation | None = None
 
 
 def replace(session: Session, request: ReplaceRequest) -> bool:
@@ -77,7 +80,9 @@ def replace(session: Session, request: ReplaceRequest) -> bool:
     if not site_missing:
         _validate(load(session.site_file, files=False), request)
     session.require_confirmable()
-    files = master_archive.load(session, request.source, request.passphrase_file).files if request.source else []
+    files = []
+    if request.source:
+        files = master_archive.load(session, request.source, request.passphrase_file, disk=request.disk).files
     if files and site_missing and session.dry_run:
         session.say(f"cannot check the board without {session.site_file}")
         return False
@@ -124,6 +129,8 @@ def _validate(site: Site, request: ReplaceRequest) -> None:
         raise BadInput(f"{name} is the master", hint)
     if name != site.master.name and has_source:
         raise BadInput(f"{name} is not the master", "omit --from")
+    if request.disk and not has_source:
+        raise BadInput("--disk is only for --from", "set backup.disk and backup.node in the site file instead")
     if request.compromised and name != site.master.name:
         raise BadInput(f"{name} is not the master", f"run `rpiomega remove {name} --compromised`")
     if request.new_swarm and not (site.backup.enabled and name == site.master.name and site.managers == [site.master]):
@@ -190,7 +197,7 @@ class Replacement:
                 Phase("Fail its replicated apps over", lambda: replication.evacuate(self.session, nodes, True))
             )
         if site.backup.enabled:
-            phases += [recovery.install(nodes), recovery.restore_data(nodes)]
+            phases += [*recovery.serve_disk(), recovery.install(nodes), recovery.restore_data(nodes)]
         if site.backup.enabled and is_master and self._is_only_consul_server():
             phases += [
                 recovery.install(nodes, with_consul=nodes),

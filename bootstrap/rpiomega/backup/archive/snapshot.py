@@ -77,8 +77,9 @@ def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
     if archive.read(RECOVERY_PHRASE).decode(errors="replace").lower().split() != kit["recovery"].split():
         cause = "it lacks the kit's recovery phrase, so the master of this cluster did not write it"
         raise Refused("other_cluster", cause, OTHER_BACKUP, origin)
-    bucket = _parse_json(archive.read(BUCKET_FILE), BUCKET_FILE, origin)
-    _expect(bucket, {"cluster": kit["cluster"], "bucket": kit["bucket"]}, BUCKET_FILE, origin)
+    if "bucket" in kit and archive.read(BUCKET_FILE):  # either may be older than the bucket
+        bucket = _parse_json(archive.read(BUCKET_FILE), BUCKET_FILE, origin)
+        _expect(bucket, {"cluster": kit["cluster"], "bucket": kit["bucket"]}, BUCKET_FILE, origin)
     site = {"cluster": archive.site.cluster, "master": archive.site.master.name}
     _expect(site, {"cluster": kit["cluster"], "master": snapshot.node}, "the site file", origin)
     return archive

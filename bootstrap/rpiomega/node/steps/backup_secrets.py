@@ -146,6 +146,25 @@ class BackupSecrets(Step[BackupSecretsResult]):
 
 
 @dataclass
+class RecoveryPhrase(Step[None]):
+    """Gives the master a recovery phrase, unless it has one. The master lacks the word list to generate it."""
+
+    step_name = "recovery_phrase"
+
+    phrase: str = field(repr=False)
+
+    def check(self) -> Diff:
+        diff = Diff()
+        if not self.board.exists(f"{FOLDER}/recovery"):
+            diff.add("generate the recovery phrase of the backups")
+        return diff
+
+    def apply(self) -> None:
+        BackupSecrets({"recovery": self.phrase + "\n"}).on(self.board).apply()
+        self.notes.append("only the recovery kit opens the backups if the master is lost: run `rpiomega backup kit`")
+
+
+@dataclass
 class BackupLoan(Step[None]):
     """Replaces the content of layout.BACKUP_LOAN, which `omega.backup.history` prefers to the node's own credentials.
 

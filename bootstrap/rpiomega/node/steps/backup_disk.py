@@ -1,0 +1,84 @@
+"""Reads the backup disk, deletes retired repositories from it, and manages its secrets on the master."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+from dataclasses import dataclass, field
+
+from omega.core import backup_disk, files
+from rpiomega.node.backup_kit import FOLDER
+from rpiomega.node.errors import StepError
+from rpiomega.node.step import Action, Diff, Step
+
+
+@dataclass
+class ListDiskRepositories(Step[list[str]]):
+    """Returns the names of a cluster's repositories on the disk. Fails if the disk is not mounted."""
+
+    step_name = "backup_disk"
+
+    disk: str
+    cluster: str
+
+    def result(self) -> list[str]:
+        if problem := backup_disk.mount_problem(self.disk):
+            raise StepError(problem, backup_disk.MOUNT_HINT)
+        folder = backup_disk.folder(self.disk, self.cluster)
+        return sorted(os.listdir(folder)) if os.path.isdir(folder) else []
+
+
+@dataclass
+class DeleteRetiredRepositories(Step[int]):
+    """Deletes a node's repositories before the generation `current`. Returns the bytes that they still take."""
+
+    step_name = "backup_disk_delete"
+
+    disk: str
+    cluster: str
+    node: str
+    current: int
+
+    def check(self) -> Diff:
+        return Diff([f"delete {path}" for path in self._paths()])
+
+    def apply(self) -> None:
+        for path in self._paths():
+            shutil.rmtree(path)
+
+    def result(self) -> int:
+        total = 0
+        for path in self._paths():
+            for folder, _, names in os.walk(path):
+                total += sum(os.lstat(os.path.join(folder, name)).st_size for name in names)
+        return total
+
+    def _paths(self) -> list[str]:
+        names = ListDiskRepositories(self.disk, self.cluster).result()
+        folder = backup_disk.folder(self.disk, self.cluster)
+        retired = [number for number in backup_disk.generations_of(self.node, names) if number < self.current]
+        return [f"{folder}/{backup_disk.repository_name(self.node, number)}" for number in retired]
+
+
+@dataclass
+class ReplaceDiskLogins(Action[None]):
+    """On the master: gives nodes new logins. The old ones end when the disk's node applies `backup.server`.
+
+    :param certificates: also delete the server's CA and certificate, which the master then generates again
+    """
+
+    step_name = "backup_disk_logins"
+
+    nodes: list[str] = field(default_factory=list)
+    certificates: bool = False
+
+    def run(self) -> None:
+        folder = self.board.path(f"{FOLDER}/{backup_disk.SECRETS}")
+        for node in self.nodes:
+            path = f"{folder}/logins/{node}"
+            if os.path.exists(path):  # overwritten, because a resumed restore would bring a deleted file back
+                files.write(path, secrets.token_hex(16), 0o600, folder)
+        if self.certificates:
+            for name in ("ca.pem", "ca-key.pem", "server"):
+                files.remove_tree(f"{folder}/{name}")
