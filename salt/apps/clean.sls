@@ -3,16 +3,24 @@
 
 apps.clean:
   service.dead:
-    - names: [rpiomega-boot-event.timer, rpiomega-update-check.timer, rpiomega-supervisor-image.timer]
+    - names:
+      - rpiomega-boot-event.timer
+      - rpiomega-update-check.timer
+      - rpiomega-supervisor-image.timer
+      - rpiomega-checkpoint-expiry.timer
+      - rpiomega-releases.path
     - enable: False
   file.absent:
     - require:
       - service: apps.clean
     - names:
-      {%- for job in ['boot-event', 'update-check', 'supervisor-image'] %}
+      {%- for job in ['boot-event', 'update-check', 'supervisor-image', 'checkpoint-expiry'] %}
       - /etc/systemd/system/rpiomega-{{ job }}.service
       - /etc/systemd/system/rpiomega-{{ job }}.timer
       {%- endfor %}
+      - /etc/systemd/system/rpiomega-releases.service
+      - /etc/systemd/system/rpiomega-releases.path
+      - /var/lib/rpiomega/releases
       - /var/lib/rpiomega/events
       - /var/lib/rpiomega/image-tags
       - {{ omega.consul.programs }}/supervisor.sh

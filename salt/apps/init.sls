@@ -7,6 +7,7 @@ include:
   - packages.dpkg
   - apps.haproxy
   - apps.image
+  - apps.releases
   - rpiomega.library
 
 {#- Debian 12 has only Compose 1, and `rpiomega deploy` then says that the node needs Docker's packages. #}
@@ -28,9 +29,11 @@ apps.supervisor:
     - require:
       - rpiomega_library: rpiomega.library
 
-{#- For the dashboard. A board without a clock knows the time of its boot only once it has reached a time server. #}
+{#- The first two are for the dashboard. A board without a clock knows the time of its boot only once it has
+    reached a time server. #}
 {% for job, module, after_boot, interval in [
-    ('boot-event', 'core.events', '3min', ''), ('update-check', 'apps.update_check', '20min', '12h')] %}
+    ('boot-event', 'core.events', '3min', ''), ('update-check', 'apps.update_check', '20min', '12h'),
+    ('checkpoint-expiry', 'apps.checkpoints.store', '30min', '12h')] %}
 apps.{{ job }}:
   file.managed:
     - names:

@@ -93,7 +93,7 @@ def test_a_manual_app_fails_over_only_on_command(site):
     assert not a.is_mounted()
 
 
-def test_no_write_is_lost_by_a_move_a_rewind_or_switching_off(site):
+def test_no_write_is_lost_by_a_move_or_switching_off(site):
     a, b, c = site.replicate(AUTO)
     container = a.start_container()
     assert a.call("move", target="c") == "c"
@@ -103,17 +103,11 @@ def test_no_write_is_lost_by_a_move_a_rewind_or_switching_off(site):
     wait("the former primary to retire", lambda: not a.folder.exists())
     assert not list(a.pool.glob("kept-*"))
 
-    c.call("checkpoint")
-    c.write("migrated")
-    kept = c.path(c.call("rewind"))
-    assert "migrated" in fake_app.entries(kept)
-
-    c.write("rewound")
+    c.write("later")
     c.call("disable")
     assert not c.is_mounted()
-    assert c.data() == {"first", LAST_WRITE, "rewound"}
+    assert c.data() == {"first", LAST_WRITE, "later"}
     wait("the copies to be deleted", lambda: not a.call("snapshots") and not b.call("snapshots"))
-    assert kept.exists()
 
 
 def test_the_standby_accepts_a_stream_only_from_the_primary(site):

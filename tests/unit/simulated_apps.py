@@ -264,6 +264,9 @@ class SimulatedCluster(Cluster):
     def read_record(self, name):
         return self._perform("m", "read_record", lambda: self.record)
 
+    def save_earlier_record(self, app, record):
+        self._perform("m", "save_earlier_record", lambda: self.history.update({record.version.id: record}))
+
     def save_record(self, name, record):
         self._perform("m", "save_record", lambda: self._store(record))
 
@@ -333,7 +336,7 @@ class SimulatedCluster(Cluster):
         works = bool(set(self.running.values()) - self.silent_images)
         return dict.fromkeys(urls, Answer(works, is_rejected=bool(set(self.running.values()) & self.rejecting_images)))
 
-    def release_last_logs(self, node, app, services):
+    def logs_last_lines(self, node, app, services, since=0.0):
         return {service: ["untrusted proxy"] for service in services}
 
     def release_set_routes(self, node, version):
@@ -373,20 +376,21 @@ class SimulatedCluster(Cluster):
         successor.stopped = primary.stopped
         return successor.name
 
-    def release_activate(self, node, version, timeout, with_data, has_upload=False, may_retry=False):
+    def release_activate(self, node, version, options):
         previous = node.installed
         stopped = node.stopped
-        node.checkpoint = copy.deepcopy(node.data) if with_data else None
+        node.checkpoint = copy.deepcopy(node.data) if options.checkpoint else None
+        checkpoint = "1" if options.checkpoint else ""
         node.installed = version
         node.stopped = []
         self._start(node)
         if version.images[0] not in self.crashing_images:
-            return Activation(states={"web": RUNNING}, stopped=stopped)
-        outcome = self.release_roll_back(node, previous, stopped, timeout, with_data)
+            return Activation(states={"web": RUNNING}, stopped=stopped, checkpoint=checkpoint)
+        outcome = self.release_roll_back(node, previous, stopped, options.timeout, checkpoint)
         return Activation("web has ended", is_active=False, outcome=outcome, logs={"web": ["bad login hunter2"]})
 
-    def release_roll_back(self, node, previous, stopped, timeout, with_data):
-        if with_data:
+    def release_roll_back(self, node, previous, stopped, timeout, checkpoint):
+        if checkpoint:
             node.data = node.checkpoint
         node.running = None
         node.installed = previous

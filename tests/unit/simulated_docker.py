@@ -4,7 +4,18 @@ import shutil
 from pathlib import Path
 from types import SimpleNamespace
 
-from omega.apps import lease, local_names, naming, preflight, readiness, registry, release, replicas, runtime
+from omega.apps import (
+    journal,
+    lease,
+    local_names,
+    logs,
+    naming,
+    preflight,
+    readiness,
+    registry,
+    replicas,
+    runtime,
+)
 from omega.apps.runtime import App, AppError
 from omega.apps.version import AppVersion, keep_in_folder
 from omega.core import events, layout, mounts, service_data
@@ -43,8 +54,9 @@ class SimulatedNode:
         self.mounted = []
         self.has_lease = True
         self.pool = replicas.PoolState()
+        self.starts = []  # like `journal`, but no rollback changes it
         self.start_errors = []  # the next runs of `compose up` end with these
-        for name in ("APP_DATA", "APP_VERSIONS", "APP_RUNTIME", "POOL"):
+        for name in ("APP_DATA", "APP_VERSIONS", "APP_RUNTIME", "APP_RELEASES", "POOL"):
             (root / name).mkdir()
             monkeypatch.setattr(layout, name, str(root / name))
         self.folder = Path(naming.folder_of("shop"))
@@ -58,13 +70,15 @@ class SimulatedNode:
         for module in (service_data, preflight):
             monkeypatch.setattr(module, "is_system_path", lambda path: path == "/")  # /tmp is one
         monkeypatch.setattr(mounts, "expected", list)
-        monkeypatch.setattr(mounts, "known", lambda pid: self.mounted)
+        monkeypatch.setattr(mounts, "known", lambda pid: dict.fromkeys(self.mounted, "ext4"))
+        monkeypatch.setattr(journal, "RESERVE", 1)
+        monkeypatch.setattr(layout, "BACKUP_SETTINGS", str(root / "backup.json"))
         monkeypatch.setattr("os.sync", lambda: None)
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(runtime.local_api, "request", self._request)
         monkeypatch.setattr(registry, "own_logins", dict)
         monkeypatch.setattr(App, "compose", self._compose)
-        monkeypatch.setattr(release, "process", SimpleNamespace(run=self._logs))
+        monkeypatch.setattr(logs, "process", SimpleNamespace(run=self._logs))
         monkeypatch.setattr(readiness, "_accepts", lambda address, port: port in self.open_ports)
         monkeypatch.setattr(replicas, "call", self._replicate)
         monkeypatch.setattr(replicas, "read_status", lambda: self.pool)
@@ -74,7 +88,7 @@ class SimulatedNode:
     @property
     def running(self):
         """The images of the running containers."""
-        return {item["Image"] for item in self.containers.values() if item["State"] == "running"}
+        return {item["Image"] for item in self.containers.values() if item.get("Image") and item["State"] == "running"}
 
     @property
     def journal(self):
@@ -88,6 +102,10 @@ class SimulatedNode:
         defaults = {"Labels": {}, "Mounts": [], "Ports": [], "NetworkSettings": networks, "RestartCount": 0}
         details = {"StartedAt": LONG_AGO, "FinishedAt": LONG_AGO, "Error": "", "OOMKilled": False, "ExitCode": 1}
         self.containers[name] = {"Id": name, "Names": [f"/{name}"], "details": details, **defaults, **fields}
+
+    def add_supervisor(self):
+        fields = {"State": "running", "Mounts": [{"Source": "/"}], "HostConfig": {"NetworkMode": "host"}}
+        self.add_container("supervisor", Labels={naming.SUPERVISOR_LABEL: "shop"}, **fields)
 
     def add_volume(self, name, labels=None, options=None):
         """Create a volume with the file `rows`, and return its directory."""
@@ -104,7 +122,8 @@ class SimulatedNode:
             self._delete(kind, name)
             return SimpleNamespace(status=204, data=None)
         if method == "POST":
-            self._change_network(name, body)
+            if kind == "networks":
+                self._change_network(name, body)
             return SimpleNamespace(status=200, data=None)
         data = self._inspect(kind, name) if name else self._list(kind, query)
         return SimpleNamespace(status=404 if data is None else 200, data=data)
@@ -168,24 +187,18 @@ class SimulatedNode:
         state = "running" if status.startswith("Up") else "exited"
         self.add_container(name, Image=service["image"], Labels=labels, State=state, Status=status)
         self.networks_of(name)["shop_default"] = {"IPAddress": "127.0.0.3"}
-        with (self.folder / "journal").open("a") as journal:
-            print(service["image"], file=journal)
+        self.starts.append(service["image"])
+        with (self.folder / "journal").open("a") as file:
+            print(service["image"], file=file)
 
     def _logs(self, command, timeout):
         return SimpleNamespace(stdout="", stderr=f"the log of {self.containers[command[-1]]['Image']}\n")
 
     def _replicate(self, node, operation, app, **arguments):
-        if operation == "rewind":
-            assert not self.running, "the data of a running app would be replaced"
-            self.folder.rename(self.root / "kept-1")
-            (self.root / "checkpoint").rename(self.folder)
-            return "kept-1"
-        if operation == "checkpoint":
-            shutil.copytree(self.folder, self.root / "checkpoint")
-        elif operation == "enable":
+        if operation == "enable":
             self.live_volume.mkdir(parents=True)
         elif operation == "disable":
             self.live_volume.rmdir()
         elif operation == "delete":
             shutil.rmtree(self.live_volume.parent)
-        return None
+        return

@@ -11,12 +11,14 @@ import pytest
 from simulated_docker import SimulatedNode, version_of
 
 from omega.apps import control, images, naming, preflight, readiness, release, replicas, rpc, runtime, storage, tags
+from omega.apps.release import ReleaseOptions
 from omega.apps.replicas import AUTO, PoolState, ReplicationError
 from omega.apps.runtime import App, AppError
+from omega.apps.startup import Patience, Startup, StillStarting
 from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, Forward, ProjectFile
 from omega.core import dockerd, files, image_pull, layout, service_data
 from omega.core.errors import Cancelled, Failure
-from omega.core.polling import NotYet, TimedOut
+from omega.core.polling import NotYet
 
 NO_WAIT = 0
 REAL_COMPOSE = App.compose
@@ -28,8 +30,8 @@ def node(tmp_path, monkeypatch):
     return SimulatedNode(tmp_path, monkeypatch)
 
 
-def activate(version, with_data=False):
-    return release.activate(version, NO_WAIT, with_data, has_upload=True)
+def activate(version):
+    return release.activate(version, ReleaseOptions(NO_WAIT, has_upload=True))
 
 
 def with_upload(node, image, **fields):
@@ -58,7 +60,7 @@ def test_an_update_does_not_install_the_upload_of_an_interrupted_deployment(node
     old = with_upload(node, "old")
     activate(old)
     with_upload(node, "abandoned")
-    assert release.activate(old.with_successors({"old": "new"}), NO_WAIT, with_data=False).is_active
+    assert release.activate(old.with_successors({"old": "new"}), ReleaseOptions(NO_WAIT)).is_active
     assert (node.folder / "etc/config").read_text() == "old"
 
 
@@ -75,29 +77,24 @@ def test_a_version_replaces_only_the_changed_service_and_its_secrets_are_private
         assert not Path(path).stat().st_mode & 0o077
 
 
-@pytest.mark.parametrize("with_data", [False, True])
-@pytest.mark.parametrize("image", ["crashing", "slow", "unhealthy", "ready"])
-def test_a_rollback_restores_the_version_its_files_its_stopped_services_and_on_request_its_data(node, image, with_data):
+@pytest.mark.parametrize("image", ["crashing", "ready"])
+def test_a_rollback_restores_the_version_its_files_and_its_stopped_services(node, image):
     old = with_upload(node, "old", replicate=AUTO)
     activate(old)
     control.stop("shop", ["db"])
-    result = activate(with_upload(node, image, replicate=AUTO), with_data)
+    result = activate(with_upload(node, image, replicate=AUTO))
     if image == "ready":
         assert node.running == {"db", image}
-        outcome = release.roll_back(old, result.stopped, NO_WAIT, with_data)
+        release.roll_back(old, result.stopped, NO_WAIT, "")
     else:
         assert not result.is_active
-        assert result.logs["web"] == [f"the log of {image}"]
-        assert ("db" in result.logs) == (image == "slow")
-        outcome = result.outcome
+        assert result.logs == {"web": [f"the log of {image}"]}
     assert_active(node, old)
     assert node.app.data_state().stopped == ["db"]
     assert node.running == {"old"}
-    assert (image in node.journal) != with_data
-    assert ("kept-1" in outcome) == with_data
 
 
-@pytest.mark.parametrize("error", [Cancelled(), OSError("no space"), AppError("compose", "invalid")])
+@pytest.mark.parametrize("error", [OSError("no space"), AppError("compose", "invalid")])
 def test_any_error_rolls_back_to_the_last_version_and_no_further(node, error):
     activate(with_upload(node, "older"))
     old = with_upload(node, "old")
@@ -118,7 +115,7 @@ def test_a_rollback_restores_several_directories_and_a_changed_network(node):
         version.compose["networks"][image] = {"name": image}
         assert activate(version).is_active
         versions[image] = version
-    release.roll_back(versions["old"], [], NO_WAIT, with_data=False)
+    release.roll_back(versions["old"], [], NO_WAIT, checkpoint="")
     assert [entry.name for path in paths for entry in Path(path).iterdir()] == ["old", "old"]
     assert node.journal[-2:] == ["db", "old"]
 
@@ -127,7 +124,7 @@ def test_a_rollback_goes_on_after_the_caller_has_disconnected(node, monkeypatch)
     old = version_of(forwards=[Forward("web", 80)])
     activate(old)
     monkeypatch.setattr(time, "sleep", lambda seconds: node.open_ports.add(80))
-    request = rpc.Request.of(release.activate, version_of("slow"), 60, False)
+    request = rpc.Request.of(release.activate, version_of("crashing"), ReleaseOptions(60))
     assert not rpc.execute(request, rpc.Caller(sleep=cancel))["is_active"]
     assert node.running == {"db", "old"}
 
@@ -146,14 +143,6 @@ def test_a_failed_rollback_is_reported_with_both_causes(node):
     result = activate(version_of("new"))
     assert result.error == "first"
     assert "second" in result.outcome
-
-
-def test_after_a_power_cut_the_supervisor_has_the_previous_version(node):
-    activate(version_of())
-    node.start_errors.append(SystemExit())
-    with pytest.raises(SystemExit):
-        activate(version_of("new"))
-    assert node.app.installed() == version_of()
 
 
 @pytest.mark.parametrize("image", ["unhealthy", "crashing"])
@@ -177,7 +166,7 @@ def test_a_first_version_stays_although_it_fails(node, image):
 def test_only_a_version_that_has_never_worked_is_not_returned_to(node, first, status_now, may_retry, rolls_back):
     activate(version_of(first))
     node.containers["web"]["Status"] = status_now
-    release.activate(version_of("crashing"), NO_WAIT, with_data=False, may_retry=may_retry)
+    release.activate(version_of("crashing"), ReleaseOptions(NO_WAIT, may_retry=may_retry))
     assert node.app.installed() == version_of(first if rolls_back else "crashing")
 
 
@@ -216,7 +205,7 @@ def test_a_rollback_does_not_follow_a_link_of_the_failed_version(node, tmp_path)
     activate(with_upload(node, "new"))
     (node.folder / "etc").rename(tmp_path / "outside")
     (node.folder / "etc").symlink_to(tmp_path / "outside")
-    release.roll_back(old, [], NO_WAIT, with_data=False)
+    release.roll_back(old, [], NO_WAIT, checkpoint="")
     assert (tmp_path / "outside/config").read_text() == "new"
 
 
@@ -272,7 +261,7 @@ def test_an_unknown_app_or_service_and_a_start_that_is_not_ready_are_errors(node
     activate(version_of("slow"))
     with pytest.raises(Failure, match="cache"):
         control.stop("shop", ["cache"])
-    with pytest.raises(TimedOut):
+    with pytest.raises(StillStarting):
         control.resume("shop", NO_WAIT)
 
 
@@ -296,8 +285,8 @@ def cancel(seconds):
 @pytest.mark.parametrize(
     "create_request",
     [
-        lambda: rpc.Request.of(release.activate, version_of("new"), NO_WAIT, False),
-        lambda: rpc.Request.of(release.roll_back, version_of("older"), [], NO_WAIT, False),
+        lambda: rpc.Request.of(release.activate, version_of("new"), ReleaseOptions(NO_WAIT)),
+        lambda: rpc.Request.of(release.roll_back, version_of("older"), [], NO_WAIT, ""),
         lambda: rpc.Request.of(release.uninstall, "shop"),
         lambda: rpc.Request.of(storage.delete, "shop", []),
         lambda: rpc.Request.of(control.stop, "shop", []),
@@ -482,15 +471,15 @@ def test_a_port_is_probed_on_the_address_of_the_container(node, monkeypatch):
     node.containers["web"]["NetworkSettings"]["Networks"]["shop_default"] = {"IPAddress": "127.0.0.1"}
     with socket.create_server(("127.0.0.1", 0)) as server:
         version = version_of(forwards=[Forward("web", server.getsockname()[1])])
-        readiness.wait(node.app, version, NO_WAIT)
-    with pytest.raises(TimedOut):
-        readiness.wait(node.app, version, NO_WAIT)
+        Startup(node.app, version, Patience(NO_WAIT)).wait()
+    with pytest.raises(StillStarting):
+        Startup(node.app, version, Patience(NO_WAIT)).wait()
 
 
 def test_a_stopped_service_does_not_hide_one_that_is_not_ready(node):
     activate(version_of("slow"))
     control.stop("shop", ["db"])
-    with pytest.raises(TimedOut):
+    with pytest.raises(StillStarting):
         control.resume("shop", NO_WAIT)
 
 
@@ -528,7 +517,7 @@ def test_a_service_without_a_sign_of_life_must_run_for_a_while(node, protocol, a
     node.containers["web"]["details"].update(details, StartedAt=started)
     node.containers["web"]["ExposedPorts"] = {"80/tcp": {}}
     node.open_ports.update(open_ports)
-    assert activate(version).is_active == is_ready
+    assert activate(version).is_starting != is_ready
 
 
 @pytest.mark.parametrize("case", ["has lost its address", "is on the host network", "has restarted", "restarts now"])
@@ -544,8 +533,8 @@ def test_an_open_port_does_not_make_a_crashing_service_ready(node, case):
     web["RestartCount"] = int(case == "has restarted")
     if case == "has lost its address":
         node.networks_of("web").clear()
-    with pytest.raises(TimedOut):
-        readiness.wait(node.app, version, NO_WAIT)
+    with pytest.raises(StillStarting):
+        Startup(node.app, version, Patience(NO_WAIT)).wait()
 
 
 def test_a_service_may_crash_until_the_others_have_been_ready_for_a_while(node, monkeypatch):
@@ -566,15 +555,15 @@ def test_a_service_may_crash_until_the_others_have_been_ready_for_a_while(node, 
         node.containers["db"]["Status"] = database
         with pytest.raises((NotYet, Failure)) as raised:
             probe()
-        assert raised.type is expected
+        assert isinstance(raised.value, expected)
 
 
 @pytest.mark.parametrize(
-    ("kind", "timeout", "starts"), [("unhealthy", 60, True), ("unhealthy", 0, False), ("compose", 60, False)]
+    ("kind", "timeout", "starts"), [("unhealthy", 60, True), ("unhealthy", 0, True), ("compose", 60, False)]
 )
-def test_compose_runs_again_only_for_a_dependency_that_has_recovered_in_time(node, kind, timeout, starts):
+def test_compose_runs_again_only_for_a_dependency_that_has_recovered(node, kind, timeout, starts):
     node.start_errors.append(AppError(kind, "db"))
-    assert bool(release.activate(version_of(), timeout, with_data=False).error) != starts
+    assert bool(release.activate(version_of(), ReleaseOptions(timeout)).error) != starts
 
 
 # -- data --------------------------------------------------------------------------------------------------

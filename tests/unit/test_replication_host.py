@@ -8,7 +8,7 @@ import fake_app
 import pytest
 from fake_app import APP
 
-from omega.apps import lease, naming, placement, replicas, runtime
+from omega.apps import lease, naming, placement, preflight, replicas, runtime
 from omega.apps.replicas import AUTO, PoolState, ReplicaState
 from omega.apps.runtime import App, AppError
 from omega.core import dockerd, layout
@@ -45,7 +45,7 @@ def specs(monkeypatch):
     monkeypatch.setattr(placement, "engine", engine)
     monkeypatch.setattr(App, "pull", pull)
     monkeypatch.setattr(runtime, "image", lambda name: {"Architecture": name})
-    monkeypatch.setattr(runtime, "port_conflicts", lambda _: [])
+    monkeypatch.setattr(preflight, "port_conflicts", lambda _: [])
     monkeypatch.setattr(runtime, "restore_supervisor_image", lambda: None)
     return specs
 

@@ -10,12 +10,11 @@ import pytest
 from fake_app import APP, LAST_WRITE
 from simulated_managers import TIMING, Cluster, DirectoryPool
 
-from omega.apps import lease, naming
+from omega.apps import journal, lease, naming
 from omega.apps.replicas import AUTO, MANUAL, ReplicationError
 from omega.core import events, mounts, process
 from omega.core.errors import Failure
 from omega.replication import host, pool
-from omega.replication.replica import CHECKPOINT_LIFETIME
 
 TICK = TIMING.tick
 FAILOVER = TIMING.silence + TIMING.takeover
@@ -582,19 +581,15 @@ def test_delete_leaves_nothing(cluster, a, b):
     assert b.subvolumes("*") == []
 
 
-def test_rewind_returns_to_the_checkpoint_and_keeps_the_later_data(cluster, a):
-    a.call("checkpoint")
-    a.write("migrated")
-    kept = a.call("rewind")
-    assert a.data() == {"first", LAST_WRITE}
-    assert pathlib.Path(kept, "migrated").exists()
-
-
-def test_a_checkpoint_expires_only_after_the_deployment(cluster, a):
+def test_a_failover_during_an_update_continues_with_the_last_write_of_the_old_version(cluster, a, b, monkeypatch):
     with a.app.locked():
-        a.call("checkpoint")
-        cluster.run(2 * TIMING.copy)
-    assert cluster.seconds_until(lambda: not a.subvolumes("checkpoint")) > CHECKPOINT_LIFETIME
+        a.call("flush")
+    monkeypatch.setattr(journal, "phase", lambda app: journal.STARTING)
+    a.write("migrated")
+    cluster.run(2 * TIMING.copy)
+    a.unreachable = {"consul", "b", "c"}
+    cluster.seconds_until(lambda: cluster.writer() is b)
+    assert b.data() == {"first", LAST_WRITE}
 
 
 @pytest.mark.parametrize(("label", "is_adopted"), [("a", True), (None, True), ("c", False)])

@@ -104,6 +104,10 @@ class Cluster(abc.ABC):
         """Return the record of an app or stack; None if it is absent or damaged."""
 
     @abc.abstractmethod
+    def save_earlier_record(self, app: str, record: DeploymentRecord) -> None:
+        """Keep a record for `read_earlier_record`, without making it the current one."""
+
+    @abc.abstractmethod
     def save_record(self, name: str, record: DeploymentRecord) -> None:
         """Replace a record whose Swarm services need no change."""
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import Any, Optional
 
-from omega.apps import naming, readiness, replicas, runtime
+from omega.apps import journal, naming, replicas, runtime
 from omega.apps.runtime import App
+from omega.apps.startup import Patience, Startup, StillStarting
 from omega.apps.state import AppState
 from omega.apps.version import AppVersion
 from omega.core import files
@@ -39,6 +40,7 @@ def stop(name: str, services: list[str]) -> None:
     with app.locked():
         version = _require_version(app)
         selected = _select(app, version, services)
+        journal.take_over(name)
         app.stop(version, selected)
         app.update_data_state(stopped=sorted({*app.data_state().stopped, *selected}))
 
@@ -50,15 +52,21 @@ def start(name: str, services: list[str], timeout: float, restart: bool = False)
         version = _require_version(app)
         selected = _select(app, version, services)
         if restart:
+            journal.take_over(name)
             app.stop(version, selected)
         app.update_data_state(stopped=sorted(set(app.data_state().stopped) - set(selected)))
-        readiness.start_and_wait(app, version, timeout, services)
+        try:
+            Startup(app, version, Patience(timeout), services).run()
+        except StillStarting as error:
+            error.hint = f"it was left running: see `rpiomega logs {name}`"
+            raise
 
 
 def suspend(name: str) -> None:
     """Stop a whole app until `resume`, or until its supervisor's next start."""
     app = App(name)
     with app.locked():
+        journal.take_over(name)
         if version := app.installed():
             app.stop(version)
 
@@ -67,10 +75,10 @@ def resume(name: str, timeout: float) -> None:
     """Start the services that the owner has not stopped, and wait until they are ready."""
     app = App(name)
     with app.locked():
-        version = _require_version(app)
-        readiness.start(app, version, timeout)
+        startup = Startup(app, _require_version(app), Patience(timeout))
+        startup.start()
     # Without the lock, which a new supervisor needs before it can serve the routes.
-    readiness.wait(app, version, timeout)
+    startup.wait()
 
 
 def check_requirements(name: str) -> None:

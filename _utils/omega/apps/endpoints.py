@@ -9,21 +9,17 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
-from omega.apps import naming, release, rpc
+from omega.apps import logs, naming, rpc
 from omega.apps.cluster import Cluster, SiteFacts
 from omega.apps.record_store import DeploymentRecord
 from omega.core import routes, urls
 from omega.core.errors import Refused
 from omega.core.polling import NotYet, TimedOut, until
-from omega.core.urls import Answer
+from omega.core.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS, Answer
 
 URL_TIMEOUT = 60.0  # seconds after the services are ready
 GREETING_TIMEOUT = 0.3  # seconds within which Docker's proxy closes a connection that it cannot pass on
 NOT_HTTP = "not HTTP"
-HTTPS_PORTS = (443, 8443, 9443)
-# The container ports of common services that do not speak HTTP: SSH, SMTP, DNS, MQTT, MySQL, PostgreSQL, Redis,
-# MongoDB.
-OTHER_PROTOCOL_PORTS = (22, 25, 53, 1883, 3306, 5432, 6379, 27017)
 
 
 @dataclass
@@ -97,7 +93,7 @@ def check_app(cluster: Cluster, record: DeploymentRecord) -> Endpoints:
     endpoints.request(cluster, record.node)
     failed = [url for url, answer in endpoints.answers.items() if not answer.works]
     if services := [service for url, service in endpoints.routes.items() if url in failed]:
-        cluster.show_service_logs(cluster.query(record.node, release.last_logs, record.app_version.name, services))
+        cluster.show_service_logs(cluster.query(record.node, logs.last_lines, record.app_version.name, services))
     endpoints.require_answers()
     return endpoints
 

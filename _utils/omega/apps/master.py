@@ -211,6 +211,12 @@ class MasterCluster(Cluster):
     def read_record(self, name: str) -> DeploymentRecord | None:
         return self.records().get(name)
 
+    def save_earlier_record(self, app: str, record: DeploymentRecord) -> None:
+        try:
+            record_store.save_earlier(layout.SECRETS, app, record)
+        except OSError as error:
+            raise NodeError(f"cannot save a record of {app}: {error}", "see `df -h`", subject=self._master) from None
+
     def save_record(self, name: str, record: DeploymentRecord) -> None:
         try:
             record_store.save(layout.SECRETS, name, record)

@@ -25,6 +25,11 @@ def folder_of(app: str) -> str:
     return f"{layout.APP_DATA}/{app}"
 
 
+def checkpoints_of(app: str) -> str:
+    """Return the directory that lists an app's checkpoints, and holds the local ones."""
+    return f"{folder_of(app)}.checkpoints"
+
+
 def label_of(app: str) -> str:
     """Return the key of the node label that pins an app."""
     return service_data.Data(service_data.BIND, folder_of(app)).label

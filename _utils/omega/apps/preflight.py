@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import socket
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
@@ -190,7 +191,7 @@ def _conflicts(version: AppVersion, others: list[dict[str, Any]]) -> Iterator[st
         if owner != version.name:
             yield f"volume {volume['name']} belongs to the app {owner}; declare it as `external`"
 
-    for conflict in runtime.port_conflicts(version):
+    for conflict in port_conflicts(version):
         yield f"{conflict}; publish another"
 
 
@@ -205,3 +206,21 @@ def _is_dependent(container: dict[str, Any], version: AppVersion) -> bool:
         if overlaps and not is_system_path(source):
             return True
     return False
+
+
+def port_conflicts(version: AppVersion) -> Iterator[str]:
+    """Yield the published ports that this node cannot bind, with the cause. Those that the app holds do not count."""
+    own = runtime.containers(f"{APP_LABEL}={version.name}")
+    held = {(port.get("PublicPort"), port["Type"]) for item in own for port in item["Ports"] or []}
+    for port in [port for service in version.services.values() for port in service.get("ports", [])]:
+        number = str(port.get("published", ""))
+        protocol = port.get("protocol", "tcp")
+        if number.isdigit() and (int(number), protocol) not in held:
+            address = port.get("host_ip", "")
+            family = socket.AF_INET6 if ":" in address else socket.AF_INET
+            with socket.socket(family, socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol != "udp")
+                try:
+                    probe.bind((address, int(number)))
+                except OSError as error:
+                    yield f"port {address}:{number}/{protocol}: {error.strerror}".replace(" :", " ")

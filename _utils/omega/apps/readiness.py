@@ -1,23 +1,24 @@
-"""Starts the services of an app, and waits until they are ready: healthy, and listening on their routes' ports."""
+"""Decides whether the services of an app are ready: healthy, listening on their routes' ports, and answering."""
 
 from __future__ import annotations
 
 import contextlib
+import enum
+import http.client
 import math
 import socket
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from omega.apps.images import tcp_ports
 from omega.apps.naming import SERVICE_LABEL
-from omega.apps.runtime import App, AppError, engine
-from omega.apps.state import DOWN, FINISHED, RUNNING, STOPPED
-from omega.apps.version import AppVersion
-from omega.core import rfc3339
+from omega.apps.runtime import App, engine
+from omega.apps.state import DOWN, FINISHED, RESTARTING, RUNNING, STOPPED, UNHEALTHY
+from omega.apps.version import AppVersion, Forward, WebPort
+from omega.core import rfc3339, urls
 from omega.core.errors import Failure
 from omega.core.polling import NotYet
-from omega.core.timer import Timer
 
 # Seconds for which a service must run to count as ready if it has no health check, and does not accept connections.
 SETTLE_TIME = 10.0
@@ -28,55 +29,81 @@ SETTLE_TIME_LISTENING = 3.0
 # have been ready for so many seconds.
 CRASH_LOOP_RESTARTS = 5
 CRASH_LOOP_TIME = 30.0
+REQUEST_INTERVAL = 2.0  # seconds; more requests would look like the app's own work
+MAX_PROBED_PORTS = 3
+NO_ANSWER = "no answer"
 
 
-def start_and_wait(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
-    """
-    Call `App.start`, and wait until the services are ready. The caller holds the app's lock.
+class Symptom(enum.IntEnum):
+    """What a service that is not ready shows, the most harmless first."""
 
-    :param timeout: seconds, after the jobs that the services depend on have finished
-    :raises Failure: a service has failed; TimedOut if it is only slow
-    """
-    start(app, version, timeout, only)
-    wait(app, version, timeout, only)
-    app.record_finished(version)
+    STARTING = 1
+    UNWELL = 2  # it fails its health check, or answers with a status such as 503, as many do while they migrate
+    BROKEN = 3  # it has crashed, or answers with status 500
 
 
-def start(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
-    """Do the part of `start_and_wait` that needs the app's lock."""
-    timer: Timer | None = None
-    while True:
-        try:
-            app.start(version, only)
-            return
-        except AppError as error:
-            # Compose gives up on a dependency that is slower than its health check allows, although it may recover.
-            if error.kind != "unhealthy":
-                raise
-            timer = timer or Timer()
-            started = [name for name, state in app.service_states(version).items() if state.state != DOWN]
-            app.wait(app.name, Readiness(app, version, started).probe, timer.remaining(timeout))
-            if timer.remaining(timeout) <= 0:
-                raise
+class NotReady(NotYet):
+    """Some services are not ready. `symptom` is the most harmless among them, since the others may wait for that."""
+
+    def __init__(self, status: str, symptom: Symptom) -> None:
+        super().__init__(status)
+        self.symptom = symptom
 
 
-def wait(app: App, version: AppVersion, timeout: float, only: Collection[str] = ()) -> None:
-    """Do the rest of `start_and_wait`."""
-    app.wait(app.name, Readiness(app, version, only or version.services).probe, timeout)
+def start_period(app: App) -> float:
+    """Return the longest `start_period` of the app's containers, in seconds. Docker merges in that of an image."""
+    checks = [container["Config"].get("Healthcheck") or {} for container in inspect_containers(app).values()]
+    return float(max((check.get("StartPeriod", 0) for check in checks), default=0) / 1e9)
+
+
+def working_pages(app: App, old: AppVersion, new: AppVersion) -> list[WebPort]:
+    """Return the ports that answer HTTP now, among those that an update keeps: the routed ones, else the published."""
+    if old.images == new.images:
+        return []
+    containers = inspect_containers(app)
+    targets = [target for target in _web_targets(new) if target in _web_targets(old)]
+    pages = []
+    for target in targets:
+        page = WebPort(target.service, target.port, "https" if target.port in urls.HTTPS_PORTS else "http")
+        if _request(old, page, containers).ok:
+            pages.append(page)
+            if not new.forwards:  # a new version may drop a secondary port
+                break
+    return pages
+
+
+def _web_targets(version: AppVersion) -> list[Forward]:
+    published = []
+    for name, service in version.services.items():
+        ports = [port["target"] for port in service.get("ports", []) if port.get("protocol") != "udp"]
+        published += [Forward(name, port) for port in ports if port not in urls.OTHER_PROTOCOL_PORTS]
+    return version.forwards or published[:MAX_PROBED_PORTS]
+
+
+def _request(version: AppVersion, page: WebPort, containers: dict[str, Any]) -> urls.Answer:
+    """Ask the container itself: after a power cut, the app's routes work only once it is ready."""
+    network_owner, network = version.endpoint(page.service)
+    if network_owner in containers and (address := address_of(containers[network_owner], network)):
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            return urls.request(f"{page.scheme}://{address}:{page.port}")
+    return urls.Answer(False, NO_ANSWER)
 
 
 class Readiness:
-    """Decides whether the services `names` are ready."""
+    """Decides whether the services `names` are ready, and `pages` answer without a server error."""
 
-    def __init__(self, app: App, version: AppVersion, names: Collection[str]) -> None:
+    def __init__(self, app: App, version: AppVersion, names: Collection[str], pages: Sequence[WebPort] = ()) -> None:
         self._app = app
         self._version = version
         self._names = names
+        self._pages = pages
+        self._answers: dict[WebPort, urls.Answer] = {}
+        self._requested_at = -math.inf
         self._initial_restarts: dict[str, int] = {}  # by container ID
         self._others_starting = -math.inf  # when a service that does not restart was last seen starting
 
     def probe(self) -> bool:
-        """Return True if all are ready. Raise NotYet, or Failure if a service has failed for good."""
+        """Return True if all are ready. Raise NotReady, or Failure if a service has failed for good."""
         states = self._app.service_states(self._version)
         containers = inspect_containers(self._app)
         problems = {}
@@ -100,8 +127,21 @@ class Readiness:
         if crashing and time.monotonic() - self._others_starting > CRASH_LOOP_TIME:
             raise Failure(f"service {crashing[0]} keeps restarting: {problems[crashing[0]]}")
         if problems:
-            raise NotYet("; ".join(f"{name}: {problem}" for name, problem in sorted(problems.items())))
+            symptoms = {UNHEALTHY: Symptom.UNWELL, RESTARTING: Symptom.BROKEN}
+            symptom = min(symptoms.get(states[name].state, Symptom.STARTING) for name in problems)
+            raise NotReady("; ".join(f"{name}: {problem}" for name, problem in sorted(problems.items())), symptom)
+        self._probe_pages(containers)
         return True
+
+    def _probe_pages(self, containers: dict[str, Any]) -> None:
+        if time.monotonic() - self._requested_at >= REQUEST_INTERVAL:
+            self._answers = {page: _request(self._version, page, containers) for page in self._pages}
+            self._requested_at = time.monotonic()
+        symptoms = {NO_ANSWER: Symptom.STARTING, "status 500": Symptom.BROKEN}
+        for page, answer in self._answers.items():
+            if not answer.ok:
+                status = f"{page.service}: {answer.detail} on port {page.port}"
+                raise NotReady(status, symptoms.get(answer.detail, Symptom.UNWELL))
 
     def _count_restarts(self, container: dict[str, Any]) -> int:
         """Return a container's restarts since the first probe."""

@@ -125,6 +125,11 @@ def save(secrets: str, name: str, record: Optional[DeploymentRecord]) -> None:
         stays.add(stays_path(secrets, name), record.home, secrets)
 
 
+def save_earlier(secrets: str, name: str, record: DeploymentRecord) -> None:
+    """Add the record of an app to its history only."""
+    _add_to_history(secrets, name, record.app_version.id, record.to_text())
+
+
 def write(secrets: str, name: str, text: str | None) -> None:
     """Replace a stack's record with a file that only the owner of the secrets folder can read; None deletes it."""
     folder = os.path.join(secrets, FOLDER)

@@ -1,33 +1,55 @@
 """
-Replaces the running version of an app on its node, and rolls back to the previous version.
+Replaces the running version of an app on its node, and rolls back to the previous version and its data.
 
-`_return_to` is the rollback. `activate` calls it if a version does not become ready or the caller disconnects, and
-`roll_back` calls it if a later check of the plan fails.
+`activate` goes forward, and `_roll_back` goes back. Both record each phase in the `journal`, from which `finish`
+continues if the command is gone.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
-import re
 import time
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from omega.apps import naming, readiness, replicas, storage
-from omega.apps.naming import SERVICE_LABEL
-from omega.apps.runtime import App
+from omega.apps import journal, logs, naming, readiness, replicas, storage
+from omega.apps.checkpoints import store
+from omega.apps.checkpoints.model import POOL, Checkpoint, Kind
+from omega.apps.journal import KEEPING, RESUMING, RETURNING, SAVING, STARTING, Journal
+from omega.apps.runtime import BACKUP_LOCK, App
+from omega.apps.startup import Patience, Startup, StillStarting
 from omega.apps.state import FAILING, FINISHED, NOT_STARTED
 from omega.apps.version import AppVersion
-from omega.core import events, files, process
+from omega.core import events, files
 from omega.core.errors import Cancelled, Failure
 
 REPLACED_FILES = ".previous"  # in the app's folder: the files that the last activation has replaced
 KEPT = "{app} is kept, since no earlier version has worked: see `rpiomega ps`, and deploy a correction if needed"
-LOG_LINES = 20
-LOG_LINE_LENGTH = 500
-LOG_TIMEOUT = 15  # seconds
-_COLOR = re.compile(r"\x1b\[[0-9;]*m")
+INTERRUPTED = "the deployment was interrupted"
+WATCH_TIMEOUT = 300.0  # seconds: the least timeout for a version that a command has left running
+
+
+@dataclass(frozen=True)
+class ReleaseOptions:
+    """
+    How to activate a version.
+
+    :param timeout: seconds, as in `startup.Patience`
+    :param checkpoint: the kind of checkpoint that saves the data first; "" for none
+    :param restore: the ID of a checkpoint on whose data the version starts
+    :param unattended: wait while the version works, and roll it back if it hangs
+    :param has_upload: the caller has uploaded files. Otherwise any upload is that of an interrupted deployment
+    :param may_retry: count this as the first version too, if the previous one has never been ready
+    """
+
+    timeout: float
+    checkpoint: Kind = ""
+    restore: str = ""
+    unattended: bool = False
+    has_upload: bool = False
+    may_retry: bool = False
 
 
 @dataclass(frozen=True)
@@ -36,84 +58,218 @@ class Activation:
     The result of `activate`.
 
     :param error: why the version is not ready; "" if it is
-    :param is_active: it keeps running; also after an error, if it is the first version
+    :param is_active: it keeps running; also after an error, if it is the first version or `is_starting`
+    :param is_starting: it has replaced another version, and has neither become ready nor failed
+    :param has_run: False if the error came before its start
     :param outcome: what was done after the error
     :param logs: {failing service: its last lines}
     :param states: {service: its state} of a version that is active
     :param stopped: the services that the owner had stopped, for `roll_back`
+    :param checkpoint: the ID of the previous version's checkpoint, for `roll_back`
     """
 
     error: str = ""
     is_active: bool = True
+    is_starting: bool = False
+    has_run: bool = True
     outcome: str = ""
     logs: dict[str, list[str]] = field(default_factory=dict)
     states: dict[str, str] = field(default_factory=dict)
     stopped: list[str] = field(default_factory=list)
+    checkpoint: str = ""
 
 
-def activate(
-    version: AppVersion, timeout: float, with_data: bool, has_upload: bool = False, may_retry: bool = False
-) -> Activation:
+def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
     """
-    Install the uploaded files, start a version, and wait until it is ready. Otherwise roll back.
+    Save the data, install the uploaded files, start a version, and wait until it is ready. If it fails, roll back.
 
-    A first version has nothing to return to, and stays.
+    A version that is still starting stays, also if the caller disconnects. So does a first version that fails.
 
-    The supervisor gets the version only at the end, so after a power cut it starts the previous one.
-
-    :param timeout: seconds for the services to become ready, after the jobs that they depend on have finished
-    :param with_data: for a replicated app: a rollback also returns to the data from before
-    :param has_upload: the caller has uploaded files. Otherwise any upload is that of an interrupted deployment
-    :param may_retry: count this as the first version too, if the previous one has never been ready
-    :raises Failure: no checkpoint of the data could be created; nothing was changed
+    :raises Failure: an earlier rollback is unfinished; nothing was changed
     """
     app = App(version.name)
     with app.locked():
+        if problem := journal.unfinished_rollback(app.name):
+            raise problem
         previous = app.installed()
-        before = app.data_state()
-        is_first = not previous or (may_retry and _has_never_worked(app, previous))
-        if not has_upload:
+        files.remove_tree(f"{app.folder}/{REPLACED_FILES}")
+        if not options.has_upload:
             files.remove_tree(naming.incoming_of(app.name))
-        if with_data:
-            replicas.call("", "checkpoint", app.name)
-        try:
-            _switch(app, previous, version, _install_files(app, version))
-            app.update_data_state(stopped=[])
-            readiness.start_and_wait(app, version, timeout)
-        except (Failure, OSError, Cancelled) as error:
-            is_cancelled = isinstance(error, Cancelled)
-            cause = "the deployment was interrupted" if is_cancelled else str(error)
-            logs = last_logs(app.name, _suspects(app, version))
-            if is_first and not is_cancelled and app.containers():
-                install(version)
-                return Activation(cause, outcome=KEPT.format(app=app.name), logs=logs, states=_states(app, version))
-            outcome = _return_to(previous, version, before.stopped, timeout, with_data)
-            return Activation(cause, is_active=False, outcome=outcome, logs=logs)
+        if not previous or (options.may_retry and _has_never_worked(app, previous)):
+            return _activate_first(app, previous, version, options.timeout)
 
-        install(version)
-        if version.id != before.version or not before.deployed:
-            app.update_data_state(deployed=time.time())
-            events.record(f"{app.name} was {'deployed' if is_first else 'updated'}", "ok")
-        return Activation(states=_states(app, version), stopped=before.stopped)
+        result = _replace(app, previous, version, options)
+        if not options.restore:  # after a failure, the owner may try that checkpoint again
+            store.prune(app)
+        return result
+
+
+def _replace(app: App, previous: AppVersion, version: AppVersion, options: ReleaseOptions) -> Activation:
+    try:
+        target = _require_checkpoint(app, options.restore, version)
+        draft = _prepare_checkpoint(app, previous, options.checkpoint)
+        pages = readiness.working_pages(app, previous, version)
+        entry = Journal(SAVING, previous, version, options.timeout, options.unattended, app.data_state().stopped, pages)
+        _begin(app, entry, changes_data=bool(draft or target))
+    except (Failure, OSError, Cancelled) as error:
+        return Activation(_cause(error), is_active=False, has_run=False, outcome="nothing was changed")
+
+    try:
+        if draft or target:
+            app.stop(previous)
+        if draft:
+            entry = replace(entry, checkpoint=_save_checkpoint(app, draft))
+        if target:
+            if not draft:  # the current data is given up, so the way back leads to the target too
+                entry = replace(entry, previous=version, checkpoint=target)
+            entry = entry.enter(RETURNING)
+            store.restore(app, target)
+        _switch(app, previous, version, _install_files(app, version))
+        app.update_data_state(stopped=[])
+        _write_version(version)
+        entry = entry.enter(STARTING)
+    except (Failure, OSError, Cancelled) as error:
+        return Activation(_cause(error), is_active=False, has_run=False, outcome=_roll_back(entry))
+
+    return _start(app, entry, Patience(entry.timeout, while_working=entry.unattended, fails_if_hung=entry.unattended))
+
+
+def _start(app: App, entry: Journal, patience: Patience) -> Activation:
+    """Start the installed version of a journal. Close the journal, unless `omega.apps.recovery` is to watch on."""
+    version = entry.version
+    result = Activation(stopped=entry.stopped, checkpoint=entry.checkpoint.id if entry.checkpoint else "")
+    try:
+        Startup(app, version, patience, pages=entry.pages).run()
+    except (StillStarting, Cancelled) as error:
+        if patience.while_working and isinstance(error, StillStarting):
+            journal.close(app.name)
+            events.record(f"{app.name} did not become ready, and was left running", "warning")
+        result = replace(result, error=_cause(error), is_starting=True, outcome="it was left running")
+        return replace(result, logs=_failure_logs(app, version), states=_states(app, version))
+    except (Failure, OSError) as error:
+        last_lines = _failure_logs(app, version)
+        return Activation(_cause(error), is_active=False, outcome=_roll_back(entry), logs=last_lines)
+
+    journal.close(app.name)
+    if version.id != entry.previous.id or not app.data_state().deployed:
+        _record_success(app, "updated")
+    return replace(result, states=_states(app, version))
+
+
+def _roll_back(entry: Journal) -> str:
+    """From any phase, return to the previous data, then to its files, then start its version. Describe the outcome."""
+    app = App(entry.version.name, sleep=time.sleep)  # a rollback goes on after the caller has disconnected
+    app.report(f"the deployment of {app.name} failed: rolling back")
+    outcome = "rolled back: the previous version is running"
+    try:
+        _require_lease(app, entry)
+        if entry.checkpoint and entry.phase in journal.UNSETTLED:
+            outcome += f", with the data from before{_return_data(app, entry, entry.checkpoint)}"
+        journal.free_reserve(app.name)
+        previous = entry.previous
+        entry.enter(RESUMING)
+        if started := [name for name in entry.stopped if name in previous.services]:
+            app.stop(previous, started)  # the start below skips them, so they would keep running the failed version
+        _switch(app, entry.version, previous, _restore_files(app, previous))
+        app.update_data_state(stopped=entry.stopped)
+        _write_version(previous)
+        startup = Startup(app, previous, Patience(entry.timeout))
+        startup.start()
+        journal.close(app.name)
+        events.record(f"The deployment of {app.name} failed, and was rolled back", "error")
+        startup.wait()
+    except (Failure, OSError) as error:
+        retry = "; its node keeps trying" if journal.phase(app.name) else ""
+        return f"the rollback failed too: {error}{retry}"
+    return outcome
+
+
+def _return_data(app: App, entry: Journal, checkpoint: Checkpoint) -> str:
+    """Stop the failed version, keep what it wrote, and restore a checkpoint. Return a clause about the former."""
+    app.stop(entry.version)
+    journal.free_reserve(app.name)
+    kept = None
+    note = ""
+    if entry.phase != RETURNING:
+        entry.enter(KEEPING)
+        store.require(app, checkpoint)
+        note = "; there is no space to keep what the failed version wrote"
+        try:
+            kept = store.save_failed(app, entry.version, checkpoint)
+        except (Failure, OSError) as error:  # the app matters more
+            note = f"; what the failed version wrote could not be kept: {error}"
+        entry.enter(RETURNING)
+    store.restore(app, checkpoint)
+    _write_version(entry.previous)
+    if kept and kept in store.read_all(app.name):
+        return f"; what the failed version wrote is kept in {kept.location}: see `rpiomega help updates checkpoints`"
+    return note
+
+
+def finish(app: App, entry: Journal) -> Activation:
+    """Continue a release whose command is gone. The caller holds the lock. Raise Failure if that must wait."""
+    if entry.phase != STARTING:
+        result = Activation(INTERRUPTED, is_active=False, outcome=_roll_back(entry))
+    elif missing := app.missing_requirement(entry.version):  # after a boot, that is no fault of the version
+        raise missing
+    else:
+        timeout = entry.timeout if entry.unattended else max(entry.timeout, WATCH_TIMEOUT)
+        result = _start(app, entry, Patience(timeout, while_working=True, fails_if_hung=entry.unattended))
+    store.prune(app)
+    return result
+
+
+def roll_back(previous: AppVersion, stopped: list[str], timeout: float, checkpoint: str) -> str:
+    """Undo an `activate` after a later check has failed, and describe the outcome. See `Activation`."""
+    app = App(previous.name)
+    with app.locked():
+        saved = _require_checkpoint(app, checkpoint, previous)
+        failed = app.installed() or previous
+        entry = Journal(KEEPING if saved else RESUMING, previous, failed, timeout, stopped=stopped, checkpoint=saved)
+        _begin(app, entry, changes_data=bool(saved))
+        return _roll_back(entry)
+
+
+def _activate_first(app: App, previous: AppVersion | None, version: AppVersion, timeout: float) -> Activation:
+    """Start a version that has nothing to return to. `previous` has never worked."""
+    journal.close(app.name)
+    try:
+        _switch(app, previous, version, _install_files(app, version))
+        app.update_data_state(stopped=[])
+        Startup(app, version, Patience(timeout)).run()
+    except (Failure, OSError, Cancelled) as error:
+        result = Activation(_cause(error), logs=_failure_logs(app, version))
+        # Without its caller, a new app gets no supervisor, and nothing would ever stop its containers.
+        if previous or (app.containers() and not isinstance(error, Cancelled)):
+            _write_version(version)
+            return replace(result, outcome=KEPT.format(app=app.name), states=_states(app, version))
+        events.record(f"The deployment of {app.name} failed", "error")
+        outcome = f"its containers were removed; its data is kept: `rpiomega rm {app.name} --volumes` deletes it"
+        try:
+            _uninstall(App(app.name, sleep=time.sleep), version)
+        except (Failure, OSError) as second_error:
+            outcome = f"the rollback failed too: {second_error}"
+        return replace(result, is_active=False, outcome=outcome)
+    _write_version(version)
+    _record_success(app, "deployed")
+    return Activation(states=_states(app, version))
 
 
 def set_routes(version: AppVersion) -> None:
     """Replace the active version with one that differs only in its `forwards`. No container changes."""
     app = App(version.name)
     with app.locked():
-        install(version)
+        _write_version(version)
         app.update_data_state(version=version.id)
 
 
-def roll_back(previous: AppVersion, stopped: list[str], timeout: float, with_data: bool) -> str:
-    """Undo a successful `activate`, and return the outcome as a sentence. The arguments are those of that call."""
-    app = App(previous.name)
-    with app.locked():
-        return _return_to(previous, app.installed() or previous, stopped, timeout, with_data)
-
-
 def install(version: AppVersion) -> None:
-    """Make a version the one that the app's supervisor starts on this node."""
+    """Make a version the one that the app's supervisor starts on this node, for data that was restored or moved."""
+    _write_version(version)
+    journal.close(version.name)
+
+
+def _write_version(version: AppVersion) -> None:
     files.write(App(version.name).version_file, version.to_text(), 0o600)
 
 
@@ -122,7 +278,7 @@ def store_logins(name: str, logins: dict[str, Any]) -> None:
     app = App(name)
     with app.locked():
         if version := app.installed():
-            install(replace(version, logins=logins))
+            _write_version(replace(version, logins=logins))
 
 
 def uninstall(name: str) -> None:
@@ -132,32 +288,57 @@ def uninstall(name: str) -> None:
         _uninstall(app, app.installed())
 
 
-def _return_to(
-    previous: AppVersion | None, failed: AppVersion, stopped: list[str], timeout: float, with_data: bool
-) -> str:
-    """Roll back: return to the previous data if asked, then to its files, then start it. Describe the outcome."""
-    app = App(failed.name, sleep=time.sleep)  # a rollback goes on after the caller has disconnected
-    events.record(f"The deployment of {app.name} failed", "error")
-    try:
-        if not previous:
-            _uninstall(app, failed)
-            return f"its containers were removed; its data is kept: `rpiomega rm {app.name} --volumes` deletes it"
+def _begin(app: App, entry: Journal, changes_data: bool) -> None:
+    """Open the journal. From then on no backup of the app begins, so wait for one that is reading its data."""
+    if not changes_data:
+        entry.enter(entry.phase)
+        return
+    with app.locked(BACKUP_LOCK):
+        entry.enter(entry.phase)
+    journal.reserve_space(app.name)
 
-        app.report(f"the deployment of {app.name} failed: rolling back")
-        outcome = "rolled back: the previous version is running"
-        if with_data:
-            app.stop(failed)
-            later_data = replicas.call("", "rewind", app.name)
-            outcome += f", with the data from before; the later data is kept in {later_data}"
-        elif started := [name for name in stopped if name in previous.services]:
-            app.stop(previous, started)  # the start below skips them, so they would keep running the failed version
-        _switch(app, failed, previous, _restore_files(app, previous))
-        install(previous)
-        app.update_data_state(stopped=stopped)
-        readiness.start_and_wait(app, previous, timeout)
-    except (Failure, OSError) as error:
-        return f"the rollback failed too: {error}"
-    return outcome
+
+def _require_checkpoint(app: App, checkpoint_id: str, version: AppVersion) -> Checkpoint | None:
+    if not checkpoint_id:
+        return None
+    checkpoint = store.find(app, checkpoint_id)
+    if checkpoint.version != version.id:
+        raise Failure(f"another version has written that data of {app.name}", f"see `rpiomega history {app.name}`")
+    store.require(app, checkpoint)
+    return checkpoint
+
+
+def _prepare_checkpoint(app: App, version: AppVersion, kind: str) -> Checkpoint | None:
+    if not kind:
+        return None
+    app.report(f"saving the data of {app.name}")
+    return store.prepare(app, version, kind)
+
+
+def _save_checkpoint(app: App, draft: Checkpoint) -> Checkpoint:
+    checkpoint = store.save(app, draft)
+    if checkpoint.kind == POOL:
+        # The standby gets no other copy until the journal is closed, so a failover continues from this moment.
+        try:
+            replicas.call("", "flush", app.name)
+        except replicas.ReplicationError as error:
+            app.report(f"warning: the standby lacks the last writes of {app.name}: {error.message}")
+    return checkpoint
+
+
+def _require_lease(app: App, entry: Journal) -> None:
+    if entry.previous.replicate and entry.version.replicate and not app.is_leased():
+        raise Failure(f"this node has no lease for {app.name}", "rpiomega status")
+
+
+def _record_success(app: App, verb: str) -> None:
+    with contextlib.suppress(OSError):  # a full disk does not make a version fail that is ready
+        app.update_data_state(deployed=time.time())
+    events.record(f"{app.name} was {verb}", "ok")
+
+
+def _cause(error: Exception) -> str:
+    return INTERRUPTED if isinstance(error, Cancelled) else str(error)
 
 
 def _uninstall(app: App, version: AppVersion | None) -> None:
@@ -192,7 +373,6 @@ def _install_files(app: App, version: AppVersion) -> list[str]:
     replaced = f"{app.folder}/{REPLACED_FILES}"
     os.makedirs(app.folder, 0o700, exist_ok=True)
     os.chmod(app.folder, 0o700)  # it has the project's secrets
-    files.remove_tree(replaced)
 
     paths = [path for path in version.files if os.path.lexists(f"{incoming}/{naming.staged_name(path)}")]
     for path in paths:
@@ -235,21 +415,9 @@ def _has_never_worked(app: App, version: AppVersion) -> bool:
     return not app.data_state().deployed and any(state in FAILING for state in _states(app, version).values())
 
 
-def _suspects(app: App, version: AppVersion) -> list[str]:
-    """Return the failing services; if none is failing, all that are not finished."""
+def _failure_logs(app: App, version: AppVersion) -> dict[str, list[str]]:
+    """Return the last lines of the failing services; if none is failing, of all that are not finished."""
     states = app.service_states(version)
-    names = [name for name, state in states.items() if state.state in FAILING and state.error != NOT_STARTED]
-    return names or [name for name, state in states.items() if state.state != FINISHED]
-
-
-def last_logs(app: str, services: list[str]) -> dict[str, list[str]]:
-    """Return {service: its last log lines} for those of an app's services that have written any."""
-    logs = {}
-    for container in App(app).containers():
-        name = container["Labels"][SERVICE_LABEL]
-        if name not in services:
-            continue
-        result = process.run(["docker", "logs", f"--tail={LOG_LINES}", container["Id"]], LOG_TIMEOUT)
-        if lines := (result.stdout + result.stderr).splitlines()[-LOG_LINES:]:
-            logs[name] = [_COLOR.sub("", line)[:LOG_LINE_LENGTH] for line in lines]
-    return logs
+    failing = [name for name, state in states.items() if state.state in FAILING and state.error != NOT_STARTED]
+    unfinished = [name for name, state in states.items() if state.state != FINISHED]
+    return logs.last_lines(app.name, failing or unfinished)

@@ -44,10 +44,12 @@ class Caller:
 
     :param report: shows it the status of a long wait
     :param sleep: waits for some seconds; raises Cancelled if the caller has disconnected
+    :param show_log: shows it a line of an app's log. Salt gets none, because its job cache would keep the secrets
     """
 
     report: Callable[[str], object] = print
     sleep: Callable[[float], object] = time.sleep
+    show_log: Callable[[str], object] | None = None
 
 
 _caller: contextvars.ContextVar[Caller] = contextvars.ContextVar("caller")
@@ -56,6 +58,12 @@ _caller: contextvars.ContextVar[Caller] = contextvars.ContextVar("caller")
 def report(text: str) -> None:
     """Show a status to the caller of the running function."""
     _caller.get(Caller()).report(text)
+
+
+def show_log(line: str) -> None:
+    """Show a line of an app's log to the caller of the running function, if it may see one."""
+    if show := _caller.get(Caller()).show_log:
+        show(line)
 
 
 def sleep(seconds: float) -> None:

@@ -8,7 +8,7 @@ not removed, which keeps their images on the node.
 from __future__ import annotations
 
 import contextlib
-import functools
+import fcntl
 import glob
 import json
 import math
@@ -21,9 +21,9 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import asdict, replace
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
-from omega.apps import lease, local_names, naming, registry, replicas, rpc, sockets, tags, validation
+from omega.apps import journal, lease, local_names, naming, registry, replicas, rpc, sockets, tags, validation
 from omega.apps import mounts as app_mounts
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
 from omega.apps.state import (
@@ -44,7 +44,6 @@ from omega.apps.version import AppVersion
 from omega.core import (
     dockerd,
     files,
-    image_names,
     layout,
     local_api,
     mounts,
@@ -64,6 +63,7 @@ STATE_FILE = ".rpiomega.json"  # in the app's folder
 # the supervisor may get its SIGTERM last.
 SHUTDOWN_SKEW = 5.0
 STOP_TIME = 600.0
+BACKUP_LOCK = "backup"  # for `App.locked`: a backup holds it while it reads the app's data
 
 
 class AppError(ClassifiedFailure):
@@ -91,24 +91,6 @@ def containers(*labels: str) -> list[dict[str, Any]]:
     return list(engine("GET", f"/containers/json?all=true&filters={filters}"))
 
 
-def port_conflicts(version: AppVersion) -> Iterator[str]:
-    """Yield the published ports that this node cannot bind, with the cause. Those that the app holds do not count."""
-    own = containers(f"{APP_LABEL}={version.name}")
-    held = {(port.get("PublicPort"), port["Type"]) for item in own for port in item["Ports"] or []}
-    for port in [port for service in version.services.values() for port in service.get("ports", [])]:
-        number = str(port.get("published", ""))
-        protocol = port.get("protocol", "tcp")
-        if number.isdigit() and (int(number), protocol) not in held:
-            address = port.get("host_ip", "")
-            family = socket.AF_INET6 if ":" in address else socket.AF_INET
-            with socket.socket(family, socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM) as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol != "udp")
-                try:
-                    probe.bind((address, int(number)))
-                except OSError as error:
-                    yield f"port {address}:{number}/{protocol}: {error.strerror}".replace(" :", " ")
-
-
 def image(name: str) -> Any:
     """Return an image of this node as the Engine API describes it; None if the node does not have it."""
     found = engine("GET", f"/images/{quote(name)}/json")
@@ -119,30 +101,6 @@ def image(name: str) -> Any:
     # but its ID is the digest.
     found = engine("GET", f"/images/{quote(digest)}/json")
     return found if found and not found["RepoTags"] else None
-
-
-@contextlib.contextmanager
-def _tagged(image_id: str, tag: str) -> Iterator[None]:
-    """Let a tag name an image. A tag that somebody else has set returns to its own image afterwards."""
-    before = (image(tag) or {}).get("Id", "")
-    if before == image_id:
-        yield
-        return
-    is_borrowed = before and not tags.is_managed(tag, before)
-    if not is_borrowed:
-        tags.mark_managed(tag, image_id)
-    _set_tag(image_id, tag)
-    try:
-        yield
-    finally:
-        if is_borrowed:
-            _set_tag(before, tag)
-
-
-def _set_tag(image_id: str, name: str) -> None:
-    repository, tag = image_names.split_tag(name)
-    query = urlencode({"repo": repository, "tag": tag})
-    engine("POST", f"/images/{image_id}/tag?{query}")
 
 
 def lacks_supervisor_image() -> bool:
@@ -212,7 +170,7 @@ class App:
         # The Unix times at which containers were stopped, one on each line. The supervisor's script writes it too.
         self._stops_file = f"{layout.APP_VERSIONS}/{name}/stops"
         self.report = report
-        self._sleep = sleep
+        self.sleep = sleep
 
     def installed(self) -> AppVersion | None:
         """Return the version that the supervisor starts."""
@@ -225,7 +183,7 @@ class App:
 
     def wait(self, description: str, probe: Callable[[], Any], timeout: float = math.inf) -> Any:
         """Call `omega.core.polling.until` with this app's `report` and `sleep`."""
-        return until(probe, timeout, description, pause=0.1, sleep=self._sleep, report=self.report)
+        return until(probe, timeout, description, pause=0.1, sleep=self.sleep, report=self.report)
 
     @contextlib.contextmanager
     def locked(self, name: str = "lock", wait: bool = True) -> Iterator[None]:
@@ -234,8 +192,19 @@ class App:
         with open(f"{self.runtime}/{name}", "w", encoding="ascii") as file:
             if not (wait or files.try_lock(file)):
                 raise AppError("busy", f"{self.name} is being started or deployed", "try again afterwards")
-            self.wait(f"another command that changes {self.name}", lambda: files.try_lock(file))
+            with open(f"{file.name}.wanted", "w", encoding="ascii") as wanted:
+                fcntl.flock(wanted, fcntl.LOCK_SH)
+                holder = "the backup of" if name == BACKUP_LOCK else "another command that changes"
+                self.wait(f"{holder} {self.name}", lambda: files.try_lock(file))
             yield
+
+    def is_locked(self) -> bool:
+        """Return whether a process holds the app's lock."""
+        return files.locked(f"{self.runtime}/lock")
+
+    def is_lock_wanted(self) -> bool:
+        """Return whether a process waits for the app's lock."""
+        return files.locked(f"{self.runtime}/lock.wanted")
 
     def is_leased(self) -> bool:
         """Return whether this node is the primary of a replicated app, with its data in the app's folder."""
@@ -294,6 +263,8 @@ class App:
 
     def missing_requirement(self, version: AppVersion) -> Failure | None:
         """Return the first lease, disk, data, device or volume that the app lacks, or one of its `violations`."""
+        if rollback := journal.unfinished_rollback(self.name):
+            return rollback
         if version.replicate and not self.is_leased():
             return Failure("waits for its lease", "see `rpiomega help replication troubleshooting`")
         for path, use in {self.folder: "data", **version.paths()}.items():
@@ -368,22 +339,11 @@ class App:
             self.compose(version, "up", "--detach", *arguments)
             return
         tagged = tags.applied_to(version)
-        with self._holding_tags({tag: image_ids[name] for name, tag in service_tags.items()}):
+        with tags.holding({tag: image_ids[name] for name, tag in service_tags.items()}, engine, self.wait):
             self.compose(tagged, "up", "--no-start", *arguments)
         self._require_images({name: image_ids[name] for name in service_tags})
         # Without the tags' locks, because this waits for jobs and health checks.
         self.compose(tagged, "up", "--detach", "--no-recreate", *arguments)
-
-    @contextlib.contextmanager
-    def _holding_tags(self, image_ids: dict[str, str]) -> Iterator[None]:
-        """Set the tags of {tag: image ID}, and keep other apps from moving them."""
-        os.makedirs(layout.IMAGE_TAGS, 0o700, exist_ok=True)
-        with contextlib.ExitStack() as stack:
-            for tag in sorted(image_ids):  # in one order, so that two apps cannot deadlock
-                lock = stack.enter_context(open(tags.lock_file(tag), "w", encoding="ascii"))
-                self.wait(f"another app that uses {tag}", functools.partial(files.try_lock, lock))
-                stack.enter_context(_tagged(image_ids[tag], tag))
-            yield
 
     def _require_images(self, image_ids: dict[str, str]) -> None:
         """Remove the containers that differ from {service: image ID}, and then raise: `docker pull` takes no lock."""
@@ -428,8 +388,9 @@ class App:
 
     def stop(self, version: AppVersion, only: Collection[str] = ()) -> None:
         """Stop these services; by default all, and then nothing starts them before `open_gate`."""
-        self.record_finished(version)
-        files.write(self._stops_file, f"{files.read(self._stops_file) or ''}{time.time()}\n")
+        with contextlib.suppress(OSError):  # a version that has filled the disk must stop too
+            self.record_finished(version)
+            files.write(self._stops_file, f"{files.read(self._stops_file) or ''}{time.time()}\n")
         if not only:
             files.remove_tree(naming.gate_of(self.name))
         self.compose(version, "stop", *only)
@@ -444,6 +405,7 @@ class App:
 
     def remove(self, version: AppVersion | None) -> None:
         """Remove all of the app from this node but its data."""
+        journal.close(self.name)
         if version:
             self.remove_containers(version)
         for container in containers(f"{APP_LABEL}={self.name}"):
@@ -479,7 +441,7 @@ class App:
         self.report(f"pulling {name}")
         try:
             with self.locked("pulling"):
-                registry.pull(reference, version.logins, service.get("platform", ""), self.report, self._sleep)
+                registry.pull(reference, version.logins, service.get("platform", ""), self.report, self.sleep)
         except registry.RegistryError as error:
             failure = error.problem.failure(reference, socket.gethostname())
             raise AppError("pull", f"cannot pull {failure.message}", failure.hint) from None
@@ -545,9 +507,10 @@ class App:
         result = AppState(
             version.id,
             _with_host_ports(version, self._service_states(version, found), found),
-            is_busy=files.locked(f"{self.runtime}/lock") or any(item["State"] == "paused" for item in found),
+            is_busy=self.is_locked() or any(item["State"] == "paused" for item in found),
             release=_release(version, found),
             deployed=self.data_state().deployed,
+            phase=journal.phase(self.name),
             is_outdated=not set(outdated_images()).isdisjoint(version.images),
         )
         pull_lock = f"{self.runtime}/pulling"

@@ -43,6 +43,7 @@ class AppState:
     :param release: the image of its main service, with a version number if it has one
     :param deployed: the Unix time of the last deployment or update
     :param is_outdated: a registry had a newer image at the last check
+    :param phase: of a release that is in progress; see `omega.apps.journal`
     """
 
     version: str = ""
@@ -54,6 +55,7 @@ class AppState:
     release: str = ""
     deployed: float = 0.0
     is_outdated: bool = False
+    phase: str = ""
 
     def service(self, name: str) -> ServiceState:
         """Return the state of a service; DOWN if the node has not reported it."""

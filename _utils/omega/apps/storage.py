@@ -131,9 +131,10 @@ def delete(name: str, volumes: list[str]) -> None:
 
 
 def _folders(name: str) -> list[str]:
-    """Return an app's folder, and the copies that moves and restores have left."""
+    """Return an app's folder, and the copies that moves, restores and updates have left."""
     folder = naming.folder_of(name)
     patterns = [folder, f"{folder}.moved*", f"{folder}.before-restore-*", naming.move_directory_of(folder)]
+    patterns.append(naming.checkpoints_of(name))
     return [path for pattern in patterns for path in glob.glob(pattern)]
 
 

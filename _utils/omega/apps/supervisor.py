@@ -12,7 +12,7 @@ import signal
 import sys
 import time
 
-from omega.apps import naming, runtime, validation
+from omega.apps import journal, naming, runtime, validation
 from omega.apps.runtime import App, AppError
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files, local_api, routes
@@ -78,12 +78,19 @@ def start(app: App) -> AppVersion:
 
 
 def _start_once(app: App) -> AppVersion:
+    _require_no_release(app)  # also before the lock, which `omega.apps.recovery` would give up
     with app.locked():
+        _require_no_release(app)
         version = app.installed()
         if not version:
             raise Failure("this node has no version of the app yet", "rpiomega deploy")
         app.start(version)
         return version
+
+
+def _require_no_release(app: App) -> None:
+    if journal.phase(app.name):
+        raise Failure("waits for the end of an update", "see `journalctl -u rpiomega-releases` on its node")
 
 
 def proxy_configuration(version: AppVersion, ingress_subnet: str, node_address: str) -> str:

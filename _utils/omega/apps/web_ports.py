@@ -9,12 +9,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from omega.apps import readiness, rpc, sockets
-from omega.apps.endpoints import OTHER_PROTOCOL_PORTS
 from omega.apps.naming import SERVICE_LABEL
 from omega.apps.runtime import App, engine
 from omega.apps.version import AppVersion, Forward, WebPort
 from omega.core import urls
 from omega.core.polling import NotYet, TimedOut, until
+from omega.core.urls import OTHER_PROTOCOL_PORTS
 
 ANY_PORT = 0  # as the port of a target: each one on which its service listens
 # An app that uses less than this share of one core for so many seconds has started, and will open no further port.

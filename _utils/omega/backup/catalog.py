@@ -15,6 +15,8 @@ from omega.core import rfc3339
 from omega.core.service_data import within
 
 TAG = "rpiomega"  # on every snapshot that rpiomega creates, in addition to group=, run= and mode=
+PRECOPY_TAG = "rpiomega-warm"  # in place of TAG: an inconsistent snapshot, which is only the parent of the next
+CHECKPOINT_TAG = "rpiomega-checkpoint"  # in place of TAG: see omega.backup.checkpoint
 
 
 def parse_time(value: str | float | None, now: float | None = None) -> float | None:

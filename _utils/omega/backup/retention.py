@@ -14,13 +14,13 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
+from omega.apps.checkpoints.model import LIFETIME
 from omega.backup import catalog, repositories, restic
 from omega.backup.app_catalog import AppCatalog
-from omega.backup.catalog import TAG
+from omega.backup.catalog import CHECKPOINT_TAG, PRECOPY_TAG, TAG
 from omega.backup.disk_retention import MAX_CLOCK_SKEW, DiskRetention
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
-from omega.backup.save import PRECOPY_TAG
 from omega.core import files
 from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
@@ -73,6 +73,7 @@ def plan(
         policy += ["--keep-within-monthly", f"{keep['monthly']}m"]
     names = groups(snapshots)
     obsolete = [*stale_precopies(snapshots, now), *expired_groups(snapshots, keep, now, moved), *transferred]
+    obsolete += expired_checkpoints(snapshots, now)
     handled = {catalog.group_of(snapshot) for snapshot in snapshots if snapshot["id"] in obsolete}
     calls = [
         ["forget", "--tag", f"{TAG},group={name}", "--group-by", "host", *policy]
@@ -121,6 +122,12 @@ def expired_groups(
 def _is_superseded(snapshot: dict[str, Any], moved: Collection[str]) -> bool:
     names = catalog.volumes_of(snapshot)
     return bool(names) and all(is_anonymous(name) or name in moved for name in names)
+
+
+def expired_checkpoints(snapshots: Sequence[dict[str, Any]], now: float) -> list[str]:
+    """Return the IDs of the checkpoints that their node no longer lists. It checks their age only twice a day."""
+    checkpoints = [snapshot for snapshot in snapshots if CHECKPOINT_TAG in (snapshot.get("tags") or [])]
+    return [str(snapshot["id"]) for snapshot in checkpoints if catalog.time_of(snapshot) < now - LIFETIME - 86400]
 
 
 def forget(

@@ -11,8 +11,11 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import lease, naming, replicas
+from omega.apps import journal as release_journal
+from omega.apps import lease, naming, replicas, runtime
+from omega.apps.runtime import BACKUP_LOCK, App
 from omega.backup import catalog, confinement, container_config, dump, manifest, quiesce, raft, restic
+from omega.backup.catalog import PRECOPY_TAG
 from omega.backup.errors import ResticError
 from omega.backup.facts import Volume, mount_point, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import BackupGroup
@@ -20,6 +23,7 @@ from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import files, layout, mounts, process
 from omega.core.backup_targets import BUCKET
+from omega.core.polling import until
 from omega.core.service_data import within
 
 if TYPE_CHECKING:
@@ -30,7 +34,7 @@ PRECOPY_THRESHOLD = 8 * 1024 * 1024
 PAUSE_TIMEOUT = 600  # maximum seconds that containers stay paused
 LOCK_ATTEMPTS = 3
 SNAPSHOT_TIMEOUT = 600  # seconds for btrfs
-PRECOPY_TAG = "rpiomega-warm"
+RELEASE_TIMEOUT = 900  # seconds for the update of an app to end
 
 
 @dataclass
@@ -52,6 +56,41 @@ def save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
 
     :raises ResticError, omega.docker.engine.EngineError, OSError: the group was not saved
     """
+    with contextlib.ExitStack() as stack:
+        for app in _apps_of(item):
+            stack.enter_context(_between_releases(app))
+        return _save_group(context, item)
+
+
+def _apps_of(item: BackupGroup) -> list[str]:
+    """Return the apps of this node whose data is in a group."""
+    labelled = {container.labels.get(naming.APP_LABEL) for container in item.containers}
+    apps = []
+    for app in sorted(runtime.installed_mounts()):
+        folder = os.path.realpath(naming.folder_of(app))
+        if app in labelled or any(within(path, folder) for path in item.paths):
+            apps.append(app)
+    return apps
+
+
+@contextlib.contextmanager
+def _between_releases(app: str) -> Iterator[None]:
+    """Wait for the end of an app's update, whose data may be half converted, and keep the next from beginning."""
+    with contextlib.ExitStack() as held:
+
+        def is_settled() -> bool:
+            held.enter_context(App(app).locked(BACKUP_LOCK))
+            if release_journal.phase(app) in ("", release_journal.RESUMING):
+                return True
+            held.close()
+            return False
+
+        failure = ResticError("updating", f"{app} is being updated", "the next backup saves it")
+        until(is_settled, RELEASE_TIMEOUT, f"the update of {app}", failure=failure)
+        yield
+
+
+def _save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
     if item.name == "consul":
         with _consul_snapshot(context) as folder:
             return _save_files(context, item, (folder,))

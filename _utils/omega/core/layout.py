@@ -20,6 +20,7 @@ APP_DATA = "/srv/rpiomega-data"  # these three have a directory for each app
 APP_VERSIONS = "/var/lib/rpiomega/apps"
 IMAGE_TAGS = "/var/lib/rpiomega/image-tags"  # see omega.apps.tags
 APP_RUNTIME = "/run/rpiomega/apps"
+APP_RELEASES = "/var/lib/rpiomega/releases"  # see omega.apps.journal; salt/apps/releases.sls watches it
 POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IMAGE; see omega.replication.pool
 POOL_IMAGE = f"{APP_DATA}/rpiomega.pool"
 FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall

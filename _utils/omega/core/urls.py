@@ -24,6 +24,10 @@ REDIRECTIONS = (301, 302, 303, 307, 308)
 INGRESS_ORIGINS = (("http", None), ("http", 80), ("https", None), ("https", 443))
 # A healthy WebSocket or S3 server answers a plain request with status 400, and one of these headers.
 NOT_FOR_BROWSERS = ("Sec-WebSocket-Version", "X-Amz-Request-Id")
+HTTPS_PORTS = (443, 8443, 9443)
+# The container ports of common services that do not speak HTTP: SSH, SMTP, DNS, MQTT, MySQL, PostgreSQL, Redis,
+# MongoDB.
+OTHER_PROTOCOL_PORTS = (22, 25, 53, 1883, 3306, 5432, 6379, 27017)
 
 
 @dataclass(frozen=True)

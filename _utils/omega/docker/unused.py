@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import naming, registry, replicas, runtime, tags
+from omega.apps import journal, naming, registry, replicas, runtime, tags
 from omega.apps.version import AppVersion
 from omega.core import built_images, clock, files, image_names, registry_errors
 from omega.docker import engine
@@ -53,6 +53,7 @@ def prune(client: DockerClient, days: float, test: bool = False, record: str = R
     if clock.synchronised() is False:
         return {"removed": [], "mb": 0, "kept": {}, "unused": 0, "comment": "the clock is not synchronised yet"}
     versions = [*runtime.versions(), *map(AppVersion.from_text, replicas.versions())]
+    versions += [entry.previous for entry in map(journal.read, journal.apps()) if entry]
     with engine.api_errors("images cannot be listed"):
         used = _used(client, versions)
         images = {item["Id"]: item for item in client.api.images() if item["Id"] not in used}

@@ -84,8 +84,7 @@ class Daemon:
         operations: dict[str, Callable[..., Any]] = {
             "enable": replica.volume.enable,
             "disable": replica.volume.disable,
-            "checkpoint": replica.volume.checkpoint,
-            "rewind": replica.volume.rewind,
+            "flush": replica.primary.flush,
             "copy": replica.primary.copy,
             "move": replica.primary.move,
             "snapshots": replica.standby.snapshots,

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps import images, naming, placement, runtime
+from omega.apps import images, naming, placement, preflight, runtime
 from omega.apps.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files
@@ -37,7 +37,7 @@ def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
     for path in version.paths():
         if not (within(path, app.folder) or os.path.exists(path)):
             yield f"it does not have {path}"
-    yield from runtime.port_conflicts(version)
+    yield from preflight.port_conflicts(version)
     try:
         runtime.restore_supervisor_image()
     except AppError as error:

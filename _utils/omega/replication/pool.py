@@ -5,6 +5,7 @@ An app's subvolumes in this node's btrfs pool. Its directory there has:
 - ``SERIAL-RANDOM-DIGEST``: a complete read-only snapshot, with the same name and content on each node that has it
 - ``version-DIGEST``: the `AppVersion` that wrote such a snapshot
 - ``kept-TIME``: writes that the app no longer has. Only the owner deletes it
+- ``checkpoint-ID``: the data before an update; see `omega.apps.checkpoints`
 - ``NAME.new``: a subvolume that is being made or sent. A read-only one can be renamed only within its directory
 """
 
@@ -28,7 +29,6 @@ from omega.apps.replicas import ReplicationError
 from omega.core import files, layout, process
 
 SNAPSHOT = re.compile(r"\d{8}-[0-9a-f]{6}-[0-9a-f]{12}")
-CHECKPOINT = "checkpoint"  # the data before an update
 TIMEOUT = 600.0  # seconds for a command of btrfs, which may wait for a slow card
 COPY_TIMEOUT = 7 * 86400.0
 BLOCK = 1 << 17  # bytes

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from omega.apps import lease, naming, replicas
+from omega.apps import journal, lease, naming, replicas
 from omega.apps.replicas import ReplicationError
 from omega.core import files
 from omega.core.errors import Failure
@@ -16,6 +16,7 @@ from omega.replication.transfer import TransferState
 from omega.replication.volume import Volume
 
 MAX_NESTED_SHOWN = 3
+FLUSH_TIMEOUT = 30.0  # seconds for a running copy to end
 log = logging.getLogger(__name__)
 
 
@@ -70,6 +71,17 @@ class Primary:
             self.transfer.problem = "; ".join(f"{path!a} is a subvolume, which is not copied" for path in nested)
             self.forget_failures()
             return standby
+
+    def flush(self) -> None:
+        """Stop the app, and send its last writes to the standby. The caller holds the app's lock. Raise Failure."""
+        # With a timeout, because `move` takes the two locks in the other order.
+        if not self.transfer.lock.acquire(timeout=FLUSH_TIMEOUT):
+            raise ReplicationError("busy", "another copy is still running")
+        try:
+            if standby := self._require_primary().standby:
+                self._stop_and_send(standby)
+        finally:
+            self.transfer.lock.release()
 
     def move(self, target: str = "", avoid: Sequence[str] = ()) -> str:
         """
@@ -228,6 +240,8 @@ class Primary:
         return problem
 
     def _version(self) -> str:
+        if journal.phase(self.app.name) in journal.UNSETTLED:
+            raise ReplicationError("busy", f"{self.app.name} is being updated", "try again afterwards")
         version = files.read(self.app.version_file)
         if not version:
             raise ReplicationError("busy", f"{self.app.name} has no version yet", "rpiomega deploy")

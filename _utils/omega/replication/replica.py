@@ -11,12 +11,12 @@ from dataclasses import dataclass, replace
 from omega.apps import lease
 from omega.apps.replicas import ReplicaState
 from omega.apps.runtime import App
-from omega.core import events, files
+from omega.core import events
 from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.replication import host, protocol
 from omega.replication.member import Member
-from omega.replication.pool import CHECKPOINT, AppPool
+from omega.replication.pool import AppPool
 from omega.replication.primary import Primary
 from omega.replication.protocol import Timing
 from omega.replication.standby import Standby
@@ -24,7 +24,6 @@ from omega.replication.transfer import TransferState
 from omega.replication.volume import Volume
 
 START_TIMEOUT = 120.0  # seconds for a new primary to mount the data and move the label
-CHECKPOINT_LIFETIME = 900.0  # seconds after a deployment, in which it may still be rolled back
 log = logging.getLogger(__name__)
 
 
@@ -61,7 +60,6 @@ class Replica:
         self.standby = Standby(self.volume, self.transfer)
         self._label_check = Schedule()
         self._maintenance = Schedule()
-        self._checkpoint_used_at = lease.now()
 
     # -- the daemon's loops --------------------------------------------------------------------------------
 
@@ -92,7 +90,6 @@ class Replica:
     def maintain(self) -> None:
         """Once in each `Timing.copy`: copy as the primary, pull as the standby, or delete what is no longer needed."""
         record = self.member.record
-        is_checkpoint_expired = self._poll_checkpoint()
         if record.primary == self.node and self.pool.live_epoch != record.epoch:
             return  # `follow` has not promoted the snapshot yet
         if not self._maintenance.is_due(record.epoch):
@@ -102,20 +99,12 @@ class Replica:
             self.primary.forget_failures()
         self._maintenance = Schedule(record.epoch, lease.now() + self.timing.copy)
 
-        if is_checkpoint_expired:
-            self.pool.delete(CHECKPOINT)
         if record.primary == self.node:
             self._copy_or_retry_early(record.epoch)
         elif record.standby == self.node:
             self.standby.prepare_newest()
         else:
             self.standby.delete_unused_copy()
-
-    def _poll_checkpoint(self) -> bool:
-        """Return whether there is a checkpoint, and no command has held the app's lock for CHECKPOINT_LIFETIME."""
-        if not self.pool.names(CHECKPOINT) or files.locked(f"{self.app.runtime}/lock"):
-            self._checkpoint_used_at = lease.now()
-        return lease.now() - self._checkpoint_used_at > CHECKPOINT_LIFETIME
 
     def _copy_or_retry_early(self, epoch: int) -> None:
         try:

@@ -20,7 +20,7 @@ from omega.core import files, layout, mounts, service_data
 from omega.core.polling import until
 from omega.replication import fence, host, pool
 from omega.replication.member import Member
-from omega.replication.pool import CHECKPOINT, AppPool
+from omega.replication.pool import AppPool
 from omega.replication.protocol import Record
 
 FENCE_TIMEOUT = 60.0  # seconds for killed containers to end
@@ -105,24 +105,6 @@ class Volume:
             record = self.member.refresh()
             if record.primary or not record.index:
                 self.member.write(Record(record.epoch + 1, index=record.index))
-
-    def checkpoint(self) -> None:
-        """Stop the app, and take the snapshot to which `rewind` returns. As for `enable`."""
-        with self.lock:
-            self.stop()
-            self.pool.clone(self.pool.live, CHECKPOINT)
-
-    def rewind(self) -> str:
-        """Return the data of the stopped app to the checkpoint; return the path of the snapshot with the later data."""
-        with self.lock:
-            live = self.pool.live
-            self.pool.clone(self.pool.path(CHECKPOINT), "rewound.new", read_only=False)
-            fence.unmount(self.app.name)
-            kept = self.pool.keep_live()
-            os.rename(self.pool.path("rewound.new"), live)
-            self.pool.sync()
-            self.follow()
-            return kept
 
     def _installed_with(self, mode: str) -> str:
         version = self.app.installed()

@@ -11,10 +11,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from omega.apps.endpoints import HTTPS_PORTS, OTHER_PROTOCOL_PORTS
 from omega.apps.version import WebPort
 from omega.apps.web_ports import ANY_PORT
 from omega.core import routes
+from omega.core.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS
 from rpiomega.apps import ingress
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.apps import control, images
 from omega.apps.cluster import Cluster
 from omega.apps.images import ImageFacts
+from omega.apps.record_store import DeploymentRecord
 from omega.apps.state import AppState
 from omega.apps.version import AppVersion
 from omega.core.errors import Refused
@@ -86,3 +87,25 @@ def read_running_state(cluster: Cluster, node: str, version: AppVersion) -> AppS
         cause = f"{node} runs another version than the master has recorded, as after an interrupted deployment"
         raise Refused("other_version", cause, "run `rpiomega deploy` in the project's folder")
     return state
+
+
+def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> DeploymentRecord:
+    """
+    Return an app's record with the version that its node has, and save it.
+
+    They differ after a release has lost its command, or after a failover. The node names only an ID: the version comes
+    from the master, and is not accepted if it needs other routes or more permissions.
+    """
+    app = record.app_version.name
+    state = cluster.query(node, control.read_state, app)
+    if not state or state.version == record.app_version.id:
+        return record
+    actual = cluster.read_earlier_record(app, state.version)
+    if not actual or actual.compose != record.compose or not actual.permissions.keys() <= record.permissions.keys():
+        return record
+    version = replace(actual.app_version, disks=record.app_version.disks, replicate=record.app_version.replicate)
+    private_values = sorted({*record.private_values, *actual.private_values})
+    record = replace(record, version=version, images=actual.images, private_values=private_values)
+    if not cluster.dry_run:
+        cluster.save_record(app, record)
+    return record

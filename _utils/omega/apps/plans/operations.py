@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from omega.apps import crashes, endpoints, naming, placement, release
+from omega.apps.checkpoints.model import PLACES
 from omega.apps.cluster import Cluster
 from omega.apps.plans.base import Operation
 from omega.apps.record_store import DeploymentRecord
@@ -14,7 +15,12 @@ from omega.apps.state import RUNNING, STARTING
 from omega.core import routes
 from omega.core.errors import Failure, Refused
 
-RELEASE_INTERRUPTED = "Unless the new version was ready, it is rolled back: `rpiomega ps` shows the result."
+RELEASE_INTERRUPTED = "A new version that has started keeps running, unless it fails: `rpiomega ps` shows the result."
+# The kinds of a `Release`'s errors. After any other, `facts.reconcile` finds out which version the node has.
+NOT_CHANGED = "not_changed"  # the new version has not run
+ROLLED_BACK = "not_deployed"
+STILL_STARTING = "still_starting"  # it is the installed and the recorded version
+VERSION_FAILED = (ROLLED_BACK, "no_answer", "rejected")
 
 
 class NameSearch(Protocol):
@@ -35,10 +41,9 @@ class Release(Operation):
     :param deployed: the record whose supervisor is in the swarm; None if the app has no supervisor
     :param fallback: the record to return to if the version does not work
     :param outcome: what the user reads after a success, such as "was updated"
-    :param with_data: a replicated app returns to its previous data too
+    :param checkpoint: like `restore`, `unattended` and `may_retry`, as in `release.ReleaseOptions`
     :param has_upload: an `Upload` has sent files to install
     :param started: the `time.monotonic` at which the command began, to print its duration
-    :param may_retry: as for `release.activate`
     :ivar urls: with their answers, after `run`
     """
 
@@ -46,13 +51,16 @@ class Release(Operation):
     deployed: DeploymentRecord | None
     fallback: DeploymentRecord | None
     outcome: str
-    with_data: bool = False
+    checkpoint: str = ""
+    restore: str = ""
+    unattended: bool = False
     has_upload: bool = False
     started: float | None = None
     may_retry: bool = False
     name_search: NameSearch | None = None
     urls: endpoints.Endpoints = field(default_factory=endpoints.Endpoints, init=False)
     _activation: release.Activation | None = field(default=None, init=False)
+    _has_failed: bool = field(default=False, init=False)  # the version itself, as opposed to the command
 
     @property
     def app(self) -> str:
@@ -62,7 +70,13 @@ class Release(Operation):
     def describe(self) -> list[str]:
         is_unchanged = self.deployed is not None and self.deployed.version == self.record.version
         which = "the same version" if is_unchanged else "this version"
-        phrases = [f"run {which} of {self.app} on {self.record.node}, and wait until it is ready and its URLs answer"]
+        node = self.record.node
+        phrases = []
+        if self.checkpoint:
+            phrases.append(f"stop {self.app}, and save its data to {PLACES[self.checkpoint]}")
+        if self.restore:
+            phrases.append("return its data to the checkpoint")
+        phrases.append(f"run {which} of {self.app} on {node}, and wait until it is ready and its URLs answer")
         if self._needs_supervisor(self.record):
             phrases.append("deploy its supervisor and its routes")
         for route in self.record.compose["services"][naming.SUPERVISOR].get(routes.EXTENSION, []):
@@ -70,14 +84,23 @@ class Release(Operation):
         if self.name_search:
             phrases.append(self.name_search.describe())
         if self._previous_release():
-            what = "version and data" if self.with_data else "version"
+            what = "version and data" if self.checkpoint else "version"
             phrases.append(f"return to the previous {what} if that fails")
         return phrases
 
     def run(self, cluster: Cluster) -> None:
+        try:
+            self._release(cluster)
+        except Failure as error:
+            self._has_failed = error.kind in VERSION_FAILED
+            raise
+
+    def _release(self, cluster: Cluster) -> None:
         previous = self._previous_release()
         worked_before = endpoints.working_routes(cluster, previous) if previous else []
         result = self._activate(cluster)
+        if result.is_starting:
+            raise not_deployed(cluster, result.error, self._describe_choices(result), result.logs, STILL_STARTING)
         if result.error:
             self._show_what_works(cluster, result)
             raise not_deployed(cluster, result.error, result.outcome, result.logs)
@@ -92,20 +115,25 @@ class Release(Operation):
     def _activate(self, cluster: Cluster) -> release.Activation:
         """Start the version, and save the record. Raise Refused if the node has rolled back."""
         record = self.record
-        result = cluster.call(
-            record.node,
-            release.activate,
-            record.app_version,
-            record.timeout,
-            self.with_data,
-            self.has_upload,
-            self.may_retry,
+        if self.fallback and self.fallback.app_version.images != record.app_version.images:
+            cluster.save_earlier_record(self.app, record)  # for `facts.reconcile`, if this command ends too early
+        options = release.ReleaseOptions(
+            record.timeout, self.checkpoint, self.restore, self.unattended, self.has_upload, self.may_retry
         )
+        result = cluster.call(record.node, release.activate, record.app_version, options)
         if not result.is_active:
-            raise not_deployed(cluster, result.error, result.outcome, result.logs)
+            kind = ROLLED_BACK if result.has_run else NOT_CHANGED
+            raise not_deployed(cluster, result.error, result.outcome, result.logs, kind)
         self._activation = result
         self._commit(cluster, record, wait=not result.error)
         return result
+
+    def _describe_choices(self, result: release.Activation) -> str:
+        text = f"it was left running, because it may be converting its data: see `rpiomega logs {self.app}`"
+        if not self._previous_release():
+            return text
+        option = " --with-data" if result.checkpoint else ""
+        return f"{text}; to go back: rpiomega rollback {self.app}{option}"
 
     def _add_name(self, cluster: Cluster, result: release.Activation) -> None:
         """This follows the first commit, so that Ctrl-C at its question leaves a complete app."""
@@ -141,27 +169,33 @@ class Release(Operation):
     def undo(self, cluster: Cluster) -> str:
         if not self._activation:  # the node has rolled back by itself, as it must when the connection is lost
             return ""
-        if self._activation.error and self.deployed:  # the node has kept it, since no earlier version has worked
+        if self._activation.error and self.deployed:  # it is still starting, or no earlier version has worked
             return ""
+        if (self.checkpoint or self.restore) and not self._has_failed:  # a rollback would lose accepted writes
+            return f"the new version of {self.app} is ready, and keeps running: run the same command again"
+        if self.restore and not self.checkpoint:
+            return "there is no way back, because the later data was not saved"
         if previous := self._previous_release():
-            return self._deploy_again(cluster, previous, self._activation.stopped)
+            return self._deploy_again(cluster, previous, self._activation)
         if not self.fallback and not self.deployed:  # no supervisor would ever stop these containers
             cluster.call(self.record.node, release.uninstall, self.app)
         return ""
 
-    def _deploy_again(self, cluster: Cluster, previous: DeploymentRecord, stopped: list[str]) -> str:
+    def _deploy_again(self, cluster: Cluster, previous: DeploymentRecord, result: release.Activation) -> str:
         node = self.record.node
         timeout = self.record.timeout
         try:
             # First the node, because a new supervisor takes its routes' targets from the node's version.
-            outcome = cluster.call(node, release.roll_back, previous.app_version, stopped, timeout, self.with_data)
+            outcome = cluster.call(
+                node, release.roll_back, previous.app_version, result.stopped, timeout, result.checkpoint
+            )
             self._commit(cluster, replace(previous, created=time.time()))
-        except Failure as error:  # not raised, so that an update still names its backup
+        except Failure as error:
             return f"the rollback failed too: {error}"
         return outcome
 
     def _previous_release(self) -> DeploymentRecord | None:
-        if self.fallback and self.fallback.version != self.record.version:
+        if self.fallback and (self.restore or self.fallback.version != self.record.version):
             return self.fallback
         return None
 
@@ -200,13 +234,15 @@ class AssignNode(Operation):
         cluster.call(cluster.manager, placement.move_label, naming.label_of(self.app), cluster.placement.node_id(node))
 
 
-def not_deployed(cluster: Cluster, cause: str, outcome: str, logs: dict[str, list[str]]) -> Refused:
+def not_deployed(
+    cluster: Cluster, cause: str, outcome: str, logs: dict[str, list[str]], kind: str = ROLLED_BACK
+) -> Refused:
     """Show {failing service: its last log lines}, and return the error of a failed app or stack."""
     hint = ""
     for service, lines in logs.items():
         if any(crashes.PAGE_SIZE_ERROR.search(line) for line in lines):
             hint = crashes.page_size_hint(f"the node of {service}")
     cluster.show_service_logs(logs)
-    error = Refused("not_deployed", cause, hint)
+    error = Refused(kind, cause, hint)
     error.add_note(outcome)
     return error

@@ -152,8 +152,8 @@ def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
     if old.version:
         version = with_declared_volumes(old.version.with_successors(facts.newer), facts.images, old.version)
         new = replace(new, version=version)
-        is_replicated = bool(version.replicate)
-        plan.operations.append(Release(new, deployed=old, fallback=old, outcome="was updated", with_data=is_replicated))
+        kind = "pool" if version.replicate else ""
+        plan.operations.append(Release(new, deployed=old, fallback=old, outcome="was updated", checkpoint=kind))
     else:
         compose = copy.deepcopy(old.compose)
         for service in compose["services"].values():

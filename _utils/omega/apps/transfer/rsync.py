@@ -27,6 +27,7 @@ RESERVE = 100_000_000  # bytes that must remain free on the target node
 RESERVE_INODES = 1000
 SPACE_INTERVAL = 0.05  # seconds between two checks of the free space
 DATA = "/data/"  # the files inside the sandbox
+SOURCE = "/source/"
 
 # For both ends. --modify-window=-1 compares nanoseconds.
 OPTIONS = ("--archive", "--no-devices", "--hard-links", "--acls", "--xattrs", "--numeric-ids", "--modify-window=-1")
@@ -125,8 +126,12 @@ def receive(directory: str, copy: CopyPass, source: int, sink: int) -> int:
     return process.returncode
 
 
-def sandbox(directory: str, writable: bool) -> list[str]:
-    """Return the command prefix that confines a program to a directory, which it sees as DATA (nodev, nosuid)."""
+def sandbox(directory: str, writable: bool, source: str = "") -> list[str]:
+    """
+    Return the command prefix that confines a program to a directory, which it sees as DATA (nodev, nosuid).
+
+    :param source: a second directory, which it sees read-only as SOURCE
+    """
     # If the other node exhausts the memory, the kernel kills rsync instead of a service.
     command = ["choom", "--adjust", "1000", "--", "bwrap", "--die-with-parent", "--new-session", "--as-pid-1"]
     command += ["--unshare-pid", "--unshare-net", "--unshare-ipc", "--unshare-uts", "--cap-drop", "ALL"]
@@ -135,6 +140,8 @@ def sandbox(directory: str, writable: bool) -> list[str]:
         command += ["--cap-add", capability]
     for path in ("/usr", "/bin", "/lib", "/lib64"):
         command += ["--ro-bind-try", path, path]
+    if source:
+        command += ["--ro-bind", source, SOURCE]
     return [*command, "--bind" if writable else "--ro-bind", directory, DATA, "--remount-ro", "/", "--"]
 
 

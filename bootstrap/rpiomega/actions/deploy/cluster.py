@@ -184,6 +184,9 @@ class SshCluster(Cluster):
     def read_record(self, name: str) -> DeploymentRecord | None:
         return records.read(self.session, name).get(name)
 
+    def save_earlier_record(self, app: str, record: DeploymentRecord) -> None:
+        self.call(self.session.site.master.name, record_store.save_earlier, layout.SECRETS, app, record)
+
     def save_record(self, name: str, record: DeploymentRecord) -> None:
         records.save(self.session, name, record)
 

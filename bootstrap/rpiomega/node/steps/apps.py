@@ -45,7 +45,7 @@ def _workstation(board: Board) -> rpc.Caller:
         if board.cancelled.wait(seconds):
             raise Cancelled
 
-    return rpc.Caller(report, sleep)
+    return rpc.Caller(report, sleep, show_log=report)
 
 
 @dataclass

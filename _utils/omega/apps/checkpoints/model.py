@@ -1,0 +1,82 @@
+"""The types that the plans, the app's node and `omega.backup.checkpoint` share."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Annotated
+
+from omega.core.schema import Matches, Timestamp
+
+# The kinds of checkpoints.
+POOL = "pool"
+BACKUP = "backup"
+COPY = "copy"
+PLACES = {POOL: "a snapshot in the pool", BACKUP: "the node's backups", COPY: "a copy on the node"}
+Kind = Annotated[str, Matches("(pool|backup|copy)?")]
+LIFETIME = 14 * 86400  # seconds
+
+
+@dataclass(frozen=True)
+class Tree:
+    """A directory or file, named without links. The paths `excluded`, relative to it, are left alone."""
+
+    path: str
+    excluded: list[str] = field(default_factory=list)
+
+    def files(self) -> Iterator[tuple[str, os.stat_result]]:
+        """Yield (path, lstat) of all entries but the directories. The app may be deleting some."""
+        excluded = {os.path.join(self.path, name) for name in self.excluded}
+        pending = [self.path]
+        while pending:
+            path = pending.pop()
+            if path in excluded:
+                continue
+            with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+                if os.path.isdir(path) and not os.path.islink(path):
+                    pending += [os.path.join(path, name) for name in os.listdir(path)]
+                else:
+                    yield path, os.lstat(path)
+
+
+@dataclass(frozen=True)
+class Checkpoint:
+    """
+    The saved data of an app.
+
+    :param version: the ID of the `AppVersion` that wrote the data
+    :param created: the Unix time of the last pass
+    :param location: where the owner finds the files
+    :param is_failed: that version has failed, and this is what it left
+    :param snapshot: restic's ID, for the kind BACKUP
+    """
+
+    app: str
+    id: Annotated[str, Matches("[0-9]+")]
+    kind: Kind
+    version: str
+    created: Timestamp
+    trees: list[Tree] = field(default_factory=list)
+    location: str = ""
+    is_failed: bool = False
+    snapshot: str = ""
+
+
+@dataclass(frozen=True)
+class Proposal:
+    """
+    How a node would save an app's data.
+
+    :param kind: "" if the app has no data, or if there is a `problem`
+    :param uncovered: {path or volume that would be neither saved nor returned: the reason}
+    """
+
+    kind: Kind = ""
+    problem: str = ""
+    uncovered: dict[str, str] = field(default_factory=dict)
+
+    def notes(self) -> list[str]:
+        """Return a line for the owner about each of `uncovered`."""
+        return [f"note: a rollback leaves {path} as it is: {reason}" for path, reason in self.uncovered.items()]

@@ -1,0 +1,115 @@
+"""
+The durable record of a release that is in progress on this node. `omega.apps.recovery` finishes it after a power cut.
+
+A phase is written before its work begins, and that work can be repeated::
+
+    SAVING -> STARTING -> (ready)
+       |         '-> KEEPING -> RETURNING -> RESUMING -> (rolled back)
+       '---------------------------------------^
+"""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import json
+import os
+from dataclasses import asdict, dataclass, field, replace
+from typing import Optional
+
+from omega.apps.checkpoints.model import Checkpoint
+from omega.apps.version import AppVersion, WebPort
+from omega.core import files, layout, schema
+from omega.core.errors import Failure
+
+SAVING = "saving"  # the new version has not run yet
+STARTING = "starting"  # it is installed, and the data is its own
+KEEPING = "keeping"  # it has failed, and what it wrote is being saved
+RETURNING = "returning"  # the data is a mixture, on which no version may start
+RESUMING = "resuming"  # the data is that of the previous version, which may have written to it again
+UNSETTLED = (STARTING, KEEPING, RETURNING)  # the data must not be copied as if it were good
+RESERVE = 64 << 20  # bytes that let a rollback begin after the new version has filled the card
+
+
+@dataclass(frozen=True)
+class Journal:
+    """
+    A release from `previous` to `version`.
+
+    :param timeout: as in `release.ReleaseOptions`, like `unattended`
+    :param stopped: the services that the owner had stopped
+    :param pages: the ports at which the previous version answered, so that the new one must
+    :param checkpoint: the data of the previous version
+    """
+
+    phase: str
+    previous: AppVersion
+    version: AppVersion
+    timeout: float
+    unattended: bool = False
+    stopped: list[str] = field(default_factory=list)
+    pages: list[WebPort] = field(default_factory=list)
+    checkpoint: Optional[Checkpoint] = None
+
+    def enter(self, phase: str) -> Journal:
+        """Write the journal with this phase to the disk, and return it."""
+        entered = replace(self, phase=phase)
+        files.write(_path(self.version.name), json.dumps(asdict(entered)), 0o600)
+        return entered
+
+
+def read(app: str) -> Journal | None:
+    """Return an app's journal; None unless a release is in progress."""
+    text = files.read(_path(app))
+    return schema.decode(Journal, json.loads(text), _path(app)) if text else None
+
+
+def phase(app: str) -> str:
+    """Return the phase of an app's release; "" if there is none."""
+    return str(json.loads(files.read(_path(app)) or "{}").get("phase", ""))
+
+
+def apps() -> list[str]:
+    """Return the apps that have a journal."""
+    return sorted(map(os.path.basename, glob.glob(_path("*"))))
+
+
+def close(app: str) -> None:
+    """Durably end an app's release, if there is one."""
+    free_reserve(app)
+    if os.path.exists(_path(app)):
+        files.remove(_path(app))
+        files.sync_folder(layout.APP_RELEASES)
+
+
+def unfinished_rollback(app: str) -> Failure | None:
+    """Return why the installed version may not start on an app's data, if that is so."""
+    if phase(app) not in (KEEPING, RETURNING):
+        return None
+    hint = f"see `journalctl -u rpiomega-releases` on its node; if that cannot finish: rpiomega restore app {app}"
+    return Failure("waits for its data from before a failed update", hint)
+
+
+def take_over(app: str) -> None:
+    """End a release because the owner stops the app, which must not count as its failure. A rollback goes on."""
+    if not unfinished_rollback(app):
+        close(app)
+
+
+def reserve_space(app: str) -> None:
+    """Occupy RESERVE bytes until `free_reserve`, if the card has them."""
+    with contextlib.suppress(OSError), open(_reserve_path(app), "wb") as file:
+        os.posix_fallocate(file.fileno(), 0, RESERVE)
+
+
+def free_reserve(app: str) -> None:
+    """Undo `reserve_space`."""
+    files.remove(_reserve_path(app))
+
+
+def _path(app: str) -> str:
+    return f"{layout.APP_RELEASES}/{app}"
+
+
+def _reserve_path(app: str) -> str:
+    return _path(f".{app}.reserve")

@@ -1,0 +1,38 @@
+{#- Finishes an update whose command is gone, as after a power cut. See _utils/omega/apps/recovery.py. -#}
+{% from 'rpiomega/map.jinja' import omega with context %}
+
+include:
+  - rpiomega.library
+
+apps.releases:
+  file.managed:
+    - names:
+      - /etc/systemd/system/rpiomega-releases.service:
+        - contents: |
+            # Managed by Salt, salt/apps/releases.sls.
+            [Unit]
+            Description=Finish the interrupted updates of apps
+            # At a shutdown this ends first, so a container that Docker stops does not count as a failed version.
+            After=docker.service
+            StartLimitIntervalSec=0
+
+            [Service]
+            WorkingDirectory={{ omega.consul.programs }}
+            ExecStart=/usr/bin/python3 -Es -m omega.apps.recovery
+      - /etc/systemd/system/rpiomega-releases.path:
+        - contents: |
+            # Managed by Salt, salt/apps/releases.sls.
+            [Path]
+            # Hidden files do not count.
+            DirectoryNotEmpty=/var/lib/rpiomega/releases
+            MakeDirectory=true
+
+            [Install]
+            WantedBy=multi-user.target
+  service.running:
+    - name: rpiomega-releases.path
+    - enable: True
+    - require:
+      - rpiomega_library: rpiomega.library
+    - watch:
+      - file: apps.releases
