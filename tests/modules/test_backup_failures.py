@@ -1,6 +1,7 @@
 """Backup runs that are terminated, save nothing, or find corrupt files never report success."""
 
 import json
+from dataclasses import replace
 
 import backup_site
 import pytest
@@ -10,6 +11,8 @@ from omega.backup import dump, progress, save, state
 from omega.backup import run as backup_run
 from omega.backup.errors import ResticError
 from omega.backup.groups import BackupGroup, BackupPlan
+from omega.core.backup_state import backup_failed, drill_failed, missed_disk
+from omega.restore.drill import Drill
 
 daemon, node = backup_site.daemon, backup_site.node
 
@@ -48,6 +51,14 @@ def test_a_run_gives_a_hint_for_each_failed_group(bare, monkeypatch):
     monkeypatch.setattr(save, "save_group", group)
     monkeypatch.setattr(backup_run.plan, "plan", lambda *_: two_groups())
     assert bare.run()["hint"] == "repair files; repair volume:db"
+
+
+def test_an_absent_disk_is_told_apart_from_the_nodes_own_failures(bare):
+    bare.repository = replace(bare.repository, url="rest:https://127.0.0.1:1/pi1.1", login_file="login")
+    assert not bare.run()["ok"]
+    assert not Drill(bare.repository, bare.dirs).run()["ok"]
+    found = bare.state()
+    assert (missed_disk(found), backup_failed(found), drill_failed(found)) == (True, False, False)
 
 
 def two_groups():

@@ -33,6 +33,8 @@ CLOCK_TIMEOUT = 180  # seconds to wait for time synchronization; without a netwo
 _FATAL_KINDS = frozenset(
     {"unreachable", "denied", "wrong_password", "no_repository", "capped", "clock", "missing", "busy", "no_space"}
 )
+# The faults of a target, which the other nodes meet too.
+_TARGET_FAULTS = frozenset({"unreachable", "busy", "no_space", "no_repository"})
 _RECHECK_TIMEOUT = 60  # seconds for the store to respond after a group's containers were unpaused
 _QUERY_TIMEOUT = 1800  # seconds to read the repository's size or keys
 _DUMP_IDLE_TIMEOUT = 3600  # seconds that a dump command may stay silent
@@ -94,6 +96,7 @@ def _recorded(context: save.RunContext, report: dict[str, Any], all_groups: bool
         yield
     except (Failure, OSError) as error:
         report["message"], report["hint"] = _cause_and_hint(error)
+        report["unavailable"] = isinstance(error, ResticError) and error.kind in _TARGET_FAULTS
     except BaseException as error:  # a signal or a bug: a partial run must not count as a success
         report["message"] = f"interrupted by {type(error).__name__}"
         report["hint"] = "see `journalctl -u rpiomega-backup`; the next backup starts over"
@@ -217,6 +220,7 @@ def _save_groups(
                 report["groups"].append(_error_entry(item, error))
                 if isinstance(error, ResticError) and error.kind in _FATAL_KINDS:
                     fatal = None if _reachable_after_unpause(context, item, error) else error
+        report["unavailable"] = fatal is not None and fatal.kind in _TARGET_FAULTS
     finally:
         if client is not None:
             client.close()

@@ -81,6 +81,7 @@ def record_target_result(path: str, target: str, report: dict[str, Any], all_gro
     """Record a run's result on one target. A complete backup on any target counts as the node's last success."""
     snapshots = {item["name"]: item["snapshot"] for item in report["groups"] if item["ok"]}
     result = {"ok": report["ok"], "message": report["message"], "hint": report["hint"], "snapshots": snapshots}
+    result["unavailable"] = report.get("unavailable", False)
     if report["ok"] and all_groups:
         result["success"] = report["ended"]
         update(path, success=report["ended"])

@@ -44,6 +44,7 @@ TargetState = Annotated[
         stored=int,  # bytes
         success=Timestamp,  # of the last complete backup
         ok=bool,  # this and the following keys describe the last run
+        unavailable=bool,  # the target was absent, full or failing
         message=str,
         hint=str,
         snapshots=dict[str, str],  # {group: snapshot ID}

@@ -23,6 +23,7 @@ from omega.backup.progress import Progress
 from omega.backup.restic import Repository
 from omega.backup.run import with_key_hint
 from omega.backup.settings import BackupDirs
+from omega.core.backup_targets import DISK
 from omega.core.errors import Failure, line
 from omega.restore import check, compare, fetch
 
@@ -52,13 +53,14 @@ class Drill:
     now: float = field(default_factory=time.time)
     _checks: list[dict[str, Any]] = field(default_factory=list, init=False)
     _latest: dict[str, dict[str, Any]] = field(default_factory=dict, init=False)  # {group: its latest snapshot}
+    _missed_disk: list[str] = field(default_factory=list, init=False)  # the checks that could not open the disk
 
     def run(self) -> dict[str, Any]:
         """Run all checks, record the report in state.json and return it.
 
         :return: ``started`` and ``ended`` (Unix time), ``ok``, ``message`` and ``checks``. Each check has ``name``,
             ``ok``, ``message``, ``hint`` (empty: repeat the backup and the drill), ``note`` (what it had to omit) and
-            ``seconds``.
+            ``seconds``. ``disk_unavailable``: it failed only because the backup disk is absent, full or read-only.
         :raises RestoreError: busy: a backup, restore or drill is already running
         """
         with run_lock(self.dirs, LOCK_TIMEOUT):
@@ -72,6 +74,7 @@ class Drill:
             cause = "; ".join(f"{entry['name']}: {entry['message']}" for entry in failed)
             ended = int(time.time())
             report = {"started": started, "ended": ended, "ok": not failed, "message": cause, "checks": self._checks}
+            report["disk_unavailable"] = bool(failed) and len(failed) == len(self._missed_disk)
             state.update(self.dirs.state_file, drill=report, **({} if failed else {"proven": ended}))
             return report
 
@@ -96,12 +99,20 @@ class Drill:
         except Failure as error:
             cause = line(error.message, subject=error.subject if error.subject != name else "")
             hint = error.hint
+            if self._is_disk_unavailable(error):
+                self._missed_disk.append(name)
         except OSError as error:
             cause = f"{error.strerror or error} {error.filename or ''}".strip()
         seconds = round(time.monotonic() - started, 1)
         self._checks.append(
             {"name": name, "ok": not cause, "message": cause, "hint": hint, "note": note, "seconds": seconds}
         )
+
+    def _is_disk_unavailable(self, error: Failure) -> bool:
+        """Return whether the backup disk could not be opened. A pack that it cannot read is damage instead."""
+        if self.repository.target != DISK or not isinstance(error, ResticError):
+            return False
+        return error.kind == "unreachable" or error.lock_refused
 
     def _check_snapshots(self) -> None:
         """Find the latest snapshot of each group, and check that the last backup created it.
@@ -164,6 +175,8 @@ class Drill:
         try:
             restic.run(self.repository, ["check", f"--read-data-subset={part}/{self.parts}"])
         except ResticError as error:
+            if self._is_disk_unavailable(error):
+                raise
             raise RestoreError("damaged", error.message) from None  # without its hint, which is to run a drill
 
     def _scratch_parent(self, size: int) -> tuple[str, bool]:
