@@ -127,7 +127,8 @@ def list_(volume=""):
     """Return the snapshots in this node's repository and in the retired ones that it may read, oldest first.
 
     :param volume: return only the snapshots that contain this volume or bind mount
-    :return: list of dicts: ``id``, ``time`` (Unix time), ``group``, ``mode``, ``run``, ``paths``
+    :return: list of dicts: ``id``, ``time`` (Unix time), ``group``, ``mode``, ``run``, ``paths``, and the ``target``
+        that a restore would read: disk or bucket
     :raises CommandExecutionError: the repository cannot be read
 
     CLI Example:
@@ -142,6 +143,7 @@ def list_(volume=""):
             "time": catalog.time_of(snapshot),
             **{name: catalog.tag(snapshot, name) for name in ("group", "mode", "run")},
             "paths": catalog.data_paths(snapshot),
+            "target": history.source(snapshot).target,
         }
         for snapshot in history.snapshots(_load_config()[2])
         if not volume or catalog.has_volume(snapshot, str(volume))

@@ -121,16 +121,21 @@ def classify(code: int, lines: list[str], events: list[dict[str, Any]]) -> Resti
     if code < 0:
         return ResticError("killed", f"restic was killed by signal {-code}", _HINTS["killed"])
     if code == 3:
-        errors = [event for event in events if event.get("message_type") == "error"]
-        items = [str(event.get("item", "")) for event in errors if not has_vanished(event)]
-        if errors and not items:
-            return None
-        failed = _abbreviate([item for item in items if item]) or cause
-        return ResticError("unreadable", f"cannot read {failed}", "check the files with `ls -l`, and see `dmesg`")
+        return _unreadable(events, cause)
     text = " ".join([cause, *messages])
     store_error = kind_of(text, _STORE_ERRORS) if code == 10 else ""
     kind = store_error or _CODES.get(code) or kind_of(text) or "bad_request"
     return ResticError(kind, cause, _HINTS.get(kind, ""))
+
+
+def _unreadable(events: list[dict[str, Any]], cause: str) -> ResticError | None:
+    """Return the error for an incomplete snapshot; None if it lacks only files that have vanished."""
+    errors = [event for event in events if event.get("message_type") == "error"]
+    items = [str(event.get("item", "")) for event in errors if not has_vanished(event)]
+    if errors and not items:
+        return None
+    failed = _abbreviate([item for item in items if item]) or cause
+    return ResticError("unreadable", f"cannot read {failed}", "check the files with `ls -l`, and see `dmesg`")
 
 
 def has_vanished(event: dict[str, Any]) -> bool:

@@ -26,7 +26,9 @@ from rpiomega.remote.session import Session
 from rpiomega.site import Site
 
 LIST_TIMEOUT = 900.0  # seconds
-Snapshot = Annotated[dict[str, Any], Keys({"id": str, "time": Timestamp, "group": str, "mode": str, "run": str})]
+Snapshot = Annotated[
+    dict[str, Any], Keys({"id": str, "time": Timestamp, "group": str, "mode": str, "run": str}, target=str)
+]
 
 
 def init(session: Session, admin_key: AdminKey | None, **options: bool) -> list[str] | None:

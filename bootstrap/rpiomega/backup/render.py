@@ -48,11 +48,12 @@ def print_status(console: Console, names: list[str], states: States, findings: l
 
 def print_snapshots(console: Console, by_node: dict[str, list[dict[str, Any]]]) -> None:
     """Print the snapshots of each node, oldest first."""
-    table = _table("NODE", "TIME", "GROUP", "MODE", "SNAPSHOT", "RUN")
+    table = _table("NODE", "TIME", "GROUP", "MODE", "SNAPSHOT", "RUN", "FROM")
     for name, snapshots in by_node.items():
         for snapshot in sorted(snapshots, key=lambda snapshot: snapshot["time"]):
             created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(snapshot["time"]))
-            table.add_row(name, created, snapshot["group"], snapshot["mode"], snapshot["id"][:8], snapshot["run"])
+            cells = [snapshot["group"], snapshot["mode"], snapshot["id"][:8], snapshot["run"], snapshot.get("target")]
+            table.add_row(name, created, *cells)
     console.print(table)
     if by_node and not any(by_node.values()):
         console.print("no snapshots", highlight=False)
