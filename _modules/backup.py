@@ -156,8 +156,8 @@ def list_apps(names, source=""):
 
     :param names: the apps, as a list or comma-separated
     :param source: return only this node's backups, even those from a time when it did not have the app
-    :return: dict: for each app a list, oldest first, of ``node``, ``repository``, ``time`` (Unix time), ``snapshots``
-        (IDs), ``size`` (bytes) and ``missing`` (the volumes that only the backup before has)
+    :return: dict: for each app a list, oldest first, of ``node``, ``repository``, ``target``, ``time`` (Unix time),
+        ``snapshots`` (IDs), ``size`` (bytes) and ``missing`` (the volumes that only the backup before has)
     :raises CommandExecutionError: this node is not the master; a repository cannot be read
 
     CLI Example:

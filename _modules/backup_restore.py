@@ -151,13 +151,14 @@ def node(at=None, dry_run=False, force=False, only=(), app="", snapshots=()):
 
 
 @execution.errors_of_node
-def transfer(app, snapshots, source, target, path=""):
+def transfer(app, snapshots, source, target, to, path=""):
     """Copy a backup of an app to another node's repository, until the next `backup.forget`. Run it on the master.
 
     :param app: the app; no other data is copied
     :param snapshots: the backup's ``snapshots`` in `backup.list_apps`
     :param source: its ``repository``
-    :param target: the node that will restore it
+    :param target: its ``target``
+    :param to: the node that will restore it
     :param path: copy only this file or directory of the app
     :return: list: the IDs of the copies, for `node` and `app_file`
     :raises CommandExecutionError: this is not the master; there is no such repository or snapshot; restic failed
@@ -166,11 +167,11 @@ def transfer(app, snapshots, source, target, path=""):
 
     .. code-block:: bash
 
-        salt-call --local backup_restore.transfer shop '[ID]' rpiomega-2 rpiomega-3
+        salt-call --local backup_restore.transfer shop '[ID]' rpiomega-2 disk rpiomega-3
     """
     apps = AppCatalog()
     volumes = apps.volumes(str(app))
-    return transfers.transfer(apps.repository(source), apps.repository(target), snapshots, volumes, path)
+    return transfers.transfer(apps.repository(source, target), apps.repository(to, target), snapshots, volumes, path)
 
 
 @execution.errors_of_node

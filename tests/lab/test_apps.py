@@ -13,9 +13,11 @@ import commands
 import pytest
 from lab_cluster import Cluster, reboot
 
+from omega.apps import naming
 from rpiomega_lab import engine, household, ingress, registry, state
 
 pytestmark = pytest.mark.long
+MASTER = "rpiomega-master"
 NODE, OTHER = "rpiomega-3", "rpiomega-2"
 # The stand-in has no init, and a shell as PID 1 ignores SIGTERM.
 HEADER = """\
@@ -434,3 +436,45 @@ def test_an_app_starts_without_any_registry_and_a_stopped_service_stays_stopped(
     cluster.must("start", "offline")
     cluster.on(NODE, "docker kill offline-b-1")
     cluster.wait("a finding", lambda: any("offline_b" in text for text in findings(cluster)))
+
+
+def test_backups_follow_an_app_with_a_dump_and_a_host_path(cluster, project):
+    app = project("roaming").write("""
+        services:
+          a: {<<: *idle, volumes: ['files:/data', '/var/lib/roaming:/host']}
+          db:
+            <<: *web
+            volumes: ['db:/www']
+            labels:
+              rpiomega.backup: dump
+              rpiomega.backup.dump: cat /www/rows
+              rpiomega.backup.restore: cat > /www/rows
+        volumes: {files: {}, db: {}}
+    """)
+
+    def write(text):
+        app.run("a", f"echo {text} | tee /data/file /host/file")
+        app.run("db", f"echo {text} > /www/rows")
+
+    def read():
+        return [*app.run("a", "cat /data/file /host/file").split(), app.run("db", "cat /www/rows")]
+
+    try:
+        app.must_deploy()
+        write("first")
+        cluster.must("backup", "now", NODE)
+        cluster.must("move", "roaming", "--to", OTHER, "--yes")
+        write("second")
+        cluster.must("restore", "file", "roaming:/data/file", "--yes")
+        assert read() == ["first", "second", "second"]
+        cluster.must("restore", "app", "roaming", "--yes")
+        assert read() == ["first"] * 3
+
+        # As after `remove --force-dead`, no node has the app's label.
+        cluster.on(MASTER, f"docker node update --label-rm {naming.label_of('roaming')} {OTHER}")
+        cluster.must("restore", "app", "roaming", "--node", MASTER, "--yes")
+        assert read() == ["first"] * 3
+        assert not cluster.on(OTHER, "docker ps -q --filter label=rpiomega.app=roaming")
+    finally:
+        for node in (MASTER, NODE, OTHER):
+            cluster.on(node, "rm -rf /var/lib/roaming*")

@@ -101,7 +101,7 @@ class Backups:
     def list_apps(self, node, names, source):
         (app,) = names
         backups = [
-            AppBackup(item.node, item.node, item.time, [item.folder], 1, [])
+            AppBackup(item.node, item.node, "disk", item.time, [item.folder], 1, [])
             for item in self.snapshots
             if self.site[item.node].path(f"{item.folder}/{app}").exists()
         ]

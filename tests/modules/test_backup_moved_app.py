@@ -25,7 +25,7 @@ from omega.apps.version import AppVersion
 from omega.backup import catalog, history, retention, save
 from omega.backup.app_catalog import AppCatalog
 from omega.backup.facts import Volume
-from omega.core import files, layout
+from omega.core import backup_targets, files, layout
 from omega.core.generations import GenerationRecord, NodeGenerations
 from omega.restore import fetch, transfer
 from omega.restore.common import RestoreOptions
@@ -65,7 +65,7 @@ class Master:
     def back_up(self, repository, day, *tags, volumes=(FOLDER,)):
         if not (self.root / repository).exists():
             restic_repository.make(self.root / repository, repository)
-        tags = ["rpiomega", f"run={next(self.runs)}", *tags]
+        tags = ["rpiomega", *tags, f"run={next(self.runs)}"]
         for volume in volumes:
             fields = {"time": catalog.format_time(day * DAY).replace(" ", "T"), "tree": "0" * 64, "paths": [FOLDER]}
             fields["tags"] = [*tags, f"group=volume:{volume}", f"volume={volume}"]
@@ -87,6 +87,7 @@ def test_only_the_node_that_had_the_app_at_the_time_counts(master):
     master.stays(("a", 0), ("gone", 10), ("b", 20), ("a", 30))
     for repository, day in itertools.product(("a", "b", "c", "gone.1"), (5, 15, 25, 35)):
         master.back_up(repository, day)
+    master.back_up("a", 26, "run=0", volumes=("shop_db",))
     master.back_up("a", time.time() // DAY + 2)
     assert master.found() == [("a", 5), ("gone.1", 15), ("b", 25), ("a", 35)]
     assert master.found("c") == [("c", 5), ("c", 15), ("c", 25), ("c", 35)]
@@ -103,6 +104,18 @@ def test_only_a_manager_with_the_lease_counts_for_a_replicated_app(master):
     assert master.found() == [("m", 11), ("n", 12)]
 
 
+def test_a_backup_in_the_bucket_is_found_while_the_disk_is_away(master, monkeypatch):
+    monkeypatch.setattr(backup_targets, "CONNECT_TIMEOUT", 0.01)
+    for name in ("repository", "login", "maintenance/nodes/a/repository"):
+        files.write(f"{master.root}/disk/{name}", "rest:https://127.0.0.1:1/a")
+    master.back_up("a", 1)
+    apps = master.catalog()
+    (backup,) = apps.backups("shop")
+    assert backup.target == "bucket"
+    on_node = dataclasses.replace(apps.repository("a", "disk"), fallback=apps.repository("a", "bucket"))
+    assert history.source(history.snapshots(on_node, backup.snapshots)[0]).target == "bucket"
+
+
 def test_a_run_that_failed_halfway_is_marked(master):
     master.back_up("a", 1, volumes=(FOLDER, "shop_db", "other_db"))
     master.back_up("a", 2, volumes=("shop_db",))
@@ -115,7 +128,7 @@ def test_a_former_nodes_snapshots_expire_only_once_the_new_node_has_a_backup(mas
     master.stays(("a", 0), ("b", 10))
     master.back_up("a", 9, volumes=(FOLDER, "other_db"))
     master.back_up("a", 30, volumes=("third_db",))
-    snapshots = history.merged([master.catalog().repository("a")])
+    snapshots = history.merged([master.catalog().repository("a", "bucket")])
 
     def expired(day):
         ids = retention.expired_groups(snapshots, KEEP, day * DAY, master.catalog().moved_volumes().get("a", ()))

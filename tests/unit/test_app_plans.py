@@ -397,7 +397,9 @@ def updated():
 
 
 def restore(cluster):
-    facts = RestoreFacts(cluster.record, AppBackup("a", "a", 0, ["0"], 1, []), is_data_missing=not cluster.labels)
+    facts = RestoreFacts(
+        cluster.record, AppBackup("a", "a", "disk", 0, ["0"], 1, []), is_data_missing=not cluster.labels
+    )
     plan = plan_restore(facts, TIMEOUT)
     assert plan.loses_writes
     plan.run(cluster)

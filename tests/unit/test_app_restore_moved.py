@@ -17,7 +17,7 @@ from rpiomega.actions import app_backups
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy import restore as action
 
-BACKUP = AppBackup("a", "a", 100.0, ["0"], 1, [])
+BACKUP = AppBackup("a", "a", "disk", 100.0, ["0"], 1, [])
 
 
 @pytest.fixture(autouse=True)

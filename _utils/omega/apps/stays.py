@@ -32,6 +32,7 @@ class AppBackup:
 
     :param node: the node that made them
     :param repository: that node's name, or NODE.GENERATION for a retired repository
+    :param target: ``disk`` or ``bucket``
     :param time: the Unix time of the last snapshot
     :param size: in bytes
     :param missing: the volumes and paths that only the backup before has, as after a run that failed halfway
@@ -39,6 +40,7 @@ class AppBackup:
 
     node: str
     repository: str
+    target: str
     time: float
     snapshots: list[str]
     size: int

@@ -9,8 +9,7 @@ from typing import Any
 
 from omega.apps import naming, record_store, stays
 from omega.apps.stays import MANAGERS, AppBackup, Stay
-from omega.backup import catalog, history, repositories
-from omega.backup.config_files import MAINTENANCE
+from omega.backup import catalog, history, repositories, restic
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
 from omega.core import job, layout
@@ -25,24 +24,31 @@ class AppCatalog:
 
     :param folder: the master's /etc/rpiomega/backup
     :param secrets: the master's secrets folder
-    :ivar repositories: by `AppBackup.repository`
+    :param target: read only this one of `restic.configured_targets`
     """
 
-    def __init__(self, folder: str = layout.BACKUP_CONFIG, secrets: str = layout.SECRETS, program: str = "restic"):
-        self.repositories = repositories.all_repositories(folder, program)
-        if os.path.isdir(os.path.join(folder, MAINTENANCE, "retired")):
-            self.repositories |= repositories.all_repositories(folder, program, "retired")
+    def __init__(
+        self,
+        folder: str = layout.BACKUP_CONFIG,
+        secrets: str = layout.SECRETS,
+        program: str = "restic",
+        target: str = "",
+    ) -> None:
+        self._targets = {}  # {target: {`AppBackup.repository`: the repository}}
+        for name in [target] if target else restic.configured_targets(folder):
+            current = repositories.all_repositories(folder, program, "nodes", name)
+            self._targets[name] = current | repositories.all_repositories(folder, program, "retired", name)
         self._secrets = secrets
         self._nodes = GenerationRecord.load(os.path.join(secrets, "backup")).nodes
         records = record_store.parse_all(record_store.read_all(secrets))
         self._records = {name: record for name, record in records.items() if record.version}
         self._listed: dict[str, list[dict[str, Any]]] = {}
 
-    def repository(self, name: str) -> Repository:
+    def repository(self, name: str, target: str) -> Repository:
         """Return the repository of an `AppBackup`, or the current one of a node."""
-        if name not in self.repositories:
-            raise BadInput(f"the master knows no backup repository of {name}", "rpiomega apply")
-        return self.repositories[name]
+        if name not in self._targets.get(target, {}):
+            raise BadInput(f"the master knows no backup repository of {name} on the {target}", "rpiomega apply")
+        return self._targets[target][name]
 
     def volumes(self, app: str) -> list[str]:
         """Return `AppVersion.backed_up_volumes`; of an app that was removed, only its folder."""
@@ -63,16 +69,20 @@ class AppCatalog:
 
         def had_app(node: str, snapshot: dict[str, Any]) -> bool:
             holder = stays.node_at(app_stays, catalog.time_of(snapshot))
-            if holder == MANAGERS:
-                return node in managers and f"primary={app}" in snapshot["tags"]
-            return holder == node
+            if holder != MANAGERS:
+                return holder == node
+            has_folder = catalog.has_volume(snapshot, naming.folder_of(app))
+            return node in managers and (not has_folder or f"primary={app}" in snapshot["tags"])
 
+        volumes = set(self.volumes(app))
         found = []
         for node in nodes & self._nodes.keys():
+            # Each snapshot is checked, since a late one could otherwise make an old run the newest.
+            valid = [snapshot for snapshot in self._snapshots(node) if had_app(node, snapshot)]
             earlier: set[str] = set()
-            for run in _runs(self._snapshots(node), self.volumes(app)):
-                if any(catalog.has_volume(item, naming.folder_of(app)) and had_app(node, item) for item in run):
-                    saved = {name for item in run for name in catalog.volumes_of(item)}.intersection(self.volumes(app))
+            for run in _runs(valid, volumes):
+                saved = volumes.intersection(name for snapshot in run for name in catalog.volumes_of(snapshot))
+                if naming.folder_of(app) in saved:
                     found.append(self._describe(node, run, sorted(earlier - saved)))
                     earlier = saved
         return sorted(found, key=lambda backup: backup.time)
@@ -96,9 +106,9 @@ class AppCatalog:
     def _snapshots(self, node: str) -> list[dict[str, Any]]:
         if node not in self._listed:
             names = [f"{node}.{number + 1}" for number in range(len(self._nodes[node].passwords))] + [node]
-            generations = [self.repositories[name] for name in names if name in self.repositories]
+            targets = [[known[name] for name in names if name in known] for known in self._targets.values()]
             try:
-                self._listed[node] = history.merged(generations)
+                self._listed[node] = history.from_targets(targets)
             except ResticError as error:
                 if error.kind != "no_repository":  # as after `rpiomega backup delete`
                     error.subject = f"the backups of {node}"
@@ -108,10 +118,12 @@ class AppCatalog:
         return self._listed[node]
 
     def _describe(self, node: str, run: list[dict[str, Any]], missing: list[str]) -> AppBackup:
-        names = {repository.url: name for name, repository in self.repositories.items()}
+        source = history.source(run[-1])
+        names = {repository.url: name for name, repository in self._targets[source.target].items()}
         return AppBackup(
             node=node,
-            repository=names[history.source(run[-1]).url],
+            repository=names[source.url],
+            target=source.target,
             time=catalog.time_of(run[-1]),
             snapshots=[snapshot["id"] for snapshot in run],
             size=sum(map(catalog.size_of, run)),

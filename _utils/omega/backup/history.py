@@ -11,6 +11,7 @@ from omega.backup import catalog, restic
 from omega.backup.errors import ResticError, RestoreError
 from omega.backup.restic import Repository
 from omega.core import backup_targets, generations, job, layout
+from omega.core.errors import Failure
 
 EARLIER = "earlier"  # in the configuration directory: GENERATION/repository and GENERATION/password
 
@@ -18,17 +19,23 @@ EARLIER = "earlier"  # in the configuration directory: GENERATION/repository and
 def snapshots(repository: Repository, ids: Collection[str] = ()) -> list[dict[str, Any]]:
     """Return rpiomega's snapshots on all targets and in all generations, oldest first; see `source`.
 
-    :param ids: return exactly these snapshots of the repository itself, which may be transferred ones
+    :param ids: return exactly these snapshots of the current generation, which may be transferred ones
     :raises RestoreError: not_found: one of `ids` is missing
     :raises ResticError: see `restic.run`
     """
     if not ids:
         return from_targets([_readable_generations(target) for target in restic.targets(repository)])
-    current = replace(repository, folder="")
-    found = [{**item, "source": current} for item in restic.snapshots(current) if item["id"] in ids]
-    if len(found) != len(ids):
-        raise RestoreError("not_found", "a snapshot of that backup no longer exists", "run the command again")
-    return found
+    problem: Failure = RestoreError("not_found", "a snapshot of that backup no longer exists", "run the command again")
+    for target in restic.targets(repository):
+        current = replace(target, folder="")
+        try:
+            found = [{**item, "source": current} for item in restic.snapshots(current) if item["id"] in ids]
+        except ResticError as error:
+            problem = error
+            continue
+        if len(found) == len(ids):
+            return found
+    raise problem
 
 
 def from_targets(targets: list[list[Repository]]) -> list[dict[str, Any]]:

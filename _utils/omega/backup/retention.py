@@ -166,10 +166,10 @@ def forget_all(folder: str, record: str, program: str = "restic") -> dict[str, d
     """
     settings = repositories.read_settings(folder)
     os.makedirs(os.path.dirname(record), mode=0o700, exist_ok=True)
-    moved = _moved_volumes(folder, program)
     totals: dict[str, Counter[str]] = {}
     failures: dict[str, dict[str, Any]] = {}
     for target in restic.configured_targets(folder):
+        moved = _moved_volumes(folder, program, target)
         disk = DiskRetention(f"{record}.seen", settings["hidden_days"]) if target == DISK else None
         for node, repository in repositories.all_repositories(folder, program, target=target).items():
             counts = totals.setdefault(node, Counter())
@@ -182,8 +182,8 @@ def forget_all(folder: str, record: str, program: str = "restic") -> dict[str, d
     return results
 
 
-def _moved_volumes(folder: str, program: str) -> dict[str, set[str]]:
+def _moved_volumes(folder: str, program: str, target: str) -> dict[str, set[str]]:
     try:
-        return AppCatalog(folder, program=program).moved_volumes()
+        return AppCatalog(folder, program=program, target=target).moved_volumes()
     except Failure:  # then they stay for now; `forget_all` reports an unreadable repository
         return {}

@@ -25,9 +25,9 @@ from omega.restore import fetch
 
 
 def transfer(
-    source: Repository, target: Repository, ids: Collection[str], volumes: Collection[str], path: str = ""
+    source: Repository, destination: Repository, ids: Collection[str], volumes: Collection[str], path: str = ""
 ) -> list[str]:
-    """On the master, copy snapshots, and return their IDs in `target`. Data that is already there is skipped.
+    """On the master, copy snapshots, and return their IDs in `destination`, which is on the same target.
 
     :param volumes: of the app; a snapshot also has those of other apps if they share a host path with it
     :param path: copy only this file or directory of the app, as for `fetch.saved_path`
@@ -35,7 +35,7 @@ def transfer(
     :raises ResticError: see `restic.run`
     """
     host = TRANSFER_HOST + secrets.token_hex(8)
-    for repository in (source, target):
+    for repository in (source, destination):
         restic.unlock(repository)  # its node may have died during a drill
     for snapshot in history.snapshots(source, ids):
         excludes = [f"--exclude={pattern}" for pattern in _excludes(snapshot, volumes, path)]
@@ -44,8 +44,8 @@ def transfer(
 
     job.progress("copying the backup")
     origin = ["--from-repo", source.url, "--from-password-file", source.password_file]
-    restic.run(target, ["copy", "--no-lock", "--host", host, *origin])  # restic locks the target anyway
-    copies = [snapshot["id"] for snapshot in restic.snapshots(target) if snapshot.get("hostname") == host]
+    restic.run(destination, ["copy", "--no-lock", "--host", host, *origin])  # --no-lock is for the source
+    copies = [snapshot["id"] for snapshot in restic.snapshots(destination) if snapshot.get("hostname") == host]
     if len(copies) != len(ids):
         raise RestoreError("damaged", f"{len(copies)} of {len(ids)} snapshots were copied", "run the command again")
     return copies

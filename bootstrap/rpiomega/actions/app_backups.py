@@ -8,13 +8,23 @@ from collections.abc import Collection
 from omega.apps.stays import AppBackup
 from rpiomega.errors import Refused
 from rpiomega.remote import boundary, report
+from rpiomega.remote.node import Event, Node
 from rpiomega.remote.session import Session
 
 
 def list_all(session: Session, apps: Collection[str], source: str = "") -> dict[str, list[AppBackup]]:
     """Return the backups of each app, oldest first. `source`: as for `backup.list_apps`. Raise CallError."""
     session.require_backups()
-    listed = session.master().call("backup.list_apps", names=list(apps), source=source, local=True, read_only=True)
+    notes: list[str] = []
+
+    def on_event(event: Event) -> None:
+        if event["event"] == "note" and event["text"] not in notes:  # each node's repository lacks the same target
+            notes.append(event["text"])
+
+    master = Node(session.master().remote, on_event, session.wait)
+    listed = master.call("backup.list_apps", names=list(apps), source=source, local=True, read_only=True)
+    for note in notes:
+        session.warn(f"warning: {note}")
     return dict(boundary.decode(dict[str, list[AppBackup]], listed, "backup.list_apps"))
 
 
@@ -44,8 +54,10 @@ def provide(session: Session, app: str, backup: AppBackup, node: str, path: str 
     if backup.repository == node:
         return backup.snapshots
     session.warn(f"copying from the backups of {backup.node} to those of {node}")
-    arguments = {"app": app, "snapshots": backup.snapshots, "source": backup.repository, "target": node, "path": path}
-    return list(session.master().call("backup_restore.transfer", arguments, local=True, detach=True))
+    arguments = {"app": app, "snapshots": backup.snapshots, "source": backup.repository, "target": backup.target}
+    return list(
+        session.master().call("backup_restore.transfer", arguments, to=node, path=path, local=True, detach=True)
+    )
 
 
 def describe(app: str, backup: AppBackup) -> list[str]:

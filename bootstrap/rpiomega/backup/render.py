@@ -61,11 +61,11 @@ def print_snapshots(console: Console, by_node: dict[str, list[dict[str, Any]]]) 
 
 def print_app_backups(console: Console, backups: list[AppBackup]) -> None:
     """Print the backups of one app."""
-    table = _table("TIME", "NODE", "SIZE", "NOTE")
+    table = _table("TIME", "NODE", "TARGET", "SIZE", "NOTE")
     for backup in backups:
         created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(backup.time))
         note = f"without {', '.join(backup.missing)}" if backup.missing else ""
-        table.add_row(created, backup.node, size(backup.size), note)
+        table.add_row(created, backup.node, backup.target, size(backup.size), note)
     console.print(table)
 
 
