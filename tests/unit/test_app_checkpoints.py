@@ -156,8 +156,9 @@ def update_until(node, image, steps):
         return step
 
     with pytest.MonkeyPatch.context() as patch, contextlib.suppress(PowerCut):
-        for owner, name in ((files, "write"), (App, "run"), (App, "compose"), (journal, "close")):
+        for owner, name in ((files, "write"), (App, "run"), (journal, "close")):
             patch.setattr(owner, name, cutting(getattr(owner, name)))
+        patch.setattr(App, "compose", staticmethod(cutting(App.compose)))
         update(image)
         return False
     node.app.compose(version_of(), "stop")

@@ -117,8 +117,9 @@ def test_unattended_a_job_that_hangs_is_undone(node, monkeypatch):
 def test_a_page_that_has_worked_must_work_again(node, monkeypatch, status, behaviour, running):
     monkeypatch.setattr(urls, "request", lambda url: urls.Answer("old" in node.running, f"status {status}"))
     node.behaviour = behaviour
-    update(node, "old", forwards=[Forward("web", 80)])
-    assert update(node, "new", forwards=[Forward("web", 80)]).error
+    fields = {"forwards": [Forward("web", 80)], "service": {"container_name": "web"}}
+    update(node, "old", **fields)
+    assert update(node, "new", **fields).error
     assert node.running == {"db", running}
 
 

@@ -19,8 +19,9 @@ from omega.backup import manifest, restic
 from omega.backup.catalog import CHECKPOINT_TAG, PRECOPY_TAG, time_of
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository, escape_pattern
-from omega.core import schema
+from omega.core import files, schema
 from omega.core.errors import Failure
+from omega.core.service_data import within
 
 PROBE_TIMEOUT = 60  # seconds
 # {a bit of Go's fs.FileMode, which restic prints: that bit of chmod(2)}
@@ -68,7 +69,8 @@ def restore(repository: Repository, checkpoint: Checkpoint) -> str:
         command += _selection(checkpoint.snapshot, tree, is_directory=entry["type"] == "dir")
         try:
             restic.run(repository, command)
-        except ResticError:
+        except ResticError as error:
+            _remove_obstacles(tree, error.events)
             restic.run(repository, command)  # restic deletes last, so a full disk has space only now
         _restore_attributes(tree.path, entry)
     return checkpoint.snapshot
@@ -80,6 +82,17 @@ def _selection(snapshot: str, tree: Tree, is_directory: bool) -> list[str]:
         return [f"{snapshot}:{parent}", "--target", parent, f"--include=/{escape_pattern(name)}"]
     excludes = [f"--exclude=/{escape_pattern(name)}" for name in tree.excluded]  # --delete spares these
     return [f"{snapshot}:{tree.path}", "--target", tree.path, "--delete", *excludes]
+
+
+def _remove_obstacles(tree: Tree, events: list[dict[str, Any]]) -> None:
+    """restic cannot replace a directory that has files with a link, not even with --delete."""
+    for event in events:
+        if not event.get("error", {}).get("message", "").endswith(": directory not empty"):
+            continue
+        name = event["item"].lstrip("/")
+        path = f"{tree.path}/{name}"
+        if os.path.realpath(path) == path and not any(within(excluded, name) for excluded in tree.excluded):
+            files.remove_tree(path)
 
 
 def _restore_attributes(path: str, entry: dict[str, Any]) -> None:
