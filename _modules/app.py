@@ -1,8 +1,8 @@
 """
 Operate the apps that `rpiomega deploy` has deployed, with the same code as the commands (`omega.apps`).
 
-`list`, `status`, `start`, `stop` and `restart` act on the apps of the minion that runs them. `update` and `move` run on
-the master's minion, and reach the other nodes by themselves. No function takes or returns an app's settings or logs,
+`list`, `status`, `start`, `stop` and `restart` act on the apps of the minion that runs them. The others run on the
+master's minion, and reach the other nodes by themselves. No function takes or returns an app's settings or logs,
 which may be secret.
 """
 
@@ -11,6 +11,7 @@ from dataclasses import asdict
 
 from omega.apps import channel, control, master, rpc, runtime
 from omega.apps.cluster import SiteFacts
+from omega.apps.plans.rollback import RollbackRequest, read_versions
 from omega.apps.plans.update import UpdateOptions
 from omega.core import execution, job
 from omega.core import pillar as salt_pillar
@@ -118,14 +119,16 @@ def restart(name, *services, timeout=300):
 
 
 @execution.errors
-def update(*names, backup=True, timeout=300, test=False):
+def update(*names, backup=True, new_data_path=False, retry=False, timeout=300, test=False):
     """
     Deploy the images that the tags of some apps name now, as `rpiomega update` does. Run it on the master.
 
-    An app that does not become ready is rolled back; the others are still updated, and the exit code is 1.
+    An app that fails is rolled back with its data; the others are still updated, and the exit code is 1.
 
     :param names: the apps; default: all
-    :param backup: False: do not back up an app's node first
+    :param backup: False: do not save an app's data first. Otherwise an app whose data cannot be saved is refused
+    :param new_data_path: True: accept an image that keeps its data under another path
+    :param retry: True: also install images that were rolled back
     :param timeout: seconds for the services to become ready
     :param test: only return the plans
     :return: dict: for each app ``result`` (False after a failure; None if `test` has found an update), ``plan`` and
@@ -139,10 +142,60 @@ def update(*names, backup=True, timeout=300, test=False):
         salt rpiomega-master app.update test=True
         salt rpiomega-master app.update shop
     """
-    options = UpdateOptions(_seconds(timeout), with_backup=backup is not False)
+    options = UpdateOptions(
+        _seconds(timeout), with_backup=backup is not False, new_data_path=new_data_path is True, retry=retry is True
+    )
     with _cluster(test) as cluster:
         outcomes = master.update(cluster, [str(name) for name in names], options)
     return {name: _report(outcome) for name, outcome in outcomes.items()}
+
+
+@execution.errors
+def history(name):
+    """
+    List the versions of an app, as `rpiomega history` does. Run it on the master.
+
+    :param name: the app
+    :return: list, the oldest first: ``number``, ``time`` (Unix time), ``origin`` (deploy, update, automatic, rollback
+        or restore), ``outcome`` (ok, failed or unconfirmed), ``version`` (its ID), ``images`` and ``releases`` (by
+        service), ``is_current``, and ``data_time`` (of its checkpoint, or None)
+    :raises CommandExecutionError: this is not the master; there is no such app; an update or move is running
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master app.history shop
+    """
+    with _cluster(test=True) as cluster:
+        return [asdict(version) for version in read_versions(cluster, str(name))]
+
+
+@execution.errors
+def rollback(name, version="", with_data=False, backup=True, timeout=300, test=False):
+    """
+    Return an app to an earlier version, as `rpiomega rollback` does. Run it on the master.
+
+    A version with other services, routes or more permissions needs the workstation.
+
+    :param name: the app
+    :param version: a number from `history`; default: the previous version
+    :param with_data: True: also return to that version's data, which sets the later writes aside
+    :param backup: False: do not save the current data first
+    :param timeout: seconds for the services to become ready
+    :param test: only return the plan
+    :return: dict: ``result``, ``plan`` and ``comment``, as for `update`
+    :raises CommandExecutionError: this is not the master; there is no such app, version or checkpoint
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master app.rollback shop 4 with_data=True test=True
+    """
+    request = RollbackRequest(_seconds(timeout), str(version), with_data is True, with_backup=backup is not False)
+    with _cluster(test) as cluster:
+        return _report(master.roll_back(cluster, str(name), request))
 
 
 @execution.errors

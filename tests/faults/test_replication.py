@@ -417,7 +417,7 @@ def test_r10_a_failed_update_a_shutdown_and_a_removal(fault, cluster):
     cluster.rpiomega("exec", "notebook", "main", "--", "sh", "-c", "echo old > /data/schema")
     fault.begins("an update whose new version changes the data and fails; `shutdown`; `rm`")
     registry.publish_release(engine.connect(), cluster.lab, "eclipse-mosquitto:2", f"echo {release} > $out/release")
-    assert cluster.rpiomega("update", "notebook", "--no-backup", check=False).returncode == 1
+    assert cluster.rpiomega("update", "notebook", check=False).returncode == 1
     assert cluster.rpiomega("exec", "notebook", "main", "--", "cat", "/data/schema").stdout == "old\n"
     assert cluster.run(first, f"cat {layout.POOL}/notebook/kept-*/{data}").out == "migrated"
 

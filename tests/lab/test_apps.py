@@ -368,7 +368,7 @@ def test_a_missing_external_volume_is_not_created(cluster, project, kind):
     assert app.row()["nodes"] == [cluster.master]
 
 
-def test_a_failed_update_names_the_restore_that_undoes_it(cluster, project):
+def test_a_failed_update_and_a_restore_return_the_image_with_its_data(cluster, project):
     app = project("updated").write(
         """
         services:
@@ -389,16 +389,16 @@ def test_a_failed_update_names_the_restore_that_undoes_it(cluster, project):
     publish("echo 1 >> /mosquitto/data/schema")
     app.must_deploy()
     publish("echo 2 >> /mosquitto/data/schema; exit 1")
+    cluster.must("backup", "now")
     done = cluster.rpiomega("update", "updated")
     assert done.returncode == 1
-    assert "2" in app.run("a", "cat /mosquitto/data/schema") and "echo 1" in app.run("a", "cat /release")
+    assert "2" not in app.run("a", "cat /mosquitto/data/schema")
+    assert "echo 1" in app.run("a", "cat /release")
 
     publish("echo 3 >> /mosquitto/data/schema")
     app.must_deploy("--pull")
     assert "echo 3" in app.run("a", "cat /release")
-    cluster.must(
-        "restore", "app", "updated", "--at", re.search("restore app updated --at '(.*)'", done.stderr)[1], "--yes"
-    )
+    cluster.must("restore", "app", "updated", "--yes")
     assert app.run("a", "cat /mosquitto/data/schema").split() == ["1", "1"]
     assert "echo 1" in app.run("a", "cat /release")
 

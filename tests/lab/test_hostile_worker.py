@@ -43,6 +43,8 @@ COMMANDS = {
     "deploy {lab}/bait/compose.yaml --dry-run": ALL,
     "deploy {lab}/bait/compose.yaml --pull --timeout 30": TEXT,
     "update --dry-run": ALL,
+    "history bait": TEXT + TYPES,
+    "rollback bait 1 --with-data --dry-run": TEXT + TYPES,
     "cp {lab}/bait/compose.yaml bait:/data": TEXT,
     "cp bait:/data {tmp}": TEXT + TYPES,
     "edit bait:/data/compose.yaml": TEXT,

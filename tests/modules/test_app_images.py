@@ -92,6 +92,7 @@ def test_a_withdrawn_image_blocks_neither_an_update_nor_a_restore(site, app):
     site.registry.publish("side", Env=["RELEASE=side"])
     app.compose["services"]["side"] = {**app.main, "image": f"{site.registry.host}/side"}
     app.deploy("--node=pi1")
+    site.backups.back_up("pi1")
     first = container(app)["Image"]
     site.registry.withdraw("side")
     site.registry.withdraw(app.name)
@@ -101,7 +102,7 @@ def test_a_withdrawn_image_blocks_neither_an_update_nor_a_restore(site, app):
 
     app.host.run(f"docker image rm {first}")
     assert f"rpiomega update {app.name}" in app.command("restore app", "--yes", code=1).output
-    app.command("update", "--no-backup", code=1)  # the tag of `side` is still missing
+    app.command("update", "--retry", code=1)  # the tag of `side` is still missing
     assert app.running() == "1 b"
 
 

@@ -11,8 +11,8 @@ import pytest
 import yaml
 from app_project import Project
 
-from omega.apps import channel, master, replicas
-from omega.core import pki
+from omega.apps import channel, in_progress, master, replicas
+from omega.core import files, pki
 
 PASSWORD = "hunter2"
 
@@ -25,7 +25,6 @@ class Salt:
 
     def __init__(self, site):
         self.site = site
-        self.backup_works = True
         self.impostor = ""
 
     def __call__(self, node, function, *args, code=0, **kwargs):
@@ -39,14 +38,12 @@ class Salt:
         return message["return"]
 
     def _publish(self, jobs, node, function):
-        if function == "backup.run":
-            return {"ok": self.backup_works, "message": "the bucket is full"}
         if self.impostor not in ("", node):
             self._start(jobs, self.impostor, "serve", (), {})
             connections = f"ss -Htn state established dport {channel.PORT}"
             self.site.wait("the impostor to connect", lambda: self.site[self.impostor].run(connections))
         self._start(jobs, node, "serve", (), {})
-        return None
+        return
 
     def _start(self, jobs, node, function, args, kwargs):
         command = [*self.site[node].shell, "-c", f"exec python3 {app_site.PROGRAMS}/app_minion.py"]
@@ -104,12 +101,10 @@ def test_a_wrong_name_or_node_changes_nothing(salt, app, words):
     assert app.log() == log
 
 
-def test_neither_a_test_run_nor_a_failed_backup_updates(salt, app):
+def test_a_test_run_does_not_update(salt, app):
     log = app.log()
     app.publish("b")
     assert salt("pi1", "update", test=True)["shop"]["result"] is None
-    salt.backup_works = False
-    assert salt("pi1", "update", code=1)["shop"]["result"] is False
     assert app.log() == log
 
 
@@ -127,6 +122,17 @@ def test_an_update_reaches_only_the_apps_own_node(salt, app, site):
     salt("pi1", "update")
     assert app.running() == "1 b"
     assert "->" not in app.command("update", "--dry-run").output
+
+
+def test_a_rollback_waits_for_the_workstations_lock(salt, app):
+    with app.host.path(in_progress.lock_file_of("shop")).open("a") as file:
+        assert files.try_lock(file)
+        for words in ("update shop", "rollback shop", "move shop pi2"):
+            assert in_progress.refusal("shop").message in str(salt("pi1", *words.split(), timeout=1, code=1))
+    salt("pi1", "rollback", "shop", 1, with_data=True)
+    assert app.running() == "1 a"
+    assert "start 1 b" not in app.log()
+    assert salt("pi1", "history", "shop")[-1]["origin"] == "rollback"
 
 
 def test_a_move_takes_all_data_through_the_master(salt, app, site):

@@ -1,12 +1,16 @@
 """`deploy`, `update` and `restore app` on a real engine: which version runs afterwards, and with which data."""
 
+import json
 import os
-import re
 import signal
 
 import app_site
 import pytest
 from app_project import Project
+
+from omega.apps import in_progress
+from omega.apps.image_versions import OCI_VERSION
+from omega.core.files import try_lock
 
 
 @pytest.fixture(scope="module")
@@ -136,14 +140,6 @@ def test_files_follow_the_project_and_data_is_copied_once(app):
 # -- update and restore -------------------------------------------------------------------------------------
 
 
-def test_an_update_ends_after_a_failed_backup(site, deployed, monkeypatch):
-    monkeypatch.setattr(site.backups, "failure", "backup")
-    log = deployed.log()
-    deployed.publish("b")
-    deployed.command("update", code=1)
-    assert deployed.log() == log
-
-
 def test_an_update_fails_if_the_registry_lacks_the_tag(site, deployed):
     del site.registry.tags[deployed.name]
     deployed.command("update", code=1)
@@ -163,12 +159,13 @@ def test_a_stopped_app_is_started_only_by_its_owner(deployed):
     assert deployed.log() == [*log, "stop", "start broken a", "start 1 a", "stop", "start 1 a"]
 
 
-def test_a_failed_update_is_rolled_back_and_names_the_restore_that_undoes_it(site, app):
+def test_a_failed_update_is_rolled_back_with_its_data_and_a_restore_stays(site, app):
     app.deploy()
     app.command("restore app", "--yes", code=1)  # no backup yet
     app.publish("broken")
-    failure = app.command("update", code=1).stderr
-    assert app.log() == ["start 1 a", "stop", "start 1 broken", "start 1 a"]
+    site.backups.back_up("pi1")
+    app.command("update", code=1)
+    assert app.log() == ["start 1 a", "stop", "start 1 a"]
 
     app.publish("b", Volumes={"/new": {}})
     app.command("update")
@@ -177,10 +174,53 @@ def test_a_failed_update_is_rolled_back_and_names_the_restore_that_undoes_it(sit
     assert app.host.run(f"cat {app.data}/volumes/main_new/file") == "kept"
     assert "->" not in app.command("update", "--dry-run").stdout
 
-    at = re.search(f"restore app {app.name} --at '(.*)'", failure)[1]
-    app.command("restore app", "--at", at, "--yes")
+    app.command("restore app", "--yes")
     assert app.log() == ["start 1 a", "start 1 a"]
-    assert "->" in app.command("update", "--dry-run").stdout
+    assert "->" not in app.command("update", "--dry-run").stdout
+    assert "->" in app.command("update", "--dry-run", "--retry").stdout
+
+
+def test_a_rollback_returns_the_data_and_stays(site, app):
+    app.publish("a", Labels={OCI_VERSION: "1.0"})
+    app.deploy()
+    app.publish("b", Labels={OCI_VERSION: "1.1"})
+    assert "1.0 -> 1.1" in app.command("update", "--dry-run").stdout
+    app.command("update")
+    app.command("rollback", "--with-data", answer="no")
+    assert app.running() == "1 b"
+
+    app.command("rollback", "1.0", "--with-data", "--yes")
+    app.deploy("--pull")
+    app.command("update")
+    assert app.log() == ["start 1 a", "stop", "start 1 a"]
+    versions = json.loads(app.command("history", "--json").stdout)
+    assert [version["origin"] for version in versions] == ["deploy", "update", "rollback"]
+    assert versions[1]["data_time"]
+
+
+def test_a_moved_data_path_stops_nothing_unasked(app):
+    app.publish("a", Volumes={"/data": {}})
+    app.deploy()
+    app.publish("b", Volumes={"/data/18": {}})
+    app.command("update", answer="no", code=1)
+    assert app.deploy("--pull", "--yes", code=1).exception.__cause__.kind == "data_path"
+    assert app.log() == ["start 1 a"]
+
+
+def test_an_image_that_does_not_fit_is_not_pulled(site, deployed, monkeypatch):
+    monkeypatch.setitem(site.registry.layer, "size", 10**15)
+    monkeypatch.setitem(site.registry.rootfs, "diff_ids", [f"sha256:{'0' * 64}"])
+    deployed.publish("huge")
+    writes = site.master.daemon.writes()
+    assert "3500 TB" in deployed.command("update", code=1).stderr
+    assert site.master.daemon.writes() == writes
+
+
+@pytest.mark.parametrize("words", ["update", "rollback --yes", "move --to=pi1 --yes", "restore app --yes"])
+def test_a_command_waits_for_the_lock_of_its_app(site, deployed, words):
+    with site.master.path(in_progress.lock_file_of(deployed.name)).open("a") as file:
+        assert try_lock(file)
+        assert in_progress.refusal(deployed.name).message in deployed.command(words, "--timeout=1", code=1).stderr
 
 
 def test_a_restore_needs_consent(site, deployed):

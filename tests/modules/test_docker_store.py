@@ -11,7 +11,7 @@ import subprocess
 
 import pytest
 
-from omega.core import layout
+from omega.core import containerd, layout
 from omega.docker import data, store
 from omega.docker import service as docker_service
 from omega.docker import settings as docker_settings
@@ -103,7 +103,7 @@ def node(tmp_path, monkeypatch):
     monkeypatch.setattr(layout, "DEFAULT_DOCKER_ROOT", f"{tmp_path}/docker")
     monkeypatch.setattr(layout, "DEFAULT_CONTAINERD_ROOT", f"{tmp_path}/containerd")
     monkeypatch.setattr(layout, "DOCKER_RECORD", f"{tmp_path}/etc/record")
-    monkeypatch.setattr(store, "CONFIG", f"{tmp_path}/etc/config.toml")
+    monkeypatch.setattr(containerd, "CONFIG", f"{tmp_path}/etc/config.toml")
     monkeypatch.setattr(docker_settings, "MOUNT_DROP_INS", (f"{tmp_path}/etc/docker", f"{tmp_path}/etc/containerd"))
     monkeypatch.setattr(data, "mount_of", lambda path: f"{tmp_path}/ssd")
     return Node(tmp_path)
@@ -113,13 +113,13 @@ def test_a_new_node_gets_both_roots_on_the_disk_and_back(node):
     assert node.apply(node.ssd)["engine"] == docker_settings.RESTART_WITH_CONTAINERD
     assert node.service.calls == ["daemon-reload", "stop", "containerd", "start"]
     assert json.loads(node.config()["daemon.json"]) == {"data-root": str(node.ssd)}
-    assert store.root() == f"{node.ssd}/containerd-images"
+    assert containerd.root() == f"{node.ssd}/containerd-images"
     for unit in ("docker", "containerd"):
         assert f"AssertPathIsMountPoint={node.folder}/ssd\n" in node.config()[unit]
     assert node.apply(node.ssd) == {}
 
     node.apply("")
-    assert store.root() == layout.DEFAULT_CONTAINERD_ROOT
+    assert containerd.root() == layout.DEFAULT_CONTAINERD_ROOT
     assert sorted(node.config()) == ["config.toml", "daemon.json", "record"]
     assert node.apply("") == {}
 
@@ -144,7 +144,7 @@ def test_the_commands_in_the_hint_move_the_data_in_both_directions(node):
         subprocess.run(commands, shell=True, check=True)
         assert "data-root" in node.apply(root)
         assert os.path.exists(f"{root or layout.DEFAULT_DOCKER_ROOT}/{VOLUME}")
-        assert os.path.exists(f"{store.root()}/{BLOB}")
+        assert os.path.exists(f"{containerd.root()}/{BLOB}")
 
 
 def test_no_copy_is_suggested_over_other_data_or_into_the_source(node):
@@ -187,7 +187,7 @@ def test_only_the_root_changes_in_containerds_file(text, tmp_path):
     made = store.with_root(text, "/mnt/ssd/docker/containerd-images")
     path = tmp_path / "config.toml"
     path.write_text(made)
-    assert store.root(str(path)) == "/mnt/ssd/docker/containerd-images"
+    assert containerd.root(str(path)) == "/mnt/ssd/docker/containerd-images"
     before = [line for line in (text or "version = 2").splitlines() if line.startswith("#") or "/a" not in line]
     assert made.splitlines()[1:] == before
 
@@ -206,7 +206,7 @@ def test_free_space_is_checked_on_the_image_store(tmp_path, monkeypatch):
         stack.callback(subprocess.run, ["umount", full], check=True)
         config = tmp_path / "config.toml"
         config.write_text(f'version = 2\nroot = "{full}"\n')
-        monkeypatch.setattr(store, "CONFIG", str(config))
+        monkeypatch.setattr(containerd, "CONFIG", str(config))
         info = {"DockerRootDir": str(tmp_path), "Swarm": {}}
         problems = host_problems(local_of({**info, **IN_CONTAINERD}, {}), 5, root=str(tmp_path))[0]
         assert len(problems) == 1

@@ -38,19 +38,19 @@ class Registry(http.server.ThreadingHTTPServer):
         self.failures = {}  # {repository: the status of all its responses, a key of ERRORS}
         self._architecture = architecture
         files = tiny_image.root()
-        self._rootfs = {"type": "layers", "diff_ids": [_digest(files)]}
-        self._layer = self._add(LAYER, gzip.compress(files, 1))
+        self.rootfs = {"type": "layers", "diff_ids": [_digest(files)]}
+        self.layer = self._add(LAYER, gzip.compress(files, 1))
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def publish(self, repository, architecture="", **config):
         """Move the tag `latest` to an image with this configuration, such as `Env` and `Volumes`."""
         architecture = architecture or self._architecture
-        image = {"architecture": architecture, "os": "linux", "config": config, "rootfs": self._rootfs}
+        image = {"architecture": architecture, "os": "linux", "config": config, "rootfs": self.rootfs}
         manifest = {
             "schemaVersion": 2,
             "mediaType": MANIFEST,
             "config": self._add(CONFIG, json.dumps(image).encode()),
-            "layers": [self._layer],
+            "layers": [self.layer],
         }
         self.tags[repository] = self._add(MANIFEST, json.dumps(manifest).encode())["digest"]
 

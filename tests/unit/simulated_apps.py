@@ -6,11 +6,13 @@ A running app writes to all its directories before each call, and any call can f
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import functools
 from dataclasses import dataclass, field
 
-from omega.apps import naming
+from omega.apps import history, naming
+from omega.apps.checkpoints.model import COPY, Checkpoint, Proposal
 from omega.apps.cluster import Cluster, SiteFacts
 from omega.apps.images import ImageFacts, Resolution
 from omega.apps.placement import NodeDetails, Placement, SwarmListing
@@ -93,7 +95,7 @@ class Node:
     staged: dict = field(default_factory=dict)
     origins: dict = field(default_factory=dict)
     retired: dict = field(default_factory=dict)
-    checkpoint: dict | None = None
+    checkpoints: list = field(default_factory=list)  # (version ID, data)
     uploads: dict = field(default_factory=dict)
     images: set = field(default_factory=set)
     has_rsync: bool = False
@@ -130,10 +132,12 @@ class SimulatedCluster(Cluster):
         self.supervisor = None
         self.down = set()  # the nodes that Swarm lists as down
         self.history = {}
+        self.entries = []
+        self.answer = False  # to each question
         self.labels = {}  # {label: node}
         self.replicas = Replicas()
         self.registry = {TAG: Resolution(NEW.partition("@")[2])}
-        self.declared_volumes = []  # by each image
+        self.declared_volumes = {}  # by image
         self.crashing_images = set()
         self.silent_images = set()  # they become ready, but their URLs fail
         self.rejecting_images = set()  # they answer with status 400
@@ -273,6 +277,18 @@ class SimulatedCluster(Cluster):
     def read_earlier_record(self, app, version_id):
         return self._perform("m", "read_earlier_record", lambda: self.history.get(version_id))
 
+    def read_history(self, app):
+        return self.entries
+
+    def add_to_history(self, app, entry, current):
+        self.entries = history.with_entry(self.entries, entry, current)
+
+    def lock(self, name, timeout):
+        return contextlib.nullcontext()
+
+    def agrees(self, statement):
+        return self.answer
+
     def delete_earlier_records(self, app):
         self._perform("m", "delete_earlier_records", self.history.clear)
 
@@ -320,17 +336,21 @@ class SimulatedCluster(Cluster):
 
     def preflight_inspect(self, node, version):
         assert "hunter2" not in version.to_text()
-        return NodeReport(installed=node.installed.id if node.installed else "", disks={PHOTOS: f"/{node.name}"})
+        installed = node.installed.id if node.installed else ""
+        return NodeReport(installed=installed, has_data=FOLDER in node.data, disks={PHOTOS: f"/{node.name}"})
 
     def images_resolve(self, node, tags, logins):
         return self.registry
 
     def images_pull(self, node, version):
         node.images.update(version.images)
-        return self.images_inspect(node, version.images)
+        return self.images_inspect(node, version.images, {})
 
-    def images_inspect(self, node, images):
-        return {image: ImageFacts(self.declared_volumes, []) for image in images if image in node.images}
+    def images_check_space(self, node, images, logins):
+        pass
+
+    def images_inspect(self, node, images, logins):
+        return {image: ImageFacts(self.declared_volumes.get(image, []), []) for image in images}
 
     def endpoints_request_all(self, node, urls, ingress, timeout):
         works = bool(set(self.running.values()) - self.silent_images)
@@ -376,11 +396,21 @@ class SimulatedCluster(Cluster):
         successor.stopped = primary.stopped
         return successor.name
 
+    def store_propose(self, node, new):
+        return Proposal(COPY if node.installed.data_paths() else "")
+
+    def store_read_all(self, node, app):
+        return [Checkpoint(app, str(index), COPY, version, 1.0) for index, (version, _) in enumerate(node.checkpoints)]
+
     def release_activate(self, node, version, options):
         previous = node.installed
         stopped = node.stopped
-        node.checkpoint = copy.deepcopy(node.data) if options.checkpoint else None
-        checkpoint = "1" if options.checkpoint else ""
+        checkpoint = ""
+        if options.checkpoint:
+            checkpoint = str(len(node.checkpoints))
+            node.checkpoints.append((previous.id, copy.deepcopy(node.data)))
+        if options.restore:
+            node.data = copy.deepcopy(node.checkpoints[int(options.restore)][1])
         node.installed = version
         node.stopped = []
         self._start(node)
@@ -391,7 +421,7 @@ class SimulatedCluster(Cluster):
 
     def release_roll_back(self, node, previous, stopped, timeout, checkpoint):
         if checkpoint:
-            node.data = node.checkpoint
+            node.data = copy.deepcopy(node.checkpoints[int(checkpoint)][1])
         node.running = None
         node.installed = previous
         node.stopped = stopped

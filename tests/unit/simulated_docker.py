@@ -133,7 +133,7 @@ class SimulatedNode:
         answers = {
             "containers": [item for item in self.containers.values() if labels <= item["Labels"].keys()],
             "volumes": {"Volumes": list(self.volumes.values())},
-            "info": {"Swarm": {"NodeAddr": "127.0.0.2"}},
+            "info": {"Swarm": {"NodeAddr": "127.0.0.2"}, "DockerRootDir": "/"},
         }
         return answers[kind]
 

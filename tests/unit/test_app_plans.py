@@ -1,8 +1,6 @@
 """The plans of `deploy`, `update`, `restore app` and `rm`, on a simulated cluster."""
 
-import time
 from dataclasses import replace
-from datetime import datetime
 
 import pytest
 from simulated_apps import (
@@ -166,7 +164,7 @@ def test_a_replicated_app_is_copied_and_keeps_running_if_that_fails():
 
 @pytest.mark.parametrize(("mounts", "warns"), [([], True), ([bind(PHOTOS)], False), ([bind("/mnt")], False)])
 def test_the_owner_is_warned_of_data_that_no_service_mounts_any_more(mounts, warns):
-    lines = describe_changes(version_of(mounts=[bind(PHOTOS)]), version_of(mounts=mounts), "a")
+    lines = describe_changes(version_of(mounts=[bind(PHOTOS)]), version_of(mounts=mounts), "a", {})
     assert any(PHOTOS in line for line in lines) == warns
 
 
@@ -178,7 +176,7 @@ def test_the_changes_name_services_and_keys_without_values():
     new.services["web"]["environment"] = {"PASSWORD": "other"}
     new.services["web"]["user"] = "root"
     expected = ["~ replication: auto", "- service cache", "+ service db", "~ service web: environment, user"]
-    assert list(describe_changes(old, new, "a")) == expected
+    assert list(describe_changes(old, new, "a", {})) == expected
 
 
 @pytest.mark.parametrize(("backed_up", "expected"), [(["a"], f"backup of {PHOTOS}"), ([], "no backup")])
@@ -200,19 +198,20 @@ def test_a_failed_first_deployment_leaves_no_app_without_a_supervisor_and_no_dat
 
 
 def update(cluster, options=None):
-    plan = plan_update(gather_app(cluster, APP, cluster.record), options or UpdateOptions(TIMEOUT))
+    options = options or UpdateOptions(TIMEOUT)
+    plan = plan_update(gather_app(cluster, APP, cluster.record, options), options)
     plan.run(cluster)
     return plan
 
 
-def test_an_update_follows_a_backup_and_keeps_the_volumes_of_the_new_image():
+def test_an_update_follows_a_checkpoint_and_keeps_the_volumes_of_the_new_image():
     cluster = deployed()
-    cluster.declared_volumes = ["/cache"]
+    cluster.declared_volumes = {NEW: ["/cache"]}
     update(cluster)
     assert_runs(cluster, NEW)
     assert any("cache" in path for path in cluster.record.version.data_paths())
     assert update(cluster).is_empty
-    assert [writers(backup) for backup in cluster.backups] == [{OLD}]
+    assert len(cluster.nodes["a"].checkpoints) == 1
 
 
 def test_an_update_does_not_start_an_app_whose_data_is_missing():
@@ -221,36 +220,7 @@ def test_an_update_does_not_start_an_app_whose_data_is_missing():
     cluster.nodes["a"].data.clear()
     with pytest.raises(Failure):
         update(cluster)
-    assert (cluster.running, cluster.backups) == ({}, [])
-
-
-def test_no_update_follows_a_failed_backup_not_even_that_of_the_next_app():
-    cluster = deployed()
-    cluster.backup_errors["a"] = "the bucket is full"
-    options = UpdateOptions(TIMEOUT)
-    for _ in range(2):
-        with pytest.raises(Refused, match="the bucket is full") as failure:
-            update(cluster, options)
-        assert not notes(failure.value)
-    assert writers(cluster.nodes["a"]) == {OLD}
-
-
-@pytest.mark.parametrize(
-    ("mounts", "backed_up", "options", "warns"),
-    [
-        (None, ["a"], UpdateOptions(TIMEOUT, with_backup=False), True),
-        (None, ["b"], UpdateOptions(TIMEOUT), True),
-        (None, ["a"], UpdateOptions(TIMEOUT, backups={"a": 1.0}), False),
-        ([], ["a"], UpdateOptions(TIMEOUT), False),
-    ],
-)
-def test_an_update_without_a_new_backup_warns_if_data_is_at_risk(mounts, backed_up, options, warns):
-    cluster = deployed(mounts=mounts)
-    cluster.site = replace(cluster.site, backed_up=backed_up)
-    plan = update(cluster, options)
-    assert_runs(cluster, NEW)
-    assert not cluster.backups
-    assert ("warning" in str(plan.notes)) == warns
+    assert not cluster.running
 
 
 def test_a_stopped_app_is_not_updated():
@@ -263,10 +233,11 @@ def test_a_stopped_app_is_not_updated():
 def test_a_dry_run_shows_the_update_and_pulls_nothing():
     cluster = deployed()
     cluster.dry_run = True
-    plan = plan_update(gather_app(cluster, APP, cluster.record), UpdateOptions(TIMEOUT))
+    options = UpdateOptions(TIMEOUT)
+    plan = plan_update(gather_app(cluster, APP, cluster.record, options), options)
     assert not plan.is_empty
-    assert f"{TAG}@222222222222" in str(plan.notes)
-    assert "previous version if" in str(plan.phrases())
+    assert "latest@222222222222" in str(plan.notes)
+    assert "previous version and data if" in str(plan.phrases())
     assert "supervisor" not in str(plan.phrases())
     assert not cluster.nodes["a"].images
 
@@ -316,7 +287,18 @@ def test_a_stack_is_updated_after_a_backup_of_all_its_nodes():
     cluster = SimulatedCluster()
     stack = {"services": {"web": {"image": OLD}, "built": {"image": "built"}}}
     record = replace(record_of(version_of()), version=None, compose=stack)
-    plan_update(gather_stack(cluster, APP, record, ["a", "b"]), UpdateOptions(TIMEOUT)).run(cluster)
+
+    def update_stack(*nodes):
+        plan_update(gather_stack(cluster, APP, record, nodes), UpdateOptions(TIMEOUT)).run(cluster)
+
+    cluster.backup_errors["a"] = "the bucket is full"
+    for node in ("a", "without backups"):
+        with pytest.raises(Refused):
+            update_stack(node)
+    assert not cluster.record
+
+    cluster.backup_errors.clear()
+    update_stack("a", "b")
     assert [backup.name for backup in cluster.backups] == ["a", "b"]
     assert cluster.record.compose == {"services": {"web": {"image": NEW}, "built": {"image": "built"}}}
 
@@ -324,9 +306,7 @@ def test_a_stack_is_updated_after_a_backup_of_all_its_nodes():
 @pytest.mark.parametrize("defect", ["crashing_images", "silent_images"])
 @pytest.mark.parametrize("replicate", ["", AUTO])
 @pytest.mark.parametrize("command", [deploy, update])
-def test_a_failed_version_is_rolled_back_and_its_data_only_by_the_update_of_a_replicated_app(
-    command, replicate, defect
-):
+def test_a_failed_version_is_rolled_back_and_its_data_only_by_an_update(command, replicate, defect):
     cluster = deployed(replicate=replicate)
     supervisor = cluster.supervisor
     getattr(cluster, defect).add(NEW)
@@ -336,33 +316,29 @@ def test_a_failed_version_is_rolled_back_and_its_data_only_by_the_update_of_a_re
     assert cluster.supervisor == supervisor
     assert Call("m", "submit_supervisor") not in cluster.calls
     assert "rolled back" in notes(failure.value)
-    if replicate and command is update:
+    if command is update:
         assert writers(cluster.nodes["a"]) == {OLD}
         assert "restore" not in notes(failure.value)
     else:
         assert cluster.nodes["a"].data[FOLDER] == cluster.writes
 
 
-def test_a_failed_update_names_its_backup_and_keeps_the_logs_out_of_the_error():
+def test_a_failed_update_keeps_the_logs_out_of_the_error():
     cluster = deployed()
     cluster.crashing_images.add(NEW)
-    started = time.time()
     with pytest.raises(Refused) as failure:
         update(cluster)
-    at = notes(failure.value).partition(f"rpiomega restore app {APP} --at ")[2].strip("'")
-    assert started < datetime.fromisoformat(at).timestamp() <= time.time() + 1
     assert "hunter2" in str(cluster.logs)
     assert "hunter2" not in f"{failure.value} {notes(failure.value)} {cluster.output}"
 
 
-def test_an_update_whose_rollback_fails_too_still_names_its_backup():
+def test_an_update_whose_rollback_fails_too_says_so():
     cluster = deployed()
     cluster.silent_images.add(NEW)
     cluster.faults[Call("a", "release_roll_back")] = ERROR
     with pytest.raises(Refused) as failure:
         update(cluster)
     assert "release_roll_back" in notes(failure.value)
-    assert f"rpiomega restore app {APP}" in notes(failure.value)
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -373,9 +349,9 @@ def test_after_a_failure_at_any_call_the_app_runs_with_all_its_data(command, fau
         assert cluster.error
         assert node.running
         assert node.data[FOLDER] == cluster.writes
-        if fault == ERROR:
+        if fault == ERROR and not node.checkpoints:  # after a checkpoint, a version that is ready stays
             assert_runs(cluster, OLD)
-        if command is update and not cluster.backups:
+        if command is update and not node.checkpoints:
             assert writers(node) == {OLD}
 
         cluster.repair()
@@ -391,6 +367,7 @@ def test_after_a_failure_at_any_call_the_app_runs_with_all_its_data(command, fau
 
 def updated():
     cluster = deployed()
+    cluster.back_up(["a"])
     update(cluster)
     cluster.calls.clear()
     return cluster
@@ -467,7 +444,7 @@ def test_a_restore_keeps_the_current_placement_and_publishes_no_route_again(shar
 
     record = restored_record(earlier, current)
 
-    assert (record.node, record.version) == ("b", version_of(**placed))
+    assert (record.node, record.version) == ("b", version_of(**placed).rejecting(current.version.digests))
     assert "privileged" in record.permissions
     if "public:shop" in shared:
         assert (record.compose, record.permissions) == (earlier.compose, earlier.permissions)

@@ -155,7 +155,7 @@ def test_an_update_stays_known_while_its_registry_is_down_and_a_fixed_image_has_
     for answer in (lambda *_: registry.Manifest("sha256:2", []), unreachable):
         monkeypatch.setattr(registry, "read_manifest", answer)
         update_check.check()
-        assert runtime.outdated_images() == ["old@sha256:1"]
+        assert runtime.outdated_images() == {"old@sha256:1": "sha256:2"}
 
 
 @pytest.mark.parametrize(("network", "ports"), [("host", ["8123/tcp"]), ("bridge", [])])

@@ -63,6 +63,7 @@ def run(tmp_path, monkeypatch):
         answers = {
             IsManager: True,
             ListServices: ServiceList({}, {}),
+            images.inspect: {},
             images.resolve: {"nginx": Resolution(DIGEST)},
             endpoints.request_all: lambda node, call: dict.fromkeys(call["targets"], Answer(urls_work)),
             record_store.save: lambda node, call: saved.append((node.remote.name, call["name"], call["record"])),

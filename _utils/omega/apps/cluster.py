@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import abc
 from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from omega.apps import rpc
+from omega.apps import history, rpc
 from omega.apps.placement import Placement
 from omega.apps.record_store import DeploymentRecord
 from omega.core.errors import Refused
@@ -79,10 +80,6 @@ class Cluster(abc.ABC):
     def copy(self, source: str, target: str, copy_pass: CopyPass) -> int:
         """Connect rsync on two nodes for one pass, and return the bytes that the source has sent."""
 
-    @abc.abstractmethod
-    def back_up(self, nodes: list[str]) -> dict[str, str]:
-        """Back up nodes now, and return {node: error} of the backups that have failed."""
-
     @property
     @abc.abstractmethod
     def manager(self) -> str:
@@ -111,6 +108,26 @@ class Cluster(abc.ABC):
     def save_record(self, name: str, record: DeploymentRecord) -> None:
         """Replace a record whose Swarm services need no change."""
 
+    @abc.abstractmethod
+    def read_earlier_record(self, app: str, version_id: str) -> DeploymentRecord | None:
+        """Return the record of an app's version; None if the master no longer has it. The ID is untrusted."""
+
+    @abc.abstractmethod
+    def read_history(self, app: str) -> list[history.Entry]:
+        """Return `history.read`."""
+
+    @abc.abstractmethod
+    def add_to_history(self, app: str, entry: history.Entry, current: str) -> None:
+        """Call `history.append`."""
+
+    @abc.abstractmethod
+    def lock(self, name: str, timeout: float) -> AbstractContextManager[None]:
+        """
+        Keep other commands from changing an app or stack. Gather facts inside the block: `placement` is read again.
+
+        A dry run takes no lock. Raise Refused (``locked``) after `timeout` seconds.
+        """
+
     # -- the user ------------------------------------------------------------------------------------------
 
     @abc.abstractmethod
@@ -124,6 +141,10 @@ class Cluster(abc.ABC):
     @abc.abstractmethod
     def show_logs(self, lines: list[str]) -> None:
         """Make the last log lines of a failed version available. They may contain secrets."""
+
+    def agrees(self, statement: str) -> bool:
+        """Ask the owner whether to go on; False if nobody can be asked."""
+        return False
 
     def show_service_logs(self, logs: Mapping[str, list[str]]) -> None:
         """Call `show_logs` for {service: its last lines}."""
@@ -156,12 +177,12 @@ class Cluster(abc.ABC):
         """Have a manager remove the record and the Swarm services of an app or stack, within `timeout` seconds."""
         raise NotImplementedError
 
-    def describe_backup(self, node: str, volumes: list[str]) -> list[str]:
-        """Return lines that say how a node's backups treat these volume names and bind mounts."""
+    def back_up(self, nodes: list[str]) -> dict[str, str]:
+        """Back up nodes now, and return {node: error} of the backups that have failed."""
         raise NotImplementedError
 
-    def read_earlier_record(self, app: str, version_id: str) -> DeploymentRecord | None:
-        """Return the record of an app's version; None if the master no longer has it. The ID is untrusted."""
+    def describe_backup(self, node: str, volumes: list[str]) -> list[str]:
+        """Return lines that say how a node's backups treat these volume names and bind mounts."""
         raise NotImplementedError
 
     def delete_earlier_records(self, name: str) -> None:

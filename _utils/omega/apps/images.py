@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.apps import registry, runtime, tags
+from omega.apps import image_space, image_versions, registry, remote_image, runtime, tags
 from omega.apps.runtime import App
 from omega.apps.version import AppVersion
 from omega.core.registry_errors import NO_PLATFORM, RegistryProblem
 from omega.core.schema import Matches
 
 _ALSO_RUNS = {"arm64": "arm", "amd64": "386"}
+_DATA_VARIABLE = re.compile(r"PGDATA|(\w+_)?(DATA|(DATA|DB|DATABASE|STORAGE)_?(DIR|DIRECTORY|FOLDER|PATH|ROOT))")
 
 
 @dataclass(frozen=True)
@@ -30,10 +33,19 @@ class Resolution:
 
 @dataclass(frozen=True)
 class ImageFacts:
-    """The container paths that an image declares as `volumes`, and the TCP `ports` that it exposes."""
+    """
+    What an image declares.
+
+    :param volumes: container paths
+    :param ports: the exposed TCP ports
+    :param version: such as 1.25.4, or ""
+    :param data_variables: {variable such as PGDATA: the container path that it names}
+    """
 
     volumes: list[str]
     ports: list[int]
+    version: Annotated[str, Matches(f"({image_versions.NUMBER})?")] = ""
+    data_variables: dict[str, str] = field(default_factory=dict)
 
 
 def resolve(images: list[str], logins: dict[str, Any]) -> dict[str, Resolution]:
@@ -66,23 +78,65 @@ def read_logins(keys: list[str]) -> dict[str, Any]:
 
 
 def pull(version: AppVersion) -> dict[str, ImageFacts]:
-    """Have this node's Compose validate a version, pull its images, and `inspect` them. Raise AppError."""
+    """Have this node's Compose validate a version, pull its images if they fit, and `inspect` them. Raise Failure."""
     app = App(version.name)
     runtime.restore_supervisor_image()
     if not all(runtime.image(image) for image in version.images):
+        check_space(version.images, version.logins)
         app.compose(version, "config", "--quiet")
     for service in version.services.values():
         app.pull(version, service)
-    return inspect(version.images)
+    return inspect_local(version.images)
 
 
-def inspect(images: list[str]) -> dict[str, ImageFacts]:
-    """Return the facts of those images that this node has."""
-    facts = {}
-    for name in images:
-        if image := runtime.image(name):
-            facts[name] = ImageFacts(sorted(image["Config"].get("Volumes") or ()), tcp_ports(image["Config"]))
+def check_space(images: list[str], logins: dict[str, Any]) -> None:
+    """Raise Refused (``disk_full``) unless those of the images that this node lacks would fit."""
+    missing = [remote_image.read(image, logins) for image in images if not runtime.image(image)]
+    if missing:
+        image_space.require([image for image in missing if image])
+
+
+def inspect(images: list[str], logins: dict[str, Any]) -> dict[str, ImageFacts]:
+    """Return the facts of those images that this node has, or can read from their registries without a pull."""
+    facts = inspect_local(images)
+    for name in set(images) - facts.keys():
+        if remote := remote_image.read(name, logins):
+            facts[name] = _facts(name, remote.config)
     return facts
+
+
+def inspect_local(images: list[str]) -> dict[str, ImageFacts]:
+    """Return the facts of those images that this node has."""
+    return {name: _facts(name, image["Config"]) for name in images if (image := runtime.image(name))}
+
+
+def _facts(name: str, config: dict[str, Any]) -> ImageFacts:
+    paths = {key: value for key, value in image_versions.environment(config).items() if value.startswith("/")}
+    return ImageFacts(
+        volumes=sorted(config.get("Volumes") or ()),
+        ports=tcp_ports(config),
+        version=image_versions.of(name, config),
+        data_variables={key: path for key, path in paths.items() if _DATA_VARIABLE.fullmatch(key)},
+    )
+
+
+def version_of(image: str, known: Mapping[str, ImageFacts]) -> str:
+    """Return `ImageFacts.version`; for an unknown image, that of its tag."""
+    return known[image].version if image in known else image_versions.of(image, {})
+
+
+def successors(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, str]:
+    """Return {image: the image that replaces it} for the services of two versions."""
+    pairs = [(old[name]["image"], new[name]["image"]) for name in sorted(old.keys() & new.keys())]
+    return {before: after for before, after in pairs if before != after}
+
+
+def describe_changes(replaced: Mapping[str, str], known: Mapping[str, ImageFacts]) -> list[str]:
+    """Return a line such as "nginx 1.25.4 -> 1.25.5" for each of `successors`."""
+    return [
+        image_versions.describe_change(old, version_of(old, known), new, version_of(new, known))
+        for old, new in replaced.items()
+    ]
 
 
 def tcp_ports(config: dict[str, Any]) -> list[int]:

@@ -1,8 +1,9 @@
 """
 The deployments that are in progress, on the master.
 
-`rpiomega deploy` locks a file for its app, and writes its progress there (rpiomega.actions.deploy.lock). The content
-counts only while the file is locked, so a command that was refused or killed leaves nothing to clean up.
+Each command that changes an app locks a file for it: over SSH (rpiomega.actions.deploy.lock), or with `hold`.
+`rpiomega deploy` writes its progress there. The content counts only while the file is locked, so a command that was
+refused or killed leaves nothing to clean up.
 """
 
 from __future__ import annotations
@@ -11,9 +12,11 @@ import contextlib
 import glob
 import json
 import os
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from omega.core import files, schema
+from omega.core.errors import Refused
 from omega.core.schema import Name
 
 FOLDER = "/run/rpiomega/deployments"
@@ -37,6 +40,21 @@ class DeploymentProgress:
 def lock_file_of(name: str) -> str:
     """Return the path of the lock of an app or stack."""
     return f"{FOLDER}/{name}"
+
+
+def refusal(name: str) -> Refused:
+    """Return the error of a command that did not get the lock."""
+    return Refused("locked", f"another command is still changing {name}", "wait until it ends, or stop it")
+
+
+@contextlib.contextmanager
+def hold(name: str, timeout: float) -> Iterator[None]:
+    """On the master: hold the lock of an app or stack. Raise `refusal` after `timeout` seconds."""
+    os.makedirs(FOLDER, exist_ok=True)
+    with open(lock_file_of(name), "a", encoding="ascii") as file:
+        files.lock(file, timeout, refusal(name))
+        file.truncate(0)  # the progress of an earlier deployment
+        yield
 
 
 def read() -> dict[str, DeploymentProgress]:

@@ -1,27 +1,29 @@
-"""`update` and `move` on the Salt master: the plans of the commands, without the workstation. See _modules/app.py."""
+"""`update`, `rollback` and `move` on the Salt master, without the workstation. See _modules/app.py."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Protocol
 
-from omega.apps import channel, control, placement, record_store, rpc
+from omega.apps import channel, control, history, in_progress, placement, record_store, rpc
 from omega.apps.channel import Command, NodeChannel
 from omega.apps.cluster import Cluster, SiteFacts
 from omega.apps.placement import Placement
 from omega.apps.plans import move as move_plan
 from omega.apps.plans.base import Plan
+from omega.apps.plans.facts import read_app_record
+from omega.apps.plans.rollback import RollbackRequest, gather_rollback, plan_rollback
 from omega.apps.plans.update import UpdateOptions, gather_app, plan_update
 from omega.apps.record_store import FAILURE_LOG, DeploymentRecord
 from omega.apps.replicas import Replicas
 from omega.apps.transfer.rsync import RECEIVE, SEND, CopyPass
 from omega.core import files, layout
-from omega.core.errors import BadInput, Failure, NodeError, Refused, line
+from omega.core.errors import BadInput, Failure, NodeError, Refused
 
 log = logging.getLogger(__name__)
 
@@ -55,18 +57,18 @@ class Outcome:
 
 def update(cluster: MasterCluster, names: Sequence[str], options: UpdateOptions) -> dict[str, Outcome]:
     """Update these apps, or all, one after the other. Raise BadInput for a name that is no app."""
-    apps = {name: record for name, record in cluster.records().items() if record.version}
+    apps = [name for name, record in cluster.records().items() if record.version]
     for name in names:
         if name not in apps:
             raise BadInput(f"there is no app {name}", "`salt '*' app.list` lists them; for a stack: rpiomega update")
     outcomes = {}
     for name in names or apps:
         try:
-            plan = plan_update(gather_app(cluster, name, apps[name]), options)
+            with cluster.lock(name, options.timeout):
+                facts = gather_app(cluster, name, read_app_record(cluster, name), options)
+                outcomes[name] = cluster.execute(plan_update(facts, options))
         except Failure as error:
             outcomes[name] = Outcome(False, comment=[*cluster.take_messages(), str(error)])
-        else:
-            outcomes[name] = cluster.execute(plan)
     return outcomes
 
 
@@ -79,10 +81,21 @@ def move(cluster: MasterCluster, name: str, target: str, timeout: float, force: 
     """
     if target not in cluster.site.addresses:
         raise BadInput(f"there is no node {target}", f"choose one of {', '.join(cluster.site.addresses)}")
-    plan = move_plan.prepare(cluster, name, target, timeout)
-    if plan.loses_writes and not force and not cluster.dry_run:
-        raise Refused("loses_writes", "; ".join(plan.notes), "to accept that, add force=True")
-    return cluster.execute(plan)
+    with cluster.lock(name, timeout):
+        plan = move_plan.prepare(cluster, name, target, timeout)
+        if plan.loses_writes and not force and not cluster.dry_run:
+            raise Refused("loses_writes", "; ".join(plan.notes), "to accept that, add force=True")
+        return cluster.execute(plan)
+
+
+def roll_back(cluster: MasterCluster, name: str, request: RollbackRequest) -> Outcome:
+    """Return an app to an earlier version. Raise Failure if that was refused, and nothing was changed."""
+    with cluster.lock(name, request.timeout):
+        facts = gather_rollback(cluster, name, request)
+        if facts.target.compose != facts.current.compose:
+            cause = "that version has other services or routes, which only the workstation deploys"
+            raise Refused("other_routes", cause, f"rpiomega rollback {name} {facts.entry.number}")
+        return cluster.execute(plan_rollback(facts, request))
 
 
 class MasterCluster(Cluster):
@@ -156,20 +169,6 @@ class MasterCluster(Cluster):
             raise NodeError(f"the copy failed: {'; '.join(errors)}")
         return sent
 
-    def back_up(self, nodes: list[str]) -> dict[str, str]:
-        errors = {}
-        for node in nodes:
-            try:
-                report = self._minions.call(node, "backup.run")
-            except Failure as error:
-                errors[node] = error.message
-                continue
-            if not isinstance(report, dict):
-                errors[node] = "it has sent no report"
-            elif report.get("ok") is not True:
-                errors[node] = line(str(report.get("message")), str(report.get("hint", "")))
-        return errors
-
     @cached_property
     def _swarm(self) -> tuple[str, Placement]:
         """The first manager that has a leader, and its view."""
@@ -222,6 +221,26 @@ class MasterCluster(Cluster):
             record_store.save(layout.SECRETS, name, record)
         except OSError as error:
             raise NodeError(f"cannot save the record of {name}: {error}", "see `df -h`", subject=self._master) from None
+
+    def read_earlier_record(self, app: str, version_id: str) -> DeploymentRecord | None:
+        return record_store.read_earlier(layout.SECRETS, app, version_id)
+
+    def read_history(self, app: str) -> list[history.Entry]:
+        return history.read(layout.SECRETS, app)
+
+    def add_to_history(self, app: str, entry: history.Entry, current: str) -> None:
+        history.append(layout.SECRETS, app, entry, current)
+
+    @contextlib.contextmanager
+    def lock(self, name: str, timeout: float) -> Iterator[None]:
+        if not record_store.NAME.fullmatch(name):  # it becomes a path
+            raise BadInput(f"invalid name {name!r}", "`salt '*' app.list` lists the apps")
+        if self.dry_run:
+            yield
+            return
+        with in_progress.hold(name, timeout):
+            vars(self).pop("_swarm", None)
+            yield
 
     # -- the job's result ----------------------------------------------------------------------------------
 

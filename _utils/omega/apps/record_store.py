@@ -28,7 +28,8 @@ PUBLIC_PERMISSION = "public:"  # the prefix of the permission for a public route
 # With `minion_data_cache`, the master keeps each minion's last pillar (salt/pillar/__init__.py, PillarCache).
 PILLAR_CACHE = "/var/cache/salt/master/pillar"
 FAILURE_LOG = "/run/rpiomega/app-failure.log"  # written by omega.apps.master
-HISTORY_LENGTH = 50  # earlier records of an app, for `rpiomega restore app`
+HISTORY_LENGTH = 50  # earlier records of an app, for `rpiomega rollback` and `restore app`
+_VERSION_ID = re.compile("[0-9a-f]{1,64}")
 
 
 @dataclass(frozen=True)
@@ -76,6 +77,11 @@ class DeploymentRecord:
     def home(self) -> str:
         """The node of an app's current `stays.Stay`."""
         return stays.MANAGERS if self.app_version.replicate else self.node
+
+    @property
+    def services(self) -> dict[str, dict[str, Any]]:
+        """The services of the project by name."""
+        return self.version.services if self.version else dict(self.compose.get("services", {}))
 
     def to_text(self) -> str:
         """Return the record as JSON. It travels as one string, which Salt neither merges nor converts."""
@@ -155,13 +161,26 @@ def delete_history(secrets: str, name: str) -> None:
     files.remove(FAILURE_LOG)  # a failed version may have printed its passwords
 
 
+def read_earlier(secrets: str, name: str, version: str) -> Optional[DeploymentRecord]:
+    """Return the record of an app's version with this ID, which may come from a node; None if there is none."""
+    if not _VERSION_ID.fullmatch(version):
+        return None
+    return parse_all({name: files.read(history_path(secrets, name, version)) or ""}).get(name)
+
+
+def create_history(secrets: str, name: str) -> None:
+    """Create the directory of an app's earlier records."""
+    for folder in (os.path.join(secrets, FOLDER), history_path(secrets, name)):
+        os.makedirs(folder, 0o700, exist_ok=True)
+        files.inherit_owner(folder, secrets)
+
+
 def _add_to_history(secrets: str, name: str, version: str, text: str) -> None:
     """Keep a copy of an app's record, and delete the oldest copies."""
-    folder = history_path(secrets, name)
-    os.makedirs(folder, 0o700, exist_ok=True)
-    files.inherit_owner(folder, secrets)
+    create_history(secrets, name)
     files.write(history_path(secrets, name, version), text, 0o600, secrets)
-    for entry in sorted(os.scandir(folder), key=os.path.getmtime)[:-HISTORY_LENGTH]:
+    copies = [entry for entry in os.scandir(history_path(secrets, name)) if _VERSION_ID.fullmatch(entry.name)]
+    for entry in sorted(copies, key=os.path.getmtime)[:-HISTORY_LENGTH]:
         files.remove(entry.path)
 
 

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from omega.apps import journal, logs, naming, readiness, replicas, storage
+from omega.apps import images, journal, logs, naming, readiness, replicas, storage
 from omega.apps.checkpoints import store
 from omega.apps.checkpoints.model import POOL, Checkpoint, Kind
 from omega.apps.journal import KEEPING, RESUMING, RETURNING, SAVING, STARTING, Journal
@@ -152,7 +152,7 @@ def _start(app: App, entry: Journal, patience: Patience) -> Activation:
 
     journal.close(app.name)
     if version.id != entry.previous.id or not app.data_state().deployed:
-        _record_success(app, "updated")
+        _record_success(app, _describe_change(entry.previous, version))
     return replace(result, states=_states(app, version))
 
 
@@ -329,6 +329,14 @@ def _save_checkpoint(app: App, draft: Checkpoint) -> Checkpoint:
 def _require_lease(app: App, entry: Journal) -> None:
     if entry.previous.replicate and entry.version.replicate and not app.is_leased():
         raise Failure(f"this node has no lease for {app.name}", "rpiomega status")
+
+
+def _describe_change(old: AppVersion, new: AppVersion) -> str:
+    """Return a phrase such as "updated: nginx 1.25.4 -> 1.25.5"."""
+    verb = "rolled back" if old.digests.intersection(new.rejected) else "updated"
+    known = images.inspect_local([*old.images, *new.images])
+    changes = images.describe_changes(images.successors(old.services, new.services), known)
+    return f"{verb}: {', '.join(changes)}" if changes else verb
 
 
 def _record_success(app: App, verb: str) -> None:

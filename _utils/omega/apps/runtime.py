@@ -23,7 +23,19 @@ from dataclasses import asdict, replace
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import journal, lease, local_names, naming, registry, replicas, rpc, sockets, tags, validation
+from omega.apps import (
+    image_versions,
+    journal,
+    lease,
+    local_names,
+    naming,
+    registry,
+    replicas,
+    rpc,
+    sockets,
+    tags,
+    validation,
+)
 from omega.apps import mounts as app_mounts
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
 from omega.apps.state import (
@@ -138,9 +150,9 @@ def states() -> dict[str, AppState]:
     return {version.name: App(version.name).state(version) for version in versions()}
 
 
-def outdated_images() -> list[str]:
-    """Return the images, with their digests, whose tags had moved on at the last check."""
-    return list(json.loads(files.read(OUTDATED) or "[]"))
+def outdated_images() -> dict[str, str]:
+    """Return {image with its digest: the other digest that its tag named at the last check}."""
+    return dict(json.loads(files.read(OUTDATED) or "{}"))
 
 
 def absent_disk(path: str, recorded: str = "") -> str:
@@ -504,14 +516,15 @@ class App:
     def state(self, version: AppVersion) -> AppState:
         """Return the state of the app and its services. Changes nothing."""
         found = self.containers()
+        newer = {digest for pin, digest in outdated_images().items() if pin in version.images}
         result = AppState(
             version.id,
             _with_host_ports(version, self._service_states(version, found), found),
             is_busy=self.is_locked() or any(item["State"] == "paused" for item in found),
-            release=_release(version, found),
+            release=_release(version),
             deployed=self.data_state().deployed,
             phase=journal.phase(self.name),
-            is_outdated=not set(outdated_images()).isdisjoint(version.images),
+            is_outdated=bool(newer.difference(version.rejected)),
         )
         pull_lock = f"{self.runtime}/pulling"
         if files.locked(pull_lock):
@@ -541,15 +554,13 @@ def _compose_file(version: AppVersion) -> str:
     return local_names.added_to(version, driver_of).to_text()
 
 
-def _release(version: AppVersion, found: list[dict[str, Any]]) -> str:
-    """Return "NAME TAG" of the image of the service that has a route, or else a port."""
+def _release(version: AppVersion) -> str:
+    """Return the name and version of the image of the service that has a route, or else a port."""
     routed = [forward.service for forward in version.forwards]
     main = min(version.services, key=lambda name: (name not in routed, not version.services[name].get("ports")))
-    name, _, tag = version.services[main]["image"].partition("@")[0].rpartition("/")[2].partition(":")
-    labels: dict[str, str] = next((item["Labels"] for item in found if item["Labels"][SERVICE_LABEL] == main), {})
-    if not re.search(r"\d\.\d", tag):  # such as latest, or 2
-        tag = labels.get("org.opencontainers.image.version") or tag or "latest"
-    return f"{name} {tag}"
+    pin = version.services[main]["image"]
+    number = image_versions.of(pin, (image(pin) or {}).get("Config") or {})
+    return image_versions.describe(pin.partition("@")[0], number)
 
 
 def _with_host_ports(

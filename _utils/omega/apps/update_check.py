@@ -15,22 +15,22 @@ from omega.core import files, registry_errors
 def check() -> None:
     """Write `runtime.OUTDATED`. An image whose registry does not answer keeps its last result."""
     before = runtime.outdated_images()
-    outdated = set()
+    outdated = {}
     for version in runtime.versions():
         for pinned in {service["image"] for service in version.services.values()}:
             name, _, digest = pinned.partition("@")
-            is_outdated = pinned in before
+            current = before.get(pinned, digest)
             # An image that the project itself pins to a digest has no tag that could move.
             if digest and pinned not in version.fixed_images:
                 try:
-                    is_outdated = registry.read_manifest(name, version.logins).digest != digest
+                    current = registry.read_manifest(name, version.logins).digest
                 except registry.RegistryError as error:
                     print(f"{version.name}: {error.problem.failure(name, 'this node')}")
                     if error.problem.kind in registry_errors.NOT_OFFERED:
-                        is_outdated = False
-            if is_outdated:
-                outdated.add(pinned)
-    files.write(runtime.OUTDATED, json.dumps(sorted(outdated)))
+                        current = digest
+            if current != digest:
+                outdated[pinned] = current
+    files.write(runtime.OUTDATED, json.dumps(outdated))
 
 
 if __name__ == "__main__":

@@ -10,12 +10,12 @@ from __future__ import annotations
 import copy
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import Annotated, Any
 
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, digest, folder_of
-from omega.core import compose_file, layout, service_data
+from omega.core import compose_file, image_names, layout, service_data
 from omega.core.schema import Matches
 
 EXTENSION = "x-rpiomega"
@@ -61,6 +61,7 @@ class AppVersion:
     :param logins: `auths` of Docker's config.json, for the images that need a login
     :param replicate: "" or a mode of `omega.apps.replicas`: the app starts only under a lease
     :param fixed_images: those that the project itself names with a digest
+    :param rejected: the digests that the owner has rolled back, which are not installed again unasked
     """
 
     compose: dict[str, Any] = field(repr=False)
@@ -70,6 +71,7 @@ class AppVersion:
     logins: dict[str, Any] = field(default_factory=dict, repr=False)
     replicate: str = ""
     fixed_images: list[str] = field(default_factory=list)
+    rejected: list[str] = field(default_factory=list)
 
     @property
     def name(self) -> str:
@@ -95,6 +97,15 @@ class AppVersion:
     def images_with_platform(self) -> list[str]:
         """The images, without digests, whose services choose a `platform`, which need not be the node's."""
         return [service["image"].partition("@")[0] for service in self.services.values() if "platform" in service]
+
+    @property
+    def digests(self) -> set[str]:
+        """The digests of the images."""
+        return {image_names.digest(image) for image in self.images} - {""}
+
+    def rejecting(self, digests: Iterable[str]) -> AppVersion:
+        """Return this version with these digests as `rejected`, except those that it runs."""
+        return replace(self, rejected=sorted(set(digests) - self.digests))
 
     def to_text(self) -> str:
         """Return the version as a Compose file."""

@@ -27,6 +27,11 @@ def split_tag(image: str) -> tuple[str, str]:
     return name.removesuffix(f":{tag}"), tag or "latest"
 
 
+def digest(image: str) -> str:
+    """Return the digest in an image's name, such as sha256:4f2a...; "" if it has none."""
+    return image.partition("@")[2]
+
+
 def full_tag(image: str) -> str:
     """Return REGISTRY/PATH:TAG, which is the same for all spellings of a tag. A digest is ignored."""
     repository, tag = split_tag(image)

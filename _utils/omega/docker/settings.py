@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from omega.core import engine_compatibility, files, layout, mask
+from omega.core import containerd, engine_compatibility, files, layout, mask
 from omega.docker import choice, config, data, engine, store
 
 if TYPE_CHECKING:
@@ -122,11 +122,11 @@ class Settings:
                 self.changes["required mount"] = data.mount_of(site_root) if on_disk else None
         roots = {}
         if on_disk or _data_root(self.previous) != layout.DEFAULT_DOCKER_ROOT:
-            old = store.root()
+            old = containerd.root()
             new = os.path.join(site_root, store.SUBDIRECTORY) if on_disk else layout.DEFAULT_CONTAINERD_ROOT
             if old != new:
                 roots[old] = new  # first, because it may be inside the current data root
-                self.new_files[store.CONFIG] = store.with_root(files.read(store.CONFIG), new)
+                self.new_files[containerd.CONFIG] = store.with_root(files.read(containerd.CONFIG), new)
                 self.changes["containerd root"] = {"old": old, "new": new}
         roots[_data_root(self.current)] = _data_root(self.desired)
         data.check_nothing_left_behind(roots)
@@ -144,7 +144,7 @@ class Settings:
         )
 
     def _choose_action(self) -> str:
-        if store.CONFIG in self.new_files or self.pending == RESTART_WITH_CONTAINERD:
+        if containerd.CONFIG in self.new_files or self.pending == RESTART_WITH_CONTAINERD:
             return RESTART_WITH_CONTAINERD
         if not self._difference and not self.pending:
             return ""

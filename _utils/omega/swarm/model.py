@@ -7,9 +7,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import dockerd, engine_compatibility, quorum
+from omega.core import containerd, dockerd, engine_compatibility, quorum
 from omega.core.errors import ClassifiedFailure
-from omega.docker import store
 
 WORKER, MANAGER = "worker", "manager"
 
@@ -195,7 +194,7 @@ def local_of(info: dict[str, Any], cert: dict[str, Any], unaccepted: bool = Fals
         warnings=("memory",) if info.get("MemoryLimit") is False else (),
         engine={key: info[key] for key in engine_compatibility.INFO if key in info},
         data_root=info.get("DockerRootDir") or "",
-        image_root=store.image_root(info),
+        image_root=containerd.image_root(info),
         certified=cert.get("role", ""),
         begins=cert.get("begins"),
         expires=cert.get("expires"),

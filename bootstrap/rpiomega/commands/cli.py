@@ -34,6 +34,8 @@ SECTIONS = {
     "Run your apps": {
         "deploy": "Deploy a Compose project.",
         "update": "Update apps and stacks to newer images.",
+        "history": "List the versions of an app.",
+        "rollback": "Return an app to an earlier version.",
         "ps": "List the apps and stacks with their nodes, URLs and data.",
         "logs": "Print the logs of an app or a service.",
         "exec": "Run a command in a container of a service.",
@@ -81,7 +83,7 @@ LOCATIONS = {
     "up": "rpiomega.commands.apply:up",
     **{name: f"rpiomega.commands.services:{name}" for name in ("ps", "logs", "run", "restart", "stop", "start", "ssh")},
     "exec": "rpiomega.commands.services:execute",
-    **{name: f"rpiomega.commands.deploy:{name}" for name in ("update", "move", "rm")},
+    **{name: f"rpiomega.commands.deploy:{name}" for name in ("update", "history", "rollback", "move", "rm")},
     **{name: f"rpiomega.commands.files:{name}" for name in ("cp", "edit", "config")},
     "help": "rpiomega.commands.help:show_help",
     "lab": "rpiomega_lab.command:lab",

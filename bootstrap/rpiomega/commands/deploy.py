@@ -1,17 +1,24 @@
-"""`rpiomega deploy`, `update`, `move` and `rm`."""
+"""`rpiomega deploy`, `update`, `history`, `rollback`, `move` and `rm`."""
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import click
 
+from omega.apps.plans.rollback import RollbackRequest, local_time
+from omega.apps.plans.update import UpdateOptions
 from rpiomega.actions.deploy import lifecycle, run
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.apps import compose
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
+
+_no_backup = click.option("--no-backup", is_flag=True, help="Do not save the data first.")
+_new_data_path = click.option("--new-data-path", is_flag=True, help="Accept an image that keeps its data elsewhere.")
+_retry = click.option("--retry", is_flag=True, help="Also install images that you have rolled back.")
 
 
 class _DeployCommand(options.SectionedCommand):
@@ -46,6 +53,8 @@ class _DeployCommand(options.SectionedCommand):
 @click.option("--pull", is_flag=True, help="Use the images that the tags name now, also as the base of builds.")
 @click.option("--build", is_flag=True, help="Build each service that has `build`, even if a registry has its `image`.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
+@_new_data_path
+@_retry
 @options.timeout
 @options.connection(wait=10)
 @options.dry_run
@@ -75,18 +84,67 @@ def deploy(
 
 @options.command()
 @click.argument("names", nargs=-1, metavar="[APP|STACK]...")
-@click.option("--no-backup", is_flag=True, help="Do not back up the nodes first.")
+@_no_backup
+@_new_data_path
+@_retry
 @options.timeout
 @options.connection(wait=10)
 @options.dry_run
 @options.pass_session
-def update(session: Session, names: tuple[str, ...], no_backup: bool, timeout: int) -> None:
+def update(session: Session, names: tuple[str, ...], no_backup: bool, **given: Any) -> None:
     """Update apps and stacks to newer images.
 
-    Shows the images whose tags have moved, backs up their nodes, and deploys them; default: for all apps and stacks.
-    One that does not become healthy is rolled back. --dry-run only lists what is outdated.
+    Pulls the images whose tags have moved, stops the app, saves its data, and starts the new version; default: for all
+    apps and stacks. If that version fails, the app returns to its previous image and data. A stack gets a backup of its
+    nodes, and returns only to its images. --dry-run only lists what is outdated.
     """
-    lifecycle.update(session, names, timeout, not no_backup)
+    lifecycle.update(session, names, UpdateOptions(with_backup=not no_backup, **given))
+
+
+@options.command()
+@click.argument("app")
+@options.connection(wait=10)
+@options.as_json
+@options.pass_session
+def history(session: Session, app: str) -> None:
+    """List the versions of an app.
+
+    Each deployment, update, rollback and restore has a number, also if it has failed. DATA is the time to which
+    `rollback --with-data` would return.
+    """
+    versions = lifecycle.list_versions(session, app)
+    if session.as_json:
+        options.print_json([asdict(version) for version in versions])
+        return
+    rows = [("VERSION", "TIME", "BY", "RESULT", "DATA", "IMAGES")]
+    for version in versions:
+        result = f"{version.outcome}, current" if version.is_current else version.outcome
+        data = local_time(version.data_time) if version.data_time else "-"
+        images = ", ".join(sorted(set(version.releases.values())))
+        rows.append((str(version.number), local_time(version.time), version.origin, result, data, images))
+    session.say(*options.aligned(rows))
+
+
+@options.command()
+@click.argument("app")
+@click.argument("version", default="")
+@click.option("--with-data", is_flag=True, help="Also return to that version's data; later writes are set aside.")
+@_no_backup
+@click.option("--allow", multiple=True, metavar="PERMISSION", help="Give a permission back, or `all`; repeatable.")
+@options.timeout
+@options.connection(wait=10)
+@options.dry_run
+@options.yes
+@options.pass_session
+def rollback(session: Session, app: str, no_backup: bool, **given: Any) -> None:
+    """Return an app to an earlier version.
+
+    VERSION is a number from `rpiomega history`, or an image's version such as 1.25.4; default: the previous version.
+    The current data is saved first. If the earlier version fails, the current version and data return.
+
+    The images that you roll back are not installed again, unless you add --retry to `update` or `deploy`.
+    """
+    lifecycle.roll_back(session, app, RollbackRequest(with_backup=not no_backup, **given))
 
 
 @options.command()

@@ -39,7 +39,7 @@ def ps(session: Session, name: str | None, with_system: bool) -> None:
 
 
 def _table(rows: list[dict[str, Any]]) -> list[str]:
-    """Return the lines of the table. Unlike rich, it never breaks a name or URL to fit a narrow terminal."""
+    """Return the lines of the table."""
     lines: list[tuple[str, ...]] = [("NAME", "RUNNING", "NODES", "URL", "DATA", "STATUS")]
     for row in rows:
         nodes, status = _with_replica(row) if "replica" in row else (row["nodes"], row["status"])
@@ -52,8 +52,7 @@ def _table(rows: list[dict[str, Any]]) -> list[str]:
             [status[:MAX_ERROR]],
             fillvalue="",
         )
-    widths = [max(map(len, column)) for column in zip(*lines)]
-    return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths)).rstrip() for line in lines]
+    return options.aligned(lines)
 
 
 def _url_cells(row: dict[str, Any]) -> list[str]:

@@ -6,7 +6,7 @@ import abc
 from dataclasses import dataclass, field
 
 from omega.apps.cluster import Cluster
-from omega.core.errors import Failure
+from omega.core.errors import Failure, Refused
 
 
 class Operation(abc.ABC):
@@ -23,6 +23,26 @@ class Operation(abc.ABC):
     def undo(self, cluster: Cluster) -> str:
         """Take the change back, also if `run` has failed halfway. Return a note for the user, or ""."""
         return ""
+
+
+@dataclass
+class Question(Operation):
+    """
+    A risk that the owner must accept, at a terminal or with the option in `hint`. --yes does not answer it.
+
+    It comes before all changes, and raises Refused with its `kind` unless the owner agrees. Salt never agrees.
+    """
+
+    kind: str
+    statement: str
+    hint: str
+
+    def describe(self) -> list[str]:
+        return [f"ask: {self.statement}"]
+
+    def run(self, cluster: Cluster) -> None:
+        if not cluster.agrees(self.statement):
+            raise Refused(self.kind, self.statement, self.hint)
 
 
 @dataclass
@@ -47,6 +67,11 @@ class Plan:
     def is_empty(self) -> bool:
         """Whether there is nothing to do."""
         return not self.operations and not self.follow_up
+
+    @property
+    def questions(self) -> list[Question]:
+        """What `run` will ask."""
+        return [operation for operation in self.operations if isinstance(operation, Question)]
 
     def phrases(self) -> list[str]:
         """Return `Operation.describe` of all operations."""

@@ -6,16 +6,18 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.apps import control, memory, naming, replicas, storage
+from omega.apps import control, history, image_versions, images, memory, naming, replicas, storage
 from omega.apps.cluster import Cluster, SiteFacts
+from omega.apps.images import ImageFacts
 from omega.apps.memory import MemoryDemand
 from omega.apps.placement import Placement
-from omega.apps.plans.base import Operation, Plan
+from omega.apps.plans.attempt import Attempt, data_path_questions
+from omega.apps.plans.base import Operation, Plan, Question
 from omega.apps.plans.operations import RELEASE_INTERRUPTED, AssignNode, NameSearch, Release
 from omega.apps.preflight import NodeReport
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.version import AppVersion
-from omega.core import backup_disk, units
+from omega.core import backup_disk, image_names, units
 from omega.core.errors import Failure, Refused
 from omega.core.service_data import within
 
@@ -30,6 +32,8 @@ class DeployFacts:
     :param report: of the record's node
     :param sources: {path on the node: the file, directory or content} of all the project's files
     :param started: the `time.monotonic` at which the command began
+    :param images: of the new version, and those that they replace
+    :param new_data_path: like `retry`, as in `UpdateOptions`
     """
 
     site: SiteFacts
@@ -40,6 +44,9 @@ class DeployFacts:
     sources: Mapping[str, Path | bytes] = field(default_factory=dict, repr=False)
     started: float | None = None
     name_search: NameSearch | None = None
+    images: Mapping[str, ImageFacts] = field(default_factory=dict)
+    new_data_path: bool = False
+    retry: bool = False
 
 
 def plan_deploy(facts: DeployFacts) -> Plan:
@@ -48,8 +55,9 @@ def plan_deploy(facts: DeployFacts) -> Plan:
     app = version.name
     node = facts.record.node
     old = facts.previous.version if facts.previous else None
-    plan = Plan(notes=list(describe_changes(old, version, node)), interrupt_hint=RELEASE_INTERRUPTED)
+    plan = Plan(notes=list(describe_changes(old, version, node, facts.images)), interrupt_hint=RELEASE_INTERRUPTED)
 
+    plan.operations += _questions(facts)
     if node not in facts.site.remote and facts.placement.holder(app) != node:
         plan.operations.append(AssignNode(app, node))
     sources = {path: source for path, source in facts.sources.items() if path in facts.report.files_to_send}
@@ -60,13 +68,14 @@ def plan_deploy(facts: DeployFacts) -> Plan:
     has_same_routes = deployed is not None and deployed.compose == facts.record.compose
     if has_same_routes and facts.report.installed == version.id and not sources and not plan.notes:
         release = Release(facts.record, deployed, facts.previous, "is up to date")
+        plan.operations.append(release)
     else:
         release = Release(
             facts.record, deployed, facts.previous, "was deployed", has_upload=bool(sources), started=facts.started
         )
+        plan.operations.append(Attempt(release, history.DEPLOY, facts.images))
     release.may_retry = True
     release.name_search = facts.name_search
-    plan.operations.append(release)
 
     if version.replicate:
         plan.follow_up.append(CopyToStandby(app, node, version.replicate))
@@ -77,7 +86,22 @@ def plan_deploy(facts: DeployFacts) -> Plan:
     return plan
 
 
-def describe_changes(old: AppVersion | None, new: AppVersion, node: str) -> Iterator[str]:
+def _questions(facts: DeployFacts) -> Iterator[Question]:
+    previous = facts.previous
+    if not previous or not previous.version:
+        return
+    for image in facts.record.app_version.images:
+        if image_names.digest(image) in previous.version.rejected and not facts.retry:
+            name = image_versions.describe(image, images.version_of(image, facts.images))
+            hint = "change the project; or to install it again, add --retry"
+            yield Question("rolled_back", f"the project would install {name}, which you have rolled back", hint)
+    if not facts.new_data_path:
+        yield from data_path_questions(previous, facts.record, facts.images)
+
+
+def describe_changes(
+    old: AppVersion | None, new: AppVersion, node: str, known: Mapping[str, ImageFacts]
+) -> Iterator[str]:
     """Yield a line for each change, with the keys of a service but not their values, which may be secret."""
     old = old or AppVersion({"name": new.name, "services": {}})
     for path in old.data_paths():
@@ -96,6 +120,8 @@ def describe_changes(old: AppVersion | None, new: AppVersion, node: str) -> Iter
         elif before != after:
             keys = {key for key in before.keys() | after.keys() if before.get(key) != after.get(key)}
             yield f"~ service {name}: {', '.join(sorted(keys - {'labels'})) or 'files or labels'}"
+    for change in images.describe_changes(images.successors(old.services, new.services), known):
+        yield f"~ image {change}"
 
 
 def _new_data(old: AppVersion | None, new: AppVersion) -> list[str]:

@@ -12,7 +12,8 @@ from omega.apps.images import ImageFacts
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.state import AppState
 from omega.apps.version import AppVersion
-from omega.core.errors import Refused
+from omega.core import image_names
+from omega.core.errors import BadInput, Failure, Refused
 from omega.core.registry_errors import OTHER, RegistryProblem
 
 
@@ -56,6 +57,17 @@ def resolve_images(
     return resolved
 
 
+def without_rejected(cluster: Cluster, resolved: ResolvedImages, deployed: DeploymentRecord) -> ResolvedImages:
+    """Return `resolved` with an app's deployed digest for each tag that names one which the owner has rolled back."""
+    version = deployed.app_version
+    pins = dict(resolved.pins)
+    for image, pin in resolved.pins.items():
+        if image in deployed.images and image_names.digest(pin) in version.rejected:
+            pins[image] = deployed.images[image]
+            cluster.say(f"{version.name}: skipping the {image} that you have rolled back; to install it, add --retry")
+    return ResolvedImages(pins, resolved.errors)
+
+
 def manager_logins(cluster: Cluster, keys: Collection[str]) -> dict[str, Any]:
     """Return root's current logins on a manager. `keys`: of the registries, as in `AppVersion.logins`."""
     if not keys:
@@ -63,11 +75,25 @@ def manager_logins(cluster: Cluster, keys: Collection[str]) -> dict[str, Any]:
     return cluster.query(cluster.manager, images.read_logins, sorted(keys))
 
 
-def read_images(cluster: Cluster, node: str, version: AppVersion) -> dict[str, ImageFacts]:
-    """Return the facts of a version's images, which takes a pull. A dry run returns those that the node has."""
-    if cluster.dry_run:
-        return cluster.query(node, images.inspect, version.images)
-    return cluster.call(node, images.pull, version)
+def read_images(cluster: Cluster, node: str, version: AppVersion, old: AppVersion | None) -> dict[str, ImageFacts]:
+    """Pull a version's images, except in a dry run. Return their facts, and those of the images that they replace."""
+    known = {}
+    if old and (replaced := images.successors(old.services, version.services)):
+        known = cluster.query(node, images.inspect, list(replaced), old.logins | version.logins)
+    if not cluster.dry_run:
+        return known | cluster.call(node, images.pull, version)
+    try:
+        cluster.query(node, images.check_space, version.images, version.logins)
+    except Failure as error:
+        cluster.warn(f"without --dry-run this is refused: {error}")
+    return known | cluster.query(node, images.inspect, version.images, version.logins)
+
+
+def read_stack_images(cluster: Cluster, replaced: Mapping[str, str]) -> dict[str, ImageFacts]:
+    """Return the facts of the old and new images in a stack's `images.successors`, without a pull."""
+    if not replaced:
+        return {}
+    return cluster.query(cluster.manager, images.inspect, [*replaced, *replaced.values()], {})
 
 
 def with_declared_volumes(version: AppVersion, known: Mapping[str, ImageFacts], old: AppVersion | None) -> AppVersion:
@@ -78,6 +104,17 @@ def with_declared_volumes(version: AppVersion, known: Mapping[str, ImageFacts], 
             mounts = old.services[name]["volumes"]
             volumes[service["image"]] = [mount["target"] for mount in mounts if mount["type"] == "volume"]
     return version.with_images({}, volumes)
+
+
+def read_app_record(cluster: Cluster, name: str) -> DeploymentRecord:
+    """Return the master's record of an app. Raise BadInput for any other name."""
+    record = cluster.read_record(name)
+    if not record:
+        raise BadInput(f"there is no app {name}", "`rpiomega ps` lists the apps")
+    if not record.version:
+        hint = "to go back, name the earlier tag in its Compose file, and deploy; for data: rpiomega restore volume"
+        raise BadInput(f"{name} is a stack, and the master keeps only the current version of a stack", hint)
+    return record
 
 
 def read_running_state(cluster: Cluster, node: str, version: AppVersion) -> AppState:
@@ -104,6 +141,7 @@ def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> Deployme
     if not actual or actual.compose != record.compose or not actual.permissions.keys() <= record.permissions.keys():
         return record
     version = replace(actual.app_version, disks=record.app_version.disks, replicate=record.app_version.replicate)
+    version = version.rejecting([*version.rejected, *record.app_version.rejected])
     private_values = sorted({*record.private_values, *actual.private_values})
     record = replace(record, version=version, images=actual.images, private_values=private_values)
     if not cluster.dry_run:

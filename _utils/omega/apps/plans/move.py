@@ -65,7 +65,7 @@ def prepare(cluster: Cluster, app: str, target: str, timeout: float) -> Plan:
     :raises Refused: ``cannot_move``, ``no_node``, ``other_version``
     """
     replicas = cluster.read_replicas()
-    if app in replicas.apps:  # needs no master, which may be the dead node
+    if app in replicas.apps:
         return plan_replica_move(cluster.site, cluster.placement, replicas, app, target, timeout)
 
     holder = cluster.placement.app_node(app)

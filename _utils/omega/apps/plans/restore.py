@@ -7,14 +7,16 @@ import time
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from omega.apps import control, images, naming, preflight, release, storage
+from omega.apps import control, history, images, naming, preflight, release, storage
 from omega.apps.cluster import Cluster
+from omega.apps.plans.attempt import Attempt
 from omega.apps.plans.base import Operation, Plan
 from omega.apps.plans.facts import manager_logins
 from omega.apps.plans.move import target_problems, with_host_disks
 from omega.apps.plans.operations import AssignNode, Release
 from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
 from omega.apps.stays import AppBackup
+from omega.apps.version import AppVersion
 from omega.core import routes
 from omega.core.errors import BadInput, Failure, Refused
 
@@ -145,46 +147,62 @@ class StartRestoredVersion(Operation):
         if not earlier:
             cluster.warn("warning: the master no longer has the version that wrote this data: starting the current one")
             earlier = self.current
-        record = replace(restored_record(earlier, self.current), created=time.time(), timeout=self.timeout)
-        if record.permissions != earlier.permissions:
-            cause = "that version had a public route which you no longer share"
-            cluster.warn(f"warning: {cause}: all its routes are now private")
-        logins = record.app_version.logins | self.current.app_version.logins
-        logins |= manager_logins(cluster, logins)
-        record = replace(record, version=replace(record.app_version, logins=logins))
+        record = prepare_record(cluster, earlier, self.current, self.timeout)
 
         # First, so that neither the supervisor nor the node's own rollback starts the newer version.
         cluster.call(node, release.install, record.app_version)
         if self.is_data_missing:
             cluster.save_record(app, self.current)  # its node may be new
             AssignNode(app, node).run(cluster)
-        self._pull(cluster, record)
-        Release(record, deployed=self.current, fallback=None, outcome="was restored").run(cluster)
+        known = self._pull(cluster, record)
+        start = Release(record, deployed=self.current, fallback=None, outcome="was restored")
+        Plan([Attempt(start, history.RESTORE, known)]).run(cluster)
 
-    def _pull(self, cluster: Cluster, record: DeploymentRecord) -> None:
+    def _pull(self, cluster: Cluster, record: DeploymentRecord) -> dict[str, images.ImageFacts]:
         """Pull the images. If one is unavailable, still save the record, from which `update` and `start` continue."""
         app = record.app_version.name
         try:
-            cluster.call(record.node, images.pull, record.app_version)
+            return cluster.call(record.node, images.pull, record.app_version)
         except Failure as error:
             if record.compose == self.current.compose:
                 cluster.save_record(app, record)
             else:
                 cluster.deploy_supervisor(app, record, wait=False)
             error.add_note(f"the data is restored, but {app} is not running")
-            error.add_note(f"to try this version again: rpiomega start {app}; for newer images: rpiomega update {app}")
+            error.add_note(f"to try this version again: rpiomega start {app}")
+            error.add_note(f"for newer images: rpiomega update {app} --retry")
             raise
+
+
+def prepare_record(
+    cluster: Cluster, earlier: DeploymentRecord, current: DeploymentRecord, timeout: int
+) -> DeploymentRecord:
+    """Return `restored_record` with the current registry logins, for a release with this `timeout` in seconds."""
+    record = replace(restored_record(earlier, current), created=time.time(), timeout=timeout)
+    if record.permissions != earlier.permissions:
+        cluster.warn("warning: that version had a public route which you no longer share: its routes will be private")
+    logins = record.app_version.logins | current.app_version.logins
+    logins |= manager_logins(cluster, logins)
+    return replace(record, version=replace(record.app_version, logins=logins))
 
 
 def restored_record(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
     """Return an earlier record for the app's current node. It shares no route that the owner no longer shares."""
     version = replace(earlier.app_version, disks=current.app_version.disks, replicate=current.app_version.replicate)
-    record = replace(earlier, node=current.node, version=version)
+    record = replace(earlier, node=current.node, version=version.rejecting(_rejected(version, current.app_version)))
     public = {name for name in earlier.permissions if name.startswith(PUBLIC_PERMISSION)}
     if public <= current.permissions.keys():
         return record
     permissions = {name: effect for name, effect in earlier.permissions.items() if name not in public}
     return replace(record, compose=_with_private_routes(earlier.compose), permissions=permissions)
+
+
+def _rejected(earlier: AppVersion, current: AppVersion) -> set[str]:
+    """Return the digests that must not come back unasked. Undoing a rollback rejects nothing more."""
+    rejected = set(current.rejected)
+    if rejected & earlier.digests:
+        return rejected
+    return rejected | current.digests
 
 
 def _with_private_routes(stack: dict[str, Any]) -> dict[str, Any]:

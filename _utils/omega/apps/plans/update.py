@@ -1,5 +1,5 @@
 """
-`update`: backs up, then deploys the images that the tags of an app or stack name now. It needs no project folder.
+`update`: saves the data, and deploys the images that the tags of an app or stack name now. Needs no project folder.
 
 A failed update of an app is rolled back by `operations.Release.undo` and `omega.apps.release`.
 """
@@ -12,17 +12,23 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from omega.apps import control, release
+from omega.apps import control, history, images, release
+from omega.apps.checkpoints import store
+from omega.apps.checkpoints.model import Proposal
 from omega.apps.cluster import Cluster, SiteFacts
 from omega.apps.images import ImageFacts
-from omega.apps.plans.base import Operation, Plan
+from omega.apps.plans.attempt import Attempt, add_checkpoint, data_path_questions
+from omega.apps.plans.base import Operation, Plan, Question
 from omega.apps.plans.facts import (
     ResolvedImages,
     manager_logins,
     read_images,
     read_running_state,
+    read_stack_images,
+    reconcile,
     resolve_images,
     with_declared_volumes,
+    without_rejected,
 )
 from omega.apps.plans.operations import RELEASE_INTERRUPTED, Release
 from omega.apps.record_store import DeploymentRecord
@@ -36,12 +42,17 @@ class UpdateOptions:
     What the updates of one command share.
 
     :param timeout: seconds for the services to become ready
-    :param backups: {node: a Unix time after the backup that this command has created}. `BackUp` adds to it
+    :param with_backup: save the data first: an app's in a checkpoint, a stack's in a backup of its nodes
+    :param new_data_path: accept an image that keeps its data under another path
+    :param retry: also install the digests that the owner has rolled back
+    :param origin: as in `history.Entry`
     """
 
     timeout: int
     with_backup: bool = True
-    backups: dict[str, float] = field(default_factory=dict)
+    new_data_path: bool = False
+    retry: bool = False
+    origin: str = history.UPDATE
 
 
 @dataclass(frozen=True)
@@ -51,10 +62,11 @@ class UpdateFacts:
 
     :param record: the master's record; for an app, with the node that has it now
     :param pins: as `record.images`, with the current digests
-    :param data_nodes: the nodes that have its data
     :param now: the Unix time
+    :param data_nodes: the nodes that have a stack's data
+    :param proposal: how its node would save an app's data
     :param is_stopped: the owner has stopped a service
-    :param images: of an app's new version
+    :param images: the deployed ones and their successors
     :param unavailable: the errors of the images that their registries no longer offer
     :param has_new_logins: the logins in `record` are newer than those that the master and the node have stored
     """
@@ -63,8 +75,9 @@ class UpdateFacts:
     name: str
     record: DeploymentRecord
     pins: Mapping[str, str]
-    data_nodes: Collection[str]
     now: float
+    data_nodes: Collection[str] = ()
+    proposal: Proposal = field(default_factory=Proposal)
     is_stopped: bool = False
     images: Mapping[str, ImageFacts] = field(default_factory=dict)
     unavailable: Collection[Refused] = ()
@@ -76,37 +89,66 @@ class UpdateFacts:
         deployed = self.record.images
         return {deployed[image]: pin for image, pin in self.pins.items() if pin != deployed[image]}
 
+    @property
+    def changes(self) -> list[str]:
+        """A line such as "nginx 1.25.4 -> 1.25.5" for each of `newer`."""
+        return images.describe_changes(self.newer, self.images)
 
-def gather_app(cluster: Cluster, name: str, record: DeploymentRecord) -> UpdateFacts:
+
+def gather_app(cluster: Cluster, name: str, record: DeploymentRecord, options: UpdateOptions) -> UpdateFacts:
     """Return the facts for an app. Raise Failure if its node, its data or a registry is unavailable."""
-    stored = record.app_version
+    return prepare_update(cluster, find_update(cluster, name, record, options), options)
+
+
+def find_update(cluster: Cluster, name: str, record: DeploymentRecord, options: UpdateOptions) -> UpdateFacts:
+    """Return those facts for an app that need no pull."""
     node = cluster.placement.app_node(name)
+    record = reconcile(cluster, node, record)
+    stored = record.app_version
     state = read_running_state(cluster, node, stored)
+    if state.phase:
+        hint = f"wait for it (`rpiomega logs {name}`), or give it up: rpiomega rollback {name} --with-data"
+        raise Refused("busy", f"the last update of {name} has not finished", hint)
+
     version = replace(stored, logins=stored.logins | manager_logins(cluster, stored.logins))
-    resolved = _current_pins(cluster, node, replace(record, version=version))
-    facts = UpdateFacts(
+    record = replace(record, node=node, version=version)
+    resolved = _current_pins(cluster, node, record)
+    if not options.retry:
+        resolved = without_rejected(cluster, resolved, record)
+    return UpdateFacts(
         cluster.site,
         name,
-        replace(record, node=node, version=version),
+        record,
         pins=resolved.pins,
-        data_nodes=[node] if version.data_paths() else [],
         now=time.time(),
         is_stopped=state.is_stopped,
         unavailable=list(resolved.errors.values()),
         has_new_logins=version.logins != stored.logins,
     )
+
+
+def prepare_update(cluster: Cluster, facts: UpdateFacts, options: UpdateOptions) -> UpdateFacts:
+    """Pull the images that `find_update` has found, and return the complete facts. The app keeps running."""
     if not facts.newer or facts.is_stopped:
         return facts
+    node = facts.record.node
+    old = facts.record.app_version
     # A release creates the directories that are absent, so lost data would become empty data.
-    cluster.query(node, control.check_requirements, name)
-    return replace(facts, images=read_images(cluster, node, version.with_successors(facts.newer)))
+    cluster.query(node, control.check_requirements, facts.name)
+    new = old.with_successors(facts.newer)
+    facts = replace(facts, images=read_images(cluster, node, new, old))
+    if not options.with_backup:
+        return facts
+    # After the pull, because a local checkpoint must fit beside the new images.
+    return replace(facts, proposal=cluster.query(node, store.propose, new))
 
 
 def gather_stack(cluster: Cluster, name: str, record: DeploymentRecord, data_nodes: Collection[str]) -> UpdateFacts:
     """Return the facts for a stack. Raise Refused, with a kind of `registry_errors`."""
     resolved = _current_pins(cluster, cluster.manager, record)
     unavailable = list(resolved.errors.values())
-    return UpdateFacts(cluster.site, name, record, resolved.pins, data_nodes, time.time(), unavailable=unavailable)
+    facts = UpdateFacts(cluster.site, name, record, resolved.pins, time.time(), data_nodes, unavailable=unavailable)
+    return replace(facts, images=read_stack_images(cluster, facts.newer))
 
 
 def _current_pins(cluster: Cluster, node: str, record: DeploymentRecord) -> ResolvedImages:
@@ -136,44 +178,54 @@ def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
     if not facts.newer:
         plan.notes.append(f"{name}: no newer image is available" if facts.unavailable else f"{name}: up to date")
         return plan
-    for before, after in facts.newer.items():
-        plan.notes.append(f"{name}: {_short(before)} -> {_short(after)}")
+    plan.notes += [f"{name}: {change}" for change in facts.changes]
     if facts.is_stopped:
         plan.notes.append(f"{name}: skipped, because a service is stopped")
         return plan
 
-    if facts.data_nodes:
-        if options.with_backup and set(facts.data_nodes) <= set(facts.site.backed_up):
-            plan.operations.append(BackUp(sorted(facts.data_nodes), _restore_command(name, old), options.backups))
-        else:
-            plan.notes.append("warning: updating without a backup")
-
-    new = replace(old, created=facts.now, timeout=options.timeout, images={**old.images, **facts.pins})
+    new = _updated_record(facts, options.timeout)
+    if not options.new_data_path:
+        plan.operations += data_path_questions(old, new, facts.images)
     if old.version:
-        version = with_declared_volumes(old.version.with_successors(facts.newer), facts.images, old.version)
-        new = replace(new, version=version)
-        kind = "pool" if version.replicate else ""
-        plan.operations.append(Release(new, deployed=old, fallback=old, outcome="was updated", checkpoint=kind))
+        start = Release(
+            new,
+            deployed=old,
+            fallback=old,
+            outcome="was updated",
+            checkpoint=add_checkpoint(plan, facts.proposal, options.with_backup),
+            unattended=options.origin == history.AUTOMATIC,
+        )
+        plan.operations.append(Attempt(start, options.origin, facts.images))
     else:
-        compose = copy.deepcopy(old.compose)
-        for service in compose["services"].values():
-            service["image"] = facts.newer.get(service["image"], service["image"])
-        plan.operations.append(DeployStack(name, replace(new, compose=compose)))
+        _add_backup(plan, facts, options.with_backup)
+        plan.operations.append(DeployStack(name, new))
     return plan
 
 
-def _restore_command(name: str, record: DeploymentRecord) -> str:
-    if not record.version:
-        return "rpiomega restore volume VOLUME --force"
-    if record.version.replicate:  # its rollback includes the data
-        return ""
-    return f"rpiomega restore app {name}"
+def _updated_record(facts: UpdateFacts, timeout: int) -> DeploymentRecord:
+    old = facts.record
+    new = replace(old, created=facts.now, timeout=timeout, images={**old.images, **facts.pins})
+    if old.version:
+        version = with_declared_volumes(old.version.with_successors(facts.newer), facts.images, old.version)
+        return replace(new, version=version.rejecting(old.version.rejected))
+    compose = copy.deepcopy(old.compose)
+    for service in compose["services"].values():
+        service["image"] = facts.newer.get(service["image"], service["image"])
+    return replace(new, compose=compose)
 
 
-def _short(image: str) -> str:
-    """Return an image with the beginning of its digest."""
-    name, _, digest = image.partition("@sha256:")
-    return f"{name}@{digest[:12]}" if digest else name
+def _add_backup(plan: Plan, facts: UpdateFacts, with_backup: bool) -> None:
+    """Add the backup of a stack's nodes to a plan, and a question if one of them has no backups."""
+    nodes = set(facts.data_nodes)
+    if nodes and not with_backup:
+        plan.notes.append("warning: updating without a backup")
+        return
+    if lacking := sorted(nodes.difference(facts.site.backed_up)):
+        statement = f"the data of {facts.name} on {', '.join(lacking)} has no backup, and a failure could damage it"
+        hint = "see `rpiomega help backup`; to go on anyway, add --no-backup"
+        plan.operations.append(Question("no_backup", statement, hint))
+    if backed_up := sorted(nodes.intersection(facts.site.backed_up)):
+        plan.operations.append(BackUp(backed_up))
 
 
 @dataclass
@@ -208,40 +260,27 @@ class StoreLogins(Operation):
 
 @dataclass
 class BackUp(Operation):
-    """
-    Backs up those of the nodes that this command has not backed up yet.
-
-    :param restore_command: with ``--at``, it returns to this backup; "" if that is not needed
-    :param backups: `UpdateOptions.backups`
-    """
+    """Backs up the nodes of a stack, which keeps running."""
 
     nodes: list[str]
-    restore_command: str
-    backups: dict[str, float]
+    _finished: float = field(default=0.0, init=False)
 
     def describe(self) -> list[str]:
         return [f"back up {', '.join(self.nodes)}"]
 
     def run(self, cluster: Cluster) -> None:
-        pending = self._pending()
-        if not pending:
-            return
-        if errors := cluster.back_up(pending):
+        if errors := cluster.back_up(self.nodes):
             cause = "; ".join(f"the backup of {node} failed: {error}" for node, error in errors.items())
             raise Refused("no_backup", cause, "fix that, or add --no-backup")
-        for node in pending:
-            self.backups[node] = time.time() + 1  # --at takes whole seconds
+        self._finished = time.time() + 1  # --at takes whole seconds
 
     def undo(self, cluster: Cluster) -> str:
         """Only name the restore: it would lose the writes since the backup, so the owner decides."""
-        if self._pending() or not self.restore_command:
+        if not self._finished:
             return ""
-        finished = max(self.backups[node] for node in self.nodes)
-        at = datetime.fromtimestamp(finished).astimezone().isoformat(" ", "seconds")
-        return f"if the new version has changed the data: {self.restore_command} --at '{at}'"
-
-    def _pending(self) -> list[str]:
-        return [node for node in self.nodes if node not in self.backups]
+        at = datetime.fromtimestamp(self._finished).astimezone().isoformat(" ", "seconds")
+        command = f"rpiomega restore volume VOLUME --force --at '{at}'"
+        return f"if the new version has damaged the data, this returns to the backup, without later writes: {command}"
 
 
 @dataclass

@@ -12,7 +12,7 @@ from omega.apps.images import ImageFacts
 from omega.apps.in_progress import DeploymentProgress
 from omega.apps.memory import MemoryDemand
 from omega.apps.plans.deploy import DeployFacts, best_node, candidate_nodes, plan_deploy
-from omega.apps.plans.facts import ResolvedImages, manager_logins, read_images, with_declared_volumes
+from omega.apps.plans.facts import ResolvedImages, manager_logins, read_images, with_declared_volumes, without_rejected
 from omega.apps.preflight import NodeReport
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.version import ONCE
@@ -45,6 +45,8 @@ class DeployRequest:
     timeout: int = 300
     allow: tuple[str, ...] = ()
     replicate: str = ""
+    new_data_path: bool = False
+    retry: bool = False
 
 
 class AppDeployment:
@@ -75,7 +77,7 @@ class AppDeployment:
     def deploy(
         self,
         record: DeploymentRecord,
-        requested_node: str,
+        request: DeployRequest,
         problems: list[str],
         consent: PermissionRequest,
         name_plan: NamePlan,
@@ -90,7 +92,7 @@ class AppDeployment:
         problems = [*problems, *replication.problems(site, self.version, self.old)]
         compose.refuse(self.project, problems)
         compose.refuse(self.project, compose.converted_problems(self.version.to_text()))
-        node, report = self._choose_node(requested_node)
+        node, report = self._choose_node(request.node)
         if self.version.replicate:
             compose.refuse(self.project, replication.node_problems(site, self.project.name, node, report))
         if not consent.ask(self.session, node, report.new_paths):  # before a build runs any of the project's code
@@ -102,10 +104,11 @@ class AppDeployment:
         phase = "building its images" if self.builds.users else "pulling its images"
         progress = DeploymentProgress(node, list(self.version.services), phase, record.created)
         self.lock.publish(progress)
-        record = self._complete(replace(record, node=node), report)
+        record = self._complete(replace(record, node=node), report, request.retry)
         self.lock.publish(replace(progress, phase="starting"))
         sources = self.converted.sources
         facts = DeployFacts(cluster.site, cluster.placement, record, self.previous, report, sources, self.started)
+        facts = replace(facts, images=self._image_facts, new_data_path=request.new_data_path, retry=request.retry)
         if name_plan.candidates:
             facts = replace(facts, name_search=PortSearch(name_plan, self._with_routes, self.session.yes))
         if cluster.execute(plan_deploy(facts)):
@@ -128,7 +131,7 @@ class AppDeployment:
             cluster.warn(*demand.warnings(node, reports[node].memory))
         return node, reports[node]
 
-    def _complete(self, record: DeploymentRecord, report: NodeReport) -> DeploymentRecord:
+    def _complete(self, record: DeploymentRecord, report: NodeReport, retry: bool) -> DeploymentRecord:
         """Return the record with its version and its supervisor. They depend on the images, so build and pull those."""
         node = record.node
         logins = self._logins(record)
@@ -136,13 +139,16 @@ class AppDeployment:
             self.cluster, node, self.builds, record.images, logins, self.version.images_with_platform
         )
         self._refuse(node, report, resolved)
+        if self.previous and not retry:
+            resolved = without_rejected(self.cluster, resolved, self.previous)
 
         built = self._build(node)
         logins |= manager_logins(self.cluster, {image_names.login_key(image) for image in built.values()})
         images = {name: resolved.pins.get(tag, tag) for name, tag in self.builds.unbuilt_images.items()}
         version = replace(self.version, disks=report.disks, logins=logins).with_images(images | built, {})
-        self._image_facts = read_images(self.cluster, node, version)
+        self._image_facts = read_images(self.cluster, node, version, self.old)
         version = with_declared_volumes(version, self._image_facts, self.old)
+        version = version.rejecting(self.old.rejected if self.old else ())
         # The version has the logins, and the supervisor's image needs none.
         record = replace(record, version=version, images=resolved.pins, with_registry_auth=False)
         return self._with_routes(record, self.project)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import json
+import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-from omega.apps import naming, record_store, rpc
+from omega.apps import history, naming, record_store, rpc
 from omega.apps.cluster import Cluster, SiteFacts, decode_answer
 from omega.apps.endpoints import Endpoints
 from omega.apps.placement import Placement
@@ -26,7 +27,8 @@ from omega.core.service_data import BIND
 from rpiomega.actions import app_backups, backup
 from rpiomega.actions import restore as node_restore
 from rpiomega.actions.build import stream
-from rpiomega.actions.deploy import backup_summary, records
+from rpiomega.actions.deploy import backup_summary, consent, lock, records
+from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.managers import connect
 from rpiomega.actions.services import Swarm, read_swarm
 from rpiomega.apps import permissions
@@ -62,6 +64,7 @@ class SshCluster(Cluster):
             has_pools=bool(site.replication.size),
         )
         self._connections: dict[str, Node] = {}
+        self._lock: DeploymentLock | None = None
 
     def execute(self, plan: Plan, confirm: bool = False) -> bool:
         """Run a plan, or in a dry run print it; return whether it has run. `confirm`: print it and ask first."""
@@ -76,6 +79,8 @@ class SshCluster(Cluster):
             return False
         if must_ask and not self.session.confirm():
             return False
+        if self._lock:
+            self._lock.require_held()
         with on_interrupt(plan.interrupt_hint):
             plan.run(self)
         return True
@@ -191,7 +196,23 @@ class SshCluster(Cluster):
         records.save(self.session, name, record)
 
     def read_earlier_record(self, app: str, version_id: str) -> DeploymentRecord | None:
-        return records.read_version(self.session, app, version_id)
+        return self.query(self.session.site.master.name, record_store.read_earlier, layout.SECRETS, app, version_id)
+
+    def read_history(self, app: str) -> list[history.Entry]:
+        return self.query(self.session.site.master.name, history.read, layout.SECRETS, app)
+
+    def add_to_history(self, app: str, entry: history.Entry, current: str) -> None:
+        self.call(self.session.site.master.name, history.append, layout.SECRETS, app, entry, current)
+
+    @contextlib.contextmanager
+    def lock(self, name: str, timeout: float) -> Iterator[None]:
+        with lock.hold(self.session, name, timeout) as self._lock:
+            if not self.dry_run:
+                vars(self).pop("swarm", None)
+            try:
+                yield
+            finally:
+                self._lock = None
 
     def delete_earlier_records(self, name: str) -> None:
         self.call(self.session.site.master.name, record_store.delete_history, layout.SECRETS, name)
@@ -273,6 +294,11 @@ class SshCluster(Cluster):
 
     def warn(self, *lines: str) -> None:
         self.session.warn(*lines)
+
+    def agrees(self, statement: str) -> bool:
+        if self.session.yes or not sys.stdin.isatty():  # a script must not wait for an answer
+            return False
+        return consent.agrees(self.session, statement, "", default=False)
 
     def show_logs(self, lines: list[str]) -> None:
         self.session.warn(*lines)

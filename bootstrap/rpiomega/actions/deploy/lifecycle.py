@@ -1,4 +1,4 @@
-"""`rpiomega update`, `move` and `rm`: each gathers facts, gets a plan, and executes it."""
+"""`rpiomega update`, `rollback`, `move` and `rm`: each gathers facts, gets a plan, and executes it."""
 
 from __future__ import annotations
 
@@ -7,19 +7,22 @@ from dataclasses import replace
 
 from omega.apps import naming, storage
 from omega.apps.plans import move as move_plan
+from omega.apps.plans.move_replica import plan_replica_move
 from omega.apps.plans.remove import RemovalFacts, plan_removal
+from omega.apps.plans.rollback import ListedVersion, RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.apps.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
 from omega.apps.record_store import DeploymentRecord
 from omega.core.errors import Failure
 from omega.core.service_data import VOLUME
 from rpiomega.actions.build import collect_images
-from rpiomega.actions.deploy import lock, records
+from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.errors import BadInput, CallError, ChecksFailed
 from rpiomega.remote.session import Session
+from rpiomega.remote.ssh_errors import SshError
 
 
-def update(session: Session, names: Sequence[str], timeout: int, with_backup: bool) -> None:
+def update(session: Session, names: Sequence[str], options: UpdateOptions) -> None:
     """Update these apps and stacks, or all, one after the other. Raise ChecksFailed if one has failed."""
     session.require_swarm()
     deployed = records.read(session)
@@ -28,11 +31,11 @@ def update(session: Session, names: Sequence[str], timeout: int, with_backup: bo
             raise BadInput(f"`rpiomega deploy` has not deployed {name}", "`rpiomega ps` lists the apps and stacks")
 
     cluster = SshCluster(session)
-    options = UpdateOptions(timeout, with_backup)
     has_failed = False
     for name in names or deployed:
         try:
-            cluster.execute(plan_update(_update_facts(cluster, name, deployed[name]), options))
+            with cluster.lock(name, options.timeout):
+                cluster.execute(plan_update(_update_facts(cluster, name, options), options))
         except Failure as error:
             has_failed = True
             session.warn(f"{name}: not updated: {error.message}", *getattr(error, "__notes__", ()))
@@ -42,14 +45,32 @@ def update(session: Session, names: Sequence[str], timeout: int, with_backup: bo
         raise ChecksFailed
 
 
-def _update_facts(cluster: SshCluster, name: str, record: DeploymentRecord) -> UpdateFacts:
+def _update_facts(cluster: SshCluster, name: str, options: UpdateOptions) -> UpdateFacts:
+    record = cluster.read_record(name)
+    if not record:
+        raise BadInput("another command has removed it")
     if record.version:
-        return gather_app(cluster, name, record)
+        return gather_app(cluster, name, record, options)
     node_ids = []
     for service in cluster.swarm.services.values():
         if service.state.stack == name and service.state.data:
             node_ids += service.state.nodes
     return gather_stack(cluster, name, record, cluster.swarm.node_names(node_ids))
+
+
+def list_versions(session: Session, name: str) -> list[ListedVersion]:
+    """Return an app's history, the oldest entry first. Raise BadInput if there is no such app."""
+    records.require_own(session, name)
+    return read_versions(SshCluster(session), name)
+
+
+def roll_back(session: Session, name: str, request: RollbackRequest) -> None:
+    """Return an app to an earlier version after a confirmation. Raise as `gather_rollback`, or Refused."""
+    records.require_own(session, name)
+    session.require_confirmable()
+    cluster = SshCluster(session)
+    with cluster.lock(name, request.timeout):
+        cluster.execute(plan_rollback(gather_rollback(cluster, name, request), request), confirm=True)
 
 
 def move(session: Session, name: str, target: str, timeout: int) -> None:
@@ -61,7 +82,23 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
     records.require_own(session, name)
     session.require_confirmable()
     cluster = SshCluster(session)
-    cluster.execute(move_plan.prepare(cluster, name, target, timeout), confirm=True)
+    if cluster.site.has_pools and not _master_responds(session):
+        # The master may be the dead node that the app must leave. Without it, no other command can change the app.
+        replicas = cluster.read_replicas()
+        if name in replicas.apps:
+            plan = plan_replica_move(cluster.site, cluster.placement, replicas, name, target, timeout)
+            cluster.execute(plan, confirm=True)
+            return
+    with cluster.lock(name, timeout):
+        cluster.execute(move_plan.prepare(cluster, name, target, timeout), confirm=True)
+
+
+def _master_responds(session: Session) -> bool:
+    try:
+        session.node(session.site.master.name, wait=0)
+    except SshError:
+        return False
+    return True
 
 
 def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
@@ -74,7 +111,7 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
     records.require_own(session, name)
     session.require_confirmable()
     cluster = SshCluster(session)
-    with lock.hold(session, name, timeout):
+    with cluster.lock(name, timeout):
         plan = plan_removal(_removal_facts(cluster, name, with_data), with_data, timeout)
         if cluster.execute(plan, confirm=True):
             collect_images(session, name, {})

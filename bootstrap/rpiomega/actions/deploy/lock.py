@@ -43,7 +43,14 @@ class DeploymentLock:
 
     def publish(self, progress: DeploymentProgress) -> None:
         """Show the progress to `rpiomega ps` and `logs`. Raise Refused (``lock_lost``) unless the lock is held."""
-        if self._holder and not _send(self._holder, json.dumps(asdict(progress))):
+        self._tell_holder(json.dumps(asdict(progress)))
+
+    def require_held(self) -> None:
+        """Raise Refused (``lock_lost``) if the lock has expired, as when the workstation has slept at a question."""
+        self._tell_holder("")
+
+    def _tell_holder(self, line: str) -> None:
+        if self._holder and not _send(self._holder, line):
             cause = f"the connection to the master was interrupted, so another command may have changed {self._name}"
             raise Refused("lock_lost", cause, "run the same command again")
 
@@ -60,8 +67,8 @@ def hold(session: Session, name: str, timeout: float) -> Iterator[DeploymentLock
         yield DeploymentLock(name)
         return
     master = session.master().remote
-    other = f"another `rpiomega deploy` or `rpiomega rm` of {name}"
-    refusal = Refused("locked", f"{other} is still running", "wait until it ends, or stop it")
+    other = f"another command that changes {name}"
+    refusal = in_progress.refusal(name)
     holder = until(lambda: _acquire(master, name), timeout, other, retry_on=(), failure=refusal, report=session.say)
 
     released = threading.Event()

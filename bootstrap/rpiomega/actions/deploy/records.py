@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 from omega.apps import record_store
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.rpc import Request
@@ -28,16 +26,7 @@ def require_own(session: Session, name: str) -> None:
 
 def read(session: Session, name: str = "*") -> dict[str, DeploymentRecord]:
     """Return {name: record} of one deployment, or of all. A damaged record counts as absent."""
-    return _read(session, record_store.path(layout.SECRETS, name))
-
-
-def read_version(session: Session, name: str, version: str) -> DeploymentRecord | None:
-    """Return the record of an app's version with this ID, which may come from a node; None if the master has none."""
-    path = record_store.history_path(layout.SECRETS, name, version)
-    return _read(session, path).get(version) if re.fullmatch("[0-9a-f]+", version) else None
-
-
-def _read(session: Session, pattern: str) -> dict[str, DeploymentRecord]:
+    pattern = record_store.path(layout.SECRETS, name)
     script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ basename "$file" .json && cat "$file" && echo; }}; done'
     lines = _output(session.master().remote, script).splitlines()
     return record_store.parse_all(dict(zip(lines[::2], lines[1::2])))

@@ -15,7 +15,7 @@ from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, within
 from rpiomega.actions import app_backups
 from rpiomega.actions.app_files import DeployedApp
-from rpiomega.actions.deploy import lock, records
+from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.backup.restore import RestoreRequest
 from rpiomega.errors import BadInput, Refused
@@ -49,7 +49,7 @@ def restore_app(session: Session, request: AppRestoreRequest) -> None:
     session.require_confirmable()
     session.require_backups()
     cluster = SshCluster(session)
-    with lock.hold(session, request.name, request.timeout):
+    with cluster.lock(request.name, request.timeout):
         facts = gather(cluster, request)
         session.say(*app_backups.describe(request.name, facts.backup))
         cluster.execute(plan_restore(facts, request.timeout), confirm=True)

@@ -6,6 +6,10 @@ import os
 import time
 from dataclasses import replace
 
+from omega.apps.images import successors
+from omega.apps.plans.attempt import data_path_questions
+from omega.apps.plans.base import Plan
+from omega.apps.plans.facts import read_stack_images
 from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
 from omega.core import image_names, routes
 from rpiomega.actions.build import Builds, always_pulls
@@ -70,11 +74,11 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
     try:
         if isinstance(converted, Conversion):
             deployment = app.AppDeployment(cluster, project, converted, builds, previous, deployment_lock)
-            deployment.deploy(record, request.node, problems, consent, name_plan)
+            deployment.deploy(record, request, problems, consent, name_plan)
         else:
             _check_stack(project, request, problems)
             if consent.ask(session):
-                _deploy_stack(cluster, project, converted, builds, record)
+                _deploy_stack(cluster, project, converted, builds, record, None if request.new_data_path else previous)
     except Refused as error:
         error.subject = error.subject or project.source
         raise
@@ -101,8 +105,7 @@ def _forced_builds(project: Project, request: DeployRequest, previous: Deploymen
         return list(project.services)
     if request.pull or not previous:
         return []
-    deployed = previous.version.services if previous.version else previous.compose.get("services", {})
-    built = [name for name, service in deployed.items() if image_names.is_built(service["image"])]
+    built = [name for name, service in previous.services.items() if image_names.is_built(service["image"])]
     return [name for name, service in project.services.items() if name in built and not always_pulls(service)]
 
 
@@ -213,7 +216,9 @@ def _deploy_stack(
     converted: stack.Stack,
     builds: Builds,
     record: DeploymentRecord,
+    previous: DeploymentRecord | None,
 ) -> None:
+    """Deploy a stack. Ask first if a new image would not find the data of `previous`."""
     for note in project.notes + converted.notes:
         cluster.say(f"note: {note}")
     images = builds.unbuilt_images
@@ -237,6 +242,9 @@ def _deploy_stack(
         private_values=converted.private_values,
         with_registry_auth=record.with_registry_auth or bool(built),
     )
+    if previous:
+        known = read_stack_images(cluster, successors(previous.services, record.services))
+        cluster.execute(Plan([*data_path_questions(previous, record, known)]))
     cluster.deploy_stack(project.name, record)
     if not cluster.dry_run:
         builds.collect()
