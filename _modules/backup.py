@@ -9,7 +9,7 @@ from dataclasses import asdict, replace
 
 from salt.exceptions import CommandExecutionError
 
-from omega.backup import catalog, history, plan_volumes, restic, retention, save
+from omega.backup import catalog, checkpoint, history, plan_volumes, restic, retention, save
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
 from omega.backup.app_catalog import AppCatalog
@@ -193,6 +193,26 @@ def release():
     if result["problems"]:
         __context__["retcode"] = 1
     return result
+
+
+@execution.errors_of_node
+def extract(snapshot, target):
+    """Copy the files of an update's checkpoint into a new directory, each under its full path. Changes no app.
+
+    :param snapshot: as the failed update has printed it. Without ``id:``, Salt would read some IDs as numbers
+    :param target: an absolute path that does not exist yet
+    :return: `target`
+    :raises CommandExecutionError: the target exists; there is no such snapshot; restic failed
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt-call --local backup.extract id:1a2b3c4d /srv/failed
+    """
+    _, _, repository = _load_config()
+    checkpoint.extract(repository, str(snapshot).removeprefix("id:"), target)
+    return target
 
 
 @execution.errors_of_node

@@ -16,7 +16,7 @@ from omega.apps import control, journal, naming, recovery, release, rpc, storage
 from omega.apps.checkpoints import backends, scope, store
 from omega.apps.checkpoints.model import BACKUP, COPY, LIFETIME
 from omega.apps.release import ReleaseOptions
-from omega.apps.runtime import App
+from omega.apps.runtime import App, AppError
 from omega.apps.transfer import rsync
 from omega.backup import checkpoint as backup_checkpoint
 from omega.backup import restic, retention, save
@@ -166,10 +166,10 @@ def update_until(node, image, steps):
     return True
 
 
-@pytest.mark.parametrize("image", ["new", "crashing"])
-def test_after_a_power_cut_at_any_step_a_version_runs_on_its_own_data(tmp_path_factory, image):
+@pytest.mark.parametrize(("image", "first_step"), [("new", 8), ("crashing", 0)])  # the first steps are the same
+def test_after_a_power_cut_at_any_step_a_version_runs_on_its_own_data(tmp_path_factory, image, first_step):
     phases = set()
-    for steps in itertools.count():
+    for steps in itertools.count(first_step):
         with pytest.MonkeyPatch.context() as patch:
             node = create_node(tmp_path_factory.mktemp("node"), patch)
             patch.setattr(backends.LocalCopy, "prepare", backends.Backend.prepare)  # only for speed
@@ -300,3 +300,19 @@ def test_a_backup_and_an_update_of_one_app_exclude_each_other(node, monkeypatch)
     with pytest.raises(Failure) as failure:
         save.save_group(None, group)
     assert failure.value.kind == "updating"
+
+
+def test_the_same_command_again_neither_stops_a_starting_version_nor_forgets_its_checkpoint(node):
+    update("old")
+    checkpoint = update("slow").checkpoint
+    assert update("slow").checkpoint == checkpoint
+    assert node.starts.count("slow") == 1
+
+
+def test_a_version_does_not_fail_because_docker_is_silent(node):
+    update("old")
+    node.start_errors.append(AppError("silent", "timed out"))
+    with pytest.raises(AppError):
+        update("new")
+    recovery.attempt("shop")
+    assert node.running == {"db", "new"}

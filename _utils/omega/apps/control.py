@@ -58,7 +58,7 @@ def start(name: str, services: list[str], timeout: float, restart: bool = False)
         try:
             Startup(app, version, Patience(timeout), services).run()
         except StillStarting as error:
-            error.hint = f"it was left running: see `rpiomega logs {name}`"
+            error.hint = f"it was left running: see `rpiomega logs {name}`; to go on waiting: rpiomega start {name}"
             raise
 
 

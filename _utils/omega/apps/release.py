@@ -85,12 +85,16 @@ def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
 
     A version that is still starting stays, also if the caller disconnects. So does a first version that fails.
 
-    :raises Failure: an earlier rollback is unfinished; nothing was changed
+    :raises Failure: an earlier rollback is unfinished; or Docker or the lease is gone, and the node goes on later
     """
     app = App(version.name)
     with app.locked():
         if problem := journal.unfinished_rollback(app.name):
             raise problem
+        entry = journal.read(app.name)
+        if entry and entry.phase == STARTING and entry.version == version and not options.restore:
+            return _start(app, entry, Patience(options.timeout))  # the same command again only goes on waiting
+
         previous = app.installed()
         files.remove_tree(f"{app.folder}/{REPLACED_FILES}")
         if not options.has_upload:
@@ -147,6 +151,10 @@ def _start(app: App, entry: Journal, patience: Patience) -> Activation:
         result = replace(result, error=_cause(error), is_starting=True, outcome="it was left running")
         return replace(result, logs=_failure_logs(app, version), states=_states(app, version))
     except (Failure, OSError) as error:
+        # Neither is the version's fault, so `omega.apps.recovery` tries it again.
+        _require_lease(app, entry)
+        if isinstance(error, Failure) and error.kind == "silent":
+            raise
         last_lines = _failure_logs(app, version)
         return Activation(_cause(error), is_active=False, outcome=_roll_back(entry), logs=last_lines)
 
@@ -164,7 +172,8 @@ def _roll_back(entry: Journal) -> str:
     try:
         _require_lease(app, entry)
         if entry.checkpoint and entry.phase in journal.UNSETTLED:
-            outcome += f", with the data from before{_return_data(app, entry, entry.checkpoint)}"
+            note = _return_data(app, entry, entry.checkpoint)
+            outcome += f", with the data from before{note}"
         journal.free_reserve(app.name)
         previous = entry.previous
         entry.enter(RESUMING)

@@ -82,7 +82,7 @@ class AppError(ClassifiedFailure):
     """
     An app cannot be started.
 
-    `kind`: engine, pull, mount, compose, busy, or unhealthy (a dependency is, which may pass).
+    `kind`: engine, silent (dockerd is), pull, mount, compose, busy, or unhealthy (a dependency is, which may pass).
     """
 
 
@@ -91,7 +91,7 @@ def engine(method: str, path: str, body: Any = None) -> Any:
     try:
         response = local_api.request(dockerd.SOCKET, method, path, ENGINE_TIMEOUT, body)
     except ConnectionError as error:
-        raise AppError("engine", f"Docker does not respond: {error}", "see `journalctl -u docker`") from None
+        raise AppError("silent", f"Docker does not respond: {error}", "see `journalctl -u docker`") from None
     if response.status >= 400 and response.status != 404:
         raise AppError("engine", response.message)
     return None if response.status == 404 else response.data

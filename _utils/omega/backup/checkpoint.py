@@ -76,6 +76,13 @@ def restore(repository: Repository, checkpoint: Checkpoint) -> str:
     return checkpoint.snapshot
 
 
+def extract(repository: Repository, snapshot: str, target: str) -> None:
+    """Restore a snapshot into a new private directory. Raise Failure."""
+    if os.path.lexists(target) or not os.path.isabs(target):
+        raise Failure(f"cannot extract to {target}", "name an absolute path that does not exist yet")
+    restic.run(repository, ["restore", "--sparse", "--target", target, "--", snapshot])
+
+
 def _selection(snapshot: str, tree: Tree, is_directory: bool) -> list[str]:
     if not is_directory:
         parent, name = os.path.split(tree.path)

@@ -149,7 +149,7 @@ class BackupSnapshot(Backend):
 
     def save(self, draft: Checkpoint) -> Checkpoint:
         snapshot = self._call("save", draft)
-        return replace(draft, snapshot=snapshot, location=f"snapshot {snapshot[:8]} of the node's backups")
+        return replace(draft, snapshot=snapshot, location=f"snapshot id:{snapshot[:8]} of the node's backups")
 
     def require(self, checkpoint: Checkpoint) -> None:
         self._call("require", checkpoint)

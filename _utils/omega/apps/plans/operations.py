@@ -6,8 +6,8 @@ import time
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from omega.apps import crashes, endpoints, naming, placement, release
-from omega.apps.checkpoints.model import PLACES
+from omega.apps import control, crashes, endpoints, naming, placement, release
+from omega.apps.checkpoints.model import PLACES, POOL
 from omega.apps.cluster import Cluster
 from omega.apps.plans.base import Operation
 from omega.apps.record_store import DeploymentRecord
@@ -107,6 +107,8 @@ class Release(Operation):
         self._add_name(cluster, result)
         self.urls = endpoints.check_app(cluster, self.record)
         self.urls.require_acceptance(worked_before)  # a rollback would not cure the other rejections
+        if self.checkpoint == POOL:
+            self._update_standby(cluster)
 
         duration = "" if self.started is None else f" in {time.monotonic() - self.started:.0f} s"
         cluster.say(f"app {self.app} {self.outcome}{duration} on {self.record.node}")
@@ -127,6 +129,12 @@ class Release(Operation):
         self._activation = result
         self._commit(cluster, record, wait=not result.error)
         return result
+
+    def _update_standby(self, cluster: Cluster) -> None:
+        try:
+            cluster.call(self.record.node, control.call_replica, self.app, "copy", {})
+        except Failure as error:
+            cluster.warn(f"warning: until its next copy, a failover returns {self.app} to the old version: {error}")
 
     def _describe_choices(self, result: release.Activation) -> str:
         text = f"it was left running, because it may be converting its data: see `rpiomega logs {self.app}`"
