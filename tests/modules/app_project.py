@@ -14,7 +14,8 @@ trap 'echo stop >> /data/log; exit 0' TERM
 echo start $VERSION $RELEASE >> /data/log
 case $VERSION$RELEASE in *broken*) echo no such table; exit 3 ;; esac
 [ ! -e /node/broken ] || exit 4
-[ $VERSION = slow ] || : > /dev/shm/ready
+[ ! -e /data/damaged ] || exit 5
+[ $VERSION = slow ] && echo converting || : > /dev/shm/ready
 sleep infinity & wait
 """
 HEALTH_CHECK = {"test": "test -e /dev/shm/ready", "interval": "500ms", "retries": 1}

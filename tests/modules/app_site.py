@@ -97,6 +97,10 @@ class Host:
             target.chmod(0o755)
         self.run(f"{PROGRAMS}/supervisor-image {naming.SUPERVISOR_IMAGE}")
 
+    def finish_releases(self):
+        """A stand-in for systemd, which starts rpiomega-releases.service."""
+        self.run(f"cd {PROGRAMS} && python3 -Es -m omega.apps.recovery")
+
     def containers(self, label, stopped_too=False):
         return self.docker.containers(all=stopped_too, filters={"label": label})
 

@@ -10,6 +10,7 @@ from app_project import Project
 
 from omega.apps import in_progress
 from omega.apps.image_versions import OCI_VERSION
+from omega.core import layout
 from omega.core.files import try_lock
 
 
@@ -69,9 +70,15 @@ def test_a_failed_version_is_rolled_back_with_its_files(deployed):
     assert "settings" in deployed.deploy("--dry-run").stdout  # the next attempt sends the file again
 
 
-def test_a_version_that_is_not_ready_in_time_is_rolled_back(deployed):
-    deployed.deploy("--timeout=1", version="slow", code=1)
-    assert "start slow a" in deployed.log()
+def test_a_version_that_is_not_ready_in_time_keeps_running_until_its_owner_goes_back(app):
+    app.deploy()
+    app.publish("b", Healthcheck={"StartPeriod": 7 * 10**9})
+    failure = app.deploy("--pull", "--timeout=1", version="slow", code=1)
+    assert failure.exception.__cause__.kind == "still_starting"
+    assert "main | converting" in failure.output  # it takes the image's start period to get this far
+    assert app.running() == "slow b"
+    app.command("rollback", "--with-data", "--yes")
+    assert app.log() == ["start 1 a", "stop", "start 1 a"]
 
 
 def test_a_version_that_the_manager_refuses_is_rolled_back(site, deployed, monkeypatch):
@@ -84,14 +91,21 @@ def test_a_version_that_the_manager_refuses_is_rolled_back(site, deployed, monke
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["Ctrl-C", "lost connection"])
-def test_an_interrupted_deployment_is_rolled_back(site, deployed, number):
+def test_an_interrupted_update_goes_on_and_the_node_undoes_it_if_it_fails(site, deployed, number):
+    log = deployed.log()
     deployed.write("settings", "second")
-    with site.process("deploy", deployed.save("slow"), "--allow=all") as process:
-        site.wait("the new version", lambda: deployed.log()[-1] == "start slow a")
+    deployed.publish("b")
+    with site.process("deploy", deployed.save("slow"), "--allow=all", "--pull") as process:
+        site.wait("the new version", lambda: deployed.log()[-1] == "start slow b")
         process.send_signal(number)
         assert process.wait(app_site.TIMEOUT) in (130, -signal.SIGKILL)
-    site.wait("the previous version", lambda: deployed.log()[-1] == "start 1 a")
-    deployed.command("start")  # waits for the end of the rollback
+    deployed.host.run(f"flock {layout.APP_RUNTIME}/{deployed.name}/lock true")
+    assert deployed.running() == "slow b"
+
+    deployed.run(": > /data/damaged")
+    deployed.host.docker.kill(deployed.containers()[0])
+    deployed.host.finish_releases()
+    assert deployed.log() == [*log, "stop", "start 1 a"]
 
 
 def test_another_project_of_the_same_name_needs_consent(deployed, tmp_path, monkeypatch):

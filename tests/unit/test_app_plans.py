@@ -23,8 +23,8 @@ from simulated_apps import (
 
 from omega.apps import naming
 from omega.apps.images import Resolution
-from omega.apps.plans.deploy import DeployFacts, describe_changes, plan_deploy
-from omega.apps.plans.facts import read_running_state, resolve_images, with_declared_volumes
+from omega.apps.plans.deploy import DeployFacts, describe_changes, plan_deploy, with_proposal
+from omega.apps.plans.facts import read_running_state, reconcile, resolve_images, with_declared_volumes
 from omega.apps.plans.remove import RemovalFacts, plan_removal
 from omega.apps.plans.restore import RestoreFacts, plan_restore, restored_record
 from omega.apps.plans.update import UpdateOptions, gather_app, gather_stack, plan_update
@@ -81,6 +81,32 @@ def test_a_deployment_sends_the_changed_files_and_runs_its_version(create):
     assert cluster.record == NEW_RECORD
     assert cluster.nodes["a"].uploads == {f"{FOLDER}/changed": b"1"}
     assert Call("m", "deploy_supervisor") in cluster.calls
+
+
+@pytest.mark.parametrize("image", [OLD, NEW])
+def test_a_deployment_saves_the_data_only_for_another_image(image):
+    cluster = deployed()
+    facts = DeployFacts(cluster.site, cluster.placement, record_of(version_of(image, [])), cluster.record, NodeReport())
+    plan_deploy(with_proposal(cluster, facts)).run(cluster)
+    assert (Call("a", "store_propose") in cluster.calls) == (image == NEW)
+    assert bool(cluster.store_read_all(cluster.nodes["a"], APP)) == (image == NEW)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_after_any_fault_of_a_good_update_no_write_is_lost_and_the_master_learns_the_version(fault):
+    for cluster in failing_runs(deployed, update, fault):
+        cluster.repair()
+        reconcile(cluster, "a", cluster.record)
+        assert_runs(cluster, cluster.running["a"])
+        assert cluster.nodes["a"].data[FOLDER] == cluster.writes
+
+
+@pytest.mark.parametrize("fields", [{"route": "store"}, {"permissions": {"privileged": ""}}])
+def test_a_node_cannot_bring_back_a_version_with_other_routes_or_more_permissions(fields):
+    cluster = deployed()
+    cluster.save_earlier_record(APP, record_of(version_of(NEW), **fields))
+    cluster.nodes["a"].installed = version_of(NEW)
+    assert reconcile(cluster, "a", cluster.record).version == version_of(OLD)
 
 
 def test_a_deployment_without_changes_only_starts_the_app():

@@ -15,5 +15,8 @@ What happens on the app's node:
     and gets its images with `registry` and `tags`. `file_access` reads and writes the files in its mounts.
     `remote_image`, `image_space`, `image_versions` and `data_paths` tell what a new image would bring.
 
+A release also uses `checkpoints` (the saved data), `startup` and `activity` (how long to wait), and a `journal`, from
+which `recovery` finishes it.
+
 For a replicated app, `replicas` and `lease` are the interface to `omega.replication`.
 """

@@ -41,7 +41,7 @@ class ReleaseOptions:
     :param restore: the ID of a checkpoint on whose data the version starts
     :param unattended: wait while the version works, and roll it back if it hangs
     :param has_upload: the caller has uploaded files. Otherwise any upload is that of an interrupted deployment
-    :param may_retry: count this as the first version too, if the previous one has never been ready
+    :param may_retry: without a checkpoint, count this as the first version if the previous one has never been ready
     """
 
     timeout: float
@@ -99,7 +99,7 @@ def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
         files.remove_tree(f"{app.folder}/{REPLACED_FILES}")
         if not options.has_upload:
             files.remove_tree(naming.incoming_of(app.name))
-        if not previous or (options.may_retry and _has_never_worked(app, previous)):
+        if not previous or (options.may_retry and not options.checkpoint and _has_never_worked(app, previous)):
             return _activate_first(app, previous, version, options.timeout)
 
         result = _replace(app, previous, version, options)

@@ -53,6 +53,7 @@ class _DeployCommand(options.SectionedCommand):
 @click.option("--pull", is_flag=True, help="Use the images that the tags name now, also as the base of builds.")
 @click.option("--build", is_flag=True, help="Build each service that has `build`, even if a registry has its `image`.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
+@_no_backup
 @_new_data_path
 @_retry
 @options.timeout
@@ -72,7 +73,7 @@ def deploy(
 
     Docker Compose reads the files; default: compose.yaml and compose.override.yaml in the working directory. An app
     runs on one node, under Compose. A file that was written for Swarm becomes a stack. Waits until the services are
-    ready and their URLs answer. Otherwise rolls back to the previous version.
+    ready and their URLs answer. A version that fails is rolled back; if an app's image has changed, with the data.
 
     Asks before a project gets more than its own folder and containers, such as a path of the node. --yes does not
     answer that question.

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from omega.apps import control, history, image_versions, images, memory, naming, replicas, storage
+from omega.apps.checkpoints import store
+from omega.apps.checkpoints.model import Proposal
 from omega.apps.cluster import Cluster, SiteFacts
 from omega.apps.images import ImageFacts
 from omega.apps.memory import MemoryDemand
 from omega.apps.placement import Placement
-from omega.apps.plans.attempt import Attempt, data_path_questions
+from omega.apps.plans.attempt import Attempt, add_checkpoint, data_path_questions
 from omega.apps.plans.base import Operation, Plan, Question
 from omega.apps.plans.operations import RELEASE_INTERRUPTED, AssignNode, NameSearch, Release
 from omega.apps.preflight import NodeReport
@@ -33,7 +35,8 @@ class DeployFacts:
     :param sources: {path on the node: the file, directory or content} of all the project's files
     :param started: the `time.monotonic` at which the command began
     :param images: of the new version, and those that they replace
-    :param new_data_path: like `retry`, as in `UpdateOptions`
+    :param new_data_path: like `retry` and `with_backup`, as in `UpdateOptions`
+    :param proposal: of `with_proposal`
     """
 
     site: SiteFacts
@@ -47,6 +50,20 @@ class DeployFacts:
     images: Mapping[str, ImageFacts] = field(default_factory=dict)
     new_data_path: bool = False
     retry: bool = False
+    with_backup: bool = True
+    proposal: Proposal = field(default_factory=Proposal)
+
+    @property
+    def is_update(self) -> bool:
+        """Whether a service gets another image, which may convert the data."""
+        return self.previous is not None and bool(images.successors(self.previous.services, self.record.services))
+
+
+def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
+    """Return the facts with the node's way to save the data, if the deployment is an update."""
+    if not facts.is_update or not facts.with_backup:
+        return facts
+    return replace(facts, proposal=cluster.query(facts.record.node, store.propose, facts.record.app_version))
 
 
 def plan_deploy(facts: DeployFacts) -> Plan:
@@ -58,6 +75,7 @@ def plan_deploy(facts: DeployFacts) -> Plan:
     plan = Plan(notes=list(describe_changes(old, version, node, facts.images)), interrupt_hint=RELEASE_INTERRUPTED)
 
     plan.operations += _questions(facts)
+    checkpoint = add_checkpoint(plan, facts.proposal, facts.with_backup) if facts.is_update else ""
     if node not in facts.site.remote and facts.placement.holder(app) != node:
         plan.operations.append(AssignNode(app, node))
     sources = {path: source for path, source in facts.sources.items() if path in facts.report.files_to_send}
@@ -74,6 +92,7 @@ def plan_deploy(facts: DeployFacts) -> Plan:
             facts.record, deployed, facts.previous, "was deployed", has_upload=bool(sources), started=facts.started
         )
         plan.operations.append(Attempt(release, history.DEPLOY, facts.images))
+    release.checkpoint = checkpoint
     release.may_retry = True
     release.name_search = facts.name_search
 

@@ -11,8 +11,15 @@ from omega.apps import memory, preflight
 from omega.apps.images import ImageFacts
 from omega.apps.in_progress import DeploymentProgress
 from omega.apps.memory import MemoryDemand
-from omega.apps.plans.deploy import DeployFacts, best_node, candidate_nodes, plan_deploy
-from omega.apps.plans.facts import ResolvedImages, manager_logins, read_images, with_declared_volumes, without_rejected
+from omega.apps.plans.deploy import DeployFacts, best_node, candidate_nodes, plan_deploy, with_proposal
+from omega.apps.plans.facts import (
+    ResolvedImages,
+    manager_logins,
+    read_images,
+    reconcile,
+    with_declared_volumes,
+    without_rejected,
+)
 from omega.apps.preflight import NodeReport
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.version import ONCE
@@ -47,6 +54,7 @@ class DeployRequest:
     replicate: str = ""
     new_data_path: bool = False
     retry: bool = False
+    no_backup: bool = False
 
 
 class AppDeployment:
@@ -93,6 +101,11 @@ class AppDeployment:
         compose.refuse(self.project, problems)
         compose.refuse(self.project, compose.converted_problems(self.version.to_text()))
         node, report = self._choose_node(request.node)
+        if self.previous and self.old and report.installed not in ("", self.old.id):
+            # After an interrupted update, the recorded images may be older than the data.
+            self.previous = reconcile(cluster, node, self.previous)
+            self.old = self.previous.version
+            record = replace(record, images={} if request.pull else self.previous.images)
         if self.version.replicate:
             compose.refuse(self.project, replication.node_problems(site, self.project.name, node, report))
         if not consent.ask(self.session, node, report.new_paths):  # before a build runs any of the project's code
@@ -109,6 +122,7 @@ class AppDeployment:
         sources = self.converted.sources
         facts = DeployFacts(cluster.site, cluster.placement, record, self.previous, report, sources, self.started)
         facts = replace(facts, images=self._image_facts, new_data_path=request.new_data_path, retry=request.retry)
+        facts = with_proposal(cluster, replace(facts, with_backup=not request.no_backup))
         if name_plan.candidates:
             facts = replace(facts, name_search=PortSearch(name_plan, self._with_routes, self.session.yes))
         if cluster.execute(plan_deploy(facts)):
