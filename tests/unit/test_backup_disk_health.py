@@ -10,6 +10,7 @@ import pytest
 
 from omega.core import backup_disk, disk_health
 from omega.core.disk_health import DiskHealth
+from rpiomega.actions.deploy.backup_summary import same_disk_warnings
 from rpiomega.health.doctor import backup, backup_targets
 from rpiomega.node.backup import BackupState
 from rpiomega.site import Site
@@ -116,3 +117,9 @@ def test_a_fault_of_the_disk_is_one_finding_and_hides_no_other(health, targets, 
 def test_only_a_backup_in_the_bucket_is_a_copy_away_from_home(more, has_copy):
     summary = backup_targets.summary(*cluster(HEALTHY, disk=SAVED, **more))
     assert ("no copy away from home" not in summary) == has_copy
+
+
+def test_deploy_warns_about_data_on_the_only_backup_disk():
+    site, _ = cluster(HEALTHY, disk=SAVED)
+    volumes = ["db", "/mnt/usb2", "/mnt/usb/photos"]
+    assert [len(same_disk_warnings(site, node, volumes)) for node in ("m", "w")] == [1, 0]

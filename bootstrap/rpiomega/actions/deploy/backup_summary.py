@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from omega.core.service_data import within
 from rpiomega.remote import boundary
 from rpiomega.remote.node import Node
+from rpiomega.site import Site
 
 TIMEOUT = 120  # seconds
 
@@ -49,6 +51,14 @@ def read(node: Node, volumes: list[str]) -> list[str]:
     answer = node.call("backup.plan", volumes=volumes, local=True, read_only=True, timeout=TIMEOUT)
     plan = boundary.decode(_BackupPlan, answer, "backup.plan")
     return list(dict.fromkeys(_lines(plan)))  # the groups of one container have the same warnings
+
+
+def same_disk_warnings(site: Site, node: str, volumes: list[str]) -> list[str]:
+    """Return a line for each bind mount below `backup.disk` that has no other backup. `status` compares the devices."""
+    if node != site.backup_node or site.backup.bucket:
+        return []
+    shared = [path for path in volumes if within(path, site.backup.disk)]
+    return [f"warning: {path} is on the backup disk: if that fails, no backup of it is left" for path in shared]
 
 
 def _lines(plan: _BackupPlan) -> Iterator[str]:

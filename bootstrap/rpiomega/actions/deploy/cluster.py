@@ -170,7 +170,8 @@ class SshCluster(Cluster):
         return {node: str(error) for node, error in bulk.errors.items()}
 
     def describe_backup(self, node: str, volumes: list[str]) -> list[str]:
-        return backup_summary.read(self._connect(node), volumes)
+        lines = backup_summary.read(self._connect(node), volumes)
+        return lines + backup_summary.same_disk_warnings(self.session.site, node, volumes)
 
     def provide_backup(self, node: str, app: str, backup: AppBackup) -> list[str]:
         return app_backups.provide(self.session, app, backup, node)
