@@ -40,6 +40,7 @@ nav:
       - how-to/replication.md
       - how-to/backup.md
       - how-to/restore.md
+      - how-to/try.md
       - how-to/nodes.md
       - how-to/cloud.md
       - how-to/admins.md

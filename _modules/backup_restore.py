@@ -7,11 +7,13 @@ import contextlib
 import os
 
 from omega.apps import file_access
-from omega.backup import restic, settings
+from omega.apps.version import AppVersion
+from omega.backup import history, restic, settings
 from omega.backup.app_catalog import AppCatalog
 from omega.backup.lock import run_lock
 from omega.core import execution
 from omega.docker import engine
+from omega.restore import app_copy
 from omega.restore import drill as drills
 from omega.restore import file as restore_file
 from omega.restore import node as restore_node
@@ -175,6 +177,52 @@ def transfer(app, snapshots, source, target, to, path=""):
 
 
 @execution.errors_of_node
+def app_writer(version, snapshots):
+    """Return the ID of the version that wrote a backup of an app. `rpiomega try` calls this.
+
+    :param version: the text of any version of the app
+    :param snapshots: the IDs of the backup's snapshots
+    :raises CommandExecutionError: the backup lacks the app's folder; restic failed
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        rpiomega try shop --dry-run
+    """
+    parsed = AppVersion.from_text(version)
+    data = app_copy.find_data(parsed, history.snapshots(restic.node_repository(), snapshots))
+    return app_copy.read_data_state(parsed.name, data).version
+
+
+@execution.errors_of_node
+def start_copy(version, snapshots, timeout=300, dry_run=False):
+    """Start a sealed copy of an app from a backup, for an hour. `rpiomega try` calls this, and adds the route.
+
+    :param version: the text of the version to run. It has the app's secrets, so keep it off the command line
+    :param snapshots: the IDs of the backup's snapshots
+    :param timeout: seconds for the services to become ready
+    :param dry_run: only check that the copy can be sealed, and fits
+    :return: dict: size (bytes to restore), caveats (a line for each path that is not from the backup)
+    :raises CommandExecutionError: the app has devices or privileges; not enough memory or space; the backup is damaged;
+        the copy did not start; another backup, restore or drill is running
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        rpiomega try shop
+    """
+    parsed = AppVersion.from_text(version)
+    data = app_copy.find_data(parsed, history.snapshots(restic.node_repository(), snapshots))
+    planned = app_copy.AppCopy.plan(parsed, data)
+    if not dry_run:
+        with _engine() as client:
+            app_copy.start_trial(planned, client, settings.BackupDirs(), float(timeout))
+    return {"size": planned.size, "caveats": planned.caveats}
+
+
+@execution.errors_of_node
 def finish():
     """Complete or roll back interrupted volume restores. The unit of `rpiomega restore` calls this when it stops.
 
@@ -200,7 +248,8 @@ def drill():
     """Verify that the backups can be restored, without changing running services or backed-up data.
 
     Restores the latest snapshot of each group into a scratch directory, compares it with its manifest, runs the
-    services' check commands on it, and has restic verify a subset of the repository.
+    services' check commands on it, and has restic verify a subset of the repository. Starts a sealed copy of
+    each app from its latest backup.
 
     :return: dict: started and ended (Unix time), ok, message, checks (list of name, ok, message, hint, note, seconds)
     :raises CommandExecutionError: backups are not configured; another backup, restore or drill is running

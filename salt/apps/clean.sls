@@ -1,6 +1,18 @@
 {#- Removes the supervisor's files and the apps' versions. The apps' data and the packages are kept. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 
+apps.clean.sealed:
+  service.dead:
+    - names: [rpiomega-sealed.path, rpiomega-sealed.service]
+    - enable: False
+  file.absent:
+    - require:
+      - service: apps.clean.sealed
+    - names:
+      - /etc/systemd/system/rpiomega-sealed.path
+      - /etc/systemd/system/rpiomega-sealed.service
+      - /var/lib/rpiomega/sealed
+
 apps.clean:
   service.dead:
     - names:

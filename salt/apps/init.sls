@@ -62,6 +62,40 @@ apps.{{ job }}:
       - file: apps.{{ job }}
 {% endfor %}
 
+{#- The path is omega.core.layout.SEALED_COPIES. #}
+apps.sealed:
+  file.managed:
+    - names:
+      - /etc/systemd/system/rpiomega-sealed.service:
+        - contents: |
+            # Managed by Salt, salt/apps/init.sls.
+            [Unit]
+            Description=Removes the sealed copies of apps when their time is up
+            After=docker.service
+            StartLimitIntervalSec=0
+
+            [Service]
+            WorkingDirectory={{ omega.consul.programs }}
+            ExecStart=/usr/bin/python3 -Es -m omega.apps.sealed.expiry
+            Restart=on-failure
+            RestartSec=1min
+      - /etc/systemd/system/rpiomega-sealed.path:
+        - contents: |
+            # Managed by Salt, salt/apps/init.sls.
+            [Path]
+            DirectoryNotEmpty=/var/lib/rpiomega/sealed
+            MakeDirectory=yes
+
+            [Install]
+            WantedBy=paths.target
+  service.running:
+    - name: rpiomega-sealed.path
+    - enable: True
+    - require:
+      - rpiomega_library: rpiomega.library
+    - watch:
+      - file: apps.sealed
+
 {% if node.get('app_data') and not (salt['file.is_link'](apps.data) and salt['file.readlink'](apps.data) == node.app_data) %}
 apps.data:
   cmd.script:

@@ -53,6 +53,8 @@ COMMANDS = {
     "restart bait --timeout 30": TEXT,
     f"move bait --to {HONEST} --dry-run": EACH_KIND,
     f"move household --to {HOSTILE} --dry-run": EACH_KIND,
+    "try bait --dry-run": EACH_KIND,
+    "try bait --stop": TYPES,
     "restore app bait --dry-run": EACH_KIND,
     "rm bait --volumes --dry-run": EACH_KIND,
     "doctor": ALL,

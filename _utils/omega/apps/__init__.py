@@ -18,5 +18,7 @@ What happens on the app's node:
 A release also uses `checkpoints` (the saved data), `startup` and `activity` (how long to wait), and a `journal`, from
 which `recovery` finishes it.
 
+`sealed` runs an isolated copy of an app, for `rpiomega try` and the drill.
+
 For a replicated app, `replicas` and `lease` are the interface to `omega.replication`.
 """

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.apps import runtime
-from omega.apps.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.apps.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL, is_sealed
 from omega.core import dockerd, local_api, process
 
 LOG_LINES = 20
@@ -47,7 +47,7 @@ def read() -> Crashes:
     for container in runtime.containers():  # the newest first
         service = _service_of(container["Labels"])
         ended = _EXIT_CODE.match(container["Status"])
-        if not service or not ended or service in seen:
+        if not service or not ended or service in seen or is_sealed(service):
             continue
         seen.add(service)
         code = int(ended[1])

@@ -52,13 +52,17 @@ class MemoryDemand:
 
 def needed_by(version: AppVersion) -> int:
     """Return the memory of all containers of an app."""
-    return sum(_needed_by_service(service) for service in version.services.values())
+    return sum(count_containers(service) * needed_by_container(service) for service in version.services.values())
 
 
-def _needed_by_service(service: dict[str, Any]) -> int:
-    deploy = service.get("deploy", {})
-    resources = deploy.get("resources", {})
-    containers: int = service.get("scale", deploy.get("replicas", 1))
+def count_containers(service: dict[str, Any]) -> int:
+    """Return how many containers a service has."""
+    return int(service.get("scale", service.get("deploy", {}).get("replicas", 1)))
+
+
+def needed_by_container(service: dict[str, Any]) -> int:
+    """Return the memory of one container of a service."""
+    resources = service.get("deploy", {}).get("resources", {})
     # A reservation comes first: it says what the service needs, and a limit only what it may take.
     for declared in (
         resources.get("reservations", {}).get("memory", 0),
@@ -67,8 +71,8 @@ def _needed_by_service(service: dict[str, Any]) -> int:
         service.get("mem_limit", 0),
     ):
         if int(declared) > 0:  # Compose prints bytes, as text
-            return containers * int(declared)
-    return containers * PER_SERVICE
+            return int(declared)
+    return PER_SERVICE
 
 
 def nominal(total: int) -> int:

@@ -13,11 +13,21 @@ APP_LABEL = "rpiomega.app"  # on an app's containers and volumes: its name
 SUPERVISOR_LABEL = "rpiomega.supervisor"  # on the service that supervises an app, and on its container: the app's name
 SERVICES_LABEL = "rpiomega.services"  # on that service: the app's services, separated by commas
 DEFINITION_LABEL = "rpiomega.definition"  # on an app's container: a digest of its settings and files
+EXPIRES_LABEL = "rpiomega.expires"  # on the service that routes to a sealed copy: a Unix time
 SERVICE_LABEL = "com.docker.compose.service"
 SUPERVISOR = "supervisor"  # the only service in the stack of an app
 SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
 GATE = "/.rpiomega"  # where the containers mount `gate_of`
 FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
+# With an app's name: the Compose projects of its sealed copies, and the name under which the owner knows the first.
+TRY_PREFIX = "rpiomega-try-"
+DRILL_PREFIX = "rpiomega-drill-"
+TRY_SUFFIX = "-try"
+
+
+def is_sealed(name: str) -> bool:
+    """Return whether a Compose project, or a container, volume or Swarm service, belongs to a sealed copy."""
+    return name.startswith((TRY_PREFIX, DRILL_PREFIX))
 
 
 def folder_of(app: str) -> str:

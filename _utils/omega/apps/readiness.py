@@ -58,8 +58,6 @@ def start_period(app: App) -> float:
 
 def working_pages(app: App, old: AppVersion, new: AppVersion) -> list[WebPort]:
     """Return the ports that answer HTTP now, among those that an update keeps: the routed ones, else the published."""
-    if old.images == new.images:
-        return []
     containers = inspect_containers(app)
     targets = [target for target in _web_targets(new) if target in _web_targets(old)]
     pages = []

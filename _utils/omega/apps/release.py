@@ -112,7 +112,7 @@ def _replace(app: App, previous: AppVersion, version: AppVersion, options: Relea
     try:
         target = _require_checkpoint(app, options.restore, version)
         draft = _prepare_checkpoint(app, previous, options.checkpoint)
-        pages = readiness.working_pages(app, previous, version)
+        pages = readiness.working_pages(app, previous, version) if previous.images != version.images else []
         entry = Journal(SAVING, previous, version, options.timeout, options.unattended, app.data_state().stopped, pages)
         _begin(app, entry, changes_data=bool(draft or target))
     except (Failure, OSError, Cancelled) as error:

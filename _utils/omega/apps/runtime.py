@@ -163,6 +163,16 @@ def absent_disk(path: str, recorded: str = "") -> str:
     return next((point for point in points if service_data.within(real, point) and point not in mounted), "")
 
 
+def read_data_state(folder: str) -> DataState:
+    """Return the STATE_FILE in a folder; the defaults if it is absent or damaged."""
+    try:
+        saved = json.loads(files.read(f"{folder}/{STATE_FILE}") or "{}")
+        known = {key: saved[key] for key in asdict(DataState()) if key in saved}  # a later release may add keys
+        return schema.decode(DataState, known, STATE_FILE)
+    except (OSError, ValueError, TypeError):
+        return DataState()
+
+
 class App:
     """
     An app on this node. All methods may raise AppError.
@@ -229,13 +239,8 @@ class App:
     # -- the state that stays with the data ----------------------------------------------------------------
 
     def data_state(self) -> DataState:
-        """Return what the app's folder records; the defaults if the file is absent or damaged."""
-        try:
-            saved = json.loads(files.read(f"{self.folder}/{STATE_FILE}") or "{}")
-            known = {key: saved[key] for key in asdict(DataState()) if key in saved}  # a later release may add keys
-            return schema.decode(DataState, known, STATE_FILE)
-        except (OSError, ValueError, TypeError):
-            return DataState()
+        """Return what the app's folder records."""
+        return read_data_state(self.folder)
 
     def update_data_state(self, **changes: Any) -> None:
         """Change fields of `data_state`, unless this node may not write the app's folder."""

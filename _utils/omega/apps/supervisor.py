@@ -14,6 +14,7 @@ import time
 
 from omega.apps import journal, naming, runtime, validation
 from omega.apps.runtime import App, AppError
+from omega.apps.sealed import copies
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files, local_api, routes
 from omega.core.errors import Failure
@@ -123,9 +124,17 @@ def _own_proxy_configuration(version: AppVersion) -> str:
     if not runtime.is_routed(container):
         return ""
     networks = container["NetworkSettings"]["Networks"]
-    ingress = networks.get(routes.APPS_NETWORK) or networks[routes.STACK_NETWORK_PREFIX + version.name]
+    app = version.name.removeprefix(naming.TRY_PREFIX)
+    ingress = networks.get(routes.APPS_NETWORK) or networks[routes.STACK_NETWORK_PREFIX + app]
     node_address = runtime.engine("GET", "/info")["Swarm"]["NodeAddr"]
     return proxy_configuration(version, f"{ingress['IPAddress']}/{ingress['IPPrefixLen']}", node_address)
+
+
+def _forward_to_copy(copy: App) -> None:
+    """The supervisor of a sealed copy neither starts nor stops it. After a boot, it has nothing to forward."""
+    if version := copies.running_version(copy.name):
+        copy.connect_supervisor(version)
+        print(_own_proxy_configuration(version), end="")
 
 
 def stop(app: App) -> None:
@@ -144,7 +153,10 @@ def main(action: str, name: str) -> None:
     """Run the `action` ``start`` or ``stop`` for the app `name`."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # ends a running Compose too
     app = App(name, log)
-    if action == "start":
+    if naming.is_sealed(name):
+        if action == "start":
+            _forward_to_copy(app)
+    elif action == "start":
         version = start(app)
         print(_own_proxy_configuration(version), end="")
     else:

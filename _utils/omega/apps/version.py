@@ -10,6 +10,7 @@ from __future__ import annotations
 import copy
 import json
 import os
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import Annotated, Any
@@ -21,6 +22,10 @@ from omega.core.schema import Matches
 EXTENSION = "x-rpiomega"
 # When a file or directory of the project replaces the node's copy.
 ALWAYS, ONCE, UNLESS_MODIFIED = "always", "once", "unless-modified"
+# Docker's defaults (moby, oci/caps/defaults.go), except NET_RAW.
+DEFAULT_CAPABILITIES = re.compile(
+    "AUDIT_WRITE|CHOWN|DAC_OVERRIDE|FOWNER|FSETID|KILL|MKNOD|NET_BIND_SERVICE|SETFCAP|SETGID|SETPCAP|SETUID|SYS_CHROOT"
+)
 
 
 @dataclass(frozen=True)

@@ -137,6 +137,8 @@ def gather(
             specs = {item["ID"]: item["Spec"] for item in client.api.services()} if manager else {}
             services = {service_id: spec.get("Labels") or {} for service_id, spec in specs.items()}
             containers = tuple(_parse_container(item, services) for item in client.api.containers(all=True))
+        volumes = tuple(volume for volume in volumes if not naming.is_sealed(volume.name))
+        containers = tuple(container for container in containers if not naming.is_sealed(container.name))
         volumes += _bind_mounts(containers, specs.values(), binds, mounts)
     to_probe = {*paths, *(volume_path(volume) for volume in volumes)}
     if root and manager:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
+from omega.apps import naming
 from omega.backup.facts import BackupFacts, is_bind, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import (
     ALWAYS_EXCLUDED,
@@ -106,6 +107,7 @@ def _plan_files(draft: PlanDraft) -> None:
             separate = paths_below(real, [*draft.separate, *draft.opted_out])
             foreign = draft.skip_foreign_mounts(real, separate)
             exclude += map(escape_pattern, [*separate, *foreign])
+    exclude += [f"{naming.TRY_PREFIX}*", f"{naming.DRILL_PREFIX}*"]  # the folders of sealed copies, on any disk
     if layout.POOL in facts.mounts:
         exclude += [layout.POOL, os.path.basename(layout.POOL_IMAGE)]
     if facts.docker_root:

@@ -10,6 +10,7 @@ GroupOrCheck = Annotated[
         {"name": str},
         message=str,
         hint=str,
+        note=str,
         warnings=list[str],
         volumes=list[str],
         files=int,

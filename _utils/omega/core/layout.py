@@ -21,6 +21,7 @@ APP_VERSIONS = "/var/lib/rpiomega/apps"
 IMAGE_TAGS = "/var/lib/rpiomega/image-tags"  # see omega.apps.tags
 APP_RUNTIME = "/run/rpiomega/apps"
 APP_RELEASES = "/var/lib/rpiomega/releases"  # see omega.apps.journal; salt/apps/releases.sls watches it
+SEALED_COPIES = "/var/lib/rpiomega/sealed"  # see omega.apps.sealed.copies
 POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IMAGE; see omega.replication.pool
 POOL_IMAGE = f"{APP_DATA}/rpiomega.pool"
 FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall

@@ -222,6 +222,8 @@ def swarm_services(nodes: list[DockerObject], ingress: str) -> Iterator[Sample]:
     labels_of = {}
     for service in services:
         name = naming.name_of(service)
+        if naming.is_sealed(name):
+            continue
         tasks = dockerd.tasks_of(service, all_tasks)
         running_tasks = dockerd.running_tasks(tasks, nodes)
         labels_of[name] = {"service": name, "pinned_node": pinned_node(service["Spec"], nodes)}

@@ -1,6 +1,7 @@
 """
 Publish the .local names of the swarm's services by mDNS, and keep a certificate for each name in Traefik's directory.
 Also tell the resolver of the apps these names, and Traefik what to answer while a service has no task.
+Remove the route to a sealed copy when it expires.
 
 Every manager runs this program, without coordination: identical records of several hosts are no conflict (RFC 6762,
 section 9), and each manager has its own keys. Avahi and OpenSSL do the work. Standard library only.
@@ -22,6 +23,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from omega.apps import naming
 from omega.core import dockerd, files, local_api, routes
 from omega.names import certificates, mdns
 
@@ -97,9 +99,16 @@ class SwarmRoutes:
     public_rules: set[str]
 
 
-def read_routes() -> SwarmRoutes:
-    """Return the routes of all services. Raise OSError if they are unavailable."""
-    services = list_services()
+def remove_expired(services: list[dict[str, Any]], now: float) -> None:
+    """Remove the routes to sealed copies whose time is up at the Unix time `now`. Another manager may be faster."""
+    for service in services:
+        expires = (service["Spec"].get("Labels") or {}).get(naming.EXPIRES_LABEL, "")
+        if expires.isdecimal() and int(expires) <= now and naming.is_sealed(service["Spec"]["Name"]):
+            local_api.request(DOCKER_SOCKET, "DELETE", f"/services/{service['ID']}", TIMEOUT)
+
+
+def routes_of(services: list[dict[str, Any]]) -> SwarmRoutes:
+    """Return the routes of services."""
     return SwarmRoutes(
         local_names=local_names(services),
         urls={url for service in services for url in routes.urls(service["Spec"])},
@@ -127,7 +136,9 @@ class NamesDaemon:
 
     def step(self, now: float) -> None:
         """Apply the routes if they have changed, and every CHECK_INTERVAL. `now`: the Unix time. Raise OSError."""
-        current = read_routes()
+        services = list_services()
+        remove_expired(services, now)
+        current = routes_of(services)
         # A correction of the clock also triggers the check. On every poll, a name conflict would flood the journal.
         is_due = abs(now - self._applied_at) > CHECK_INTERVAL
         if current == self._applied and not is_due:

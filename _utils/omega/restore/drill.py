@@ -1,6 +1,6 @@
 """Restore drill: restores the latest snapshot of each group into a scratch directory and validates it.
 
-The report is stored as `drill` in state.json.
+It also starts each app from its backup: see `app_drill`. The report is stored as `drill` in state.json.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from omega.backup.run import with_key_hint
 from omega.backup.settings import BackupDirs
 from omega.core.backup_targets import DISK
 from omega.core.errors import Failure, line
-from omega.restore import check, compare, fetch
+from omega.restore import app_drill, check, compare, fetch
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -53,21 +53,22 @@ class Drill:
     now: float = field(default_factory=time.time)
     _checks: list[dict[str, Any]] = field(default_factory=list, init=False)
     _latest: dict[str, dict[str, Any]] = field(default_factory=dict, init=False)  # {group: its latest snapshot}
+    _verified: set[str] = field(default_factory=set, init=False)  # the result of `_check_apps`
     _missed_disk: list[str] = field(default_factory=list, init=False)  # the checks that could not open the disk
 
     def run(self) -> dict[str, Any]:
         """Run all checks, record the report in state.json and return it.
 
         :return: ``started`` and ``ended`` (Unix time), ``ok``, ``message`` and ``checks``. Each check has ``name``,
-            ``ok``, ``message``, ``hint`` (empty: repeat the backup and the drill), ``note`` (what it had to omit) and
-            ``seconds``. ``disk_unavailable``: it failed only because the backup disk is absent, full or read-only.
+            ``ok``, ``message``, ``hint`` (empty: repeat the backup and the drill), ``note`` (what it had to omit, or
+            that an app has started) and ``seconds``. ``disk_unavailable``: it failed only because the backup disk is absent, full or read-only.
         :raises RestoreError: busy: a backup, restore or drill is already running
         """
         with run_lock(self.dirs, LOCK_TIMEOUT):
             self._clean_up()
             started = int(time.time())
             nearest, *others = restic.targets(self.repository)
-            self._check_target(nearest)
+            self._check_target(nearest, with_apps=True)
             for repository in others:
                 self._check_target(repository, f" ({repository.target})")
             failed = [entry for entry in self._checks if not entry["ok"]]
@@ -78,14 +79,25 @@ class Drill:
             state.update(self.dirs.state_file, drill=report, **({} if failed else {"proven": ended}))
             return report
 
-    def _check_target(self, repository: Repository, suffix: str = "") -> None:
+    def _check_target(self, repository: Repository, suffix: str = "", with_apps: bool = False) -> None:
         """Run the checks of one target. `suffix` is appended to their names."""
         self.repository = with_key_hint(repository, self.dirs)
         self._latest = {}
         self._check(f"snapshots{suffix}", self._check_snapshots)
+        self._verified = self._check_apps() if with_apps else set()
         for group, snapshot in self._latest.items():
             self._check(group + suffix, functools.partial(self._check_group, group, snapshot))
         self._check(f"repository{suffix}", self._check_repository)
+
+    def _check_apps(self) -> set[str]:
+        """Start each app from its backup. Return the IDs of the snapshots that this has restored and validated."""
+        if self.client is None or not self._latest:
+            return set()
+        snapshots = [{**snapshot, "source": self.repository} for snapshot in self._latest.values()]
+        apps = app_drill.AppDrill(snapshots, self.client, self.dirs)
+        for version in app_drill.local_apps():
+            self._check(f"app:{version.name}", functools.partial(apps.check, version))
+        return apps.verified
 
     def _check(self, name: str, action: Callable[[], str | None]) -> None:
         """Run one check, which may return a note, and record its result. A failure does not stop the drill."""
@@ -136,6 +148,8 @@ class Drill:
 
     def _check_group(self, group: str, snapshot: dict[str, Any]) -> str:
         """Restore one group into a scratch directory and validate it. Return a note; raise on the first problem."""
+        if snapshot["id"] in self._verified:
+            return ""
         manifest = fetch.read_manifest(self.repository, snapshot)
         if not manifest:
             raise RestoreError("damaged", f"the snapshot has no {MANIFEST}", subject=group)

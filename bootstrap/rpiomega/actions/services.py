@@ -21,6 +21,7 @@ from omega.apps.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.replicas import PoolState
 from omega.apps.rpc import Request
 from omega.apps.runtime import App
+from omega.apps.sealed.copies import CopyState
 from omega.apps.state import DOWN, FINISHED, NOT_STARTED, RUNNING, STOPPED, AppState, ServiceState
 from omega.core.polling import until
 from omega.core.routes import INGRESS_STACK
@@ -28,7 +29,7 @@ from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.managers import connect, query_manager
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.step import Step
-from rpiomega.node.steps.apps import ChangeApps, ReadApps, ReadPool
+from rpiomega.node.steps.apps import ChangeApps, ReadApps, ReadCopies, ReadPool
 from rpiomega.node.steps.service_list import ListDeployments, ListServices, ServiceDetails, Task
 from rpiomega.node.steps.services import RestartService, Service
 from rpiomega.remote import boundary, report
@@ -73,6 +74,7 @@ class Swarm:
     nodes: dict[str, NodeDetails]
     overlays: Sequence[str] = ()
     new_apps: dict[str, DeploymentProgress] = field(default_factory=dict)
+    copy_urls: dict[str, list[str]] = field(default_factory=dict)
 
     @property
     def apps(self) -> dict[str, Service]:
@@ -108,6 +110,11 @@ class Swarm:
             return app
         return ""
 
+    def original_of(self, name: str) -> str:
+        """Return the app for the name APP-try of its sealed copy, unless that name is deployed; otherwise ""."""
+        app = name.removesuffix(naming.TRY_SUFFIX)
+        return app if app in self.apps and name not in {*self.services, *self.stacks} else ""
+
     def resolve(self, name: str) -> tuple[str, str]:
         """Find a service by its name, with or without the prefix of its app or stack.
 
@@ -123,6 +130,8 @@ class Swarm:
         if len(matches) > 1:
             raise BadInput(f"{name} matches several services: {', '.join(matches)}", "use the full name")
         if not matches:
+            if app := self.original_of(name):
+                raise BadInput(f"{name} stands for a sealed copy", f"use `rpiomega try {app}`, with or without --stop")
             if name in self.stacks:
                 raise BadInput(f"{name} is a stack, not a service", f"`rpiomega ps {name}` lists its services")
             similar = difflib.get_close_matches(name, [*short, *short.values(), *self.stacks], n=1)
@@ -156,7 +165,7 @@ def read_swarm_with_new_apps(session: Session) -> Swarm:
     for app, progress in new_apps.items():
         supervisor = Service(running=0, desired=1, stack=app, app_services=progress.services)
         services[app] = ServiceDetails(supervisor, tasks=[], tty=False)
-    return Swarm(session.site, manager.remote, services, listed.nodes, listed.overlays, new_apps)
+    return Swarm(session.site, manager.remote, services, listed.nodes, listed.overlays, new_apps, listed.copy_urls)
 
 
 def rows(session: Session, swarm: Swarm, name: str | None = None, with_system: bool = False) -> list[dict[str, Any]]:
@@ -170,14 +179,18 @@ def rows(session: Session, swarm: Swarm, name: str | None = None, with_system: b
     apps = {app: swarm.node_of(app) for app in sorted(swarm.apps) if app in names}
     states: dict[str, dict[str, AppState]] = {}
     pools: dict[str, PoolState] = {}
+    copies: dict[str, CopyState] = {}
 
     def query(row: Row) -> None:
         new_apps = [app for app in swarm.new_apps if apps.get(app) == row.name]
-        steps: list[Step[Any]] = [ReadApps(new_apps)]
+        steps: list[Step[Any]] = [ReadApps(new_apps), ReadCopies()]
         if session.site.replication.size:
             steps.append(ReadPool())
         outcomes = session.node(row.name, row, wait=0).steps(steps, dry_run=True)
         states[row.name] = outcomes[ReadApps].result
+        for copy in outcomes[ReadCopies].result:
+            if apps.get(copy.term.app) == row.name:
+                copies[copy.term.app] = copy
         if session.site.replication.size:
             pools[row.name] = outcomes[ReadPool].result or PoolState()
 
@@ -188,6 +201,7 @@ def rows(session: Session, swarm: Swarm, name: str | None = None, with_system: b
     for row, (app, node) in zip(app_rows, apps.items()):
         if (replica := pools.get(node, PoolState()).apps.get(app)) and replica.primary == node:
             row["replica"] = {"standby": replica.standby, "copy_age": replica.copy_age, "problem": replica.problem}
+    app_rows += [_copy_row(swarm, copies[app]) for app in sorted(copies)]
     return app_rows + [_row(swarm, each) for each in sorted(names) if each not in apps]
 
 
@@ -195,6 +209,7 @@ def _select(swarm: Swarm, name: str | None, with_system: bool) -> list[str]:
     """Return the keys in `Swarm.services` that `rows` lists."""
     stacks = {key: service.state.stack for key, service in swarm.services.items()}
     if name:
+        name = swarm.original_of(name) or name
         return [key for key, stack in stacks.items() if stack == name] or [swarm.resolve(name)[0]]
     return [key for key, stack in stacks.items() if with_system or stack != INGRESS_STACK]
 
@@ -249,6 +264,28 @@ def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | 
         "ports": [port if ":" in port else f"{address}:{port}" for port in ports],
         "services": {key: state.state for key, state in services.items()},
         "status": status,
+    }
+
+
+def _copy_row(swarm: Swarm, copy: CopyState) -> dict[str, Any]:
+    app = copy.term.app
+    state = AppState(services=copy.services)
+    now = time.time()
+    backup = time.strftime("%Y-%m-%d %H:%M", time.localtime(copy.term.backup_time))
+    status = f"sealed copy of {backup}, ends in {report.age(copy.term.expires - now)}"
+    return {
+        "name": app + naming.TRY_SUFFIX,
+        "kind": "copy",
+        "stack": app,
+        "running": state.count_running(copy.services),
+        "desired": state.count_desired(copy.services),
+        "nodes": [swarm.node_of(app)],
+        "urls": swarm.copy_urls.get(naming.TRY_PREFIX + app, []),
+        "public": [],
+        "ports": [],
+        "data": [],
+        "services": {key: service.state for key, service in copy.services.items()},
+        "status": "; ".join(filter(None, [status, _describe_services(copy.services, now)])),
     }
 
 
@@ -315,7 +352,7 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
 
     Closing the generator ends the command on the node.
 
-    :param name: as for `Swarm.resolve`, or APP_supervisor
+    :param name: as for `Swarm.resolve`, or APP_supervisor, or APP-try
     :param options: of ``docker service logs`` and ``docker compose logs``
     :raises Refused: ``incomplete_logs``; ``not_deployed``: the first deployment has ended without a container
     """
@@ -323,7 +360,7 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
     if follow:
         options = [*options, "--follow"]
     supervised = swarm.supervised_by(name)
-    key, app_service = swarm.resolve(supervised or name)
+    key, app_service = swarm.resolve(supervised or swarm.original_of(name) or name)
     if key in swarm.new_apps:
         session.warn(f"note: {key} is being deployed on {swarm.node_of(key)}: {swarm.new_apps[key].phase}")
         if follow:
@@ -331,7 +368,8 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
     if supervised:
         source = _task_logs(swarm, name, swarm.services[key], options)
     elif key in swarm.apps:
-        source = _app_logs(session, swarm, key, app_service, options)
+        project = naming.TRY_PREFIX + key if swarm.original_of(name) else key
+        source = _app_logs(session, swarm, project, app_service, options)
     else:
         source = _task_logs(swarm, key, swarm.services[key], options)
     for node in source.down:
@@ -355,10 +393,11 @@ def _wait_for_container(session: Session, app: str, service: str) -> None:
     until(has_started, math.inf, f"{app} to start", pause=NEW_APP_POLL_INTERVAL, report=session.warn)
 
 
-def _app_logs(session: Session, swarm: Swarm, app: str, service: str, options: Sequence[str]) -> _LogSource:
+def _app_logs(session: Session, swarm: Swarm, project: str, service: str, options: Sequence[str]) -> _LogSource:
+    app = project.removeprefix(naming.TRY_PREFIX)
     remote = session.node(swarm.node_of(app) or swarm.placement.app_node(app)).remote
     # Without a Compose file, which the node gets only at the end of a deployment.
-    command = ["docker", "compose", "--ansi=never", f"--project-name={app}", "logs", *options]
+    command = ["docker", "compose", "--ansi=never", f"--project-name={project}", "logs", *options]
     if service:
         return _LogSource(f"{app}_{service}", remote, [*command, service], [remote.name])
     return _LogSource(app, remote, command, [remote.name])
@@ -487,7 +526,7 @@ def execute(
 ) -> int:
     """Run a command in a container of a service, with this program's standard streams; return its exit code.
 
-    :param name: an app or a stack
+    :param name: an app, its copy APP-try, or a stack
     :param service: as its Compose file names it
     :param node: the node whose task to use; default: see `choose_task`
     :param user: USER[:GROUP] in the container; default: that of the service
@@ -496,8 +535,11 @@ def execute(
     :raises Refused: ``no_node``, ``no_task``
     """
     swarm = read_swarm(session)
-    _require_service(swarm, name, service)
-    if name in swarm.apps:
+    _require_service(swarm, swarm.original_of(name) or name, service)
+    if app := swarm.original_of(name):
+        node = swarm.placement.app_node(app)
+        docker = ["docker", "exec", *_docker_options(user, terminal), f"{naming.TRY_PREFIX}{app}-{service}-1"]
+    elif name in swarm.apps:
         node = swarm.placement.app_node(name)
         docker = [*_compose(name), "exec", *_compose_options(user, terminal), service]
     else:

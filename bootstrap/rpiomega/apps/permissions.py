@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from omega.apps import mounts, naming
 from omega.apps.mounts import Access, Mount
 from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
-from omega.apps.version import devices_of
+from omega.apps.version import DEFAULT_CAPABILITIES, devices_of
 from omega.core import layout, routes, service_data
 from omega.core.service_data import within
 from rpiomega.apps import ingress, node_ports
@@ -42,10 +42,6 @@ _HARMLESS_VALUES = {
     "security_opt": "no-new-privileges.*",
     "volumes_from": "(?!container:).*",
 }
-# Docker's defaults (moby, oci/caps/defaults.go), except NET_RAW.
-_DEFAULT_CAPABILITIES = re.compile(
-    "AUDIT_WRITE|CHOWN|DAC_OVERRIDE|FOWNER|FSETID|KILL|MKNOD|NET_BIND_SERVICE|SETFCAP|SETGID|SETPCAP|SETUID|SYS_CHROOT"
-)
 _CAPABILITY_EFFECTS = {
     "IPC_LOCK": "can starve the other apps",
     "NET_ADMIN": "can read and redirect the traffic of its networks",
@@ -341,7 +337,7 @@ def _of_capabilities(service: dict[str, Any], is_stack: bool) -> Iterator[Permis
         capability = written.upper().removeprefix("CAP_")
         if capability == "NET_RAW" and not is_stack:  # an app has bridges of its own
             continue
-        if not _DEFAULT_CAPABILITIES.fullmatch(capability):
+        if not DEFAULT_CAPABILITIES.fullmatch(capability):
             yield Permission(f"cap_add:{capability}", _CAPABILITY_EFFECTS.get(capability, ROOT))
 
 

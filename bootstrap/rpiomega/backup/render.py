@@ -41,7 +41,8 @@ def print_status(console: Console, names: list[str], states: States, findings: l
         table.add_row(name, *backup_cells(states.get(name)), next_run, *totals, stored)
     console.print(table)
     for name, node in nodes.items():
-        for line in [*_target_lines(states.get(name)), *group_lines(node.get("last") or {})]:
+        lines = [*_target_lines(states.get(name)), *group_lines(node.get("last") or {})]
+        for line in lines + drill_lines(node.get("drill") or {}):
             console.print(f"{name}: {line}", highlight=False, soft_wrap=True)
     print_findings(console, findings)
 
@@ -84,6 +85,12 @@ def group_lines(result: dict[str, Any], brief: bool = False) -> list[str]:
         lines += [f"{group['name']}: warning: {text}" for text in group.get("warnings") or []]
     skipped = [item for item in result.get("skipped") or [] if item.get("hint") or not brief]
     return lines + [f"{item['name']} is not saved: {item['why']}" for item in skipped]
+
+
+def drill_lines(result: dict[str, Any]) -> list[str]:
+    """Return the notes of a drill: which apps have started from their backups, and what it had to omit."""
+    noted = [check for check in result.get("checks") or [] if check.get("note")]
+    return [item["note"] if item["name"].startswith("app:") else f"{item['name']}: {item['note']}" for item in noted]
 
 
 def summary(job: str, result: dict[str, Any]) -> str:

@@ -68,9 +68,9 @@ def _run(session: Session, nodes: tuple[str, ...], job: str) -> None:
     else:
         for name, result in results.items():
             session.say(f"{name}: {render.summary(job, result)}")
-            if job == "backup":
-                for line in render.group_lines(result, brief=True):
-                    session.say(f"  {line}")
+            lines = render.group_lines(result, brief=True) if job == "backup" else render.drill_lines(result)
+            for line in lines:
+                session.say(f"  {line}")
         session.say(*bulk.notes())
     bulk.check()
 

@@ -36,6 +36,7 @@ SECTIONS = {
         "update": "Update apps and stacks to newer images.",
         "history": "List the versions of an app.",
         "rollback": "Return an app to an earlier version.",
+        "try": "Start a sealed copy of an app from a backup, for an hour.",
         "ps": "List the apps and stacks with their nodes, URLs and data.",
         "logs": "Print the logs of an app or a service.",
         "exec": "Run a command in a container of a service.",
@@ -82,6 +83,7 @@ SECTIONS = {
 LOCATIONS = {
     "up": "rpiomega.commands.apply:up",
     **{name: f"rpiomega.commands.services:{name}" for name in ("ps", "logs", "run", "restart", "stop", "start", "ssh")},
+    "try": "rpiomega.commands.trial:try_app",
     "exec": "rpiomega.commands.services:execute",
     **{name: f"rpiomega.commands.deploy:{name}" for name in ("update", "history", "rollback", "move", "rm")},
     **{name: f"rpiomega.commands.files:{name}" for name in ("cp", "edit", "config")},

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omega.apps import record_store
+from omega.apps import naming, record_store
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.rpc import Request
 from omega.core import layout, routes
@@ -15,10 +15,12 @@ from rpiomega.remote.ssh import Remote
 
 
 def require_own(session: Session, name: str) -> None:
-    """Raise BadInput unless `name` is valid, and Refused (``reserved_name``) if it is that of the ingress."""
+    """Raise BadInput unless `name` is valid, and Refused (``reserved_name``) if it is the cluster's own."""
     session.require_swarm()
     if not record_store.NAME.fullmatch(name):
         raise BadInput(f"invalid name {name!r}", "a name has lower-case letters, digits, - and _")
+    if naming.is_sealed(f"{name}-"):
+        raise Refused("reserved_name", f"the name {name} is reserved for sealed copies", "use another name")
     if name == routes.INGRESS_STACK:
         hint = f"use another name; the section `ingress` of {session.site_file} controls this stack"
         raise Refused("reserved_name", f"the name {name} is reserved for the ingress", hint)

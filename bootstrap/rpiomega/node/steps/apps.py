@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 
 from omega.apps import control, replicas, rpc, runtime
+from omega.apps.sealed import copies
 from omega.apps.state import AppState
 from omega.core.errors import Cancelled
 from omega.core.schema import Name
@@ -58,6 +59,16 @@ class ReadApps(Step[dict[Name, AppState]]):
 
     def result(self) -> dict[str, AppState]:
         return runtime.states() | {name: control.read_new_state(name) for name in self.new}
+
+
+@dataclass
+class ReadCopies(Step[list[copies.CopyState]]):
+    """Returns the sealed copies that `rpiomega try` has started on this node."""
+
+    step_name = "read_copies"
+
+    def result(self) -> list[copies.CopyState]:
+        return copies.states()
 
 
 @dataclass

@@ -8,12 +8,13 @@ from typing import Any
 from omega.apps import in_progress, naming
 from omega.apps.in_progress import DeploymentProgress
 from omega.apps.placement import NodeDetails
+from omega.core import routes
 from omega.core.schema import Name
 from rpiomega.node import api
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Step
 from rpiomega.node.steps import services
-from rpiomega.node.steps.services import Service
+from rpiomega.node.steps.services import Service, Url
 
 
 @dataclass(frozen=True)
@@ -39,12 +40,14 @@ class ServiceList:
     """The swarm's services by name, its nodes by NodeID, and the names of its overlay networks.
 
     :param deployments: the result of `ListDeployments`, which saves an SSH job if this manager is the master
+    :param copy_urls: by the project of each sealed copy that has a route
     """
 
     services: dict[Name, ServiceDetails]
     nodes: dict[Name, NodeDetails]
     overlays: list[str] = field(default_factory=list)
     deployments: dict[Name, DeploymentProgress] = field(default_factory=dict)
+    copy_urls: dict[Name, list[Url]] = field(default_factory=dict)
 
 
 @dataclass
@@ -66,13 +69,15 @@ class ListServices(Step[ServiceList]):
     def result(self) -> ServiceList:
         deployments = in_progress.read()  # first, so that an app whose deployment ends now is in either list
         nodes = self._get("/nodes")
-        entries = self._get("/services?status=true")
+        listed = self._get("/services?status=true")
+        entries = [entry for entry in listed if not naming.is_sealed(entry["Spec"]["Name"])]
         tasks = self._get("/tasks")
         return ServiceList(
             {naming.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
             {node["ID"]: NodeDetails.from_api(node) for node in nodes},
             [network["Name"] for network in self._get("/networks") if network["Driver"] == "overlay"],
             deployments,
+            {entry["Spec"]["Name"]: routes.urls(entry["Spec"]) for entry in listed if entry not in entries},
         )
 
     def _get(self, path: str) -> list[dict[str, Any]]:

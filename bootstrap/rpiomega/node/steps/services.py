@@ -173,7 +173,7 @@ def read(board: Board, nodes: list[dict[str, Any]], ingress: str = "") -> dict[s
     tasks = api.docker(board, "/tasks")[0]
     if found is None or tasks is None:
         return None
-    entries = {naming.name_of(entry): entry for entry in found}
+    entries = {naming.name_of(entry): entry for entry in found if not naming.is_sealed(entry["Spec"]["Name"])}
     services = {name: service(entry, tasks, nodes) for name, entry in entries.items()}
     running = {name: entry["Spec"] for name, entry in entries.items() if ingress and services[name].running}
     return services | {name: replace(services[name], silent=why) for name, why in urls.probe(running, ingress).items()}

@@ -1,0 +1,43 @@
+"""Runs on a node of `app_site`, in place of Salt: `python3 sealed_node.py FUNCTION [APP]` prints a result as JSON."""
+
+import json
+import sys
+import time
+
+import docker
+
+from omega.apps.runtime import App
+from omega.apps.sealed import copies, expiry
+from omega.backup import history, restic, run
+from omega.backup.settings import BackupDirs, BackupSettings
+from omega.restore import app_copy
+from omega.restore.drill import Drill
+
+REPOSITORY = restic.Repository("/mnt/repository", "/mnt/password", cache="/mnt/cache")
+
+
+def back_up():
+    volumes = {"/mnt/films": "no", "/mnt/sockets": "no", "shop_data": "pause"}
+    settings = BackupSettings("pi1", paths=("/srv", "/etc"), exclude=("/etc/*",), volumes=volumes)
+    return run.run(BackupDirs(), settings, REPOSITORY, synchronised=lambda: True)
+
+
+def drill():
+    return Drill(REPOSITORY, BackupDirs(), docker.from_env()).run()
+
+
+def start(app):
+    version = App(app).installed()
+    planned = app_copy.AppCopy.plan(version, app_copy.find_data(version, history.snapshots(REPOSITORY)))
+    app_copy.start_trial(planned, docker.from_env(), BackupDirs(), 60)
+    return planned.caveats
+
+
+def expire():
+    for name in copies.names():
+        expiry.remove_if_due(App(name), time.time())
+    return copies.names()
+
+
+if __name__ == "__main__":
+    print(json.dumps(globals()[sys.argv[1]](*sys.argv[2:])))
