@@ -7,20 +7,27 @@ which may be secret.
 """
 
 import contextlib
+import os
 from dataclasses import asdict
 
-from omega.apps import channel, control, master, rpc, runtime
+from omega.apps import channel, control, master, record_store, rpc, runtime
 from omega.apps.cluster import SiteFacts
 from omega.apps.plans.rollback import RollbackRequest, read_versions
 from omega.apps.plans.update import UpdateOptions
-from omega.core import execution, job
+from omega.apps.unattended.run import UnattendedRun, UpdateSettings
+from omega.core import execution, files, job, layout
 from omega.core import pillar as salt_pillar
 from omega.core.errors import BadInput
 from omega.site import nodes as site_nodes
 from omega.upgrade import minions
+from omega.upgrade.journal import upgrade_lock
 
 __virtualname__ = "app"
 __func_alias__ = {"list_": "list"}
+
+ALL_DAY = "00:00-00:00"
+EXIT_REPORTED = 3  # SuccessExitStatus in salt/updates
+SERVING_LOCK = "/run/rpiomega/serving"  # postpones an automatic reboot: salt/upgrades/files/can-reboot
 
 
 def __virtual__():
@@ -199,6 +206,36 @@ def rollback(name, version="", with_data=False, backup=True, timeout=300, test=F
 
 
 @execution.errors
+def auto_update(now=False, test=False):
+    """
+    Update the apps that have ``x-update: auto`` and are due, and tell the owner. The master's timer runs it.
+
+    The exit code is 3 if an update has failed or was skipped.
+
+    :param now: True: also outside ``updates.window``
+    :param test: only return what a run in the window would do, and why each app would wait
+    :return: dict: for each such app ``result``, ``plan`` and ``comment``, as for `update`
+    :raises CommandExecutionError: this is not the master; an upgrade, update or move is running; an interrupted update
+        has not ended; a message cannot be delivered
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master app.auto_update test=True
+    """
+    site = _site()
+    with _cluster(test, site) as cluster, contextlib.ExitStack() as stack:
+        if not test:
+            stack.enter_context(upgrade_lock("app.auto_update", "apps")).update(step="update")
+        run = UnattendedRun(cluster, _update_settings(site, now), __salt__["upgrade.health_problem"])
+        outcomes = run.run(record_store.auto_updated(layout.SECRETS))
+    if any(outcome.result is False for outcome in outcomes.values()):
+        __context__["retcode"] = EXIT_REPORTED
+    return {name: asdict(outcome) for name, outcome in outcomes.items()}
+
+
+@execution.errors
 def move(name, to, timeout=300, force=False, test=False):
     """
     Move an app and its data to another node, as `rpiomega move` does. Run it on the master.
@@ -239,7 +276,10 @@ def serve():
     """
     site = _site()
     master_name = site_nodes.master(site)
-    channel.serve(master_name, site_nodes.address(site, master_name))
+    os.makedirs(os.path.dirname(SERVING_LOCK), exist_ok=True)
+    with open(SERVING_LOCK, "wb") as lock:
+        files.try_lock(lock)
+        channel.serve(master_name, site_nodes.address(site, master_name))
     return True
 
 
@@ -271,9 +311,16 @@ def _seconds(timeout):
     return timeout
 
 
-def _cluster(test):
+def _update_settings(site, now):
+    defaults = __salt__["slsutil.renderer"]("salt://rpiomega/site.yaml", default_renderer="yaml")["site"]
+    updates = {**defaults["updates"], **(site.get("updates") or {})}
+    window = ALL_DAY if now is True else updates["window"]
+    return UpdateSettings(site["cluster"], window, updates["min_age"], site_nodes.alerting_node(site))
+
+
+def _cluster(test, site=None):
     """Return a context manager for the cluster of this master."""
-    site = _site()
+    site = site or _site()
     master_name = site_nodes.master(site)
     if master_name != __opts__["id"]:
         raise BadInput(f"{__opts__['id']} is not the master", f"run this function on {master_name}")

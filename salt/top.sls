@@ -51,5 +51,8 @@ base:
     - monitoring
     - alerts
     {% if 'master' in roles and not opts.get('rpiomega_masterless') %}
+    {% if omega.swarm.enabled %}
+    - updates
+    {% endif %}
     - repo
     {% endif %}

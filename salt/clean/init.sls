@@ -2,6 +2,7 @@
     No clean state deletes the owner's data. `rpiomega reset` applies this SLS without a master.
     See docs/how-to/reset.md. -#}
 include:
+  - updates.clean
   - swarm.clean
   - replication.clean
   - apps.clean

@@ -136,6 +136,9 @@ site:
     images: false
     image: null
     upstream: https://registry-1.docker.io
+  updates:
+    window: 05:30-06:30
+    min_age: 3
   upgrades:
     security: false
     start: 02:00

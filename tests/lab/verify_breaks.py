@@ -225,6 +225,9 @@ BREAKS = {
         f"systemctl stop {IMAGE_UNITS} && docker image rm --force {SUPERVISOR_IMAGE}",
         f"systemctl start {IMAGE_UNITS}",
     ),
+    "another window for updates": Break(
+        ["unattended_updates_begin_with_their_window"], site={"updates": {"window": "11:11-12:00"}}, seen=FIRST
+    ),
     "no time for reboots": Break(
         ["reboots_happen_only_in_the_nodes_time_slot"], site={"upgrades": {"security": True, "reboot": True}}
     ),

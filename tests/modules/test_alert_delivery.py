@@ -12,8 +12,10 @@ import types
 from unittest import mock
 
 import pytest
+import yaml
 from alerts_minion import NODES, Minion, alertmanager_command
 
+from omega.apps.unattended import notices
 from omega.core import local_api
 from omega.core.polling import until
 from omega.monitoring import watchdog
@@ -84,6 +86,23 @@ def test_each_receiver_gets_the_test_alert_once(alertmanager, receiver):
     assert sorted(step.result()) == sorted(secrets)
     assert sorted(receiver.requests) == [(name, "Test") for name in sorted(secrets)]
     assert local_api.request(step.address, "GET", "/api/v2/alerts?silenced=false", 5).data == []
+
+
+def test_a_notice_arrives_once_and_is_never_resolved(alertmanager, receiver, monkeypatch):
+    secrets = {name: f"{receiver.url}/ok/{name}/{SECRET}" for name in ("ntfy", "heartbeat")}
+    alerts = {"ntfy": "a", "email": EMAIL}
+    address = alertmanager({"alerts": alerts, "heartbeat": "c"}, secrets).address
+    monkeypatch.setattr(notices, "ALERTMANAGER", address)
+    for _ in range(2):  # as after a power cut of the master
+        notices.send(notices.of_updates({"shop": "1.0 -> 1.1"}, 1.0), "omega")
+    assert until(lambda: receiver.requests, 30) == [("ntfy", "Notice")]
+
+    (alert,) = local_api.request(address, "GET", "/api/v2/alerts", 5).data
+    config = yaml.safe_load(local_api.request(address, "GET", "/api/v2/status", 5).data["config"]["original"])
+    for entry in config["receivers"]:
+        name = entry.pop("name")
+        is_resolved = name != "heartbeat" and {"name": name} not in alert["receivers"]
+        assert all(settings["send_resolved"] == is_resolved for (settings,) in entry.values())
 
 
 @pytest.mark.parametrize(("url", "response"), [("{}/wrong/x", "no such topic"), ("http://127.0.0.1:1", "refused")])

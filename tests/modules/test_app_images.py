@@ -7,12 +7,12 @@ import pytest
 import tiny_registry
 from app_project import Project
 
-from omega.apps import images, registry, runtime
+from omega.apps import images, registry
 from omega.backup import container_config
-from omega.core import dockerd, registry_errors
+from omega.core import dockerd, layout, registry_errors
 
 pytestmark = pytest.mark.cluster
-UPDATE_CHECK = f"cd {app_site.PROGRAMS} && python3 -m omega.apps.update_check >&2 && cat {runtime.OUTDATED}"
+UPDATE_CHECK = f"cd {app_site.PROGRAMS} && python3 -m omega.apps.update_check"
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +85,8 @@ def test_a_renewed_login_reaches_a_worker_and_its_update_check(site, app):
     log_in(site, "second")
     app.command("update")
     app.publish("b")
-    assert app.name in app.host.run(UPDATE_CHECK)
+    app.host.run(UPDATE_CHECK)
+    assert app.name in app.host.run(f"cat {layout.APP_VERSIONS}/{app.name}/sightings.json")
 
 
 def test_a_withdrawn_image_blocks_neither_an_update_nor_a_restore(site, app):

@@ -374,12 +374,11 @@ def test_docker_and_salt_are_always_excluded_from_upgrades(updates, upgrades):
 def can_reboot(tmp_path):
     """Call can-reboot with this program as the docker command; None: there is none."""
 
-    def call(program, timeout=20, lock="/none"):
+    def call(program, timeout=20, run="/none"):
         probe = tmp_path / "can-reboot"
         text = (ROOT / "salt/upgrades/files/can-reboot").read_text()
         assert "\ntimeout=60 " in text
-        assert "\nbackup=/run/rpiomega/backup/lock\n" in text
-        text = text.replace("\nbackup=/run/rpiomega/backup/lock\n", f"\nbackup={lock}\n")
+        text = text.replace("\nrun=/run/rpiomega\n", f"\nrun={run}\n")
         probe.write_text(text.replace("\ntimeout=60 ", f"\ntimeout={timeout} "))
         folder = tmp_path / "bin"
         folder.mkdir(exist_ok=True)
@@ -396,15 +395,17 @@ def can_reboot(tmp_path):
     return call
 
 
-def test_no_node_reboots_while_its_backup_runs(can_reboot, short_folder):
-    lock = short_folder / "lock"
+@pytest.mark.parametrize("path", ["backup/lock", "upgrade/lock", "deployments/shop", "serving", "apps/shop/lock"])
+def test_no_node_reboots_during_a_backup_or_an_update(can_reboot, short_folder, path):
+    lock = short_folder / path
+    lock.parent.mkdir(parents=True, exist_ok=True)
     with lock.open("w") as handle:
-        assert can_reboot("echo active false", lock=lock).returncode == 0
+        assert can_reboot("echo active false", run=short_folder).returncode == 0
         fcntl.flock(handle, fcntl.LOCK_EX)
-        done = can_reboot("echo active false", lock=lock)
+        done = can_reboot("echo active false", run=short_folder)
         assert (done.returncode, done.stdout) == (1, "")
-        assert "no reboot: a backup, a drill or a restore of this node runs" in done.stderr
-    assert can_reboot("echo active false", lock=lock).returncode == 0
+        assert "no reboot" in done.stderr
+    assert can_reboot("echo active false", run=short_folder).returncode == 0
 
 
 # What `docker info --format` prints, and its exit code, where the engine answers and where it does not.

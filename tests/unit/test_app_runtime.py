@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from omega.apps import local_names, registry, runtime, update_check
+from omega.apps import local_names, registry, runtime, sightings, update_check
 from omega.apps.naming import DEFINITION_LABEL, SERVICE_LABEL
 from omega.apps.state import RESTARTING, STOPPED
 from omega.apps.version import AppVersion
@@ -151,11 +151,11 @@ def test_an_update_stays_known_while_its_registry_is_down_and_a_fixed_image_has_
     fixed = dataclasses.replace(version(image="db@sha256:1"), fixed_images=["db@sha256:1"])
     apps = [version(image="old@sha256:1"), version(image="new@sha256:2"), version(image="local"), fixed]
     monkeypatch.setattr(runtime, "versions", lambda: apps)
-    monkeypatch.setattr(runtime, "OUTDATED", str(tmp_path / "outdated"))
+    monkeypatch.setattr(sightings, "_path", lambda version: str(tmp_path / version.id))
     for answer in (lambda *_: registry.Manifest("sha256:2", []), unreachable):
         monkeypatch.setattr(registry, "read_manifest", answer)
         update_check.check()
-        assert runtime.outdated_images() == {"old@sha256:1": "sha256:2"}
+        assert [sightings.is_outdated(app) for app in apps] == [True, False, False, False]
 
 
 @pytest.mark.parametrize(("network", "ports"), [("host", ["8123/tcp"]), ("bridge", [])])

@@ -21,7 +21,7 @@ from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node import api
 from rpiomega.node.steps.apps import ReadApps
-from rpiomega.node.steps.service_list import ListDeployments, ListServices, ServiceDetails, ServiceList
+from rpiomega.node.steps.service_list import Deployments, ListDeployments, ListServices, ServiceDetails, ServiceList
 from rpiomega.node.steps.services import Service
 from rpiomega.site import load
 from tests.fake_node import FakeNode
@@ -186,8 +186,8 @@ def test_ps_lists_the_ingress_only_on_request(manager, listed):
 
 
 def test_a_worker_can_neither_invent_nor_claim_a_new_app(manager, listed):
-    listed.deployments["vault"] = DeploymentProgress("m", ["main"], "starting", 0)
-    listed.deployments["game"] = DeploymentProgress("w", ["main"], "starting", 0)
+    listed.deployments.in_progress["vault"] = DeploymentProgress("m", ["main"], "starting", 0)
+    listed.deployments.in_progress["game"] = DeploymentProgress("w", ["main"], "starting", 0)
     claims = dict.fromkeys(["vault", "game", "invented"], AppState(services={"main": ServiceState(RUNNING)}))
     manager.answers[ReadApps] = lambda node, _: claims if node.remote.name == "w" else {}
     rows = json.loads(invoke("ps", "--json").stdout)
@@ -200,7 +200,7 @@ def test_a_master_that_is_no_manager_reports_the_new_apps(manager, tmp_path):
     site = SITE.replace("master, manager", "master, worker").replace("13, roles: [worker]", "13, roles: [manager]")
     (tmp_path / "site.sls").write_text(site)
     manager.answers[ReadApps] = {}
-    manager.answers[ListDeployments] = {"vault": DeploymentProgress("m", ["main"], "starting", 0)}
+    manager.answers[ListDeployments] = Deployments({"vault": DeploymentProgress("m", ["main"], "starting", 0)})
     assert "vault" in listed_names()
     manager.answers[ListDeployments] = NodeError("down")
     assert "shop_web" in listed_names()
@@ -209,12 +209,12 @@ def test_a_master_that_is_no_manager_reports_the_new_apps(manager, tmp_path):
 @pytest.mark.parametrize("starts", [True, False])
 def test_following_the_logs_of_a_new_app_waits_for_its_container(manager, listed, monkeypatch, starts):
     monkeypatch.setattr(services, "NEW_APP_POLL_INTERVAL", 0)
-    listed.deployments["vault"] = DeploymentProgress("m", ["main"], "pulling its images", 0)
+    listed.deployments.in_progress["vault"] = DeploymentProgress("m", ["main"], "pulling its images", 0)
     reports = [{}, {"vault": AppState(services={"main": ServiceState(RUNNING)})}]
 
     def read_apps(*_):
         if not starts:
-            listed.deployments.clear()
+            listed.deployments.in_progress.clear()
         return reports.pop(0)
 
     manager.answers[ReadApps] = read_apps

@@ -29,6 +29,7 @@ from omega.core.errors import Cancelled, Failure, NodeError, Refused
 from omega.core.polling import until
 
 PORT = 5496  # apps.channel_port in salt/rpiomega/defaults.yaml
+LOST = "connection_lost"  # the kind of an error
 # All in seconds.
 HANDSHAKE_TIMEOUT = 10.0
 CONNECT_TIMEOUT = 90.0  # for a slow minion to start the job
@@ -140,7 +141,7 @@ class NodeChannel:
 
     def _broken(self) -> NodeError:
         self.close()
-        return NodeError("the connection ended without an answer", "see its /var/log/salt/minion", subject=self._node)
+        return Refused(LOST, "the connection ended without an answer", "see its /var/log/salt/minion", self._node)
 
 
 # -- on a node ---------------------------------------------------------------------------------------------

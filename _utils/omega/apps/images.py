@@ -14,6 +14,9 @@ from omega.core.registry_errors import NO_PLATFORM, RegistryProblem
 from omega.core.schema import Matches
 
 _ALSO_RUNS = {"arm64": "arm", "amd64": "386"}
+# A container inherits the labels of its image. These control backups, and say to which deployment it belongs. Compose
+# sets the three exceptions in the images that it builds, and overrides them in each container.
+_CONTROL_LABEL = re.compile(r"rpiomega\.|com\.docker\.(stack|swarm|compose(?!\.(project|service|version)$))\.")
 _DATA_VARIABLE = re.compile(r"PGDATA|(\w+_)?(DATA|(DATA|DB|DATABASE|STORAGE)_?(DIR|DIRECTORY|FOLDER|PATH|ROOT))")
 
 
@@ -40,12 +43,14 @@ class ImageFacts:
     :param ports: the exposed TCP ports
     :param version: such as 1.25.4, or ""
     :param data_variables: {variable such as PGDATA: the container path that it names}
+    :param control_labels: those of its labels on which rpiomega or Docker would act
     """
 
     volumes: list[str]
     ports: list[int]
     version: Annotated[str, Matches(f"({image_versions.NUMBER})?")] = ""
     data_variables: dict[str, str] = field(default_factory=dict)
+    control_labels: dict[str, str] = field(default_factory=dict)
 
 
 def resolve(images: list[str], logins: dict[str, Any]) -> dict[str, Resolution]:
@@ -117,6 +122,7 @@ def _facts(name: str, config: dict[str, Any]) -> ImageFacts:
         ports=tcp_ports(config),
         version=image_versions.of(name, config),
         data_variables={key: path for key, path in paths.items() if _DATA_VARIABLE.fullmatch(key)},
+        control_labels={key: value for key, value in (config.get("Labels") or {}).items() if _CONTROL_LABEL.match(key)},
     )
 
 

@@ -16,6 +16,8 @@ from omega.core import dockerd, service_data, swarm_conflicts
 from omega.core.errors import BadInput, Refused
 from omega.core.schema import Name
 
+MAINTENANCE_LABEL = "rpiomega.maintenance"  # omega.swarm.nodes.labels.MAINTENANCE
+
 
 @dataclass(frozen=True)
 class NodeDetails:
@@ -25,6 +27,7 @@ class NodeDetails:
     down: bool
     data: dict[str, str]
     drained: bool = False
+    in_maintenance: bool = False
 
     @classmethod
     def from_api(cls, node: dict[str, Any]) -> NodeDetails:
@@ -36,6 +39,7 @@ class NodeDetails:
             address=advertised or node["Status"].get("Addr", ""),
             down=node["Status"]["State"] == "down",
             drained=node["Spec"].get("Availability", "active") != "active",
+            in_maintenance=labels.get(MAINTENANCE_LABEL) == node["ID"],
             data={key: value for key, value in labels.items() if service_data.is_node_label(key)},
         )
 
@@ -85,6 +89,11 @@ class Placement:
             if not node.down and not node.drained and self.node_name(node_id) == name:
                 return node_id
         return ""
+
+    def is_up(self, name: str) -> bool:
+        """Return whether a node is up and not in maintenance. The site file may have drained it for good."""
+        entries = [node for node_id, node in self.swarm.nodes.items() if self.node_name(node_id) == name]
+        return any(not node.down and not node.in_maintenance for node in entries)
 
     def holder(self, app: str) -> str:
         """Return the node that an app's folder belongs on, also after `rm`; "" if there is none."""

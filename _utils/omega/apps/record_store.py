@@ -50,6 +50,8 @@ class DeploymentRecord:
     :param version: of an app; None for a stack
     :param node: the node of an app. A replicated app may have left it: its node label counts
     :param permissions: what the owner has allowed; see rpiomega.apps.permissions
+    :param auto_update: the master updates this app by itself; see `omega.apps.unattended`
+    :param update_key: the project's `x-update`. `deploy --update` holds until that changes
     """
 
     created: float
@@ -65,6 +67,8 @@ class DeploymentRecord:
     version: Optional[AppVersion] = None
     node: str = ""
     permissions: dict[str, str] = field(default_factory=dict)
+    auto_update: bool = False
+    update_key: str = ""
 
     @property
     def app_version(self) -> AppVersion:
@@ -194,6 +198,11 @@ def replicated_apps(records: dict[str, str]) -> dict[str, str]:
     """Like `apps_on`, for the replicated apps. After a failover, their records name the wrong node."""
     versions = [record.version for record in parse_all(records).values()]
     return {version.name: version.to_text() for version in versions if version and version.replicate}
+
+
+def auto_updated(secrets: str) -> list[str]:
+    """Return the apps that have unattended updates."""
+    return [name for name, record in parse_all(read_all(secrets)).items() if record.auto_update]
 
 
 def is_versioned(name: str, stack: str) -> bool:

@@ -32,6 +32,7 @@ from omega.apps import (
     registry,
     replicas,
     rpc,
+    sightings,
     sockets,
     tags,
     validation,
@@ -68,7 +69,6 @@ from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, until
 
 ENGINE_TIMEOUT = 120.0  # seconds
-OUTDATED = "/run/rpiomega/outdated-images.json"  # written by omega.apps.update_check
 IMAGE_BUILDER = "/usr/local/lib/rpiomega/supervisor-image"  # installed by salt/apps/image.sls
 STATE_FILE = ".rpiomega.json"  # in the app's folder
 # A container that exits within so many seconds before or after the start of a stop did not end by itself. At a shutdown
@@ -148,11 +148,6 @@ def versions() -> list[AppVersion]:
 def states() -> dict[str, AppState]:
     """Return the state of each app of which this node has a version."""
     return {version.name: App(version.name).state(version) for version in versions()}
-
-
-def outdated_images() -> dict[str, str]:
-    """Return {image with its digest: the other digest that its tag named at the last check}."""
-    return dict(json.loads(files.read(OUTDATED) or "{}"))
 
 
 def absent_disk(path: str, recorded: str = "") -> str:
@@ -521,7 +516,6 @@ class App:
     def state(self, version: AppVersion) -> AppState:
         """Return the state of the app and its services. Changes nothing."""
         found = self.containers()
-        newer = {digest for pin, digest in outdated_images().items() if pin in version.images}
         result = AppState(
             version.id,
             _with_host_ports(version, self._service_states(version, found), found),
@@ -529,7 +523,7 @@ class App:
             release=_release(version),
             deployed=self.data_state().deployed,
             phase=journal.phase(self.name),
-            is_outdated=bool(newer.difference(version.rejected)),
+            is_outdated=sightings.is_outdated(version),
         )
         pull_lock = f"{self.runtime}/pulling"
         if files.locked(pull_lock):

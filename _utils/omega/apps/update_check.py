@@ -1,36 +1,53 @@
 """
-Find out for which images of this node's apps the registry has a newer one. Downloads no image.
+Find out for which images of this node's apps the registry has a newer one, and keep their `sightings`.
 
-salt/apps runs this module twice a day. `rpiomega update` asks the registries itself.
+salt/apps runs this module twice a day; it downloads no image. An update asks the registries itself.
 """
 
 from __future__ import annotations
 
-import json
+import time
 
-from omega.apps import registry, runtime
-from omega.core import files, registry_errors
+from omega.apps import registry, runtime, sightings
+from omega.apps.sightings import Sighting
+from omega.apps.version import AppVersion
+from omega.core import clock, registry_errors
 
 
 def check() -> None:
-    """Write `runtime.OUTDATED`. An image whose registry does not answer keeps its last result."""
-    before = runtime.outdated_images()
-    outdated = {}
+    """Ask the registries. An app keeps its last result if one of them does not answer."""
     for version in runtime.versions():
-        for pinned in {service["image"] for service in version.services.values()}:
-            name, _, digest = pinned.partition("@")
-            current = before.get(pinned, digest)
-            # An image that the project itself pins to a digest has no tag that could move.
-            if digest and pinned not in version.fixed_images:
-                try:
-                    current = registry.read_manifest(name, version.logins).digest
-                except registry.RegistryError as error:
-                    print(f"{version.name}: {error.problem.failure(name, 'this node')}")
-                    if error.problem.kind in registry_errors.NOT_OFFERED:
-                        current = digest
-            if current != digest:
-                outdated[pinned] = current
-    files.write(runtime.OUTDATED, json.dumps(outdated))
+        try:
+            observe(version, _current_digests(version), save=True)
+        except registry.RegistryError:
+            continue
+
+
+def observe(version: AppVersion, digests: dict[str, str], save: bool) -> list[Sighting]:
+    """
+    Return the sightings that are newer than a version, the oldest first.
+
+    :param digests: {image: what its tag names now}, without the tags that their registries no longer offer
+    :param save: False in a dry run
+    """
+    current = {image: digests.get(image, deployed) for image, deployed in sightings.deployed_digests(version).items()}
+    now = 0.0 if clock.synchronised() is False else time.time()
+    known = sightings.with_current(sightings.read(version), current, now)
+    if save:
+        sightings.write(version, known)
+    return known[1:]
+
+
+def _current_digests(version: AppVersion) -> dict[str, str]:
+    digests = {}
+    for image in sightings.deployed_digests(version):
+        try:
+            digests[image] = registry.read_manifest(image, version.logins).digest
+        except registry.RegistryError as error:
+            print(f"{version.name}: {error.problem.failure(image, 'this node')}")
+            if error.problem.kind not in registry_errors.NOT_OFFERED:
+                raise
+    return digests
 
 
 if __name__ == "__main__":

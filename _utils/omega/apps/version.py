@@ -279,6 +279,10 @@ def keep_in_folder(compose: dict[str, Any], key: str) -> None:
 def add_volume(compose: dict[str, Any], service: str, target: str) -> str:
     """Add a named volume to a project in place of an anonymous one, and return its key."""
     key = f"{service}_{service_data.slug(target)}"
+    names = {volume.get("name") for volume in compose["volumes"].values()}
+    # An image chooses the target, and must neither get another volume nor replace its definition.
+    while key in compose["volumes"] or f"{compose['name']}_{key}" in names:
+        key += f"-{digest([service, target])}"
     compose["volumes"][key] = {"name": f"{compose['name']}_{key}"}
     keep_in_folder(compose, key)
     return key

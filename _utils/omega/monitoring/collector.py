@@ -21,7 +21,8 @@ from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
-from omega.apps import naming, replicas, runtime
+from omega.apps import journal, naming, replicas, runtime
+from omega.apps.placement import MAINTENANCE_LABEL
 from omega.apps.state import FAILING
 from omega.core import backup_state, constraints, consul_agent, disk_health, dockerd, local_api, quorum, urls
 from omega.monitoring import watchdog
@@ -38,7 +39,6 @@ BACKUP_STATE = Path("/var/lib/rpiomega/backup/state.json")
 REBOOT_REQUIRED = Path("/run/reboot-required")
 DOCKER_PID_FILE = Path(dockerd.PID_FILE)
 SERF_ALIVE = 1  # hashicorp/serf, MemberStatus
-MAINTENANCE_LABEL = "rpiomega.maintenance"  # omega.swarm.nodes.labels.MAINTENANCE
 # Bits 0 to 3 of `vcgencmd get_throttled`; 16 to 19 are the same since boot (raspberrypi.com/documentation/computers).
 CONDITIONS = ("under_voltage", "frequency_capped", "throttled", "soft_temperature_limit")
 SINCE_BOOT_SHIFT = 16
@@ -244,7 +244,8 @@ def apps(settings: MonitoringSettings) -> Iterator[Sample]:
         return
     for name, app in runtime.states().items():
         yield "app_should_answer", {"app": name}, app.should_answer
-        if os.path.isdir(naming.gate_of(name)):
+        # A version that converts its data may be unhealthy for long. If it fails, its update reports that.
+        if os.path.isdir(naming.gate_of(name)) and app.phase != journal.STARTING:
             failing = [service for service in app.services.values() if service.state in FAILING]
             yield "app_failing_services", {"app": name}, len(failing)
 

@@ -78,10 +78,15 @@ def monitoring_node(site: dict[str, Any]) -> str:
     return site["monitoring"].get("node") or master(site) or ""
 
 
+def alerting_node(site: dict[str, Any]) -> str:
+    """Return the `monitoring_node`, or "" if its alerts have no receiver."""
+    has_receiver = any(((site.get("monitoring") or {}).get("alerts") or {}).values())
+    return monitoring_node(site) if has_receiver else ""
+
+
 def monitoring_deputy(site: dict[str, Any]) -> str:
     """Return the name of the manager that sends an alert when the monitoring node fails, or ""."""
-    has_receiver = any(((site.get("monitoring") or {}).get("alerts") or {}).values())
-    return silence.deputy(monitoring_node(site), with_role(site, "manager")) if has_receiver else ""
+    return silence.deputy(alerting_node(site), with_role(site, "manager"))
 
 
 def consul_servers(site: dict[str, Any]) -> list[str]:

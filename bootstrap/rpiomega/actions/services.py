@@ -66,6 +66,7 @@ class Swarm:
     """The services by name and the nodes by NodeID, as `manager` lists them.
 
     :param new_apps: see `read_swarm_with_new_apps`
+    :param auto_updated: from the same function, the apps that have unattended updates
     """
 
     site: Site
@@ -75,6 +76,7 @@ class Swarm:
     overlays: Sequence[str] = ()
     new_apps: dict[str, DeploymentProgress] = field(default_factory=dict)
     copy_urls: dict[str, list[str]] = field(default_factory=dict)
+    auto_updated: Sequence[str] = ()
 
     @property
     def apps(self) -> dict[str, Service]:
@@ -160,12 +162,21 @@ def read_swarm_with_new_apps(session: Session) -> Swarm:
         with contextlib.suppress(NodeError):  # nothing is deployed while the master is down
             deployments = session.node(master.name, wait=0).step(ListDeployments(), dry_run=True)
 
-    new_apps = {app: progress for app, progress in deployments.items() if app not in listed.services}
+    new_apps = {app: progress for app, progress in deployments.in_progress.items() if app not in listed.services}
     services = dict(listed.services)
     for app, progress in new_apps.items():
         supervisor = Service(running=0, desired=1, stack=app, app_services=progress.services)
         services[app] = ServiceDetails(supervisor, tasks=[], tty=False)
-    return Swarm(session.site, manager.remote, services, listed.nodes, listed.overlays, new_apps, listed.copy_urls)
+    return Swarm(
+        session.site,
+        manager.remote,
+        services,
+        listed.nodes,
+        listed.overlays,
+        new_apps,
+        listed.copy_urls,
+        deployments.auto_updated,
+    )
 
 
 def rows(session: Session, swarm: Swarm, name: str | None = None, with_system: bool = False) -> list[dict[str, Any]]:
@@ -263,6 +274,7 @@ def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | 
         "nodes": [node] if node else [],
         "ports": [port if ":" in port else f"{address}:{port}" for port in ports],
         "services": {key: state.state for key, state in services.items()},
+        "auto_update": name in swarm.auto_updated,
         "status": status,
     }
 

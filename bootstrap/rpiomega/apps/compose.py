@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import difflib
 import io
 import os
 import re
@@ -39,7 +40,9 @@ CLOCK_FILES = ("/etc/localtime", "/etc/timezone")  # of the node; always mounted
 PLAIN_VARIABLES = re.compile("COMPOSE_.*|DOCKER_CONFIG|HOME|PATH|PWD|LANG|TZ|USER|P?[UG]ID")
 _WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
 _COMMENT = re.compile(r"(^|\s)#.*")
+AUTO = "auto"
 OFF = "off"
+UPDATE_MODES = (AUTO, OFF)
 REPLICATE_MODES = (replicas.AUTO, replicas.MANUAL, OFF)
 
 
@@ -56,6 +59,7 @@ class Project:
     :param inputs: the files that the project makes Compose read; relative only with a variable or a ``~``
     :param shell_variables: the variables that it takes from the shell, except PLAIN_VARIABLES
     :param replicate: its `x-replicate`: one of REPLICATE_MODES, or ""
+    :param update: its `x-update`: one of UPDATE_MODES, or ""
     """
 
     files: list[Path]
@@ -66,6 +70,7 @@ class Project:
     inputs: list[Path] = field(default_factory=list)
     shell_variables: list[str] = field(default_factory=list)
     replicate: str = ""
+    update: str = ""
 
     @property
     def name(self) -> str:
@@ -160,7 +165,8 @@ def load(
         notes=config.warnings,
         inputs=implicit_files + referenced_files,
         shell_variables=shell_variables,
-        replicate=_mode(config.document, source),
+        replicate=_mode(config.document, "x-replicate", REPLICATE_MODES, source),
+        update=_mode(config.document, "x-update", UPDATE_MODES, source),
     )
 
 
@@ -336,16 +342,21 @@ def _variables_of_secrets(
     return {name: value for name, value in values.items() if value is not None}, config.shell_variables
 
 
-def _mode(document: dict[str, Any], source: str) -> str:
-    """Return the value of the top-level key `x-replicate`. Raise BadInput."""
-    value = document.get("x-replicate", "")
+def _mode(document: dict[str, Any], key: str, modes: Sequence[str], source: str) -> str:
+    """Return the value of a top-level key, such as `x-replicate`: one of `modes`, or "". Raise BadInput."""
+    value = document.get(key, "")
     mode = value
     if isinstance(value, bool):
-        mode = replicas.AUTO if value else OFF
-    if mode not in ("", *REPLICATE_MODES):
-        raise BadInput(f"invalid x-replicate {value!r}", f"use one of {', '.join(REPLICATE_MODES)}", subject=source)
-    if any("x-replicate" in service for service in document["services"].values()):
-        raise BadInput("x-replicate applies to the whole app", "move it to the top level of the file", subject=source)
+        mode = AUTO if value else OFF
+    if mode not in ("", *modes):
+        raise BadInput(f"invalid {key} {value!r}", f"use one of {', '.join(modes)}", subject=source)
+    if any(key in service for service in document["services"].values()):
+        raise BadInput(f"{key} applies to the whole app", "move it to the top level of the file", subject=source)
+    # Compose accepts any key that begins with x-, so nothing else would notice a misspelled one.
+    for section in (document, *document["services"].values()):
+        others = [name for name, given in section.items() if name != key and given in modes]
+        if typos := difflib.get_close_matches(key, others, cutoff=0.75):
+            raise BadInput(f"unknown key {typos[0]}", f"write {key}, at the top level of the file", subject=source)
     return str(mode)
 
 

@@ -50,6 +50,11 @@ class _DeployCommand(options.SectionedCommand):
     type=click.Choice(compose.REPLICATE_MODES),
     help="Copy the app to another manager each minute; without a mode: auto, which fails over by itself. Remembered.",
 )
+@click.option(
+    "--update",
+    type=click.Choice(compose.UPDATE_MODES),
+    help="auto: the cluster installs newer images at night, and undoes an update that fails. Remembered.",
+)
 @click.option("--pull", is_flag=True, help="Use the images that the tags name now, also as the base of builds.")
 @click.option("--build", is_flag=True, help="Build each service that has `build`, even if a registry has its `image`.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")

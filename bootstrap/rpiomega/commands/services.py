@@ -43,6 +43,8 @@ def _table(rows: list[dict[str, Any]]) -> list[str]:
     lines: list[tuple[str, ...]] = [("NAME", "RUNNING", "NODES", "URL", "DATA", "STATUS")]
     for row in rows:
         nodes, status = _with_replica(row) if "replica" in row else (row["nodes"], row["status"])
+        if row.get("auto_update"):
+            status = f"{status}; updates: auto" if status else "updates: auto"
         lines += itertools.zip_longest(
             [row["name"]],
             [f"{row['running']}/{row['desired']}"],

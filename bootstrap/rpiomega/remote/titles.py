@@ -47,7 +47,8 @@ COMPONENTS = {
     "swap": "Swap",
     "swarm": "Swarm",
     "time": "Clock",
-    "upgrades": "Automatic updates",
+    "updates": "Unattended updates of apps",
+    "upgrades": "Security updates",
     "wireguard": "WireGuard",
 }
 

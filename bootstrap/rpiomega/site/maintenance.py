@@ -6,7 +6,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from rpiomega.site.values import Image, Mirror, PackagePattern, Section, Size, TimeOfDay, TimeServer
+from rpiomega.site.values import Image, Mirror, PackagePattern, Section, Size, TimeOfDay, TimeServer, TimeWindow
 
 
 class Time(Section):
@@ -34,6 +34,15 @@ class Upgrades(Section):
         False, description="Reboot when an update requires it, provided that all managers are reachable."
     )
     hold: list[PackagePattern] = Field([], description="Additional packages to exclude.")
+
+
+class Updates(Section):
+    """Unattended updates of the apps that have `x-update: auto`."""
+
+    window: TimeWindow = Field(
+        "05:30-06:30", description="When an update may begin, in the master's time zone. Equal times: all day."
+    )
+    min_age: int = Field(3, ge=0, le=90, description="Days for which the cluster must have known a new image.")
 
 
 class Replication(Section):

@@ -15,7 +15,7 @@ from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
 from rpiomega.site.firewall import Firewall
 from rpiomega.site.ingress import Ingress
-from rpiomega.site.maintenance import Cache, Journal, Replication, Time, Upgrades
+from rpiomega.site.maintenance import Cache, Journal, Replication, Time, Updates, Upgrades
 from rpiomega.site.monitoring import Monitoring
 from rpiomega.site.remote import Cloud, Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
@@ -47,6 +47,7 @@ class Site(Section, Roles[Node]):
     monitoring: Monitoring = Monitoring()
     sources: Sources = Sources()
     cache: Cache = Cache()
+    updates: Updates = Updates()
     upgrades: Upgrades = Upgrades()
     time: Time = Time()
     journal: Journal = Journal()

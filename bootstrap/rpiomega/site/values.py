@@ -104,6 +104,9 @@ TimeServer = _string(
     rf"{_HOST}|{_IPV6}", "a host name or IP address", "list one server per entry, without a port", ipv6=True
 )
 TimeOfDay = _string(r"([01]\d|2[0-3]):[0-5]\d", "a time of day (HH:MM)", 'example, with the quotes: "02:30"')
+TimeWindow = _string(
+    r"([01]\d|2[0-3]):[0-5]\d-([01]\d|2[0-3]):[0-5]\d", "a time window (HH:MM-HH:MM)", 'example: "23:00-01:00"'
+)
 Size = _string(r"|[1-9]\d*[KMG]", "a size in K, M or G", "example: 64M")
 Image = _string(
     r"(?!.*//)[a-z0-9][A-Za-z0-9._:/-]*(@sha256:[0-9a-f]{64})?",

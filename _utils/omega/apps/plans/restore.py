@@ -190,6 +190,7 @@ def restored_record(earlier: DeploymentRecord, current: DeploymentRecord) -> Dep
     """Return an earlier record for the app's current node. It shares no route that the owner no longer shares."""
     version = replace(earlier.app_version, disks=current.app_version.disks, replicate=current.app_version.replicate)
     record = replace(earlier, node=current.node, version=version.rejecting(_rejected(version, current.app_version)))
+    record = replace(record, auto_update=current.auto_update, update_key=current.update_key)
     public = {name for name in earlier.permissions if name.startswith(PUBLIC_PERMISSION)}
     if public <= current.permissions.keys():
         return record

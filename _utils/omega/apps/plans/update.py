@@ -184,6 +184,7 @@ def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
         return plan
 
     new = _updated_record(facts, options.timeout)
+    plan.operations += _label_questions(facts)
     if not options.new_data_path:
         plan.operations += data_path_questions(old, new, facts.images)
     if old.version:
@@ -200,6 +201,20 @@ def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
         _add_backup(plan, facts, options.with_backup)
         plan.operations.append(DeployStack(name, new))
     return plan
+
+
+def _label_questions(facts: UpdateFacts) -> list[Question]:
+    """Return a question for each new image that adds, changes or drops one of the `ImageFacts.control_labels`."""
+    questions = []
+    for old, new in facts.newer.items():
+        if new not in facts.images:  # only in a dry run, or for a stack
+            continue
+        before = facts.images[old].control_labels if old in facts.images else {}
+        if keys := sorted({key for key, _ in before.items() ^ facts.images[new].control_labels.items()}):
+            statement = f"the new {new.partition('@')[0]} changes labels that control the cluster: {', '.join(keys)}"
+            hint = "see `rpiomega help security updates`; to accept them, use a terminal, or `rpiomega deploy --pull`"
+            questions.append(Question("image_labels", statement, hint))
+    return questions
 
 
 def _updated_record(facts: UpdateFacts, timeout: int) -> DeploymentRecord:

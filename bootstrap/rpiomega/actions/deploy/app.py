@@ -55,6 +55,7 @@ class DeployRequest:
     new_data_path: bool = False
     retry: bool = False
     no_backup: bool = False
+    update: str = ""
 
 
 class AppDeployment:
@@ -127,6 +128,17 @@ class AppDeployment:
             facts = replace(facts, name_search=PortSearch(name_plan, self._with_routes, self.session.yes))
         if cluster.execute(plan_deploy(facts)):
             self.builds.collect()
+        cluster.say(*self._describe_updates(record))
+
+    def _describe_updates(self, record: DeploymentRecord) -> Iterator[str]:
+        if not record.auto_update:
+            if self.previous and self.previous.auto_update:
+                yield "unattended updates: off"
+            return
+        updates = self.session.site.updates
+        yield f"unattended updates: at {updates.window}, to images that have been known for {updates.min_age} d"
+        if all(image == pin for image, pin in record.images.items()):
+            yield "note: none of its images has a tag in a registry, so there is nothing to update"
 
     def _choose_node(self, requested: str) -> tuple[str, NodeReport]:
         """Return the node of the app, and its report. Raise Refused (``no_node``)."""

@@ -76,7 +76,7 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
             deployment = app.AppDeployment(cluster, project, converted, builds, previous, deployment_lock)
             deployment.deploy(record, request, problems, consent, name_plan)
         else:
-            _check_stack(project, request, problems)
+            _check_stack(project, request, record, problems)
             if consent.ask(session):
                 _deploy_stack(cluster, project, converted, builds, record, None if request.new_data_path else previous)
     except Refused as error:
@@ -96,7 +96,18 @@ def _new_record(project: Project, request: DeployRequest, previous: DeploymentRe
         ingress_option=previous.ingress_option if previous else "",
         source=os.path.abspath(project.files[0]),
         images=previous.images if previous and not request.pull else {},
+        auto_update=wants_auto_update(request.update, project.update, previous),
+        update_key=project.update,
     )
+
+
+def wants_auto_update(option: str, key: str, previous: DeploymentRecord | None) -> bool:
+    """Return the owner's latest choice: the `option` --update, or else an edit of the `key` x-update."""
+    if option:
+        return option == compose.AUTO
+    if previous and previous.update_key == key:
+        return previous.auto_update
+    return key == compose.AUTO
 
 
 def _forced_builds(project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> list[str]:
@@ -202,11 +213,14 @@ def _ingress_option(request: DeployRequest, previous: DeploymentRecord | None) -
     return request.ingress or (previous.ingress_option if previous else "")
 
 
-def _check_stack(project: Project, request: DeployRequest, problems: list[str]) -> None:
+def _check_stack(project: Project, request: DeployRequest, record: DeploymentRecord, problems: list[str]) -> None:
     if request.node:
         raise BadInput("--node is for apps", "give the stack's services a placement constraint")
     if project.replicate not in ("", compose.OFF):
         raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
+    if record.auto_update:
+        cause = "only an app can be updated unattended: a failed update of a stack would not get its data back"
+        raise BadInput(cause, "add --update off, and use `rpiomega update`")
     compose.refuse(project, problems)
 
 

@@ -100,8 +100,16 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     yield from _swarm_membership(cluster, name)
     yield from _consul_membership(cluster, name)
     yield from _master_archive(cluster, name)
+    yield from _unattended_updates(cluster, name)
     yield from backup.check(name, cluster.backups.get(name), cluster.site)
     yield from _monitoring(name, cluster.monitoring.get(name, MonitoringHealth()))
+
+
+def _unattended_updates(cluster: ClusterView, name: str) -> Iterator[Finding]:
+    if name != cluster.site.master.name:
+        return
+    for notice in cluster.facts[name].update_problems:
+        yield Finding(name, "update", "warning", f"{notice.summary}: {notice.details}", notice.hint)
 
 
 def _monitoring(name: str, health: MonitoringHealth) -> Iterator[Finding]:

@@ -122,7 +122,8 @@ class SendTestAlert(Step[list[Name]]):
     address: str = "http://127.0.0.1:9093"  # monitoring.alertmanager in salt/rpiomega/defaults.yaml
 
     def result(self) -> list[Name]:
-        receivers = [item["name"] for item in self._request("/api/v2/receivers").data if item["name"] != "discard"]
+        names = [item["name"] for item in self._request("/api/v2/receivers").data]
+        receivers = [name for name in names if name != "discard" and not name.endswith("_notices")]
         before = self._counters()
         started = time.time()
         now = datetime.datetime.now(datetime.timezone.utc)

@@ -15,6 +15,8 @@ from omega.apps import crashes, replicas, runtime
 from omega.apps.crashes import Crashes
 from omega.apps.naming import APP_LABEL
 from omega.apps.state import AppState
+from omega.apps.unattended import journal
+from omega.apps.unattended.notices import Notice
 from omega.core import dockerd, events, layout, mounts, remote_placement, service_data
 from omega.core.schema import Keys, Name
 from rpiomega.node import api, formula_tree, mark, saved, usage
@@ -118,6 +120,7 @@ class ClusterStatus:
     :param absent_disks: the mount points of /etc/fstab that are not mounted
     :param memory: app, stack or single service -> the bytes that its containers use on this node
     :param log: see `omega.core.events`
+    :param update_problems: of the unattended updates (the master only)
     :param busy: "Docker" or "Consul" if it has not responded because the node is overloaded; the rest is then
         incomplete
     """
@@ -144,6 +147,7 @@ class ClusterStatus:
     absent_disks: list[str] = field(default_factory=list)
     memory: dict[str, int] = field(default_factory=dict)
     log: list[events.Event] = field(default_factory=list)
+    update_problems: list[Notice] = field(default_factory=list)
     busy: str = ""
 
 
@@ -186,6 +190,7 @@ class ReadClusterStatus(Step[ClusterStatus]):
             **(_volumes(self.board) if info else {}),
             **(_apps() if info and self.board.live else {}),
             log=events.read(self.board.path(events.PATH)),
+            update_problems=journal.open_problems() if self.board.live else [],
             pool=replicas.read_status() if self.board.live else None,
             busy=api.busy_daemon(self.board),  # after all queries
         )

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.apps import in_progress, naming
+from omega.apps import in_progress, naming, record_store
 from omega.apps.in_progress import DeploymentProgress
 from omega.apps.placement import NodeDetails
-from omega.core import routes
+from omega.core import layout, routes
 from omega.core.schema import Name
 from rpiomega.node import api
 from rpiomega.node.errors import StepError
@@ -36,6 +36,14 @@ class ServiceDetails:
 
 
 @dataclass(frozen=True)
+class Deployments:
+    """What only the master knows: the apps that are being deployed, and those that have unattended updates."""
+
+    in_progress: dict[Name, DeploymentProgress] = field(default_factory=dict)
+    auto_updated: list[Name] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
 class ServiceList:
     """The swarm's services by name, its nodes by NodeID, and the names of its overlay networks.
 
@@ -46,18 +54,18 @@ class ServiceList:
     services: dict[Name, ServiceDetails]
     nodes: dict[Name, NodeDetails]
     overlays: list[str] = field(default_factory=list)
-    deployments: dict[Name, DeploymentProgress] = field(default_factory=dict)
+    deployments: Deployments = field(default_factory=Deployments)
     copy_urls: dict[Name, list[Url]] = field(default_factory=dict)
 
 
 @dataclass
-class ListDeployments(Step[dict[Name, DeploymentProgress]]):
-    """Returns the apps that are being deployed. On the master."""
+class ListDeployments(Step[Deployments]):
+    """Returns the `Deployments`. On the master."""
 
     step_name = "list_deployments"
 
-    def result(self) -> dict[str, DeploymentProgress]:
-        return in_progress.read()
+    def result(self) -> Deployments:
+        return _deployments()
 
 
 @dataclass
@@ -67,7 +75,7 @@ class ListServices(Step[ServiceList]):
     step_name = "list_services"
 
     def result(self) -> ServiceList:
-        deployments = in_progress.read()  # first, so that an app whose deployment ends now is in either list
+        deployments = _deployments()  # first, so that an app whose deployment ends now is in either list
         nodes = self._get("/nodes")
         listed = self._get("/services?status=true")
         entries = [entry for entry in listed if not naming.is_sealed(entry["Spec"]["Name"])]
@@ -85,6 +93,10 @@ class ListServices(Step[ServiceList]):
         if problem:
             raise StepError(problem, "rpiomega status")
         return response
+
+
+def _deployments() -> Deployments:
+    return Deployments(in_progress.read(), record_store.auto_updated(layout.SECRETS))
 
 
 def _service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> ServiceDetails:
