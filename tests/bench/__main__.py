@@ -30,8 +30,8 @@ def main(only: str, nodes: int | None, output: Path | None) -> None:
         raise click.UsageError(f"unknown section {', '.join(unknown)}: choose from {', '.join(SECTIONS)}")
     if nodes and not output:
         raise click.UsageError("--nodes needs --output, so that a trial does not replace the published results")
-    if os.environ.get("RPIOMEGA_LAB") and not set(names) <= {"apps", "computing", "compose", "monitoring"}:
-        raise click.UsageError("RPIOMEGA_LAB needs --only apps, computing, compose or monitoring")
+    if os.environ.get("RPIOMEGA_LAB") and not set(names) <= {"apps", "computing", "compose", "update", "monitoring"}:
+        raise click.UsageError("RPIOMEGA_LAB needs --only apps, computing, compose, update or monitoring")
     results_file, page = report.RESULTS, report.PAGE
     if output:
         output.mkdir(parents=True, exist_ok=True)
@@ -57,7 +57,11 @@ def run_section(name: str, nodes: int | None) -> dict:
         lab = state.existing(existing)
     else:
         lab = state.Lab(
-            f"bench{name}", nodes=nodes or default_nodes, salt="pip", ingress=name in ("apps", "compose", "replication")
+            f"bench{name}",
+            nodes=nodes or default_nodes,
+            salt="pip",
+            ingress=name in ("apps", "compose", "replication"),
+            registry=name == "update",
         )
     section = Section(
         date=time.strftime("%Y-%m-%d"),

@@ -64,6 +64,11 @@ COMPOSE = {
     "Memory of a supervisor with a route, MB": "supervisor",
     "Twenty apps answer after a power cut of all nodes, s": "return",
 }
+UPDATE = {
+    "Downtime with `docker compose up`, s": "plain",
+    "With `rpiomega update`, 500 files of 1 MB, s": "files",
+    "With `rpiomega update`, one SQLite file of 500 MB, s": "database",
+}
 REPLICATION = {
     "From a power cut to an answer by HTTPS, s": "failover",
     "Writes lost in a cut just before the next copy, s": "lost",
@@ -133,6 +138,7 @@ def goals(results: dict) -> list[tuple[str, float | None, str, str, float]]:
         *_monitoring_goals(results),
         *_app_goals(results),
         *_compose_goals(results),
+        *_update_goals(results),
         *_replication_goals(results),
     ]
 
@@ -153,6 +159,15 @@ def _compose_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         ("An app's throughput against a stack's, large responses", ratio["large"], "times", "at least", 0.8),
         ("Memory of an app's supervisor", values["supervisor"], "MB", "at most", 15),
         ("Apps that return after a power cut, of twenty", values["returned"], "apps", "at least", 20),
+    ]
+
+
+def _update_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
+    values = collections.defaultdict(lambda: MISSING, results.get("update", {}).get("values", {}))
+    longer = {key: values[key] - values["plain"] for key in ("files", "database")}
+    return [
+        ("An update's downtime with 500 MB of files, against Compose", longer["files"], "s longer", "at most", 10),
+        ("The same with a database of 500 MB", longer["database"], "s longer", "at most", 10),
     ]
 
 
@@ -278,6 +293,7 @@ def markdown(results: dict) -> str:
         "Memory": [images.get("memory"), _columns("MiB", memory)],
         "A cloud node": [times(CLOUD, WALL), _columns("", tunnel)],
         "Apps under Compose": [_values(results, "compose", COMPOSE)],
+        "An update": [_values(results, "update", UPDATE)],
         "A replicated app": [_values(results, "replication", REPLICATION)],
         "Computing": [_values(results, "computing", COMPUTING)],
         "A stack and the ingress": [

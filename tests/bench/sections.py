@@ -30,6 +30,7 @@ from tests.bench.compose import compose, computing
 from tests.bench.meter import Meter
 from tests.bench.monitoring import monitoring
 from tests.bench.replication import replication
+from tests.bench.update import update
 
 ANSIBLE = Path(__file__).with_name("ansible")
 RUNS = 3
@@ -152,6 +153,7 @@ SECTIONS = {
     "computing": (computing, 3),
     "compose": (compose, 3),
     "disk": (disk, 3),
+    "update": (update, 3),
     "monitoring": (monitoring, 3),
     "replication": (replication, 3),
 }
