@@ -46,10 +46,12 @@ def current_pins():
     """Return the pins of this checkout. Docker and Debian's packages have none."""
     site = yaml.safe_load((SETTINGS / "site.yaml").read_text())["site"]
     lego = re.search(r'^VERSION = "(.+)"', LEGO_RELEASE.read_text(), re.MULTILINE)[1]
+    rest_server = yaml.safe_load((SETTINGS / "defaults.yaml").read_text())["rest_server"]["version"]
     rows = [
         ("Traefik", tag(site["ingress"]["image"]), "traefik/traefik", "ingress.image"),
         ("Consul", tag(site["consul"]["image"]), "hashicorp/consul", "consul.image"),
         ("restic", site["backup"]["restic"]["version"], "restic/restic", "backup.restic.version, restic_release.py"),
+        ("rest-server", rest_server, "restic/rest-server", "defaults.yaml"),
         ("lego", lego, "go-acme/lego", "lego_release.py"),
         ("Salt", locked("salt", f"salt-{site['salt']['version']}.txt"), "saltstack/salt", "salt-*.in, make lock"),
         ("b2", locked("b2", "b2.txt"), "Backblaze/B2_Command_Line_Tool", "make lock"),

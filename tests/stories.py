@@ -25,6 +25,7 @@ CODE = {
         "bootstrap/*/recovery.py",
         "bootstrap/*/master_restore.py",
         "bootstrap/*/backup/restore.py",
+        "bootstrap/*/backup/targets.py",
         "_modules/cluster_restore.py",
         "_utils/*/recover*",
         "_utils/omega/restore/node.py",

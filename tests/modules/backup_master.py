@@ -1,6 +1,7 @@
 """A backup master without SSH: the real board program, with a directory as its root."""
 
 import json
+import os
 import pathlib
 import subprocess
 import sys
@@ -19,6 +20,20 @@ from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote
 from rpiomega.site import load
 
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+SAVE = """
+import json, os, sys
+from omega.backup import groups, restic, save, settings
+from omega.backup.progress import Progress
+given = json.loads(sys.argv[1])
+root, cluster, node = (given.pop(name) for name in ("root", "cluster", "node"))
+dirs = settings.BackupDirs(*(f"{root}/{name}" for name in ("etc", "var", "run")))
+dirs.create()
+own = settings.BackupSettings(node=node, cluster=cluster, master=True)
+context = save.RunContext("1", own, dirs, restic.Repository(**given), Progress(dirs.progress))
+paths = tuple(path for path in groups.MASTER_PATHS if os.path.exists(path))
+print(json.dumps(save.save_group(context, groups.BackupGroup("salt", "hot", paths, exclude=groups.ALWAYS_EXCLUDED))))
+"""
 SHIM = """
 import json, os, subprocess, sys
 root = sys.argv[1]
@@ -70,6 +85,20 @@ class Board:
 
     def bucket(self):
         return json.loads((self.folder / "bucket.json").read_text())
+
+
+def save_salt_group(board, repository, scratch, cluster="omega", node="pi1"):
+    """Save the group as a run does, in a process for which the board's folder is /etc and /srv."""
+    given = {"root": str(scratch), "cluster": cluster, "node": node, **vars(repository)}
+    own = board.root
+    mounts = f"mount -t overlay -o lowerdir={own}/etc:/etc none /etc && mount --bind {own}/srv /srv"
+    command = ["unshare", "--mount", "sh", "-c", f'{mounts} && exec "$@"', "sh", sys.executable, "-c", SAVE]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT / "_utils")}
+    done = subprocess.run(
+        [*command, json.dumps(given)], env=environment, capture_output=True, text=True, check=False, timeout=120
+    )
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)["snapshot"]
 
 
 def text(service, names=("pi1", "pi2"), cluster="omega", **backup):

@@ -8,8 +8,6 @@ import json
 import os
 import pathlib
 import shutil
-import subprocess
-import sys
 import time
 
 import backup_master
@@ -33,7 +31,6 @@ from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.long
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
 KEYS = "etc/salt/pki/master"
 FILES = {
     f"{KEYS}/master.pem": "the master's own key",
@@ -49,21 +46,6 @@ FILES = {
     "srv/rpiomega/formula/salt/top.sls": "of the formula",
     "srv/rpiomega/served/consul.tar": "an image that the bootstrap brings",
 }
-
-
-SAVE = """
-import json, os, sys
-from omega.backup import groups, restic, save, settings
-from omega.backup.progress import Progress
-given = json.loads(sys.argv[1])
-root, cluster, node = (given.pop(name) for name in ("root", "cluster", "node"))
-dirs = settings.BackupDirs(*(f"{root}/{name}" for name in ("etc", "var", "run")))
-dirs.create()
-own = settings.BackupSettings(node=node, cluster=cluster, master=True)
-context = save.RunContext("1", own, dirs, restic.Repository(**given), Progress(dirs.progress))
-paths = tuple(path for path in groups.MASTER_PATHS if os.path.exists(path))
-print(json.dumps(save.save_group(context, groups.BackupGroup("salt", "hot", paths, exclude=groups.ALWAYS_EXCLUDED))))
-"""
 
 
 class Lost:
@@ -110,17 +92,7 @@ class Lost:
         self.repository = self.of_node["pi1"]
 
     def save(self, cluster="omega", node="pi1", into="pi1"):
-        """Save the group as a run does, in a process for which the board's folder is /etc and /srv."""
-        given = {"root": str(self.tmp_path), "cluster": cluster, "node": node, **vars(self.of_node[into])}
-        own = self.board.root
-        mounts = f"mount -t overlay -o lowerdir={own}/etc:/etc none /etc && mount --bind {own}/srv /srv"
-        command = ["unshare", "--mount", "sh", "-c", f'{mounts} && exec "$@"', "sh", sys.executable, "-c", SAVE]
-        environment = {**os.environ, "PYTHONPATH": str(ROOT / "_utils")}
-        done = subprocess.run(
-            [*command, json.dumps(given)], env=environment, capture_output=True, text=True, check=False, timeout=120
-        )
-        assert done.returncode == 0, done.stderr
-        return json.loads(done.stdout)["snapshot"]
+        return backup_master.save_salt_group(self.board, self.of_node[into], self.tmp_path, cluster, node)
 
     def read(self, master="pi1", at=0, repositories=None):
         repositories = repositories or self.repositories

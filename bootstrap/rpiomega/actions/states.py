@@ -25,7 +25,7 @@ QUEUE = 10
 # Syncs outdated modules. The highstate begins with this SLS; a run of named states has to include it.
 SYNC_MODULES = "rpiomega.modules"
 # The states that decide which nodes may connect, and which are scraped and shown.
-ADMISSION = "firewall,wireguard,monitoring,dashboard"
+ADMISSION = "firewall,wireguard,monitoring,dashboard,backup.server"
 # The comment of a state that did not run (salt/state.py, call_chunk).
 REQUISITE_FAILED = "One or more requisite failed"
 MAX_FAILURE_LINES = 12
@@ -211,4 +211,4 @@ def print_result(session: Session, runs: dict[str, StateRun], started: float) ->
 
 def lists_nodes(site: Site) -> bool:
     """Return whether the states of ADMISSION have to run after a node has left."""
-    return bool(site.firewall.enabled or site.monitoring_node or site.ingress.address)
+    return bool(site.firewall.enabled or site.monitoring_node or site.ingress.address or site.backup_node)
