@@ -3,14 +3,18 @@
 {% set server = omega.rest_server %}
 {% set secrets = pillar.get('rpiomega_secrets', {}).get('backup', {}) %}
 {% set has_disk = omega.backup.node == grains['id'] %}
+{% set had_disk = not has_disk and salt['file.file_exists'](server.unit) %}
 
+{% if omega.backup.node or had_disk %}
 include:
+  {#- On every node, because Salt takes a run without states for a failure. #}
   - rpiomega.library
   {% if has_disk %}
   - packages.dpkg
-  {% elif salt['file.file_exists'](server.unit) %}
+  {% elif had_disk %}
   - backup.server_clean
   {% endif %}
+{% endif %}
 
 {% if has_disk and 'server' in secrets %}
 {% set is_packaged = grains['oscodename'] not in server.not_packaged_in %}

@@ -65,6 +65,8 @@ def session(site, monkeypatch):
     monkeypatch.setattr(layout, "BACKUP_LOAN", f"{site.board.root}{layout.BACKUP_LOAN}")
     with Session(log_dir=site.root / "logs", yes=True) as session:
         session.site = content.parse_site(site.site_text(), "test")
+        session.site.nodes["pi2"] = session.site.nodes["pi2"].model_copy(update={"address": site.address})
+        assert session.site.nodes["pi2"].address == site.address
         yield session
 
 

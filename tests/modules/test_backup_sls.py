@@ -24,10 +24,12 @@ def render(tmp_path_factory):
     opts = formula_minion.options(tmp_path_factory.mktemp("minion"))
     grains = salt.loader.grains(opts)
 
-    def render(node="pi1", secrets=True, sls="backup", **backup):
+    def render(node="pi1", secrets=True, sls="backup", system=None, **backup):
         pillar = {"rpiomega": {"cluster": "omega", "nodes": NODES, "backup": {"bucket": "omega-backup", **backup}}}
         pillar.update({"rpiomega_secrets": pillar_of(node, "/store")["rpiomega_secrets"]} if secrets else {})
-        here = {**opts, "id": node, "pillar": pillar, "grains": {**grains, "id": node}}
+        if "disk" in backup and node == "pi1":
+            pillar["rpiomega_secrets"]["backup"]["server"] = {"key": SECRETS["key"]}
+        here = {**opts, "id": node, "pillar": pillar, "grains": {**grains, "id": node, **(system or {})}}
         low = salt.loader.minion_mods(here, utils=salt.loader.utils(here))["state.show_low_sls"](sls)
         assert all(isinstance(chunk, dict) for chunk in low), low
         assert not [key for key, secret in SECRETS.items() if secret in json.dumps(low)]
@@ -63,7 +65,7 @@ def test_each_node_has_its_timers_and_the_master_the_retention_timer(render):
 def test_a_site_without_a_bucket_has_no_timer_no_unit_and_no_file(render):
     found = render("pi1", bucket="")
     assert running(found) == set()
-    assert {name for (name, state), chunk in found.items() if chunk["fun"] == "absent"} == {
+    assert {name for (name, state), chunk in found.items() if chunk["fun"] == "absent"} >= {
         f"{unit}.{kind}" for unit in UNITS for kind in ("timer", "service")
     }
     assert found["backup.files", "backup"]["fun"] == "unconfigured"
@@ -131,3 +133,18 @@ def test_systemd_accepts_the_units(render, tmp_path):
     done = subprocess.run(["systemd-analyze", "verify", *names], capture_output=True, text=True, check=False)
     ours = [line for line in done.stderr.splitlines() if "rpiomega-" in line]
     assert ours == []
+
+
+@pytest.mark.parametrize(
+    ("release", "architecture", "state"),
+    [("trixie", "armhf", "pkg"), ("bookworm", "arm64", "archive"), ("bookworm", "armhf", "test")],
+)
+def test_the_disks_node_gets_its_server_from_the_distribution_or_the_vendor(render, release, architecture, state):
+    found = render("pi1", system={"oscodename": release, "osarch": architecture}, bucket="", disk="/mnt/usb")
+    assert ("backup.server.program", state) in found
+    assert {"backup.server.service", "rpiomega-backup.timer"} <= running(found)
+
+
+@pytest.mark.usefixtures("units_installed")
+def test_the_disks_former_node_stops_serving(render):
+    assert render("pi2", disk="/mnt/usb")["backup.server_clean.service", "service"]["fun"] == "dead"

@@ -8,7 +8,6 @@ disk does not. So recent snapshots all stay, and an older date counts only if th
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
@@ -41,25 +40,25 @@ class DiskRetention:
     record: str
     grace_days: int
 
-    def restrict(
-        self, repository: Repository, calls: list[list[str]], snapshots: Sequence[dict[str, Any]], now: float
-    ) -> list[list[str]]:
-        """Return the calls of `retention.plan` with IDs in place of each policy, and record `snapshots` as seen.
+    def restrict(self, repository: Repository, calls: list[list[str]], now: float) -> list[list[str]]:
+        """Return the calls of `retention.plan` with IDs in place of each policy, and record the snapshots as seen.
 
         With a policy, restic would also count the snapshots that a node adds in the meantime.
 
         :raises ResticError: future: a snapshot with an implausible date would displace others
         """
+        policies = [call for call in calls if "--group-by" in call]
+        if not policies:
+            return calls
         records = json.loads(files.read(self.record) or "{}")
         identity = restic.repository_id(repository)  # not the URL: a disk may move, or take turns with another
         seen = SeenSnapshots(**records.get(identity, {}))
-        restricted = []
-        for call in calls:
-            if "--group-by" not in call:
-                restricted.append(call)
-            elif expired := self._expired(repository, call, seen, now):
-                restricted.append(["forget", *expired])
-        ids = [snapshot["id"] for snapshot in snapshots if seen.is_plausible(snapshot, now)]
+        expired = [name for policy in policies for name in self._expired(repository, policy, seen, now)]
+        restricted = [call for call in calls if call not in policies]
+        if expired:
+            restricted.append(["forget", *expired])
+        # Only now: the policies have waited for a running backup, whose snapshot has the time of its start.
+        ids = [snapshot["id"] for snapshot in restic.snapshots(repository) if seen.is_plausible(snapshot, now)]
         files.write(self.record, json.dumps({**records, identity: asdict(SeenSnapshots(now, ids))}) + "\n", 0o600)
         return restricted
 

@@ -146,7 +146,7 @@ def forget(
     before = restic.snapshots(repository)
     now = time.time() if now is None else now
     calls = plan(before, keep, now, restic.shell_command(repository), moved)
-    allowed = disk.restrict(repository, calls, before, now) if disk else calls
+    allowed = disk.restrict(repository, calls, now) if disk else calls
     for arguments in allowed:
         restic.run(repository, arguments)
     after = len(restic.snapshots(repository)) if calls else len(before)

@@ -13,6 +13,7 @@ import contextlib
 import json
 import os
 import select
+import signal
 import stat
 import subprocess
 import sys
@@ -26,6 +27,7 @@ from omega.core.errors import Failure
 # The same on every node, so that the disk can move. Neither adduser nor systemd assigns it (systemd.io/UIDS-GIDS).
 USER_ID = 60917
 POLL_INTERVAL = 10  # seconds; a change of the mount table is noticed at once
+HANG_TIMEOUT = 120  # seconds
 
 
 @dataclass(frozen=True)
@@ -69,11 +71,17 @@ def open_storage(settings: ServerSettings) -> Storage:
 
 
 def serve(settings: ServerSettings, program: str) -> None:
-    """Start and stop the servers as the disk comes and goes. Never returns."""
+    """Start and stop the servers as the disk comes and goes. Never returns.
+
+    If the disk hangs, as a NAS that is off does, SIGALRM ends this process and the servers, and systemd restarts it.
+    The nodes then turn to the bucket at once.
+    """
+    signal.alarm(HANG_TIMEOUT)
     reported = ""
     with open("/proc/self/mounts", "rb") as mount_table:
 
         def wait() -> None:
+            signal.alarm(HANG_TIMEOUT)
             select.select([], [], [mount_table], POLL_INTERVAL)  # proc_pid_mounts(5)
 
         while True:

@@ -13,7 +13,7 @@ from omega.core.generations import DELETED, EXPOSED, key_path
 from rpiomega.actions import backup
 from rpiomega.backup import kit as kits
 from rpiomega.backup.account import Account, AdminKey
-from rpiomega.backup.discovery import list_disk
+from rpiomega.backup.discovery import MAX_GENERATION, list_disk
 from rpiomega.backup.init import BackupSetup
 from rpiomega.backup.targets import BucketTarget
 from rpiomega.errors import NodeError, Refused, Stopped
@@ -123,7 +123,8 @@ class KeyRevocation:
             with self._optional("on the disk"):
                 repositories = list_disk(self.session)
                 for name in names:
-                    known[name] += backup_disk.generations_of(name, repositories)
+                    found = backup_disk.generations_of(name, repositories)
+                    known[name] += [number for number in found if number < MAX_GENERATION]
         if names and site.backup.bucket and stored.bucket:
             with self._optional("in the bucket"):
                 bucket = BucketTarget(kits.read_from_master(self.session.master().remote, site.master.name))

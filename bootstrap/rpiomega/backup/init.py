@@ -148,7 +148,7 @@ class BackupSetup:
 
     def _require_same_bucket(self, stored: dict[str, Any]) -> Bucket:
         """Return the bucket. Refuse a second bucket: the repositories in the first would be left without keys."""
-        move_away = f"on the master: sudo mv {FOLDER} /root/backup-secrets-old"
+        move_away = f"on the master: sudo mv {FOLDER}/{{bucket.json,maintenance,reader,nodes}} /root/"
         name = self.site.backup.bucket
         for key, value in (("bucket", name), ("cluster", self.site.cluster)):
             if stored.get(key) != value:

@@ -20,7 +20,7 @@ from rpiomega.backup.kit import Kit
 from rpiomega.errors import NodeError
 from rpiomega.remote import sftp
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh import Pool
+from rpiomega.remote.ssh import Pool, SshError
 from rpiomega.site import Site
 from rpiomega.site.board import Users
 
@@ -126,7 +126,11 @@ def open_disk(session: Session, location: DiskLocation, cluster: str, site: Site
     node = site.nodes.get(location.host) if site else None
     with Pool(dataclasses.replace(login, known_hosts=Path(os.devnull))) as pool:
         remote = pool.remote(node.destinations if node else [location.host])
-        remote.connect(session.wait)
+        try:
+            remote.connect(session.wait)
+        except SshError as error:
+            error.hint += "; name the disk's board with --disk [USER@]ADDRESS:PATH, and a key in --ssh-config FILE"
+            raise
         names = sftp.list_folder(remote, folder)
         if not names:
             raise missing
