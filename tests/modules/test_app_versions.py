@@ -212,6 +212,7 @@ def test_a_rollback_returns_the_data_and_stays(site, app):
     assert versions[1]["data_time"]
 
 
+@pytest.mark.cluster
 def test_a_moved_data_path_stops_nothing_unasked(app):
     app.publish("a", Volumes={"/data": {}})
     app.deploy()

@@ -22,6 +22,8 @@ from test_app_plans import assert_runs, deploy, deployed, restore, update, write
 from omega.apps import history, record_store
 from omega.apps.checkpoints.model import Proposal
 from omega.apps.images import Resolution
+from omega.apps.plans.deploy import DeployFacts, plan_deploy, with_removed
+from omega.apps.plans.facts import read_images
 from omega.apps.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.apps.plans.update import UpdateOptions
 from omega.apps.preflight import NodeReport
@@ -71,6 +73,17 @@ def test_a_moved_data_path_needs_its_own_option(cluster):
     assert refusal(update, cluster, UpdateOptions(TIMEOUT, with_backup=False, retry=True)) == "data_path"
     update(cluster, UpdateOptions(TIMEOUT, new_data_path=True))
     assert_runs(cluster, NEW)
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_deployment_asks_about_a_moved_data_path_also_after_rm(cluster, is_removed):
+    cluster.declared_volumes = {OLD: [PHOTOS], NEW: ["/library"]}
+    cluster.restored_version = cluster.record.version.id
+    previous = None if is_removed else cluster.record
+    record = record_of(version_of(NEW))
+    known = read_images(cluster, "a", record.version, previous and previous.version)
+    facts = DeployFacts(cluster.site, cluster.placement, record, previous, NodeReport(has_data=True), images=known)
+    assert refusal(plan_deploy(with_removed(cluster, facts)).run, cluster) == "data_path"
 
 
 @pytest.mark.parametrize("go_back", [roll_back, restore])

@@ -37,6 +37,7 @@ class DeployFacts:
     :param images: of the new version, and those that they replace
     :param new_data_path: like `retry` and `with_backup`, as in `UpdateOptions`
     :param proposal: of `with_proposal`
+    :param removed: the record of a removed app of this name, whose data the node still has
     """
 
     site: SiteFacts
@@ -52,6 +53,7 @@ class DeployFacts:
     retry: bool = False
     with_backup: bool = True
     proposal: Proposal = field(default_factory=Proposal)
+    removed: DeploymentRecord | None = None
 
     @property
     def is_update(self) -> bool:
@@ -64,6 +66,20 @@ def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
     if not facts.is_update or not facts.with_backup:
         return facts
     return replace(facts, proposal=cluster.query(facts.record.node, store.propose, facts.record.app_version))
+
+
+def with_removed(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
+    """Return the facts with the version that wrote the data which `rm` has kept. Its tags may have moved since."""
+    if facts.previous or not facts.report.has_data:
+        return facts
+    version = facts.record.app_version
+    node = facts.record.node
+    removed = cluster.read_earlier_record(version.name, cluster.query(node, storage.last_writer, version.name))
+    if not removed:
+        return facts
+    replaced = images.successors(removed.services, version.services)
+    known = cluster.query(node, images.inspect, list(replaced), version.logins)
+    return replace(facts, removed=removed, images={**known, **facts.images})
 
 
 def plan_deploy(facts: DeployFacts) -> Plan:
@@ -106,7 +122,7 @@ def plan_deploy(facts: DeployFacts) -> Plan:
 
 
 def _questions(facts: DeployFacts) -> Iterator[Question]:
-    previous = facts.previous
+    previous = facts.previous or facts.removed
     if not previous or not previous.version:
         return
     for image in facts.record.app_version.images:

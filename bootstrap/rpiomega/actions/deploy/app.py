@@ -11,7 +11,7 @@ from omega.apps import memory, preflight
 from omega.apps.images import ImageFacts
 from omega.apps.in_progress import DeploymentProgress
 from omega.apps.memory import MemoryDemand
-from omega.apps.plans.deploy import DeployFacts, best_node, candidate_nodes, plan_deploy, with_proposal
+from omega.apps.plans.deploy import DeployFacts, best_node, candidate_nodes, plan_deploy, with_proposal, with_removed
 from omega.apps.plans.facts import (
     ResolvedImages,
     manager_logins,
@@ -124,6 +124,7 @@ class AppDeployment:
         facts = DeployFacts(cluster.site, cluster.placement, record, self.previous, report, sources, self.started)
         facts = replace(facts, images=self._image_facts, new_data_path=request.new_data_path, retry=request.retry)
         facts = with_proposal(cluster, replace(facts, with_backup=not request.no_backup))
+        facts = with_removed(cluster, facts)
         if name_plan.candidates:
             facts = replace(facts, name_search=PortSearch(name_plan, self._with_routes, self.session.yes))
         if cluster.execute(plan_deploy(facts)):
