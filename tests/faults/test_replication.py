@@ -419,7 +419,7 @@ def test_r10_a_failed_update_a_shutdown_and_a_removal(fault, cluster):
     registry.publish_release(engine.connect(), cluster.lab, "eclipse-mosquitto:2", f"echo {release} > $out/release")
     assert cluster.rpiomega("update", "notebook", check=False).returncode == 1
     assert cluster.rpiomega("exec", "notebook", "main", "--", "cat", "/data/schema").stdout == "old\n"
-    assert cluster.run(first, f"cat {layout.POOL}/notebook/kept-*/{data}").out == "migrated"
+    assert cluster.run(first, f"cat {layout.POOL}/notebook/checkpoint-*/{data}").out.split() == ["old", "migrated"]
 
     fault.undo_later("the node", lambda: fault.power_on(first))
     cluster.rpiomega("shutdown", first, "--yes")

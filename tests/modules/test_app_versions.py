@@ -70,6 +70,7 @@ def test_a_failed_version_is_rolled_back_with_its_files(deployed):
     assert "settings" in deployed.deploy("--dry-run").stdout  # the next attempt sends the file again
 
 
+@pytest.mark.cluster
 def test_a_version_that_is_not_ready_in_time_keeps_running_until_its_owner_goes_back(app):
     app.deploy()
     app.publish("b", Healthcheck={"StartPeriod": 7 * 10**9})
