@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import docker
@@ -53,6 +55,17 @@ def ensure(client: docker.DockerClient, lab: Lab, image: str) -> Path:
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
         file.write(key + "\n")
     return path
+
+
+@contextlib.contextmanager
+def unreachable(client: docker.DockerClient, lab: Lab) -> Iterator[None]:
+    """Take the stand-in off the lab's network during the block. It keeps its buckets."""
+    lan = client.networks.get(lab.network)
+    lan.disconnect(container_name(lab))
+    try:
+        yield
+    finally:
+        lan.connect(container_name(lab), ipv4_address=lab.address(HOST))
 
 
 def sources() -> dict[str, bytes]:

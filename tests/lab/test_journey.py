@@ -35,7 +35,19 @@ from public_keys import public_key
 
 from rpiomega import site as sites
 from rpiomega.site.ingress import Ingress
-from rpiomega_lab import demo, engine, everywhere, household, ingress, registry, remote, state, vendor
+from rpiomega_lab import (
+    b2_container,
+    demo,
+    engine,
+    everywhere,
+    household,
+    ingress,
+    registry,
+    remote,
+    state,
+    usb_disk,
+    vendor,
+)
 
 pytestmark = [pytest.mark.cluster, pytest.mark.step]
 needs_backups_and_alerts = pytest.mark.needs("test_an_edit_enables_backups_and_alerts")
@@ -92,6 +104,11 @@ persistence_location /mosquitto/data/
 autosave_interval 1
 """,
 }
+# The layer of a release that destroys the broker's data, and crashes.
+HARMFUL_RELEASE = """
+printf '#!/bin/sh\\necho converted > /mosquitto/data/mosquitto.db\\nexit 1\\n' > $out/usr/sbin/mosquitto
+chmod +x $out/usr/sbin/mosquitto
+"""
 # A stack with data, which names its node (VICTIM), and is restored by other code than an app.
 PINNED = """\
 services:
@@ -200,7 +217,9 @@ def test_an_edit_enables_backups_and_alerts(cluster):
     add_an_admin_and_revoke_the_lost_key(cluster)
     phone = Ntfy(cluster.lab)
     cluster.set_alert_url("ntfy-url", f"{phone.url}/{TOPIC}")
-    cluster.edit_site(backup={"bucket": BUCKET}, monitoring={"alerts": {"ntfy": "ntfy-url"}})
+    usb_disk.attach(cluster.lab, MONITOR)
+    cluster.edit_site(backup={"disk": usb_disk.MOUNT_POINT, "node": MONITOR, "bucket": BUCKET})
+    cluster.edit_site(monitoring={"alerts": {"ntfy": "ntfy-url"}}, updates={"min_age": 0})
     assert "next: rpiomega backup init" in cluster.rpiomega("up").stderr
     cluster.must("backup", "init", *cluster.admin_key)
     assert TOPIC not in cluster.must("apply")
@@ -305,6 +324,7 @@ def test_build_and_rollback(cluster):
     assert cluster.on(MASTER, record) == before
     assert deploy_shop(cluster, SHOP_PROGRAM.format(2)).returncode == 0
     wait_for_shop(cluster, 2)
+    cluster.must("exec", "shop", "web", "--", "sh", "-c", "echo paid > /data/receipt")
     fetch = "import urllib.request; print(urllib.request.urlopen('https://shop.local').read())"
     assert "version 2" in cluster.must("exec", "household", "notes", "--", "python", "-c", fetch), (
         "an older app knows the name"
@@ -357,6 +377,10 @@ def check_programs(cluster):
     assert cluster.must("exec", "mosquitto", "broker", "--", "sh", "-c", script).split() == ["\0new", "open"]
 
 
+def publish_mosquitto(cluster, script):
+    registry.publish_release(engine.connect(), cluster.lab, "eclipse-mosquitto:2", script)
+
+
 @needs_ca
 def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
     """Two programs that we did not write; one is replicated. Mosquitto's data is in a volume of its image."""
@@ -377,12 +401,21 @@ def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
     cluster.must("stop", "mosquitto")
     assert cluster.on(MONITOR, "docker ps -q --filter name=mosquitto-broker") == ""
     cluster.must("start", "mosquitto")
-    registry.publish_release(engine.connect(), cluster.lab, "eclipse-mosquitto:2", "echo new > $out/release")
+    publish_mosquitto(cluster, "echo new > $out/release")
     outdated = [line for line in cluster.must("update", "--dry-run").splitlines() if "->" in line]
     assert [line.partition(":")[0] for line in outdated] == ["mosquitto"]
     cluster.must("update", "mosquitto")
     cluster.must("restart", "miniflux", "app")
     check_programs(cluster)
+
+
+@needs_programs
+def test_a_failed_update_returns_the_image_and_the_data(cluster):
+    publish_mosquitto(cluster, HARMFUL_RELEASE)
+    assert cluster.rpiomega("update", "mosquitto").returncode == 1
+    check_programs(cluster)
+    history = commands.parsed(cluster.rpiomega("history", "mosquitto", "--json"))
+    assert [entry["is_current"] for entry in history if entry["outcome"] == "failed"] == [False]
 
 
 @needs_shop
@@ -399,7 +432,7 @@ def test_the_internet_reaches_only_the_public_app(cluster):
 @needs_backups_and_alerts
 def test_back_up_and_restore_an_app(cluster):
     cluster.must("backup", "now")
-    cluster.must("backup", "drill")
+    assert f"{household.APP} started from" in cluster.must("backup", "drill")
     cluster.must("backup", "kit", "--out", cluster.kit)
     cluster.must("backup", "kit", "--check", cluster.kit)
     for timer in ("rpiomega-backup", "rpiomega-backup-drill"):
@@ -411,6 +444,19 @@ def test_back_up_and_restore_an_app(cluster):
         household.check(cluster.lab)
     cluster.must("restore", "app", household.APP, "--yes")
     household.check(cluster.lab)
+
+
+@needs_a_backup
+@needs_shop
+def test_a_sealed_copy_serves_a_deleted_file(cluster):
+    """test_try_lab.py has real programs, the packet capture and the expiry."""
+    cluster.must("exec", "shop", "web", "--", "rm", "/data/receipt")
+    cluster.must("try", "shop")
+    address = cluster.wait("the copy's name", lambda: ingress.resolve(cluster.lab, "shop-try.local"))
+    assert ingress.get(address, "shop-try.local", cluster.lab.ca_file, "/receipt") == b"paid\n"
+    assert internet_client.statuses(cluster.lab, ["shop-try.local"]) == {"shop-try.local": 403}
+    cluster.must("exec", "shop", "web", "--", "test", "!", "-e", "/data/receipt")
+    cluster.must("try", "shop", "--stop")
 
 
 @needs_a_backup
@@ -504,12 +550,6 @@ def test_an_app_moves_with_its_data(cluster):
 def test_salt_operates_apps_without_the_workstation(cluster):
     """tests/modules/test_app_salt.py has the failures."""
     assert cluster.salt_all("*", "app.list")[MONITOR]["mosquitto"] == {"broker": "running"}
-    registry.publish_release(
-        engine.connect(), cluster.lab, "eclipse-mosquitto:2", "echo new | tee $out/release $out/salt"
-    )
-    output = cluster.on(MASTER, f"salt {MASTER} app.update mosquitto", timeout=300)
-    assert f"back up {MONITOR}" in output, "the minion has started before the backups were enabled"
-    cluster.must("exec", "mosquitto", "broker", "--", "test", "-e", "/salt")
     assert cluster.salt(MONITOR, "app.restart", "mosquitto") == {"broker": "running"}
 
     target = MONITOR if node_of_app(cluster, "shop") == MASTER else MASTER
@@ -517,6 +557,31 @@ def test_salt_operates_apps_without_the_workstation(cluster):
     assert node_of_app(cluster, "shop") == target
     wait_for_shop(cluster, 2)
     assert cluster.on(MASTER, "grep -rlF 'hello $USER' /var/cache/salt/master/jobs /var/log/salt || true") == ""
+
+
+@needs_a_backup
+@pytest.mark.needs("test_salt_operates_apps_without_the_workstation")
+def test_a_file_is_restored_from_the_backup_of_an_apps_former_node(cluster):
+    cluster.must("exec", "shop", "web", "--", "rm", "-f", "/data/receipt")
+    cluster.must("restore", "file", "shop:/data/receipt", "--yes")
+    assert cluster.must("exec", "shop", "web", "--", "cat", "/data/receipt") == "paid\n"
+
+
+@needs_backups_and_alerts
+@needs_programs
+def test_the_cluster_updates_an_app_by_itself_and_a_rollback_stays(cluster):
+    """test_unattended_updates.py has the systemd unit, the bad releases and the power cuts."""
+    phone = Ntfy(cluster.lab)
+    publish_mosquitto(cluster, "touch $out/unattended")
+    cluster.must("deploy", project(cluster, "mosquitto", MOSQUITTO), "--update=auto")
+    cluster.on(MASTER, f"salt {MASTER} app.auto_update now=True", timeout=300)
+    script = "test -e /unattended && mosquitto_pub -t door -m broken -r -q 1"
+    cluster.must("exec", "mosquitto", "broker", "--", "sh", "-c", script)
+    assert [message["title"] for message in phone.take_messages(1)] == ["Updated mosquitto"]
+
+    cluster.must("rollback", "mosquitto", "--with-data", "--yes")
+    cluster.on(MASTER, f"salt {MASTER} app.update mosquitto", timeout=300)
+    check_programs(cluster)
 
 
 def node_of_app(cluster, app):
@@ -664,7 +729,7 @@ def test_a_stolen_manager_is_evicted_and_replaced(cluster):
 @needs_shop
 @needs_programs
 def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, tmp_path):
-    """The owner has the kit, the SSH key of the blank boards, and a backup.
+    """The owner has the kit, the disk, and the SSH key of the blank boards. B2 is out of reach.
 
     At the end, another apply changes nothing, not even the apps and stacks.
     """
@@ -672,6 +737,7 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
     swarm = cluster.swarm_id()
     cluster.new_cards(*cluster.names)
     cluster.forget_host_keys(*cluster.names)
+    usb_disk.attach(cluster.lab, MONITOR)
 
     home = tmp_path / "home"
     (home / "site").mkdir(parents=True)
@@ -680,8 +746,11 @@ def test_restore_the_cluster_after_all_cards_and_the_workstation_burnt(cluster, 
         "PATH": os.defpath,
         **engine.inherited_environment(*engine.PROXY_VARIABLES, "RPIOMEGA_DEBIAN_MIRROR"),
     }
-    command = cluster.command("restore", "cluster", "--from", cluster.kit)
-    done = run(command, cluster.lab.timeout(2400), cwd=home / "site", env=environment)
+    ssh_config = home / "ssh_config"  # ssh ignores HOME
+    ssh_config.write_text(f"IdentityFile {cluster.lab.key}\nUserKnownHostsFile {cluster.lab.known_hosts}\n")
+    command = cluster.command("restore", "cluster", "--from", cluster.kit, f"--ssh-config={ssh_config}")
+    with b2_container.unreachable(engine.connect(), cluster.lab):
+        done = run(command, cluster.lab.timeout(2400), cwd=home / "site", env=environment)
     # The kit restores everything, but cannot revoke the B2 keys of the lost boards.
     assert (done.returncode, "lost:" in done.stdout) == (1, False), done.stdout + done.stderr
     assert "next: rpiomega backup init" in done.stderr, done.stdout + done.stderr
