@@ -132,13 +132,11 @@ def gather(
             info = client.info()
             root = info["DockerRootDir"]
             manager = bool((info.get("Swarm") or {}).get("ControlAvailable"))
-            volumes = tuple(map(_parse_volume, client.api.volumes()["Volumes"] or []))
+            volumes = _list_volumes(client)
             # Only managers can read services; a worker sees only container labels.
             specs = {item["ID"]: item["Spec"] for item in client.api.services()} if manager else {}
             services = {service_id: spec.get("Labels") or {} for service_id, spec in specs.items()}
-            containers = tuple(_parse_container(item, services) for item in client.api.containers(all=True))
-        volumes = tuple(volume for volume in volumes if not naming.is_sealed(volume.name))
-        containers = tuple(container for container in containers if not naming.is_sealed(container.name))
+            containers = _list_containers(client, services)
         volumes += _bind_mounts(containers, specs.values(), binds, mounts)
     to_probe = {*paths, *(volume_path(volume) for volume in volumes)}
     if root and manager:
@@ -156,6 +154,16 @@ def gather(
         autolocked=bool(root and dockerd.autolocked(root)),
         engine_problem=engine_problem,
     )
+
+
+def _list_volumes(client: DockerClient) -> tuple[Volume, ...]:
+    volumes = map(_parse_volume, client.api.volumes()["Volumes"] or [])
+    return tuple(volume for volume in volumes if not naming.is_sealed(volume.name))
+
+
+def _list_containers(client: DockerClient, services: dict[str, dict[str, str]]) -> tuple[Container, ...]:
+    containers = [_parse_container(item, services) for item in client.api.containers(all=True)]
+    return tuple(container for container in containers if not naming.is_sealed(container.name))
 
 
 def _disk_mounts(fstab: Mapping[str, tuple[str, list[str]]]) -> dict[str, str]:

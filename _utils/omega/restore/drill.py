@@ -61,7 +61,8 @@ class Drill:
 
         :return: ``started`` and ``ended`` (Unix time), ``ok``, ``message`` and ``checks``. Each check has ``name``,
             ``ok``, ``message``, ``hint`` (empty: repeat the backup and the drill), ``note`` (what it had to omit, or
-            that an app has started) and ``seconds``. ``disk_unavailable``: it failed only because the backup disk is absent, full or read-only.
+            that an app has started) and ``seconds``.
+            ``disk_unavailable``: it failed only because the backup disk is absent, full or read-only.
         :raises RestoreError: busy: a backup, restore or drill is already running
         """
         with run_lock(self.dirs, LOCK_TIMEOUT):
