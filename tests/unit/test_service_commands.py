@@ -20,7 +20,7 @@ from rpiomega.actions import services
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node import api
-from rpiomega.node.steps.apps import ReadApps
+from rpiomega.node.steps.apps import ReadApps, ReadCopies
 from rpiomega.node.steps.service_list import Deployments, ListDeployments, ListServices, ServiceDetails, ServiceList
 from rpiomega.node.steps.services import Service
 from rpiomega.site import load
@@ -123,7 +123,7 @@ def listed(tmp_path, monkeypatch):
 
 @pytest.fixture
 def manager(listed, monkeypatch):
-    return FakeNode({ListServices: listed}).install(monkeypatch)
+    return FakeNode({ListServices: listed, ReadCopies: []}).install(monkeypatch)
 
 
 @pytest.fixture
