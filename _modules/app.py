@@ -215,7 +215,7 @@ def auto_update(now=False, test=False):
     :param now: True: also outside ``updates.window``
     :param test: only return what a run in the window would do, and why each app would wait
     :return: dict: for each such app ``result``, ``plan`` and ``comment``, as for `update`
-    :raises CommandExecutionError: this is not the master; an upgrade, update or move is running; an interrupted update
+    :raises CommandExecutionError: this is not the master; another update or move is running; an interrupted update
         has not ended; a message cannot be delivered
 
     CLI Example:
@@ -225,10 +225,8 @@ def auto_update(now=False, test=False):
         salt rpiomega-master app.auto_update test=True
     """
     site = _site()
-    with _cluster(test, site) as cluster, contextlib.ExitStack() as stack:
-        if not test:
-            stack.enter_context(upgrade_lock("app.auto_update", "apps")).update(step="update")
-        run = UnattendedRun(cluster, _update_settings(site, now), __salt__["upgrade.health_problem"])
+    with _cluster(test, site) as cluster:
+        run = UnattendedRun(cluster, _update_settings(site, now), __salt__["upgrade.health_problem"], _upgrade_lock)
         outcomes = run.run(record_store.auto_updated(layout.SECRETS))
     if any(outcome.result is False for outcome in outcomes.values()):
         __context__["retcode"] = EXIT_REPORTED
@@ -309,6 +307,13 @@ def _seconds(timeout):
     if type(timeout) is not int or timeout < 1:
         raise BadInput(f"invalid timeout {timeout!r}", "give whole seconds, such as timeout=600")
     return timeout
+
+
+@contextlib.contextmanager
+def _upgrade_lock():
+    with upgrade_lock("app.auto_update", "an app") as journal:
+        journal.update(step="update")
+        yield
 
 
 def _update_settings(site, now):

@@ -1,5 +1,6 @@
 """Nights of unattended updates on a cluster in memory, with the real plan, sightings and journal."""
 
+import contextlib
 import dataclasses
 import time
 
@@ -48,6 +49,7 @@ class Home(SimulatedCluster):
         self.notices = {}
         self.configs = {}  # by image
         self.master_problem = ""
+        self.upgrade_lock = contextlib.nullcontext
 
     @property
     def messages(self):
@@ -63,7 +65,7 @@ class Home(SimulatedCluster):
     def nights(self, count=1, hour=5):
         for _ in range(count):
             Home.now = (Home.now // DAY + 1) * DAY + hour * 3600
-            outcomes = run.UnattendedRun(self, self.settings, lambda: self.master_problem).run([APP])
+            outcomes = run.UnattendedRun(self, self.settings, lambda: self.master_problem, self.upgrade_lock).run([APP])
         return outcomes[APP]
 
     def update_check_observe(self, node, *arguments):
@@ -113,7 +115,7 @@ def test_nothing_happens_at_noon_in_a_test_run_or_without_the_owners_word(tmp_pa
     home.dry_run = False
     home.record = dataclasses.replace(home.record, auto_update=False)
     home.nights()
-    assert not home.activations and not list(tmp_path.iterdir())
+    assert not home.activations and not (tmp_path / APP).exists()
 
 
 def test_no_update_begins_if_the_window_has_ended_during_the_pull():
@@ -175,18 +177,19 @@ def test_without_receivers_the_events_and_status_tell_until_the_owner_has_update
         assert len(journal.open_problems()) == problems
 
 
-def no_space(*_):
-    raise Failure("no space")
+def refuse(*_):
+    raise Failure("refused")
 
 
 QUESTIONS = {
     "store_propose": lambda *_: Proposal(problem="no space"),
-    "images_pull": no_space,
+    "images_pull": refuse,
     "release_activate": lambda *_: Activation("cannot save", is_active=False, has_run=False),
     "configs": {OLD: {"Volumes": {"/mnt/photos": {}}}, NEW: {"Volumes": {"/data": {}}}},
     "registry": {TAG: Resolution(problem=RegistryProblem(NOT_FOUND, ""))},
 }
 OUTAGES = {
+    "upgrade_lock": refuse,
     "down": {"b"},
     "master_problem": "the clock is not synchronised",
     "silent_images": {OLD},
@@ -242,6 +245,7 @@ def test_an_interrupted_update_is_no_success_until_it_is_ready(monkeypatch, stat
     home.control_read_state = read_state
     home.nights()
     assert home.messages == [SKIPPED, UPDATED]
+    assert home.entries[-1].outcome == "ok"
 
 
 @pytest.mark.parametrize(

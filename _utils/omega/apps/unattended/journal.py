@@ -88,10 +88,9 @@ def read() -> Journal:
 
 
 def write(journal: Journal) -> None:
-    """Save the journal if it has changed. Raise Failure."""
+    """Save the journal. Raise Failure."""
     try:
-        if journal != read():
-            files.write(PATH, json.dumps(asdict(journal)), 0o600)
+        files.write(PATH, json.dumps(asdict(journal)), 0o600)
     except OSError as error:
         raise Failure(f"cannot write {PATH}: {error.strerror}", "see `df -h` on the master") from None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 
 from omega.apps import channel, control, endpoints, history, images, runtime, update_check
@@ -41,12 +42,20 @@ class UnattendedRun:
     A run. A dry run disregards the window, and neither remembers nor reports anything.
 
     :param master_problem: returns what is wrong with the master's clock, the swarm or Consul, or ""
+    :param upgrade_lock: keeps `rpiomega upgrade` away; raises Failure while that runs
     """
 
-    def __init__(self, cluster: Cluster, settings: UpdateSettings, master_problem: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        settings: UpdateSettings,
+        master_problem: Callable[[], str],
+        upgrade_lock: Callable[[], AbstractContextManager[object]],
+    ) -> None:
         self._cluster = cluster
         self._settings = settings
         self._master_problem = master_problem
+        self._upgrade_lock = upgrade_lock
         self._journal = journal.read()
 
     def run(self, apps: list[str]) -> dict[str, Outcome]:
@@ -158,8 +167,9 @@ class UnattendedRun:
             return self._skip(facts, Failure("; ".join(question.statement for question in plan.questions)))
         if self._cluster.dry_run:
             return Outcome(None, plan.phrases(), plan.notes)
-        self._require_ready(facts.record)  # a pull can take an hour
-        return self._execute(facts, plan)
+        with self._upgrade_lock():
+            self._require_ready(facts.record)  # a pull can take an hour
+            return self._execute(facts, plan)
 
     def _execute(self, facts: UpdateFacts, plan: Plan) -> Outcome:
         update = OpenUpdate(facts.name, _new_images(facts), ", ".join(facts.changes))
@@ -216,10 +226,16 @@ class UnattendedRun:
             if not state or state.phase or state.is_busy:
                 raise Refused("busy", f"{node} is still at work on it")
             record = reconcile(cluster, node, record)
-            problem = policy.app_problem(state)
-            if problem and update.is_installed(record) and not state.is_stopped:
-                raise Refused("unhealthy", problem)
+            if update.is_installed(record) and not state.is_stopped:
+                if problem := policy.app_problem(state):
+                    raise Refused("unhealthy", problem)
+                self._confirm_history(app, state.version)
             return record
+
+    def _confirm_history(self, app: str, version: str) -> None:
+        entries = self._cluster.read_history(app)
+        if entries and entries[-1].version == version and not self._cluster.dry_run:
+            self._cluster.add_to_history(app, replace(entries[-1], outcome=history.OK), version)
 
     # -- outcomes and messages -----------------------------------------------------------------------------
 
