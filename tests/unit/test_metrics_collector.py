@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from omega.apps.state import UNHEALTHY, AppState, ServiceState
 from omega.backup import state as backup_state
 from omega.core.urls import Answer
 from omega.monitoring.settings import MonitoringSettings
@@ -199,3 +200,17 @@ def test_only_the_leader_requests_the_urls_and_an_app_has_its_own_name(manager, 
     responses = {"/nodes": nodes, "/services": [app], "/tasks": [task("shop_supervisor", "b")]}
     found = manager(responses, node="a", ingress="10.0.0.20")
     assert {series: value for series, value in found.items() if "answers" in series} == expected
+
+
+@pytest.mark.parametrize(("phase", "can_alert"), [("starting", False), ("resuming", True), ("", True)])
+def test_a_slow_new_version_starts_no_alert(collector, monkeypatch, tmp_path, phase, can_alert):
+    app = AppState(services={"web": ServiceState(UNHEALTHY)}, phase=phase)
+    replica = SimpleNamespace(leased=True, standby="b", problem="", copy_age=900, failover_age=None)
+    pool = SimpleNamespace(problem="", used=0.1, apps={"shop": replica})
+    monkeypatch.setattr(collector.runtime, "states", lambda: {"shop": app})
+    monkeypatch.setattr(collector.naming, "gate_of", lambda _: tmp_path)
+    monkeypatch.setattr(collector.journal, "phase", lambda _: phase)
+    monkeypatch.setattr(collector.replicas, "read_status", lambda: pool)
+    collector.DOCKER_PID_FILE.touch()
+    names = {name for name, _, _ in (*collector.apps(None), *collector.replication(None))}
+    assert ("app_failing_services" in names) == ("replication_copy_age_seconds" in names) == can_alert

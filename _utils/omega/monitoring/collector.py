@@ -257,7 +257,7 @@ def replication(settings: MonitoringSettings) -> Iterator[Sample]:
     yield "replication_pool_failed", {}, bool(pool.problem)
     yield "replication_pool_used_ratio", {}, pool.used
     for name, app in pool.apps.items():
-        if app.leased:
+        if app.leased and journal.phase(name) != journal.STARTING:  # an update holds the copies back on purpose
             yield "replication_has_standby", {"service": name}, bool(app.standby and not app.problem)
             for metric, age in (("copy", app.copy_age), ("failover", app.failover_age)):
                 if age is not None:
