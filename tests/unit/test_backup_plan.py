@@ -373,6 +373,15 @@ def test_repeated_failures_are_limited(why, tolerated, too_late, kind):
     assert limit.exceeded(line, 5000) is None  # it worked meanwhile
 
 
+@pytest.mark.parametrize(
+    ("response", "kind"),
+    [("(507): 507 Insufficient Storage", "no_space"), ("(500): 500 Internal Server Error", "busy")],
+)
+def test_a_full_or_read_only_disk_is_not_retried(response, kind):
+    line = f"Save(<lock/35f962abf8>) returned error, retrying after 1s: unexpected HTTP response {response}"
+    assert RetryLimit().exceeded(line, 0).kind == kind
+
+
 # -- the manifest's sample ----------------------------------------------------------------------------------
 
 

@@ -182,6 +182,11 @@ class RetryLimit:
             since = now
         self._since[request] = (since, now + delay + _ATTEMPT_TIMEOUT)
         kind = kind_of(reason) or "bad_request"
+        # A retry does not help, and containers may be paused meanwhile.
+        if "Insufficient Storage" in reason:
+            return ResticError(kind, "the backup disk is full")
+        if kind == "busy" and lock_refused(line):
+            return ResticError(kind, "the backup disk cannot be written")
         if now - since < (self.refused if kind in ("denied", "capped", "clock") else self.other):
             return None
         return ResticError(kind, f"{request} kept failing for {now - since:.0f} s: {reason}", _HINTS.get(kind, ""))
