@@ -156,9 +156,12 @@ def _start(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
 
 
 def _plug_in_disk(lab: Lab) -> bool:
-    """Give the master a disk for the backups. Return False if this host cannot, as without loop devices."""
+    """Give the master a disk for the backups. Return False if this lab cannot have any, as without loop devices."""
     if site.load(lab.site_file).backup.disk:  # from an earlier run; the owner may have moved it since
         return True
+    if lab.release != "trixie":
+        click.echo(f"  No backups: on {lab.release}, restic comes from GitHub, for which the lab has no stand-in")
+        return False
     try:
         usb_disk.attach(lab, lab.node_names()[0])
     except LabError as error:
