@@ -76,6 +76,11 @@ def incoming_of(app: str) -> str:
     return f"{folder_of(app)}/.incoming"
 
 
+def replaced_files_of(app: str) -> str:
+    """Return the directory with the files that the last deployment has replaced, each under its `staged_name`."""
+    return f"{folder_of(app)}/.previous"
+
+
 def staged_name(path: str) -> str:
     """Return the name under which the file for a path is uploaded."""
     return digest(path)

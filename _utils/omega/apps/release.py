@@ -25,7 +25,6 @@ from omega.apps.version import AppVersion
 from omega.core import events, files
 from omega.core.errors import Cancelled, Failure
 
-REPLACED_FILES = ".previous"  # in the app's folder: the files that the last activation has replaced
 KEPT = "{app} is kept, since no earlier version has worked: see `rpiomega ps`, and deploy a correction if needed"
 INTERRUPTED = "the deployment was interrupted"
 WATCH_TIMEOUT = 300.0  # seconds: the least timeout for a version that a command has left running
@@ -96,7 +95,7 @@ def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
             return _start(app, entry, Patience(options.timeout))  # the same command again only goes on waiting
 
         previous = app.installed()
-        files.remove_tree(f"{app.folder}/{REPLACED_FILES}")
+        files.remove_tree(naming.replaced_files_of(app.name))
         if not options.has_upload:
             files.remove_tree(naming.incoming_of(app.name))
         if not previous or (options.may_retry and not options.checkpoint and _has_never_worked(app, previous)):
@@ -387,7 +386,7 @@ def _has_changed_network(old: AppVersion, new: AppVersion) -> bool:
 def _install_files(app: App, version: AppVersion) -> list[str]:
     """Move the uploaded files into place, keep those that they replace, and return their paths."""
     incoming = naming.incoming_of(app.name)
-    replaced = f"{app.folder}/{REPLACED_FILES}"
+    replaced = naming.replaced_files_of(app.name)
     os.makedirs(app.folder, 0o700, exist_ok=True)
     os.chmod(app.folder, 0o700)  # it has the project's secrets
 
@@ -409,7 +408,7 @@ def _restore_files(app: App, version: AppVersion) -> list[str]:
     """Put back the files of a version that `_install_files` has replaced, and return their paths."""
     paths = []
     for path in version.files:
-        kept = f"{app.folder}/{REPLACED_FILES}/{naming.staged_name(path)}"
+        kept = f"{naming.replaced_files_of(app.name)}/{naming.staged_name(path)}"
         if os.path.lexists(kept) and app.contains(os.path.dirname(path)):
             files.remove_tree(path)
             os.rename(kept, path)

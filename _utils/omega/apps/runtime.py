@@ -261,7 +261,7 @@ class App:
             name = container["Labels"][SERVICE_LABEL]
             definition = container["Labels"].get(DEFINITION_LABEL, "")
             is_new = name in services and definitions.get(name) != definition
-            if is_new and container["Status"].startswith("Exited (0)") and _may_be_job(version, name):
+            if is_new and container["Status"].startswith("Exited (0)") and version.may_be_job(name):
                 state = engine("GET", f"/containers/{container['Id']}/json")["State"]
                 started = rfc3339.seconds(state["StartedAt"])
                 ended = rfc3339.seconds(state["FinishedAt"])
@@ -573,12 +573,6 @@ def _with_host_ports(
             ports = [f"{port}/tcp" for port in sockets.listening_ports(container["Id"])]
             result[name] = replace(states[name], ports=ports)
     return result
-
-
-def _may_be_job(version: AppVersion, name: str) -> bool:
-    service = version.services[name]
-    restarts = service.get("restart") in ("always", "unless-stopped")
-    return not (restarts or service.get("ports") or any(forward.service == name for forward in version.forwards))
 
 
 def _service_state(container: dict[str, Any]) -> ServiceState:

@@ -196,6 +196,12 @@ class AppVersion:
         """Return the names of its data in backups. A volume with a mode of its own is not in the folder's snapshot."""
         return [folder_of(self.name), *self.data_paths(), *sorted(self.names("volumes"))]
 
+    def may_be_job(self, name: str) -> bool:
+        """Return whether a service may be meant to end: it has no port, and Docker does not restart it."""
+        service = self.services[name]
+        restarts = service.get("restart") in ("always", "unless-stopped")
+        return not (restarts or service.get("ports") or any(forward.service == name for forward in self.forwards))
+
     def endpoint(self, name: str) -> tuple[str, str]:
         """Return (container name, network name) under which a service is reachable. The network may be "host"."""
         service = self.services[name]

@@ -49,6 +49,7 @@ def of(version: AppVersion) -> Scope:
     disposable = [os.path.realpath(path) for path, use in version.paths().items() if use == service_data.DISPOSABLE]
     unneeded = [path for path in disposable if not any(within(own, path) for own in covered)]
     unneeded.append(os.path.realpath(naming.incoming_of(version.name)))
+    unneeded.append(os.path.realpath(naming.replaced_files_of(version.name)))
 
     trees: list[Tree] = []
     for root in (folder, *covered):

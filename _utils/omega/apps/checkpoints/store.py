@@ -48,7 +48,8 @@ def propose(new: AppVersion) -> Proposal:
     }
     problems = []
     # While the household's DNS server is stopped, the node may not find its bucket.
-    for kind in (COPY, BACKUP) if _may_serve_dns(version) else (BACKUP, COPY):
+    order = (COPY, BACKUP) if _may_serve_dns(version) else (BACKUP, COPY)
+    for kind in order:
         problem = checks[kind]()
         if not problem:
             return Proposal(kind, uncovered=found.uncovered)
