@@ -22,11 +22,13 @@ from omega.apps.record_store import DeploymentRecord
 from omega.apps.runtime import App
 from omega.apps.stays import MANAGERS
 from omega.apps.version import AppVersion
-from omega.backup import catalog, history, retention, save
+from omega.backup import catalog, history, restic, retention, save
 from omega.backup.app_catalog import AppCatalog
+from omega.backup.disk_retention import DiskRetention
 from omega.backup.facts import Volume
 from omega.core import backup_targets, files, layout
 from omega.core.generations import GenerationRecord, NodeGenerations
+from omega.core.snapshots import TRANSFER_HOST
 from omega.restore import fetch, transfer
 from omega.restore.common import RestoreOptions
 from omega.restore.file import restore_app_file
@@ -62,12 +64,13 @@ class Master:
         entries = [{"node": node, "since": day * DAY} for node, day in stays]
         files.write(record_store.stays_path(str(self.root), "shop"), json.dumps(entries))
 
-    def back_up(self, repository, day, *tags, volumes=(FOLDER,)):
+    def back_up(self, repository, day, *tags, volumes=(FOLDER,), host="pi"):
         if not (self.root / repository).exists():
             restic_repository.make(self.root / repository, repository)
         tags = ["rpiomega", *tags, f"run={next(self.runs)}"]
         for volume in volumes:
             fields = {"time": catalog.format_time(day * DAY).replace(" ", "T"), "tree": "0" * 64, "paths": [FOLDER]}
+            fields["hostname"] = host
             fields["tags"] = [*tags, f"group=volume:{volume}", f"volume={volume}"]
             restic_repository.add_snapshot(self.root / repository, fields)
 
@@ -138,6 +141,17 @@ def test_a_former_nodes_snapshots_expire_only_once_the_new_node_has_a_backup(mas
     master.back_up("b", 11)
     assert expired(15) == []
     assert expired(30) == [[FOLDER]]
+
+
+def test_a_transferred_snapshot_does_not_pass_for_a_forged_one_on_the_disk(master):
+    master.back_up("a", 20)
+    repository = master.catalog().repository("a", "bucket")
+    disk = DiskRetention(f"{master.root}/seen", 30)
+    disk.restrict(repository, [], 21 * DAY)
+    master.back_up("a", 10, host=TRANSFER_HOST)
+    snapshots = restic.snapshots(repository)
+    calls = retention.plan(snapshots, KEEP, 28 * DAY)
+    assert disk.restrict(repository, calls, 28 * DAY) == [["forget", snapshots[0]["id"]]]
 
 
 @dataclasses.dataclass

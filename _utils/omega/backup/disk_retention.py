@@ -15,7 +15,7 @@ from omega.backup import catalog, restic
 from omega.backup.errors import ResticError
 from omega.backup.restic import Repository
 from omega.core import files
-from omega.core.snapshots import validated
+from omega.core.snapshots import is_transferred, validated
 
 MAX_CLOCK_SKEW = 3600  # seconds
 
@@ -65,7 +65,8 @@ class DiskRetention:
     def _expired(self, repository: Repository, policy: list[str], seen: SeenSnapshots, now: float) -> list[str]:
         expired = []
         for group in restic.run(repository, [*policy, "--dry-run"]):
-            kept = validated(group.get("keep") or ())
+            # Transferred snapshots are old, but displace none: they have a host of their own.
+            kept = [item for item in validated(group.get("keep") or ()) if not is_transferred(item)]
             if forged := [item["id"][:8] for item in kept if not seen.is_plausible(item, now)]:
                 cause = f"snapshots with a false date were added to the disk ({len(forged)}): nothing was deleted"
                 command = f"{restic.shell_command(repository)} forget {' '.join(forged)}"

@@ -127,7 +127,7 @@ class Release(Operation):
             kind = ROLLED_BACK if result.has_run else NOT_CHANGED
             raise not_deployed(cluster, result.error, result.outcome, result.logs, kind)
         self._activation = result
-        self._commit(cluster, record, wait=not result.error)
+        self.commit(cluster, record, wait=not result.error)
         return result
 
     def _update_standby(self, cluster: Cluster) -> None:
@@ -154,7 +154,7 @@ class Release(Operation):
         if needs_routes:
             self.outcome = "was deployed"  # also if all else is up to date
             cluster.call(named.node, release.set_routes, named.app_version)
-        self._commit(cluster, named, wait=not result.error)
+        self.commit(cluster, named, wait=not result.error)
 
     def _show_what_works(self, cluster: Cluster, result: release.Activation) -> None:
         """Print the URLs of a first version that has failed: its page may have what the failing service lacks."""
@@ -197,7 +197,7 @@ class Release(Operation):
             outcome = cluster.call(
                 node, release.roll_back, previous.app_version, result.stopped, timeout, result.checkpoint
             )
-            self._commit(cluster, replace(previous, created=time.time()))
+            self.commit(cluster, replace(previous, created=time.time()))
         except Failure as error:
             return f"the rollback failed too: {error}"
         return outcome
@@ -210,7 +210,7 @@ class Release(Operation):
     def _needs_supervisor(self, record: DeploymentRecord) -> bool:
         return not self.deployed or self.deployed.compose != record.compose
 
-    def _commit(self, cluster: Cluster, record: DeploymentRecord, wait: bool = True) -> None:
+    def commit(self, cluster: Cluster, record: DeploymentRecord, wait: bool = True) -> None:
         """Save a record. Only a change of the supervisor needs a manager, and so the seconds that Salt takes."""
         if self._needs_supervisor(record):
             cluster.deploy_supervisor(self.app, record, wait)

@@ -154,20 +154,18 @@ class StartRestoredVersion(Operation):
         if self.is_data_missing:
             cluster.save_record(app, self.current)  # its node may be new
             AssignNode(app, node).run(cluster)
-        known = self._pull(cluster, record)
         start = Release(record, deployed=self.current, fallback=None, outcome="was restored")
+        known = self._pull(cluster, start)
         Plan([Attempt(start, history.RESTORE, known)]).run(cluster)
 
-    def _pull(self, cluster: Cluster, record: DeploymentRecord) -> dict[str, images.ImageFacts]:
+    def _pull(self, cluster: Cluster, start: Release) -> dict[str, images.ImageFacts]:
         """Pull the images. If one is unavailable, still save the record, from which `update` and `start` continue."""
-        app = record.app_version.name
+        record = start.record
+        app = start.app
         try:
             return cluster.call(record.node, images.pull, record.app_version)
         except Failure as error:
-            if record.compose == self.current.compose:
-                cluster.save_record(app, record)
-            else:
-                cluster.deploy_supervisor(app, record, wait=False)
+            start.commit(cluster, record, wait=False)
             error.add_note(f"the data is restored, but {app} is not running")
             error.add_note(f"to try this version again: rpiomega start {app}")
             error.add_note(f"for newer images: rpiomega update {app} --retry")
