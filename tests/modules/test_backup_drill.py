@@ -19,6 +19,11 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="owners are set by roo
 client, image = backup_repository.client, backup_repository.image
 
 
+def record_backup(node, groups):
+    report = {"ok": True, "message": "", "hint": "", "groups": groups}
+    state.record_target_result(node.dirs.state_file, node.repository.target, report, all_groups=False)
+
+
 class Node:
     """A node with a group of files and one of a volume, saved as a run saves them."""
 
@@ -49,7 +54,7 @@ class Node:
         row = self.repo.save(path, at, group=group, mode=mode, time=time)
         if tell:
             self.saved[group] = {"name": group, "ok": True, "snapshot": row["id"]}
-            state.update(self.dirs.state_file, last={"groups": list(self.saved.values())})
+            record_backup(self, list(self.saved.values()))
         return row
 
     def drill(self, client=None):
@@ -158,7 +163,7 @@ def test_a_check_without_its_image_or_its_engine(node, client):
     node.image, before = f"rpiomega/none:{uuid.uuid4().hex[:8]}", node.image
     node.save()
     assert node.image in failed(node.drill(client))["volume:db"]
-    state.update(node.dirs.state_file, last={"groups": [node.saved["files"]]})
+    record_backup(node, [node.saved["files"]])
     assert node.drill(client)["message"] == "", "its service was removed"
     node.image = before
 
@@ -197,7 +202,7 @@ def test_a_snapshot_without_the_files_of_its_source_is_not_verified(node, client
     manifest.write(at, {"group": "volume:db", "mode": "hot", "volumes": []}, [], good)
     node.repo.save("--exclude=_data/*", node.volume, at, group="volume:db")
     node.saved.pop("volume:db")
-    state.update(node.dirs.state_file, last={"groups": list(node.saved.values())})
+    record_backup(node, list(node.saved.values()))
     assert "0 files" in failed(node.drill(client))["volume:db"]
 
 

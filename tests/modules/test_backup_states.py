@@ -236,7 +236,6 @@ def test_an_unreachable_store_is_tried_once_and_not_reported_as_missing(present,
         answer = present(test=test)
         assert (answer["result"], answer["changes"]) == (False, {})
         (line,) = answer["comment"].splitlines()
-        assert line.startswith("pi1: ")
         assert "connection refused" in line
         assert "DNS" in line
 

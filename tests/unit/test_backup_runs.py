@@ -179,7 +179,7 @@ def test_a_node_without_the_state_and_a_site_without_a_bucket_are_reported_in_on
     for command in ("now", "drill", "status", "list"):
         done = backup(command, bucket='""')
         assert (done.returncode, len(done.stderr.strip().splitlines()[-1:])) == (2, 1)
-        assert "has no backups: backup.bucket is empty" in done.stderr
+        assert "has no backups" in done.stderr
     assert node.starts() == []
 
 

@@ -255,7 +255,7 @@ def recover(request, cluster, session, monkeypatch, tmp_path):
     """recover(source) runs the action that restores the master from a kit or an archive."""
     archive = content.MasterArchive(session.site, 0, [])
     session.site_file = tmp_path / "missing.sls"
-    monkeypatch.setattr(run.master_archive, "load", lambda *_: archive)
+    monkeypatch.setattr(run.master_archive, "load", lambda *_, **_options: archive)
     monkeypatch.setattr(run.upload, "check_workstation", lambda _session: None)
     monkeypatch.setattr(run, "unresponsive_minions", lambda *_: [])
     monkeypatch.setattr(run.Replacement, "_apply", APPLY)

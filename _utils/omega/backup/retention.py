@@ -144,7 +144,8 @@ def forget(
     """
     restic.unlock(repository)
     before = restic.snapshots(repository)
-    now = time.time() if now is None else now
+    if now is None:
+        now = time.time()
     calls = plan(before, keep, now, restic.shell_command(repository), moved)
     allowed = disk.restrict(repository, calls, now) if disk else calls
     for arguments in allowed:

@@ -119,7 +119,10 @@ def record_interruption(path: str) -> bool:
         return False
     report = {"id": current["id"], "started": current["started"], "ended": int(time.time()), "ok": False}
     hint = "see `journalctl -u rpiomega-backup` and `dmesg`; the next backup starts over"
-    record_result(path, {**report, "message": INTERRUPTED, "hint": hint, "groups": [], "skipped": []})
+    report.update(message=INTERRUPTED, hint=hint, groups=[], skipped=[])
+    for target in read(path).get("targets") or {}:  # the run may have superseded the recorded snapshots
+        record_target_result(path, target, report, all_groups=False)
+    record_result(path, report)
     return True
 
 

@@ -87,12 +87,16 @@ class KeyRevocation:
     def _retires(self, name: str) -> bool:
         return self.stolen_master or name not in self.session.site.nodes
 
+    def _has_access(self, name: str, stored: BackupSecretsResult) -> bool:
+        if name not in self.session.site.nodes and stored.keys.get(key_path(name)) == DELETED:
+            return False
+        return key_path(name) in stored.present or name in stored.generations
+
     def _run(self, resumed: Callable[[str], bool], restored_master: bool) -> None:
         session = self.session
         master = self.session.master()
         stored = master.step(BackupSecrets(), dry_run=True)
-        names = [name for name in self.names if key_path(name) in stored.present or name in stored.generations]
-        names = [name for name in names if name in session.site.nodes or stored.keys.get(key_path(name)) != DELETED]
+        names = [name for name in self.names if self._has_access(name, stored)]
         if not names:
             return
         old_boards = [name for name in names if not resumed(name)]
