@@ -225,3 +225,17 @@ def test_a_drill_fails_only_for_a_copy_that_was_tried(monkeypatch):
     with pytest.raises(RestoreError):
         drill.check(version)
     assert [event.severity for event in events.read(events.PATH)] == ["error"]
+
+    monkeypatch.setattr(app_copy.AppCopy, "plan", lambda version, data: app_copy.AppCopy(version, data, 0, {}, ["/a"]))
+    assert "/a" in drill.check(version)
+
+
+def test_a_large_host_path_is_left_out_and_the_rest_must_fit(monkeypatch):
+    folder = SimpleNamespace(path=naming.folder_of("shop"), measure=lambda: 500 * MB)
+    films = SimpleNamespace(path="/mnt/films", measure=lambda: 10**12)
+    monkeypatch.setattr(resources, "available_memory", lambda: 999 * MB)
+    monkeypatch.setattr(files, "free_bytes", lambda path: 2000 * MB)
+    assert app_copy.AppCopy.plan(version_of(web={}), [films, folder]).data == [folder]
+    monkeypatch.setattr(files, "free_bytes", lambda path: 1000 * MB)
+    with pytest.raises(Refused):
+        app_copy.AppCopy.plan(version_of(web={}), [films, folder])

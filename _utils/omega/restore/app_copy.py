@@ -95,6 +95,7 @@ class AppCopy:
 
     :param data: what it restores, of `size` bytes
     :param memory: as in `definition.Seal`
+    :param too_large: the paths in the backup that it does not restore
     :ivar caveats: how its data differs from the app's
     :ivar verified: the IDs of the snapshots that have passed all that a drill would check
     """
@@ -103,6 +104,7 @@ class AppCopy:
     data: list[SavedData]
     size: int
     memory: dict[str, int]
+    too_large: list[str] = field(default_factory=list)
     caveats: list[str] = field(default_factory=list)
     verified: set[str] = field(default_factory=set)
 
@@ -115,13 +117,14 @@ class AppCopy:
             raise Refused("no_space", f"the disk at {disk} is not mounted", "connect it")
         memory = resources.memory_limits(version, resources.used_memory(version.name), resources.available_memory())
         sizes = {item.path: item.measure() for item in data}
-        chosen = [item for item in data if within(item.path, folder) or sizes[item.path] <= LARGE_PATH]
+        too_large = [path for path in sizes if sizes[path] > LARGE_PATH and not within(path, folder)]
+        chosen = [item for item in data if item.path not in too_large]
         size = sum(sizes[item.path] for item in chosen)
         spare = resources.spare_space()
         if size >= spare:
             cause = f"a copy needs {units.size(size)} of disk space, and the node can spare {units.size(spare)}"
             raise Refused("no_space", cause, "free some space, or fetch single files with `rpiomega restore file`")
-        return cls(version, chosen, size, memory)
+        return cls(version, chosen, size, memory, too_large)
 
     def restore(self, copy: App, client: DockerClient, dirs: BackupDirs) -> AppVersion:
         """

@@ -76,6 +76,9 @@ class AppDrill:
             except Refused:
                 raise
             except Failure as error:
+                if planned.too_large:  # Immich, for example, insists on writing to its library
+                    cause = f"{planned.too_large[0]} is too large to restore, and with it read-only: {error.message}"
+                    raise Refused("no_space", cause) from error
                 cause = "; ".join([f"did not start from {backup}: {error.message}", *planned.caveats])
                 hint = f'`rpiomega try {app}` shows why; if it cannot start sealed, add the label {LABEL}: "no"'
                 raise RestoreError("not_restored", cause, hint) from error

@@ -47,7 +47,7 @@ def start(session: Session, app: str, at: float, update: bool, timeout: int) -> 
     urls = cluster.query(cluster.manager, route.preview, app, cluster.site.domain)
     backup = app_backups.find(session, app, at)
     session.say(*app_backups.describe(app, backup))
-    planned = " ".join([f"would start a sealed copy on {record.node} for an hour", *urls])
+    planned = ", at ".join([f"would start a sealed copy on {record.node} for an hour", *urls])
     if session.dry_run and backup.repository != record.node:
         session.say(f"would copy that backup to {record.node}, and check its memory and space", planned)
         return
