@@ -34,7 +34,7 @@ def test_a_ratio_of_two_runs_has_no_verdict():
 def test_ps_has_half_a_second_extra_and_one_failed_request_misses_the_goal():
     apps = section(deploy=16, ps=0.75, **{"stack deploy": 10, "service ls": 0.2})
     apps["requests"] = {"redeploy": {"failed": 0}, "maintenance": {"failed": 1}}
-    assert verdicts({"apps": apps})[-17:-12] == ["no", "yes", "yes", "no", ""]
+    assert list(filter(None, verdicts({"apps": apps}))) == ["no", "yes", "yes", "no"]
 
 
 def test_a_failed_section_is_named_and_has_no_verdict_or_plot():
