@@ -30,7 +30,7 @@ class Notice:
 def of_updates(changes: dict[str, str], now: float) -> Notice:
     """Return the notice for {updated app: its changes}."""
     apps = ", ".join(changes) if len(changes) <= MAX_NAMES else f"{len(changes)} apps"
-    details = "\n".join(f"{app}: {text}" for app, text in changes.items())
+    details = "\n".join(text if text.startswith(f"{app} ") else f"{app}: {text}" for app, text in changes.items())
     return Notice(now, f"Updated {apps}", details, "nothing; if an app misbehaves: rpiomega rollback APP", "ok")
 
 

@@ -173,6 +173,7 @@ class UnattendedRun:
 
     def _execute(self, facts: UpdateFacts, plan: Plan) -> Outcome:
         update = OpenUpdate(facts.name, _new_images(facts), ", ".join(facts.changes))
+        phrases = plan.phrases()
         journal.write(replace(self._journal, attempt=update))
         try:
             plan.run(self._cluster)
@@ -184,9 +185,9 @@ class UnattendedRun:
                 self._record_failure(update, cause)
             else:  # the node goes on alone
                 self._journal.attempt = update
-            return Outcome(False, plan.phrases(), [*plan.notes, cause])
+            return Outcome(False, phrases, [*plan.notes, cause])
         self._record_success(update)
-        return Outcome(True, plan.phrases(), plan.notes)
+        return Outcome(True, phrases, plan.notes)
 
     # -- an interrupted update -----------------------------------------------------------------------------
 
