@@ -22,10 +22,11 @@ from omega.apps.replicas import PoolState
 from omega.apps.rpc import Request
 from omega.apps.runtime import App
 from omega.apps.sealed.copies import CopyState
-from omega.apps.state import DOWN, FINISHED, NOT_STARTED, RUNNING, STOPPED, AppState, ServiceState
+from omega.apps.state import DOWN, AppState
 from omega.core.polling import until
 from omega.core.routes import INGRESS_STACK
 from omega.core.service_data import ANONYMOUS, MISSING, Data
+from rpiomega.actions.app_status import copy_row, describe_deployment, describe_services
 from rpiomega.actions.managers import connect, query_manager
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.step import Step
@@ -212,7 +213,8 @@ def rows(session: Session, swarm: Swarm, name: str | None = None, with_system: b
     for row, (app, node) in zip(app_rows, apps.items()):
         if (replica := pools.get(node, PoolState()).apps.get(app)) and replica.primary == node:
             row["replica"] = {"standby": replica.standby, "copy_age": replica.copy_age, "problem": replica.problem}
-    app_rows += [_copy_row(swarm, copies[app]) for app in sorted(copies)]
+    for app in sorted(copies):
+        app_rows.append(copy_row(copies[app], apps[app], swarm.copy_urls.get(naming.TRY_PREFIX + app, [])))
     return app_rows + [_row(swarm, each) for each in sorted(names) if each not in apps]
 
 
@@ -259,13 +261,13 @@ def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | 
     elif on_node is None:
         status = f"{node or 'its node'} does not respond"
     elif name in swarm.new_apps:
-        status = _describe_deployment(swarm.new_apps[name], app, now)
+        status = describe_deployment(swarm.new_apps[name], app, now)
     elif swarm.placement.is_data_missing(name):
         status = f"its data is missing on {node}"
     elif app.pulling:
         status = f"pulling on {node} for {report.age(now - app.pulling)}"
     else:
-        status = app.problem or _describe_services(services, now)
+        status = app.problem or describe_services(services, now)
     address = swarm.site.nodes[node].address if node in swarm.site.nodes else node
     ports = [port.removesuffix("/tcp") for state in services.values() for port in state.ports]
     return _row(swarm, name) | {
@@ -277,51 +279,6 @@ def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | 
         "auto_update": name in swarm.auto_updated,
         "status": status,
     }
-
-
-def _copy_row(swarm: Swarm, copy: CopyState) -> dict[str, Any]:
-    app = copy.term.app
-    state = AppState(services=copy.services)
-    now = time.time()
-    backup = time.strftime("%Y-%m-%d %H:%M", time.localtime(copy.term.backup_time))
-    status = f"sealed copy of {backup}, ends in {report.age(copy.term.expires - now)}"
-    return {
-        "name": app + naming.TRY_SUFFIX,
-        "kind": "copy",
-        "stack": app,
-        "running": state.count_running(copy.services),
-        "desired": state.count_desired(copy.services),
-        "nodes": [swarm.node_of(app)],
-        "urls": swarm.copy_urls.get(naming.TRY_PREFIX + app, []),
-        "public": [],
-        "ports": [],
-        "data": [],
-        "services": {key: service.state for key, service in copy.services.items()},
-        "status": "; ".join(filter(None, [status, _describe_services(copy.services, now)])),
-    }
-
-
-def _describe_deployment(progress: DeploymentProgress, app: AppState, now: float) -> str:
-    """Describe a first deployment, in which a service that has not started yet is no problem."""
-    started = {name: state for name, state in app.services.items() if state.error != NOT_STARTED}
-    return f"deploying for {report.age(now - progress.started)}: {_describe_services(started, now) or progress.phase}"
-
-
-def _describe_services(services: dict[str, ServiceState], now: float) -> str:
-    """Describe the services of an app that neither run nor have finished."""
-    if {state.state for state in services.values()} - {FINISHED} == {STOPPED}:
-        return STOPPED
-    descriptions = []
-    for name, state in services.items():
-        if state.state in (RUNNING, FINISHED):
-            continue
-        description = f"{name}: {state.state}"
-        if state.since:
-            description += f" for {report.age(now - state.since)}"
-        if state.error:
-            description += f": {state.error}"
-        descriptions.append(description)
-    return "; ".join(descriptions)
 
 
 def _published_ports(swarm: Swarm, service: ServiceDetails) -> Iterator[str]:
