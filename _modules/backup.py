@@ -167,7 +167,8 @@ def list_apps(names, source=""):
         salt-call --local backup.list_apps shop
     """
     apps = AppCatalog()
-    names = names if isinstance(names, list) else str(names).split(",")
+    if not isinstance(names, list):
+        names = str(names).split(",")
     return {name: [asdict(backup) for backup in apps.backups(name, source)] for name in names}
 
 

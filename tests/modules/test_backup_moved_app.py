@@ -147,7 +147,7 @@ def test_a_transferred_snapshot_does_not_pass_for_a_forged_one_on_the_disk(maste
     master.back_up("a", 20)
     repository = master.catalog().repository("a", "bucket")
     disk = DiskRetention(f"{master.root}/seen", 30)
-    disk.restrict(repository, [], 21 * DAY)
+    disk.restrict(repository, retention.plan(restic.snapshots(repository), KEEP, 21 * DAY), 21 * DAY)
     master.back_up("a", 10, host=TRANSFER_HOST)
     snapshots = restic.snapshots(repository)
     calls = retention.plan(snapshots, KEEP, 28 * DAY)

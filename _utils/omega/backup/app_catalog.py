@@ -35,7 +35,8 @@ class AppCatalog:
         target: str = "",
     ) -> None:
         self._targets = {}  # {target: {`AppBackup.repository`: the repository}}
-        for name in [target] if target else restic.configured_targets(folder):
+        selected = [target] if target else restic.configured_targets(folder)
+        for name in selected:
             current = repositories.all_repositories(folder, program, "nodes", name)
             self._targets[name] = current | repositories.all_repositories(folder, program, "retired", name)
         self._secrets = secrets

@@ -176,16 +176,20 @@ class NodeRestore:
                 self._restore_volumes(group, groups[group])
         if not self.only:
             self._list_unrestored(groups, snapshots)
-        if self._read_error:
-            for name in sorted(self.only - self._matched):
-                self._not_restored(name, self._read_error.message, f"rpiomega backup list {self.node}", failed=True)
-        elif self.app and f"volume {naming.folder_of(self.app)}" not in self._matched:
-            raise RestoreError("damaged", "the backup lacks the app's folder", "choose another backup with --at")
+        self._check_unmatched()
         if not self.options.dry_run and not self.app:
             failed = [item["name"] for item in self.report["left"] if item["failed"]]
             state.record_restore(self.dirs.state_file, name, self.report["time"], failed)
         self.report["seconds"] = round(time.monotonic() - start, 1)
         return self.report
+
+    def _check_unmatched(self) -> None:
+        """Do not let a requested item pass as restored if the backup was unreadable, or lacks an app's folder."""
+        if self._read_error:
+            for name in sorted(self.only - self._matched):
+                self._not_restored(name, self._read_error.message, f"rpiomega backup list {self.node}", failed=True)
+        elif self.app and f"volume {naming.folder_of(self.app)}" not in self._matched:
+            raise RestoreError("damaged", "the backup lacks the app's folder", "choose another backup with --at")
 
     def _unlock(self) -> None:
         """Remove stale locks. If the old board died during a drill or a prune, its lock would block every read."""

@@ -194,16 +194,20 @@ def _find_backup(
     source = catalog.volume_path(snapshot, name) or (volume_path(saved) if saved else data)
     with api_errors("cannot read Docker's data root"):
         destinations = Destinations(options.named, client.info()["DockerRootDir"])
-    # A dump rebuilds all volumes of its database.
-    members = [_parse_volume(item) for item in manifest["volumes"]] if manifest.get("dump") else []
-    if any(member.name == consul_agent.VOLUME for member in members):
-        raise RestoreError("forbidden", "the dump would replace the data of the Consul agent", "", f"volume {name}")
-    for member in (saved or Volume(name), *members):
+    for member in (saved or Volume(name), *_dumped_volumes(manifest, name)):
         existing = inspect(client, member.name)
         _check_destination(member, existing, destinations)
         if is_transferred(snapshot):
             transfer.require_own(existing or member, options.app_volumes)
     return VolumeBackup(snapshot, manifest, source, volume or saved, data, destinations)
+
+
+def _dumped_volumes(manifest: dict[str, Any], name: str) -> list[Volume]:
+    """Return the volumes that the dump of the volume `name` rebuilds: all of its database. Without a dump, none."""
+    members = [_parse_volume(item) for item in manifest["volumes"]] if manifest.get("dump") else []
+    if any(member.name == consul_agent.VOLUME for member in members):
+        raise RestoreError("forbidden", "the dump would replace the data of the Consul agent", "", f"volume {name}")
+    return members
 
 
 def _check_destination(saved: Volume, existing: Volume | None, destinations: Destinations) -> None:
