@@ -106,7 +106,7 @@ def test_new_secrets_are_created_only_after_the_node_has_lost_their_channels(clu
     done = evict(site_file, "--yes")
     assert done.exit_code == 0, done.output
     assert [str(change).split(" on ")[0] for change in cluster.changes[2:]] == [
-        *("rpiomega.revoke", "swarm.evict", *["firewall", "wireguard", "monitoring"] * 2),
+        *("rpiomega.revoke", "swarm.evict", *["firewall", "wireguard", "monitoring", "dashboard", "backup.server"] * 2),
         *("rpiomega.rotate_consul", "consul", "consul", "swarm.rotate_tokens"),
     ]
     assert cluster.changes[:2] == [DeleteKey, RotateSessionKey]

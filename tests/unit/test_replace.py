@@ -159,7 +159,7 @@ def test_a_lost_site_file_is_left_to_the_kit(tmp_path, monkeypatch):
     write_kit(tmp_path / "kit")
     loaded = []
 
-    def load(_session, kit, _passphrase_file):
+    def load(_session, kit, _passphrase_file, disk):
         loaded.append(kit["master"])
         return types.SimpleNamespace(files=["a file of the master"])
 
