@@ -13,6 +13,7 @@ import glob
 import json
 import os
 import time
+from collections.abc import Callable
 from dataclasses import asdict, replace
 
 from omega.apps import journal, naming, replicas, runtime
@@ -42,7 +43,7 @@ def propose(new: AppVersion) -> Proposal:
     if version.replicate and new.replicate and len(found.trees) == 1:
         return Proposal(POOL, uncovered=found.uncovered)
 
-    checks = {
+    checks: dict[str, Callable[[], str]] = {
         BACKUP: backends.BackupSnapshot(app).problem,
         COPY: lambda: backends.lack_of_space(app, found.trees, copies=2),  # the second for a version that fails
     }
