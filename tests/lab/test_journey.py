@@ -559,14 +559,6 @@ def test_salt_operates_apps_without_the_workstation(cluster):
     assert cluster.on(MASTER, "grep -rlF 'hello $USER' /var/cache/salt/master/jobs /var/log/salt || true") == ""
 
 
-@needs_a_backup
-@pytest.mark.needs("test_salt_operates_apps_without_the_workstation")
-def test_a_file_is_restored_from_the_backup_of_an_apps_former_node(cluster):
-    cluster.must("exec", "shop", "web", "--", "rm", "-f", "/data/receipt")
-    cluster.must("restore", "file", "shop:/data/receipt", "--yes")
-    assert cluster.must("exec", "shop", "web", "--", "cat", "/data/receipt") == "paid\n"
-
-
 @needs_backups_and_alerts
 @needs_programs
 def test_the_cluster_updates_an_app_by_itself_and_a_rollback_stays(cluster):
@@ -589,6 +581,12 @@ def node_of_app(cluster, app):
     return node
 
 
+def restore_miniflux_from(cluster, former_node):
+    miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "Mistake"}))
+    assert former_node in cluster.must("restore", "app", "miniflux", "--yes")
+    assert categories(cluster) == {"All", "Boards", "Moved"}
+
+
 @needs_backups_and_alerts
 @needs_apps_on_the_victim
 def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
@@ -598,6 +596,7 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     """
     (app,) = commands.parsed(cluster.rpiomega("ps", "miniflux", "--json"))
     cluster.on(app["replica"]["standby"], "docker system prune --all --force")
+    cluster.must("backup", "now", VICTIM)
     phone, others = Ntfy(cluster.lab), cluster.others(VICTIM)
     with cluster.powered_off(VICTIM):
         cluster.wait(
@@ -613,6 +612,7 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
         assert cluster.running("db", others) == [], "the database runs on a node that does not have its data"
         show_address = f"ip address show to {cluster.lab.address(ingress.HOST)}"
         assert len([other for other in others if cluster.on(other, show_address)]) == 1
+        restore_miniflux_from(cluster, VICTIM)
     assert VICTIM in alert["title"] and node_of_app(cluster, "miniflux") in failover["title"]
     assert status.returncode == 1
     findings = json.loads(status.stdout)["findings"]
