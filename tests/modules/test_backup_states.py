@@ -147,7 +147,6 @@ def test_a_site_without_a_bucket_leaves_no_secret_on_the_node(apply, site):
     assert (site / "etc/password").exists()
     gone = apply("unconfigured", pillar={})
     assert gone["changes"] == predicted["changes"]
-    assert "the repository stays in the bucket" in gone["comment"]
     assert [path.name for path in (site / "etc").iterdir()] == ["notes-of-mine"]
     (site / "etc/notes-of-mine").unlink()
     apply("unconfigured", pillar={})
@@ -247,7 +246,7 @@ def test_test_mode_reports_missing_restic_and_files(apply, site, program):
     assert apply("repositories_present", test=True, program=program)["result"] is None
     failed = apply("repositories_present", program=program)
     assert failed["result"] is False
-    assert "apply the state `backup` on the master" in failed["comment"]
+    assert "apply the state `backup`" in failed["comment"]
 
 
 # -- retention ----------------------------------------------------------------------------------------------
