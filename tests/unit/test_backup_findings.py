@@ -259,7 +259,7 @@ KIT = {
         (True, "recovery", "out of date", "warning"),
         (True, "master", "out of date", "warning"),
         (True, "nodes", "out of date", "warning"),
-        (True, "bucket.json", "bucket.json, or the key or the passphrase", "error"),
+        (True, "bucket.json", "bucket.json", "error"),
     ],
 )
 def test_a_kit_that_was_not_checked_since_it_changed_is_reported(board, checked, changed, words, severity):

@@ -1,5 +1,6 @@
 """Replication on the workstation: what may be replicated, the findings of `status`, and what `move` asks a node."""
 
+import contextlib
 import dataclasses
 import json
 import time
@@ -16,6 +17,7 @@ from omega.apps.record_store import DeploymentRecord
 from omega.apps.replicas import PoolState, ReplicaState
 from omega.apps.state import STOPPED, AppState, ServiceState
 from rpiomega.actions import replication
+from rpiomega.actions.deploy import lock
 from rpiomega.actions.deploy import run as deploy
 from rpiomega.apps import app, compose
 from rpiomega.commands import cli
@@ -157,6 +159,7 @@ def test_move_takes_over_only_on_the_standby_of_a_dead_primary(folder, monkeypat
         control.read_state: AppState(services={"web": ServiceState(STOPPED)}),
     }
     FakeNode(answers).install(monkeypatch)
+    monkeypatch.setattr(lock, "hold", lambda session, name, timeout: contextlib.nullcontext(lock.DeploymentLock(name)))
     result = CliRunner().invoke(cli.main, ["move", "shop", *words.split(), "--site", "site.sls"])
     assert (result.exit_code, made) == (code, calls), result.output
 

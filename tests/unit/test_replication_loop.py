@@ -581,12 +581,25 @@ def test_delete_leaves_nothing(cluster, a, b):
     assert b.subvolumes("*") == []
 
 
-def test_a_failover_during_an_update_continues_with_the_last_write_of_the_old_version(cluster, a, b, monkeypatch):
-    with a.app.locked():
-        a.call("flush")
+def migrate(cluster, primary, monkeypatch, seconds, unattended):
+    with primary.app.locked():
+        primary.call("flush")
     monkeypatch.setattr(journal, "phase", lambda app: journal.STARTING)
-    a.write("migrated")
-    cluster.run(2 * TIMING.copy)
+    monkeypatch.setattr(journal, "read", lambda app: journal.Journal(journal.STARTING, None, None, 0, unattended))
+    primary.write("migrated")
+    cluster.run(seconds)
+
+
+def test_the_owner_decides_about_a_failover_after_a_long_update_of_their_own(cluster, a, monkeypatch):
+    migrate(cluster, a, monkeypatch, 600, unattended=False)
+    a.unreachable = {"consul", "b", "c"}
+    cluster.run(2 * FAILOVER)
+    assert cluster.writer() is None
+
+
+@pytest.mark.parametrize(("seconds", "unattended"), [(2 * TIMING.copy, False), (600, True)])
+def test_a_failover_during_an_update_has_the_old_versions_last_write(cluster, a, b, monkeypatch, seconds, unattended):
+    migrate(cluster, a, monkeypatch, seconds, unattended)
     a.unreachable = {"consul", "b", "c"}
     cluster.seconds_until(lambda: cluster.writer() is b)
     assert b.data() == {"first", LAST_WRITE}

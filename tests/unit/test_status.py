@@ -162,7 +162,7 @@ def test_a_site_without_a_swarm_has_no_node_missing_in_it(site, facts):
         fact["swarm"] = {**fact["swarm"], "state": "inactive", "manager": False, "cluster_id": "", "node_id": ""}
         fact["nodes"], fact["consul"]["record"] = [], {}
     without = type(site).model_validate(
-        {**site.model_dump(exclude={"ingress", "monitoring"}), "swarm": {"enabled": False}}
+        {**site.model_dump(exclude={"ingress", "monitoring", "backup"}), "swarm": {"enabled": False}}
     )
     assert evaluate_facts(without, facts)[1] == {}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from omega.apps import journal, lease, naming, replicas
 from omega.apps.replicas import ReplicationError
@@ -51,6 +51,7 @@ class Primary:
         self.member = volume.member
         self.pool = volume.pool
         self._failing_since: float | None = None
+        self._flushed: Snapshot | None = None  # what the standby got before the update that is in progress
 
     def copy(self) -> str:
         """
@@ -62,6 +63,7 @@ class Primary:
         with self.transfer.lock:
             standby = self._require_primary().standby
             try:
+                self._confirm_flushed(standby)
                 standby = self._update_or_replace(standby)
             except ReplicationError as error:
                 if error.kind != "busy":
@@ -74,12 +76,13 @@ class Primary:
 
     def flush(self) -> None:
         """Stop the app, and send its last writes to the standby. The caller holds the app's lock. Raise Failure."""
+        self._flushed = None
         # With a timeout, because `move` takes the two locks in the other order.
         if not self.transfer.lock.acquire(timeout=FLUSH_TIMEOUT):
             raise ReplicationError("busy", "another copy is still running")
         try:
             if standby := self._require_primary().standby:
-                self._stop_and_send(standby)
+                self._flushed = self._stop_and_send(standby)
         finally:
             self.transfer.lock.release()
 
@@ -194,6 +197,19 @@ class Primary:
         with self.app.locked(wait=False):
             snapshot = self._take_snapshot(their_snapshots)
         return self._send(node, snapshot)
+
+    def _confirm_flushed(self, standby: str) -> None:
+        """
+        While an unattended update may still be undone, tell the standby that its copy is the data to return to.
+
+        A long migration would otherwise age the copy until it blocks a failover, with nobody there to force one.
+        """
+        update = journal.read(self.app.name)
+        flushed = self._flushed
+        if not update:
+            self._flushed = None
+        elif flushed and update.unattended and update.phase in journal.UNSETTLED:
+            self._send(standby, replace(flushed, parent=flushed.name, complete_at=lease.now()))
 
     def _stop_and_send(self, node: str) -> Snapshot:
         """Stop the app, and send a manager the snapshot with its last writes. The caller holds the app's lock."""

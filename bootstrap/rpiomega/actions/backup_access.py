@@ -180,7 +180,7 @@ def lend_access(session: Session, row: Row, denied: bool) -> Iterator[bool]:
         return
     kit = kits.read_from_master(master.remote, session.site.master.name)
     passwords = kits.read_passwords(master.remote, name)
-    files = {}
+    files: dict[str, str] = {}
     if session.site.backup.bucket:
         files |= _bucket_loan(kit, name, passwords[:-1])
     if session.site.backup.disk:  # the node has logins of its own for the later generations
