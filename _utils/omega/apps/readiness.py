@@ -123,7 +123,8 @@ class Readiness:
                 self._others_starting = time.monotonic()
 
         if crashing and time.monotonic() - self._others_starting > CRASH_LOOP_TIME:
-            raise Failure(f"service {crashing[0]} keeps restarting: {problems[crashing[0]]}")
+            cause = states[crashing[0]].error or "it exits soon after each start"
+            raise Failure(f"service {crashing[0]} keeps restarting: {cause}")
         if problems:
             symptoms = {UNHEALTHY: Symptom.UNWELL, RESTARTING: Symptom.BROKEN}
             symptom = min(symptoms.get(states[name].state, Symptom.STARTING) for name in problems)
