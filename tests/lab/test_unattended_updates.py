@@ -311,6 +311,8 @@ def test_a_power_cut_of_the_node_ends_in_the_old_release_with_its_data(home, pha
     with home.powered_off(NODE):
         assert home.phase_at_the_cut(app) == phase
     assert app.next_write(timeout=180).release == app.release
+    # The master would wait 90 s for a job that the node has missed. The pull and the failover do not skip that wait.
+    home.on(MASTER, f"systemctl restart --no-block {UNIT}")
     home.night()
     home.expect({app: FAILED})
     home.expect_no_retry()
