@@ -175,7 +175,10 @@ class Home(Cluster):
         """Return the sorted (app, outcome) of the new messages about updates."""
         found = []
         for message in self.phone.take_messages():
-            words = message.get("title", "").replace(",", " ").split()
+            title = message.get("title", "")
+            if "update" not in title.lower():  # a power cut has alerts of its own, such as "APP has failed over"
+                continue
+            words = title.replace(",", " ").split()
             for outcome in {UPDATED, FAILED, SKIPPED}.intersection(words):
                 found += [(name, outcome) for name in APPS if name in words]
         return sorted(found)
