@@ -22,19 +22,28 @@ MAINTENANCE_PORT = 5498  # for the master, which also deletes
 SECRETS = "disk"  # in the master's backup secrets: the server's CA and certificate, and logins/NODE
 SETUP_HINT = "mount a disk, and run `rpiomega backup init --disk NODE:PATH`; see `rpiomega help backup`"
 MOUNT_HINT = "mount the disk, with an entry in /etc/fstab: see `rpiomega help backup`"
+HOST = r"\w[\w.-]*"
 LOCATION = re.compile(
-    r"((?:(?P<user>[a-z_][\w-]*)@)?(?P<host>\w[\w.-]*)(:(?P<port>\d{1,5}))?:)?(?P<path>(/[^/\0\n]+)+)/?"
+    rf"((?:(?P<user>[a-z_][\w-]*)@)?(?P<host>{HOST}(,{HOST})?)(:(?P<port>\d{{1,5}}))?:)?(?P<path>(/[^/\0\n]+)+)/?"
 )
 
 
 @dataclass(frozen=True)
 class DiskLocation:
-    """Where the disk is mounted, and the SSH login there: ``[[USER@]HOST[:PORT]:]PATH``. Omitted parts are empty."""
+    """Where the disk is mounted, and the SSH login there: ``[[USER@]HOST[:PORT]:]PATH``. Omitted parts are empty.
+
+    HOST may be two alternatives with a comma between them: a blank board is not at its node's static address yet.
+    """
 
     path: str
     host: str = ""
     user: str = ""
     port: int = 0
+
+    @property
+    def destinations(self) -> list[str]:
+        """The SSH destinations to try, in order."""
+        return self.host.split(",")
 
     @classmethod
     def parse(cls, text: str) -> DiskLocation:

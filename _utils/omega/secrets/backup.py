@@ -17,7 +17,7 @@ from typing import Any, Protocol
 from omega.b2 import files
 from omega.core import files as core_files
 from omega.core import generations, recovery_kit
-from omega.core.backup_disk import DiskLocation
+from omega.core.backup_disk import HOST, DiskLocation
 from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
 from omega.secrets.backup_disk import DiskKeys, DiskTarget
@@ -134,8 +134,12 @@ def _record_disk_location(folder: pathlib.Path, site: dict[str, Any]) -> None:
         core_files.remove(path)
         return
     users = site.get("users") or {}
+    destinations = [site_nodes.address(site, node)]
+    first_host = (site_nodes.nodes(site)[node] or {}).get("host") or ""
+    if first_host not in destinations and re.fullmatch(HOST, first_host):
+        destinations.append(first_host)
     location = DiskLocation(
-        site["backup"]["disk"], site_nodes.address(site, node), users.get("admin", ""), users.get("port", 0)
+        site["backup"]["disk"], ",".join(destinations), users.get("admin", ""), users.get("port", 0)
     )
     fields = {"cluster": site.get("cluster", "omega"), "disk": str(location), "nodes": site_nodes.backed_up(site)}
     text = json.dumps(fields) + "\n"

@@ -101,7 +101,8 @@ def _record_disk(session: Session, location: DiskLocation | None) -> None:
     if session.dry_run or not location:
         return
     site = load_site(session.site_file, files=False)
-    name = next((name for name, node in site.home_nodes.items() if location.host in (name, *node.destinations)), "")
+    host = location.destinations[0]
+    name = next((name for name, node in site.home_nodes.items() if host in (name, *node.destinations)), "")
     if name and (name, location.path) != (site.backup_node, site.backup.disk):
         site_files.set_disk(session.site_file, name, location.path)
         session.say(f"{session.site_file}: the backup disk is now {location.path} on {name}")

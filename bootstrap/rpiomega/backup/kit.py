@@ -76,8 +76,9 @@ As a last resort, restore by hand on any machine with restic 0.17 or newer (http
     restic --no-lock restore latest --tag group=salt --target ./restored           # the master's secrets and site file
 """
 MOUNT_DISK = """\
-   Mount the backup disk at {path} on the board {host}, with an entry in /etc/fstab.
-   If you mount it on another board or path, add --disk ADDRESS:PATH to the commands below.
+   Mount the backup disk at {path} with an entry in /etc/fstab,
+   on the board at {host}.
+   For another address or path, add --disk ADDRESS:PATH to the commands below.
 """
 OPEN_DISK = """\
   From the disk, mounted at {path}, as root:
@@ -178,7 +179,7 @@ def render_page(kit: Kit, now: float, install: str = "") -> str:
     repositories = ""
     if "disk" in kit:
         disk = DiskLocation.parse(kit["disk"])
-        mount = MOUNT_DISK.format(path=disk.path, host=disk.host)
+        mount = MOUNT_DISK.format(path=disk.path, host=" or ".join(disk.destinations))
         repositories += OPEN_DISK.format(path=disk.path, folder=backup_disk.folder(disk.path, kit["cluster"]), **kit)
     if "bucket" in kit:
         page += BUCKET_PAST

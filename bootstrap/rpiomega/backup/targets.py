@@ -125,7 +125,7 @@ def open_disk(session: Session, location: DiskLocation, cluster: str, site: Site
     login = dataclasses.replace(login, user=location.user or login.user, port=location.port or login.port)
     node = site.nodes.get(location.host) if site else None
     with Pool(dataclasses.replace(login, known_hosts=Path(os.devnull))) as pool:
-        remote = pool.remote(node.destinations if node else [location.host])
+        remote = pool.remote(node.destinations if node else location.destinations)
         try:
             remote.connect(session.wait)
         except SshError as error:
