@@ -165,7 +165,8 @@ def history(name):
     :param name: the app
     :return: list, the oldest first: ``number``, ``time`` (Unix time), ``origin`` (deploy, update, automatic, rollback
         or restore), ``outcome`` (ok, failed or unconfirmed), ``version`` (its ID), ``images`` and ``releases`` (by
-        service), ``is_current``, and ``data_time`` (of its checkpoint, or None)
+        service), ``is_current``, ``data_time`` (of its checkpoint, or None), and ``kept_data`` (where a failed
+        version's data is, or "")
     :raises CommandExecutionError: this is not the master; there is no such app; an update or move is running
 
     CLI Example:

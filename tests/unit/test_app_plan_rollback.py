@@ -1,5 +1,6 @@
 """`history` and `rollback`, and the questions of `update` and `deploy`, on a simulated cluster."""
 
+import dataclasses
 from dataclasses import replace
 
 import pytest
@@ -20,7 +21,7 @@ from simulated_apps import (
 from test_app_plans import assert_runs, deploy, deployed, restore, update, writers
 
 from omega.apps import history, record_store
-from omega.apps.checkpoints.model import Proposal
+from omega.apps.checkpoints.model import COPY, Checkpoint, Proposal
 from omega.apps.images import Resolution
 from omega.apps.plans.deploy import DeployFacts, plan_deploy, with_removed
 from omega.apps.plans.facts import read_images
@@ -171,12 +172,25 @@ def test_the_history_has_failed_attempts_and_a_rollback_skips_them(cluster, defe
     assert_runs(cluster, OLD)
 
 
+def test_the_history_says_where_the_data_of_a_failed_version_is(cluster):
+    cluster.crashing_images.add(NEW)
+    with pytest.raises(Refused):
+        update(cluster)
+    kept = Checkpoint(APP, "1", COPY, cluster.read_history(APP)[-1].version, 1.0, location="/kept", is_failed=True)
+    cluster.store_read_all = lambda node, app: [kept]
+    assert [row.kept_data for row in read_versions(cluster, APP)] == ["", "/kept"]
+
+
 def test_an_update_that_the_node_has_finished_alone_is_listed_and_can_be_rolled_back(cluster):
     cluster.calls.clear()
     cluster.faults[Call("m", "save_record")] = INTERRUPT
     with pytest.raises(Interrupted):
         update(cluster)
-    assert [version.is_current for version in read_versions(cluster, APP)] == [False, True]
+    first, last = read_versions(cluster, APP)
+    assert (first.is_current, last.is_current, last.outcome) == (False, True, history.UNCONFIRMED)
+    read_state = cluster.control_read_state
+    cluster.control_read_state = lambda *args: dataclasses.replace(read_state(*args), deployed=last.time + 1)
+    assert read_versions(cluster, APP)[-1].outcome == history.OK
     roll_back(cluster, with_data=True)
     assert update(cluster).is_empty
     assert_runs(cluster, OLD)

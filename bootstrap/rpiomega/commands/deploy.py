@@ -129,6 +129,9 @@ def history(session: Session, app: str) -> None:
         images = ", ".join(sorted(set(version.releases.values())))
         rows.append((str(version.number), local_time(version.time), version.origin, result, data, images))
     session.say(*options.aligned(rows))
+    if kept := [version for version in versions if version.kept_data]:
+        hint = "see `rpiomega help updates checkpoints`"
+        session.say(f"what version {kept[-1].number} wrote is kept in {kept[-1].kept_data}: {hint}")
 
 
 @options.command()

@@ -31,10 +31,16 @@ from omega.core.errors import BadInput, Failure, Refused
 
 @dataclass(frozen=True)
 class ListedVersion(Entry):
-    """An entry of `rpiomega history`. `data_time`: the Unix time of the checkpoint of its version, if there is one."""
+    """
+    An entry of `rpiomega history`.
+
+    :param data_time: the Unix time of the checkpoint of its version, if there is one
+    :param kept_data: where the node keeps what a failed version wrote, or ""
+    """
 
     is_current: bool
     data_time: float | None
+    kept_data: str
 
 
 def read_versions(cluster: Cluster, app: str) -> list[ListedVersion]:
@@ -49,15 +55,22 @@ def read_versions(cluster: Cluster, app: str) -> list[ListedVersion]:
         if state and not state.is_busy:
             version_id = state.version  # the node may have finished a release alone
             entries = history.settled(entries, version_id)
+            # The node sets `deployed` once a version is ready.
+            if entries and entries[-1].outcome == history.UNCONFIRMED and state.deployed >= entries[-1].time:
+                entries = [*entries[:-1], replace(entries[-1], outcome=history.OK)]
     except Failure as error:
         cluster.warn(f"warning: cannot tell which data can be returned: {error}")
 
     current = [entry for entry in entries if entry.version == version_id and entry.outcome != history.FAILED][-1:]
+    kept = {item.version: item.location for item in checkpoints if item.is_failed}
     listed = []
     for entry in entries:
         checkpoint = _checkpoint_of(entry, checkpoints)
         data_time = checkpoint.created if checkpoint else None
-        listed.append(ListedVersion(**vars(entry), is_current=entry in current, data_time=data_time))
+        kept_data = kept.get(entry.version, "") if entry.outcome == history.FAILED else ""
+        listed.append(
+            ListedVersion(**vars(entry), is_current=entry in current, data_time=data_time, kept_data=kept_data)
+        )
     return listed
 
 

@@ -137,7 +137,7 @@ class AppDeployment:
                 yield "unattended updates: off"
             return
         updates = self.session.site.updates
-        yield f"unattended updates: at {updates.window}, to images that have been known for {updates.min_age} d"
+        yield f"unattended updates: at {updates.window}, {updates.min_age} days after an image appears"
         if all(image == pin for image, pin in record.images.items()):
             yield "note: none of its images has a tag in a registry, so there is nothing to update"
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 from omega.apps import naming, storage
 from omega.apps.plans import move as move_plan
 from omega.apps.plans.move_replica import plan_replica_move
+from omega.apps.plans.operations import STILL_STARTING
 from omega.apps.plans.remove import RemovalFacts, plan_removal
 from omega.apps.plans.rollback import ListedVersion, RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.apps.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
@@ -38,7 +39,8 @@ def update(session: Session, names: Sequence[str], options: UpdateOptions) -> No
                 cluster.execute(plan_update(_update_facts(cluster, name, options), options))
         except Failure as error:
             has_failed = True
-            session.warn(f"{name}: not updated: {error.message}", *getattr(error, "__notes__", ()))
+            outcome = "the new version is still starting" if error.kind == STILL_STARTING else "not updated"
+            session.warn(f"{name}: {outcome}: {error.message}", *getattr(error, "__notes__", ()))
             if error.hint:
                 session.warn(f"  next: {error.hint}")
     if has_failed:
