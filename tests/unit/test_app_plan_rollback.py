@@ -1,6 +1,5 @@
 """`history` and `rollback`, and the questions of `update` and `deploy`, on a simulated cluster."""
 
-import dataclasses
 from dataclasses import replace
 
 import pytest
@@ -189,7 +188,7 @@ def test_an_update_that_the_node_has_finished_alone_is_listed_and_can_be_rolled_
     first, last = read_versions(cluster, APP)
     assert (first.is_current, last.is_current, last.outcome) == (False, True, history.UNCONFIRMED)
     read_state = cluster.control_read_state
-    cluster.control_read_state = lambda *args: dataclasses.replace(read_state(*args), deployed=last.time + 1)
+    cluster.control_read_state = lambda *args: replace(read_state(*args), deployed=last.time + 1)
     assert read_versions(cluster, APP)[-1].outcome == history.OK
     roll_back(cluster, with_data=True)
     assert update(cluster).is_empty
