@@ -12,6 +12,7 @@ from backup_repository import restore_fails
 
 from omega.backup import manifest, restic, state
 from omega.backup.settings import BackupDirs
+from omega.core.backup_targets import BUCKET
 from omega.restore import check, compare, drill
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="owners are set by root")
@@ -21,7 +22,7 @@ client, image = backup_repository.client, backup_repository.image
 
 def record_backup(node, groups):
     report = {"ok": True, "message": "", "hint": "", "groups": groups}
-    state.record_target_result(node.dirs.state_file, node.repository.target, report, all_groups=False)
+    state.record_target_result(node.dirs.state_file, BUCKET, report, all_groups=False)
 
 
 class Node:
