@@ -2,8 +2,8 @@
     No clean state deletes the owner's data. `rpiomega reset` applies this SLS without a master.
     See docs/how-to/reset.md. -#}
 include:
-  - updates.clean
   - swarm.clean
+  - updates.clean
   - replication.clean
   - apps.clean
   - dashboard.clean
