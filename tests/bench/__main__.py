@@ -59,7 +59,7 @@ def run_section(name: str, nodes: int | None) -> dict:
         lab = state.Lab(
             f"bench{name}",
             nodes=nodes or default_nodes,
-            salt="pip",
+            salt=state.Lab.salt if name == "disk" else "pip",
             ingress=name in ("apps", "compose", "replication"),
             registry=name == "update",
         )
