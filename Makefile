@@ -27,6 +27,8 @@ TESTS ?= tests/lab tests/modules tests/unit $(checkers)
 WORKERS ?= 3
 # Tests start hundreds of Python processes: without cached bytecode each compiles this project again.
 unexport PYTHONDONTWRITEBYTECODE
+# The household has a variable of this name, and `deploy` asks before a project gets one from the shell.
+unexport NODES
 
 journey = tests/lab/test_journey.py
 # Of a folder, only the files with the marker: each worker would otherwise import thousands of tests to deselect them.
