@@ -62,7 +62,7 @@ class SavedData:
 def find_data(version: AppVersion, snapshots: Sequence[dict[str, Any]]) -> list[SavedData]:
     """Return the data of a version in results of `history.snapshots`. A directory precedes its contents."""
     paths = {path: path for path in (naming.folder_of(version.name), *version.data_paths())}
-    paths |= {volume["name"]: definition.volume_path(volume) for volume in version.compose["volumes"].values()}
+    paths |= _volume_paths(version)
     found = {}
     for snapshot in snapshots:
         names = [name for name in paths if catalog.has_volume(snapshot, name)]
@@ -215,7 +215,7 @@ class AppCopy:
     ) -> Iterator[dict[str, Any]]:
         """Yield the mounts for the container that loads a dump. Those in the manifest are the live app's."""
         paths = {path: path for path in definition.mounted_paths(self.version)}
-        paths |= {volume["name"]: definition.volume_path(volume) for volume in self.version.compose["volumes"].values()}
+        paths |= _volume_paths(self.version)
         for mount in recorded:
             path = paths.get(mount["source"])
             if mount["source"] in folders or mount["type"] == "tmpfs":
@@ -245,6 +245,11 @@ def start_trial(planned: AppCopy, client: DockerClient, dirs: BackupDirs, timeou
             raise Refused("not_started", cause, hint) from error
         finally:
             copies.keep(copy.name, app, max(catalog.time_of(item.snapshot) for item in planned.data))
+
+
+def _volume_paths(version: AppVersion) -> dict[str, str]:
+    """Return {a volume's name in Docker and in manifests: its `definition.volume_path`}."""
+    return {volume["name"]: definition.volume_path(volume) for volume in version.compose["volumes"].values()}
 
 
 def _by_snapshot(data: Sequence[SavedData]) -> list[list[SavedData]]:
