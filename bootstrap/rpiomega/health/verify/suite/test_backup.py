@@ -12,6 +12,8 @@ TARGET_FILES = {
     "disk": ("settings.json", "disk/repository", "disk/password", "disk/login", "disk/ca.pem"),
     "bucket": ("settings.json", "repository", "password", "aws"),
 }
+# Folder -> the targets that need it. The first also has the recovery kit's password.
+MASTER_FOLDERS = {"maintenance": {"disk", "bucket"}, "maintenance/nodes": {"bucket"}, "disk/maintenance": {"disk"}}
 # Ends with 0 if the server at the URL in the first file has a certificate from the CA in the second.
 HANDSHAKE = """
 import socket, ssl, sys, urllib.parse
@@ -57,8 +59,9 @@ def test_backup_secrets_are_private_and_exist_only_if_configured(host, site, nod
         mode, user, path = line.split(" ", 2)
         assert user == "root", f"{path} belongs to {user}"
         assert mode in ("600", "700"), f"{path} has mode {mode}"
-    for target, path in (("disk", f"{FOLDER}/disk/maintenance"), ("bucket", f"{FOLDER}/maintenance")):
-        is_needed = target in targets(site) and "master" in node["roles"]
+    for name, used_by in MASTER_FOLDERS.items():
+        path = f"{FOLDER}/{name}"
+        is_needed = "master" in node["roles"] and not used_by.isdisjoint(targets(site))
         assert host.file(path).exists == is_needed, f"{path} is {'missing' if is_needed else 'present'}"
 
 
