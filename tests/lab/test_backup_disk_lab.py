@@ -21,6 +21,17 @@ HOLDER, OTHER = "rpiomega-2", "rpiomega-3"
 CONFIG = f"{layout.BACKUP_CONFIG}/disk"
 LETTER = "/home/pi/letter.txt"
 AS_NODE = f"cd {CONFIG}; IFS=: read -r RESTIC_REST_USERNAME RESTIC_REST_PASSWORD < login"
+REQUEST = """
+import base64, ssl, sys, urllib.request
+login = base64.b64encode(open("login", "rb").read().strip()).decode()
+request = urllib.request.Request(sys.argv[2], headers={"Authorization": f"Basic {login}"}, method=sys.argv[1])
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+context.load_verify_locations("ca.pem")
+try:
+    print(urllib.request.urlopen(request, timeout=5, context=context).status)
+except OSError as error:
+    print(getattr(error, "code", 0))
+"""
 
 
 @pytest.fixture(scope="module")
@@ -65,8 +76,7 @@ def snapshots(cluster, node):
 
 def request(cluster, method, url):
     """Send a request from OTHER, with its login; return the status, or 0 without a response."""
-    curl = remote.quote("curl", "-sm5", "-o/dev/null", "-w%{http_code}", "--cacert", "ca.pem", "-X", method, url)
-    return int(cluster.on(OTHER, f'{AS_NODE}; {curl} -u "$RESTIC_REST_USERNAME:$RESTIC_REST_PASSWORD"', check=False))
+    return int(cluster.on(OTHER, f"cd {CONFIG}; {remote.quote('python3', '-c', REQUEST, method, url)}"))
 
 
 @contextlib.contextmanager
@@ -157,3 +167,20 @@ def test_a_blank_board_with_the_disk_replaces_its_node(cluster):
     cluster.must("backup", "drill")
     cluster.wait_healthy()
     cluster.must("verify")
+
+
+def test_a_new_master_gets_its_files_from_the_disk_of_another_node(cluster, restic, tmp_path):
+    master = cluster.master
+    phrase = tmp_path / "phrase"
+    phrase.touch(0o600)
+    phrase.write_text("correct horse battery staple")
+    archive = str(tmp_path / "master.age"), "--passphrase-file", str(phrase)
+    cluster.on(master, f"echo from {master} > {LETTER}")
+    cluster.must("backup", "master", *archive)
+    cluster.must("backup", "now", master)
+
+    cluster.new_cards(master)
+    cluster.must("replace", master, "--from", *archive, "--yes", *cluster.admin_key, timeout=2400)
+    assert cluster.on(master, f"cat {LETTER}") == f"from {master}"
+    cluster.must("backup", "now")
+    cluster.wait_healthy()
