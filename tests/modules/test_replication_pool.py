@@ -8,7 +8,10 @@ import time
 import pytest
 
 from omega.apps import lease, replicas
+from omega.apps.checkpoints.backends import PoolSnapshot
+from omega.apps.checkpoints.model import POOL, Checkpoint, Tree
 from omega.apps.replicas import ReplicationError
+from omega.apps.runtime import App
 from omega.core import layout
 from omega.replication import pool
 from omega.replication.pool import AppPool
@@ -147,3 +150,25 @@ def test_an_import_has_a_last_write_that_changed_neither_size_nor_time(primary, 
         pool.copy_tree(str(tmp_path), primary.live, 1, lambda: pytest.fail("stopped, although there is no room"))
     pool.copy_tree(str(tmp_path), primary.live, 1e6, lambda: write("new"))
     assert pathlib.Path(primary.live, "database").read_text() == "new"
+
+
+def test_a_checkpoint_returns_the_data_and_the_standby_follows(primary, standby, tmp_path, monkeypatch):
+    monkeypatch.setattr(layout, "APP_RUNTIME", str(tmp_path))
+    (tmp_path / "primary").mkdir()
+    rows = pathlib.Path(primary.live, "rows")
+    rows.write_text("old")
+    before = rows.stat()
+    backend = PoolSnapshot(App("primary"))
+    checkpoint = backend.save(Checkpoint("primary", "1", POOL, "1", time.time(), [Tree(str(tmp_path / "unmounted"))]))
+
+    rows.write_text("new")
+    os.utime(rows, ns=(before.st_atime_ns, before.st_mtime_ns))
+    rows.with_name("converted").touch()
+    copy(primary, standby)
+    backend.restore(checkpoint)
+    backend.delete(checkpoint)
+    copy(primary, standby)
+
+    for folder in (primary.live, standby.path(standby.newest)):
+        assert {path.name: path.read_text() for path in pathlib.Path(folder).iterdir()} == {"rows": "old"}
+    assert not os.path.exists(checkpoint.location)
