@@ -25,7 +25,7 @@ from omega.apps.images import Resolution
 from omega.apps.plans.deploy import DeployFacts, plan_deploy, with_removed
 from omega.apps.plans.facts import read_images
 from omega.apps.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
-from omega.apps.plans.update import UpdateOptions
+from omega.apps.plans.update import UpdateOptions, gather_app
 from omega.apps.preflight import NodeReport
 from omega.core.errors import BadInput, Refused
 
@@ -202,3 +202,19 @@ def test_failures_do_not_displace_a_working_version_from_the_history(cluster, tm
         record_store.save(str(tmp_path), APP, cluster.record)
     assert [entry.number for entry in history.read(str(tmp_path), APP)] == [1, 3, 4]
     assert not record_store.read_earlier(str(tmp_path), APP, f"../{APP}.json")
+
+
+def test_an_update_knows_that_its_image_has_failed_or_was_rolled_back(cluster):
+    def facts():
+        return gather_app(cluster, APP, cluster.record, UpdateOptions(TIMEOUT))
+
+    cluster.crashing_images = {NEW}
+    with pytest.raises(Refused):
+        update(cluster)
+    assert facts().earlier_failure.number == 2
+
+    publish(cluster, NEWEST)
+    assert (facts().earlier_failure, facts().has_rejected) == (None, False)
+    update(cluster)
+    roll_back(cluster)
+    assert facts().has_rejected

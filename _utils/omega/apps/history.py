@@ -7,6 +7,7 @@ An entry names its version by ID; `record_store` keeps the record of that versio
 from __future__ import annotations
 
 import json
+from collections.abc import Collection
 from dataclasses import asdict, dataclass, replace
 
 from omega.apps import record_store
@@ -82,6 +83,12 @@ def settled(entries: list[Entry], current: str) -> list[Entry]:
     if entries and entries[-1].outcome == UNCONFIRMED and entries[-1].version != current:
         return [*entries[:-1], replace(entries[-1], outcome=FAILED)]
     return entries
+
+
+def failure_of(entries: list[Entry], images: Collection[str]) -> Entry | None:
+    """Return the last attempt with exactly these images, if it has failed."""
+    attempts = [entry for entry in entries if set(entry.images.values()) == set(images)]
+    return attempts[-1] if attempts and attempts[-1].outcome == FAILED else None
 
 
 def _path(secrets: str, app: str) -> str:

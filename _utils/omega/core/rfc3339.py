@@ -19,6 +19,11 @@ def seconds(text: str) -> float:
     return datetime.fromisoformat(re.sub(r"[zZ]$", "+00:00", text)).timestamp()
 
 
+def local(timestamp: float) -> str:
+    """Format a Unix time in this machine's time zone, as `typed` reads it."""
+    return datetime.fromtimestamp(timestamp).isoformat(" ", "seconds")
+
+
 def typed(text: str, now: float) -> float:
     """
     Convert a time given by the user to Unix time. The default time zone is the local one.

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection
 
 from omega.apps.stays import AppBackup
+from omega.core import rfc3339
 from rpiomega.errors import Refused
 from rpiomega.remote import boundary, report
 from rpiomega.remote.node import Event, Node
@@ -39,7 +39,8 @@ def find(session: Session, app: str, at: float, source: str = "") -> AppBackup:
     if backup := newest(backups, at):
         return backup
     if backups:
-        raise Refused("no_backup", f"the oldest backup of {app} is from {time_of(backups[0])}", "use a later --at")
+        oldest = rfc3339.local(backups[0].time)
+        raise Refused("no_backup", f"the oldest backup of {app} is from {oldest}", "use a later --at")
     if source:
         raise Refused("no_backup", f"{source} has no backup of {app}", f"see `rpiomega backup list --app {app}`")
     raise Refused("no_backup", f"{app} has no backup yet", "`rpiomega backup now` creates one")
@@ -62,13 +63,8 @@ def provide(session: Session, app: str, backup: AppBackup, node: str, path: str 
 
 def describe(app: str, backup: AppBackup) -> list[str]:
     """Return a line for a backup, and a warning if it seems incomplete."""
-    lines = [f"{app}: backup of {time_of(backup)} from {backup.node}, {report.size(backup.size)}"]
+    lines = [f"{app}: backup of {rfc3339.local(backup.time)} from {backup.node}, {report.size(backup.size)}"]
     if backup.missing:
         cause = f"unlike the backup before, it has no snapshot of {', '.join(backup.missing)}"
         lines.append(f"warning: {cause}; see `rpiomega backup list --app {app}`")
     return lines
-
-
-def time_of(backup: AppBackup) -> str:
-    """Return the value of --at that selects a backup."""
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(backup.time))

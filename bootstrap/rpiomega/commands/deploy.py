@@ -8,8 +8,9 @@ from typing import Any
 
 import click
 
-from omega.apps.plans.rollback import RollbackRequest, local_time
+from omega.apps.plans.rollback import RollbackRequest
 from omega.apps.plans.update import UpdateOptions
+from omega.core import rfc3339
 from rpiomega.actions.deploy import lifecycle, run
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.apps import compose
@@ -125,9 +126,9 @@ def history(session: Session, app: str) -> None:
     rows = [("VERSION", "TIME", "BY", "RESULT", "DATA", "IMAGES")]
     for version in versions:
         result = f"{version.outcome}, current" if version.is_current else version.outcome
-        data = local_time(version.data_time) if version.data_time else "-"
+        data = rfc3339.local(version.data_time) if version.data_time else "-"
         images = ", ".join(sorted(set(version.releases.values())))
-        rows.append((str(version.number), local_time(version.time), version.origin, result, data, images))
+        rows.append((str(version.number), rfc3339.local(version.time), version.origin, result, data, images))
     session.say(*options.aligned(rows))
     if kept := [version for version in versions if version.kept_data]:
         hint = "see `rpiomega help updates checkpoints`"

@@ -9,7 +9,6 @@ from __future__ import annotations
 import shlex
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
-from datetime import datetime
 
 from omega.apps import control, history, preflight
 from omega.apps.checkpoints import store
@@ -25,7 +24,7 @@ from omega.apps.plans.operations import RELEASE_INTERRUPTED, Release
 from omega.apps.plans.restore import prepare_record
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.version import ONCE, AppVersion
-from omega.core import image_names
+from omega.core import image_names, rfc3339
 from omega.core.errors import BadInput, Failure, Refused
 
 
@@ -207,7 +206,7 @@ def plan_rollback(facts: RollbackFacts, request: RollbackRequest) -> Plan:
     )
     if facts.checkpoint:
         fate = "set aside in a checkpoint, so that you can undo this" if release.checkpoint else "DELETED"
-        plan.notes.append(f"what it has written since {local_time(facts.checkpoint.created)} will be {fate}")
+        plan.notes.append(f"what it has written since {rfc3339.local(facts.checkpoint.created)} will be {fate}")
     plan.operations.append(Attempt(release, history.ROLLBACK, facts.images))
     return plan
 
@@ -215,7 +214,7 @@ def plan_rollback(facts: RollbackFacts, request: RollbackRequest) -> Plan:
 def _notes(facts: RollbackFacts) -> Iterator[str]:
     current = facts.current.app_version
     target = facts.target.app_version
-    yield f"{target.name}: back to version {facts.entry.number} of {local_time(facts.entry.time)}"
+    yield f"{target.name}: back to version {facts.entry.number} of {rfc3339.local(facts.entry.time)}"
     yield from describe_changes(current, target, facts.target.node, facts.images)
     if facts.checkpoint:
         return
@@ -224,8 +223,3 @@ def _notes(facts: RollbackFacts) -> Iterator[str]:
     for path, file in target.files.items():
         if file.policy != ONCE and current.files.get(path, file) != file:
             yield f"warning: {path} keeps its current content; to return that too, deploy the earlier project"
-
-
-def local_time(seconds: float) -> str:
-    """Format a Unix time in this machine's time zone."""
-    return datetime.fromtimestamp(seconds).isoformat(" ", "seconds")

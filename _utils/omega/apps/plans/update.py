@@ -32,7 +32,7 @@ from omega.apps.plans.facts import (
 )
 from omega.apps.plans.operations import RELEASE_INTERRUPTED, Release
 from omega.apps.record_store import DeploymentRecord
-from omega.core import registry_errors
+from omega.core import registry_errors, rfc3339
 from omega.core.errors import Refused, steps
 
 
@@ -69,6 +69,8 @@ class UpdateFacts:
     :param images: the deployed ones and their successors
     :param unavailable: the errors of the images that their registries no longer offer
     :param has_new_logins: the logins in `record` are newer than those that the master and the node have stored
+    :param has_rejected: a tag names an image that the owner has rolled back, which `pins` leaves out
+    :param earlier_failure: the last attempt to start an app with the new images, if it failed
     """
 
     site: SiteFacts
@@ -82,6 +84,8 @@ class UpdateFacts:
     images: Mapping[str, ImageFacts] = field(default_factory=dict)
     unavailable: Collection[Refused] = ()
     has_new_logins: bool = False
+    has_rejected: bool = False
+    earlier_failure: history.Entry | None = None
 
     @property
     def newer(self) -> dict[str, str]:
@@ -112,9 +116,8 @@ def find_update(cluster: Cluster, name: str, record: DeploymentRecord, options: 
 
     version = replace(stored, logins=stored.logins | manager_logins(cluster, stored.logins))
     record = replace(record, node=node, version=version)
-    resolved = _current_pins(cluster, node, record)
-    if not options.retry:
-        resolved = without_rejected(cluster, resolved, record)
+    offered = _current_pins(cluster, node, record)
+    resolved = offered if options.retry else without_rejected(cluster, offered, record)
     return UpdateFacts(
         cluster.site,
         name,
@@ -124,6 +127,7 @@ def find_update(cluster: Cluster, name: str, record: DeploymentRecord, options: 
         is_stopped=state.is_stopped,
         unavailable=list(resolved.errors.values()),
         has_new_logins=version.logins != stored.logins,
+        has_rejected=resolved.pins != offered.pins,
     )
 
 
@@ -136,7 +140,8 @@ def prepare_update(cluster: Cluster, facts: UpdateFacts, options: UpdateOptions)
     # A release creates the directories that are absent, so lost data would become empty data.
     cluster.query(node, control.check_requirements, facts.name)
     new = old.with_successors(facts.newer)
-    facts = replace(facts, images=read_images(cluster, node, new, old))
+    earlier_failure = history.failure_of(cluster.read_history(facts.name), new.images)
+    facts = replace(facts, images=read_images(cluster, node, new, old), earlier_failure=earlier_failure)
     if not options.with_backup:
         return facts
     # After the pull, because a local checkpoint must fit beside the new images.
@@ -176,12 +181,15 @@ def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
     if facts.has_new_logins:
         plan.operations.append(StoreLogins(old))
     if not facts.newer:
-        plan.notes.append(f"{name}: no newer image is available" if facts.unavailable else f"{name}: up to date")
+        is_held_back = facts.unavailable or facts.has_rejected
+        plan.notes.append(f"{name}: no other image to install" if is_held_back else f"{name}: up to date")
         return plan
     plan.notes += [f"{name}: {change}" for change in facts.changes]
     if facts.is_stopped:
         plan.notes.append(f"{name}: skipped, because a service is stopped")
         return plan
+    if failure := facts.earlier_failure:
+        plan.notes.append(f"warning: this update failed on {rfc3339.local(failure.time)}: rpiomega history {name}")
 
     new = _updated_record(facts, options.timeout)
     plan.operations += _label_questions(facts)

@@ -10,7 +10,7 @@ from omega.apps import record_store, stays
 from omega.apps.plans.restore import RestoreFacts, choose_node, plan_restore
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.stays import AppBackup
-from omega.core import layout
+from omega.core import layout, rfc3339
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, within
 from rpiomega.actions import app_backups
@@ -113,7 +113,7 @@ def restore_moved_apps(session: Session, nodes: Collection[str], at: float) -> l
         record = apps[name]
         backup = app_backups.newest(backups, at)
         if backup and backup.node != record.node and (cause := _restore_if_missing(cluster, record, backup)):
-            command = f"rpiomega restore app {name} --node {record.node} --at '{app_backups.time_of(backup)}'"
+            command = f"rpiomega restore app {name} --node {record.node} --at '{rfc3339.local(backup.time)}'"
             problems.append(f"app {name}: its newest backup is from {backup.node}, but {cause}; next: {command}")
     return problems
 
