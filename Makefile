@@ -20,11 +20,11 @@ NODES ?=
 RELEASE ?=
 CPUS ?=
 STORY ?= auto
-# Test files run in parallel, the short ones last: most tests wait for real daemons, so three workers fit on two cores.
+# Test files run in parallel, the short ones last: most tests wait for real daemons, so four workers fit on two cores.
 # Of tests/faults only the tests that need no cluster.
 checkers = $(patsubst %,tests/faults/test_%.py,comments delay entries health history moves results search setups shown table)
 TESTS ?= tests/lab tests/modules tests/unit $(checkers)
-WORKERS ?= 3
+WORKERS ?= 4
 # Tests start hundreds of Python processes: without cached bytecode each compiles this project again.
 unexport PYTHONDONTWRITEBYTECODE
 # The household has a variable of this name, and `deploy` asks before a project gets one from the shell.
@@ -59,8 +59,6 @@ demo-down:
 	@.venv/bin/rpiomega lab down
 	@sh bootstrap/workstation.sh stop
 
-# Most of its tests wait for restic or a daemon, and few depend on timing.
-test: WORKERS = 4
 test:
 	@sh bootstrap/workstation.sh test
 	$(call phase,workstation ready)

@@ -96,7 +96,9 @@ class History:
         path.write_text(
             yaml.safe_dump({"rule_files": [str(self.rules)], "evaluation_interval": "15s", "tests": [test]})
         )
-        done = subprocess.run([program("promtool"), "test", "rules", path], capture_output=True, text=True, check=False)
+        command = [program("promtool"), "test", "rules", path]
+        environment = {"GOGC": "800"}  # trades memory for CPU time
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
 
 

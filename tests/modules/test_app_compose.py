@@ -71,6 +71,7 @@ def test_a_job_runs_once_and_a_failed_migration_rolls_back(site, app):
     assert app.log().count("migrate") == 1
 
 
+@pytest.mark.long
 def test_a_dependency_may_be_slower_than_its_health_check(app):
     app.compose["services"]["db"] = app.service(f"echo db >> /data/log; sleep 3; {READY}", healthcheck=HEALTH_CHECK)
     app.main["depends_on"] = {"db": {"condition": "service_healthy"}}
@@ -78,6 +79,7 @@ def test_a_dependency_may_be_slower_than_its_health_check(app):
     assert app.log() == ["db", "start 1 a"]
 
 
+@pytest.mark.long
 def test_a_slow_first_start_is_not_killed(site, app):
     app.deploy("--timeout=1", version="slow", code=1)
     app.run(": > /dev/shm/ready")
@@ -104,6 +106,7 @@ def test_the_web_port_of_a_service_on_the_host_network_is_found(app):
     assert app.host.run(f"cd {app_site.PROGRAMS}; python3 - {app.name}", FIND_WEB_PORTS) == "http 8123"
 
 
+@pytest.mark.long
 def test_a_service_may_crash_until_its_database_is_ready(app):
     crash = "for n in 1 2 3; do [ -e /data/$n ] || { : > /data/$n; exit 1; }; done"
     app.compose["services"]["main"] = app.service(f"{crash}; {READY}", healthcheck=HEALTH_CHECK, restart="always")
@@ -119,6 +122,7 @@ def test_another_project_replaces_the_app_with_consent(app, tmp_path):
     assert len(app.containers(stopped_too=True)) == 1
 
 
+@pytest.mark.long
 def test_an_update_without_a_backup(site, app, monkeypatch):
     monkeypatch.setattr(site.backups, "failure", "backup")
     app.deploy()

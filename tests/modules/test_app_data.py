@@ -147,6 +147,7 @@ def test_an_app_starts_again_if_the_final_copy_fails(site, deployed):
     assert not site["pi2"].path(deployed.volume).exists()
 
 
+@pytest.mark.long
 def test_an_app_that_fails_on_the_target_returns(site, deployed):
     deployed.command("move", "--to=pi2", "--yes", code=1)
     deployed.wait_supervised()

@@ -89,6 +89,7 @@ def test_a_renewed_login_reaches_a_worker_and_its_update_check(site, app):
     assert app.name in app.host.run(f"cat {layout.APP_VERSIONS}/{app.name}/sightings.json")
 
 
+@pytest.mark.long
 def test_a_withdrawn_image_blocks_neither_an_update_nor_a_restore(site, app):
     site.registry.publish("side", Env=["RELEASE=side"])
     app.compose["services"]["side"] = {**app.main, "image": f"{site.registry.host}/side"}

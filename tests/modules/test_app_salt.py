@@ -83,6 +83,7 @@ def app(site):
         yield project
 
 
+@pytest.mark.long
 def test_a_minion_lists_stops_and_starts_its_apps(salt, app):
     assert (salt("pi1", "list_"), salt("pi2", "list_")) == ({"shop": {"main": "running"}}, {})
     assert salt("pi1", "stop", "shop") == {"main": "stopped"}
@@ -108,6 +109,7 @@ def test_a_test_run_does_not_update(salt, app):
     assert app.log() == log
 
 
+@pytest.mark.long
 def test_a_failed_update_is_rolled_back_and_its_log_is_not_in_the_result(salt, app):
     app.publish("broken")
     assert "no such table" not in str(salt("pi1", "update", "shop", code=1))
@@ -135,6 +137,7 @@ def test_a_rollback_waits_for_the_workstations_lock(salt, app):
     assert salt("pi1", "history", "shop")[-1]["origin"] == "rollback"
 
 
+@pytest.mark.long
 def test_a_move_takes_all_data_through_the_master(salt, app, site):
     data = os.urandom(20 << 20)  # more than all buffers on the way
     app.host.path(f"{app.volume}/large").write_bytes(data)

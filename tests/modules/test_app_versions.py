@@ -82,6 +82,7 @@ def test_a_version_that_is_not_ready_in_time_keeps_running_until_its_owner_goes_
     assert app.log() == ["start 1 a", "stop", "start 1 a"]
 
 
+@pytest.mark.long
 def test_a_version_that_the_manager_refuses_is_rolled_back(site, deployed, monkeypatch):
     monkeypatch.setattr(site.salt, "refuses", True)
     monkeypatch.setitem(deployed.compose["services"], "job", deployed.service("true"))  # changes the supervisor
@@ -91,7 +92,9 @@ def test_a_version_that_the_manager_refuses_is_rolled_back(site, deployed, monke
     deployed.command("update")
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["Ctrl-C", "lost connection"])
+@pytest.mark.parametrize(
+    "number", [pytest.param(signal.SIGINT, marks=pytest.mark.long), signal.SIGKILL], ids=["Ctrl-C", "lost connection"]
+)
 def test_an_interrupted_update_goes_on_and_the_node_undoes_it_if_it_fails(site, deployed, number):
     log = deployed.log()
     deployed.write("settings", "second")
@@ -160,6 +163,7 @@ def test_an_update_fails_if_the_registry_lacks_the_tag(site, deployed):
     deployed.command("update", code=1)
 
 
+@pytest.mark.long
 def test_a_stopped_app_is_started_only_by_its_owner(deployed):
     log = deployed.log()
     deployed.command("stop")
@@ -195,6 +199,7 @@ def test_a_failed_update_is_rolled_back_with_its_data_and_a_restore_stays(site, 
     assert "->" in app.command("update", "--dry-run", "--retry").stdout
 
 
+@pytest.mark.long
 def test_a_rollback_returns_the_data_and_stays(site, app):
     app.publish("a", Labels={OCI_VERSION: "1.0"})
     app.deploy()
@@ -213,7 +218,7 @@ def test_a_rollback_returns_the_data_and_stays(site, app):
     assert versions[1]["data_time"]
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_a_moved_data_path_stops_nothing_unasked(app):
     app.publish("a", Volumes={"/data": {}})
     app.deploy()
