@@ -368,6 +368,11 @@ def test_r10_the_data_through_all_operations(fault, cluster):
     fault.touched.update(cluster.names)
     fault.undo_later("replication", cluster.deploy)
     fault.begins("off, on, maintenance, backup, failover, restore, off")
+    writer = diary.Client(cluster.lab)  # without an earlier row, the app has no data yet
+    try:
+        writer.await_write()
+    finally:
+        writer.stop()
     expected = uploads()
     cluster.deploy("--replicate=off")
     assert (uploads(), with_live(cluster)) == (expected, [])

@@ -170,7 +170,6 @@ def test_a_capture_on_the_node_has_the_apps_packets_and_none_of_the_copy(cluster
     assert {line for line in seen if "copy" in line} == {f"copy-packet out {definition.interface_of(name)}"}
 
 
-@pytest.mark.skipif("RPIOMEGA_LAB" in os.environ, reason="would disturb a lab that is in use")
 def test_a_reboot_removes_the_copy(cluster):
     assert cluster.on(cluster.node, "ls /var/lib/rpiomega/sealed")
     reboot(cluster.lab, cluster.node)
