@@ -645,6 +645,7 @@ def test_the_masters_archive_has_its_secrets(cluster, tmp_path):
 
 
 @pytest.mark.story("cloud")
+@needs_shop  # its build starts the registry, whose port is expected
 def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
     """test_cloud_nodes.py has the second provider, a VPS, and the faults."""
     name, entry = next(iter(demo.cloud_nodes().items()))
