@@ -30,7 +30,7 @@ from repair import repair
 
 OUTCOME, SHOWN = pytest.StashKey(), pytest.StashKey()
 # The rows with a lab of their own run before the shared lab starts. Rows that destroy the swarm run last.
-ORDER = {"test_replication.py": -1, "test_losses.py": 1, "test_forming.py": 2}
+ORDER = {"test_replication.py": -2, "test_partial_faults.py": -1, "test_losses.py": 1, "test_forming.py": 2}
 
 
 def pytest_configure(config):
