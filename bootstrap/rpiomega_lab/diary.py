@@ -48,16 +48,19 @@ def prepare(lab: Lab) -> str:
     return str(Path(household.prepare(lab)[0][0]).with_name("replicated.yml"))
 
 
-def answers_by_name(lab: Lab) -> bool:
+def answers_by_name(lab: Lab, app: str = APP) -> bool:
     """Return True if all stores answer through the ingress; raise LabError otherwise."""
-    return bool(ingress.get(lab.address(ingress.HOST), HOST_NAME, lab.ca_file, timeout=2))
+    return bool(ingress.get(lab.address(ingress.HOST), f"{app}.local", lab.ca_file, timeout=2))
 
 
 class Client:
     """Writes to the app's port on all nodes at once, so that two running copies would both get writes."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, app: str = APP, port: int = PORT, stores: tuple[str, ...] = STORES) -> None:
         self.lab = lab
+        self.app = app
+        self.port = port
+        self.stores = stores
         self.writes = list[Write]()
         self._stop = threading.Event()
         self._threads = [threading.Thread(target=self._write, args=[node], daemon=True) for node in lab.node_names()]
@@ -76,9 +79,11 @@ class Client:
 
         def last() -> Write | None:
             recent = [write for write in self.writes if write.time > after]
-            return recent[-1] if {write.store for write in recent} == {*STORES} else None
+            return recent[-1] if {write.store for write in recent} == {*self.stores} else None
 
-        return until(last, timeout, f"{APP} to take writes", extend=False, failure=lambda late: LabError(late.message))
+        return until(
+            last, timeout, f"{self.app} to take writes", extend=False, failure=lambda late: LabError(late.message)
+        )
 
     def changes(self) -> list[tuple[Write, Write]]:
         """Return the last write before, and the first after, each change of the answering node."""
@@ -89,14 +94,14 @@ class Client:
         """Return the acknowledged writes that the running app does not have. Reading SQLite checks its integrity."""
         node = self.await_write().node
         writes = list(self.writes)
-        entries = {store: household.request("GET", self._url(node, store))["entries"] for store in STORES}
+        entries = {store: household.request("GET", self._url(node, store))["entries"] for store in self.stores}
         return [write for write in writes if entries[write.store].get(write.key) != write.key]
 
     def _url(self, node: str, store: str) -> str:
-        return f"http://{self.lab.node_address(node)}:{PORT}/{store}"
+        return f"http://{self.lab.node_address(node)}:{self.port}/{store}"
 
     def _write(self, node: str) -> None:
-        for store in itertools.cycle(STORES):
+        for store in itertools.cycle(self.stores):
             if self._stop.wait(INTERVAL):
                 return
             key = f"w{secrets.token_hex(8)}"

@@ -8,15 +8,17 @@ An entry is a dict with `t` (seconds since the epoch) and `kind`:
 - `converged`: {"seconds"}, or {"seconds": None, "problems": [...]} on a timeout
 - `apply`: {"failures": {node: [comments]}, "healed": whether all faults were reverted first}; an apply that repairs an
   operator action adds {"moved": [nodes], "whole": whether they were healthy afterwards}
+- `outage`: {"app", "seconds"}: the longest time without an answer while a quorum and a usable copy existed
 - `hint`: {"command", "node", "why"}: a command printed by a state was run after healing; `why` is its error, or ""
 """
 
 from __future__ import annotations
 
 # Faults that may replace a node's tasks.
-TOUCHING = {"power", "freeze", "partition", "engine", "quality", "leave", "node rm", "rename"}
+TOUCHING = {"power", "freeze", "partition", "engine", "quality", "leave", "node rm", "rename", "hang"}
 # Operator actions that demote a manager until the cluster is repaired.
 UNSEATING = {"demote", "swap"}
+MAX_OUTAGE = 180  # seconds
 
 
 def violations(entries: list[dict], managers: list[str]) -> list[str]:
@@ -24,7 +26,7 @@ def violations(entries: list[dict], managers: list[str]) -> list[str]:
     ordered = sorted(entries, key=lambda entry: entry["t"])
     start = ordered[0]["t"] if ordered else 0
     found = [*clusters(ordered), *records(ordered), *locks(ordered), *tasks(ordered), *seats(ordered, managers)]
-    found += [*convergence(ordered), *applies(ordered), *hints(ordered)]
+    found += [*convergence(ordered), *applies(ordered), *hints(ordered), *outages(ordered)]
     return [f"{moment - start:.0f} s: {text}" for moment, text in found]
 
 
@@ -152,3 +154,16 @@ def hints(entries):
     for entry in _of(entries, "hint"):
         if entry["why"]:
             yield entry["t"], f"`{entry['command']}` was printed, and failed on {entry['node']}: {entry['why']}"
+
+
+def outages(entries):
+    """With a quorum and a usable copy, a replicated app answers again in time."""
+    for entry in _of(entries, "outage"):
+        if entry["seconds"] > MAX_OUTAGE:
+            yield entry["t"], f"{entry['app']} was down for {entry['seconds']:.0f} s"
+
+
+def longest_gap(answers: list[float], since: float, until: float) -> float:
+    """Return the longest time between two moments in which there was none of the `answers`."""
+    moments = [since, *sorted(moment for moment in answers if since < moment < until), until]
+    return max(after - before for before, after in zip(moments, moments[1:]))

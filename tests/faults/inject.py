@@ -7,10 +7,20 @@ import contextlib
 from cluster import Cluster, power
 from nodes import FOLDER, SALT_PYTHON, TROUBLE, Failed, Job, Unsupported
 
-from rpiomega_lab import image
+from omega.core import layout
+from rpiomega_lab import image, slow_card
 
 MARK = "rpiomega-faults"
 QUEUE = 7  # of netfilter, for delay.py
+# What `hang` can suspend, with the arguments of pgrep. The brackets keep a pattern from matching its own shell.
+PROGRAMS = {
+    "dockerd": "--exact dockerd",
+    "containerd": "--exact containerd",
+    "consul": "--exact consul",
+    "traefik": "--exact traefik",
+    "replication": "--full 'omega[.]replication[.]daemon'",
+    "fence": "--full 'omega[.]replication[.]fence'",
+}
 
 
 class Injector:
@@ -90,6 +100,13 @@ class Injector:
         self.cluster.run(node, f"kill -STOP {pid}")
         self.undo_later(f"thaw Consul of {node}", lambda: self.cluster.run(node, f"kill -CONT {pid}", check=False))
 
+    def hang(self, node: str, program: str) -> None:
+        """Suspend the processes of one of PROGRAMS. The node may restart them before the fault is healed."""
+        self.touched.add(node)
+        pids = " ".join(self.cluster.run(node, f"pgrep {PROGRAMS[program]}").out.split())
+        self.undo_later(f"{program} of {node}", lambda: self.cluster.run(node, f"kill -CONT {pids}", check=False))
+        self.cluster.run(node, f"kill -STOP {pids}")
+
     def restart_docker(self, node: str, wait: bool = True) -> None:
         """Restart a node's engine."""
         self.touched.add(node)
@@ -99,6 +116,26 @@ class Injector:
         """Stop a systemd unit until the fault is healed."""
         self.undo_later(f"{unit} of {node}", lambda: self.cluster.run(node, f"systemctl start {unit}", 120))
         self.cluster.run(node, f"systemctl stop {unit}", 120)
+
+    # -- storage -------------------------------------------------------------------------------------------
+
+    def slow_card(self, node: str) -> None:
+        """Make the card of a node's apps as slow as an SD card."""
+        self.undo_later(f"card of {node}", lambda: slow_card.speed_up(self.cluster.lab, node))
+        slow_card.slow_down(self.cluster.lab, node)
+
+    def upload(self, node: str, app: str, megabytes: int) -> None:
+        """Write a file into a replicated app's folder, as far as it fits. `heal` deletes it where the app runs then."""
+        folder = f"{layout.APP_DATA}/{app}"
+        job = self.cluster.later(node, f"mountpoint {folder} && head -c {megabytes}M /dev/zero > {folder}/upload")
+
+        def delete():
+            job.signal("KILL")
+            for manager in self.cluster.managers:
+                self.cluster.run(manager, f"rm -f {layout.POOL}/{app}/live-*/upload", 120)
+
+        # Last of all, when each node has its power again.
+        self._undo.insert(0, (f"upload to {app}", delete))
 
     # -- network -------------------------------------------------------------------------------------------
 

@@ -1,15 +1,18 @@
 """Random faults on the lab cluster: `python -m tests.faults.nemesis --seed 7 --minutes 30`.
 
 The same seed gives the same schedule (`--show` prints it). Invocations and observations are logged as JSON lines to
-.lab/<lab>-results/nemesis-<seed>.jsonl; the checker (history.py) reads the log after each episode and at the end. An
+.lab/faults-results/nemesis-<seed>.jsonl; the checker (history.py) reads the log after each episode and at the end. An
 episode is one to three overlapping faults, then healing, after which the cluster must become healthy within a timeout.
-A client writes to a replicated app all the time; replicated.py checks what it has seen after each episode. Every second
-episode also has a fault of the app's primary, which ends shortly before or after the takeover.
+
+Clients write to five replicated apps all the time (workload.py). Every second of these episodes also has a fault of an
+app's primary, which ends shortly before or after the takeover. Between them come episodes with a *lasting* fault of one
+primary, which leaves a quorum and a usable copy: it is healed only after the apps answer again.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import random
 import sys
@@ -26,12 +29,12 @@ import invariants  # noqa: E402
 import leaks  # noqa: E402
 import replicated  # noqa: E402
 import results  # noqa: E402
+import workload  # noqa: E402
 from cluster import Cluster, failures  # noqa: E402
-from inject import Injector  # noqa: E402
+from inject import PROGRAMS, Injector  # noqa: E402
 from moves import Operator  # noqa: E402
 from nodes import TROUBLE  # noqa: E402
-
-from rpiomega_lab import diary  # noqa: E402
+from replica_lab import ReplicaCluster  # noqa: E402
 
 LOCK = "rpiomega/swarm/faults/lock"
 CONVERGE = 240
@@ -43,7 +46,8 @@ KINDS = {
     "quality": 1,
     "engine": 3,
     "consul": 3,
-    "consul freeze": 2,
+    "hang": 4,
+    "slow card": 2,
     "minion": 1,
     "master": 1,
     "apply": 4,
@@ -57,15 +61,24 @@ KINDS = {
     "swap": 1,
 }
 # Faults with a fixed target: the master, the worker, or a manager.
-FIRST, LAST, SEATED = ("master", "snapshot"), ("leave", "role", "node rm", "rename", "swap"), ("demote",)
+FIRST, LAST, SEATED = (
+    ("master", "snapshot"),
+    ("leave", "role", "node rm", "rename", "swap"),
+    ("demote", "hang", "slow card"),
+)
 # Operator actions (moves.py), and those that start an apply concurrently with the other faults.
 BY_HAND = ("leave", "role", "snapshot", "node rm", "demote", "rename", "rotate", "swap")
 APPLIED = ("apply", "leave", "role", "node rm", "demote", "swap")
+# The lasting faults, as (kind, program).
+LASTING = [("power", ""), ("partition", ""), ("full pool", ""), ("upload", ""), *(("hang", name) for name in PROGRAMS)]
+UPLOADS = {"upload": 250, "full pool": 2000}  # MB; a pool has 1000
+# Seconds after which a lasting fault has had its effect: the health probes' patience, and then the lease.
+MIN_LASTING = 60
 
 
 @dataclass(frozen=True)
 class Move:
-    """One fault: start within the episode (s), kind, target, duration (s) and direction."""
+    """One fault: start within the episode (s), kind, target, duration (s), and the details of its kind."""
 
     at: float
     kind: str
@@ -73,6 +86,8 @@ class Move:
     seconds: float
     direction: str = "both"
     others: tuple = ()
+    program: str = ""
+    app: str = ""
 
 
 def schedule(seed: int, names: list[str]):
@@ -87,30 +102,43 @@ def schedule(seed: int, names: list[str]):
             rest = [name for name in names if name != node]
             others = tuple(sorted(dice.sample(rest, dice.randint(1, len(rest)))))
             at, seconds = round(dice.uniform(0, 15), 1), round(dice.uniform(5, 40), 1)
-            moves.append(Move(at, kind, node, seconds, dice.choice(["both", "in", "out"]), others))
+            program = dice.choice(list(PROGRAMS)) if kind == "hang" else ""
+            moves.append(Move(at, kind, node, seconds, dice.choice(["both", "in", "out"]), others, program))
         yield sorted(moves, key=lambda move: move.at)
 
 
 def against(primary: str, managers: list[str], dice: random.Random) -> Move:
-    """Return a fault of the replicated app's primary. Those of `schedule` are too short for a failover."""
+    """Return a fault of a replicated app's primary. Those of `schedule` are too short for a failover."""
     others = tuple(name for name in managers if name != primary)
     seconds = round(replicated.TIMING.silence + replicated.TIMING.takeover + dice.uniform(-10, 25), 1)
     kind, direction = dice.choice(["power", "partition"]), dice.choice(["both", "in", "out"])
     return Move(round(dice.uniform(0, 15), 1), kind, primary, seconds, direction, others)
 
 
+def lasting(kind: str, program: str, app: str, cluster: Cluster, dice: random.Random) -> list[Move]:
+    """Return a lasting fault of an app's primary, while its card or that of another manager is slow."""
+    primary = replicated.record(cluster, app).primary
+    others = tuple(name for name in cluster.managers if name != primary)
+    slow = primary if kind == "upload" else dice.choice(others)
+    direction = dice.choice(["both", "in", "out"])
+    return [
+        Move(0, "slow card", slow, MIN_LASTING),
+        Move(0, kind, primary, MIN_LASTING, direction, others, program, app),
+    ]
+
+
 class Nemesis:
     """One run."""
 
-    def __init__(self, cluster: Cluster, seed: int) -> None:
+    def __init__(self, cluster: Cluster, seed: int, apps: workload.Workload) -> None:
         self.cluster, self.seed = cluster, seed
+        self.apps = apps
         self.path = results.folder() / f"nemesis-{seed}.jsonl"
         self.path.parent.mkdir(parents=True, exist_ok=True)
         self.path.unlink(missing_ok=True)
         self.entries: list[dict] = []
         self._guard, self._over = threading.Lock(), threading.Event()
         self._applies: list[threading.Thread] = []
-        self._app: dict[str, int] = {}
         self._forced: set[str] = set()  # NodeIDs whose entries an operator removed
         self._names: dict[str, str] = {}  # NodeID -> the node that reported it
         self._holders: dict[str, list] = {name: [] for name in cluster.managers}
@@ -198,8 +226,12 @@ class Nemesis:
             injector.restart_docker(node, wait=False)
         elif move.kind == "consul":
             injector.kill_consul(node)
-        elif move.kind == "consul freeze":
-            injector.freeze_consul(node)
+        elif move.kind == "hang":
+            injector.hang(node, move.program)
+        elif move.kind == "slow card":
+            injector.slow_card(node)
+        elif move.kind in UPLOADS:
+            injector.upload(node, move.app, UPLOADS[move.kind])
         elif move.kind == "minion":
             self.cluster.run(node, "systemctl kill -s KILL salt-minion; systemctl restart --no-block salt-minion", 60)
         elif move.kind == "master":
@@ -218,7 +250,7 @@ class Nemesis:
             return
         self.note("apply", failures=_described(failures(returned)))
 
-    def episode(self, moves: list[Move]) -> float | None:
+    def episode(self, moves: list[Move], is_lasting: bool) -> float | None:
         """Inject the scheduled faults, heal, and wait until healthy; return the seconds, None on a timeout."""
         injector, operator, began = Injector(self.cluster), Operator(self.cluster), time.monotonic()
         for move in moves:
@@ -226,10 +258,14 @@ class Nemesis:
             try:
                 self.strike(injector, operator, move)
             except TROUBLE as error:
+                print(f"  not struck: {error}", flush=True)
                 self.note("unstruck", fault=move.kind, nodes=[move.node], why=str(error)[:200])
             self.contend()
         end = max(move.at + move.seconds for move in moves)
         time.sleep(max(0.0, end - (time.monotonic() - began)))
+        if is_lasting:
+            # An app that has filled the pool cannot write until its owner deletes something.
+            self._note_outages(began, but=[move.app for move in moves if move.kind == "full pool"])
         trouble = injector.heal()
         injector.join_network_again()
         self.note("healed", fault="all", nodes=[], trouble=trouble)
@@ -242,7 +278,26 @@ class Nemesis:
             return None
         seconds = round(time.monotonic() - began, 1)
         self.note("converged", seconds=seconds)
+        self._note_outages(began)
         return seconds
+
+    def _note_outages(self, since: float, but=()) -> None:
+        outages = self.apps.outages(since, but)
+        print("  down for " + ", ".join(f"{seconds:.0f} s ({app})" for app, seconds in outages.items()), flush=True)
+        for app, seconds in outages.items():
+            self.note("outage", app=app, seconds=seconds)
+
+    def _episodes(self):
+        """Yield (moves, whether they are lasting) for ever. Each lasting fault comes once before any comes again."""
+        dice = random.Random(self.seed)
+        deck = itertools.cycle(dice.sample(LASTING, len(LASTING)))
+        for number, moves in enumerate(schedule(self.seed, self.cluster.names), 1):
+            if number % 2 == 0:
+                primary = replicated.record(self.cluster, dice.choice(workload.APPS)).primary
+                moves = sorted([*moves, against(primary, self.cluster.managers, dice)], key=lambda move: move.at)
+            yield moves, False
+            for kind, program in itertools.islice(deck, 2):
+                yield lasting(kind, program, dice.choice(workload.APPS), self.cluster, dice), True
 
     def _settle(self, operator: Operator) -> None:
         """Repair the operator's changes once no apply is running, because a concurrent apply is refused."""
@@ -259,23 +314,18 @@ class Nemesis:
         watcher = threading.Thread(target=self.observe, daemon=True)
         watcher.start()
         end, taken, found = time.monotonic() + 60 * minutes, [], []
-        before, client = invariants.baseline(self.cluster), diary.Client(self.cluster.lab)
-        dice = random.Random(self.seed)
-        for number, moves in enumerate(schedule(self.seed, self.cluster.names), 1):
-            if number % 2 == 0:
-                extra = against(replicated.record(self.cluster).primary, self.cluster.managers, dice)
-                moves = sorted([*moves, extra], key=lambda move: move.at)
+        before = invariants.baseline(self.cluster)
+        for number, (moves, is_lasting) in enumerate(self._episodes(), 1):
             self.contend()
             print(f"episode {number}: " + "; ".join(_words(move) for move in moves), flush=True)
-            taken.append(self.episode(moves))
+            taken.append(self.episode(moves, is_lasting))
             self.collect()
             found = history.violations(list(self.entries), self.cluster.managers)
-            found += self._check_app(client)
+            found += self.apps.violations(CONVERGE)
             print(f"  whole after {taken[-1] and round(taken[-1], 1)} s; {len(found)} violations", flush=True)
             if found or time.monotonic() > end:
                 break
-        client.stop()
-        self._app = {"writes": len(client.writes), "failovers": len(client.changes())}
+        self.apps.stop()
         self._over.set()
         watcher.join(60)
         if not found:
@@ -288,26 +338,20 @@ class Nemesis:
         self._save(minutes, taken, good, found)
         return found
 
-    def _check_app(self, client: diary.Client) -> list[str]:
-        try:
-            replicated.await_protection(self.cluster, CONVERGE)
-            return replicated.violations(self.cluster, client)
-        except TROUBLE as error:
-            return [f"the replicated app: {error}"]
-
     def _save(self, minutes, taken, good, found):
         locks = [entry["event"] for entry in self.entries if entry["kind"] == "lock"]
         struck = [entry["fault"] for entry in self.entries if entry["kind"] == "invoke"]
+        outages = [entry["seconds"] for entry in self.entries if entry["kind"] == "outage"]
         results.save(
             f"nemesis, seed {self.seed}",
             {
                 "outcome": results.FAILED if found else results.PASSED,
                 "minutes": minutes,
                 "episodes": len(taken),
-                "struck": {kind: struck.count(kind) for kind in KINDS if kind in struck},
+                "struck": {kind: struck.count(kind) for kind in sorted(set(struck))},
                 "healthy again, s": {"worst": round(max(good, default=0), 1), "of": len(good)},
                 "lock": {"held": locks.count("held"), "writes": locks.count("written")},
-                "app": self._app,
+                "app": {**self.apps.totals(), "outage": round(max(outages, default=0))},
                 "problems": found,
             },
             self.cluster.commit(),
@@ -321,7 +365,9 @@ def _described(wrong: dict) -> dict:
 
 def _words(move: Move) -> str:
     more = f" {move.direction} {','.join(move.others)}" if move.kind == "partition" else ""
-    return f"{move.at:g} s {move.kind} {move.node}{more} for {move.seconds:g} s"
+    what = " ".join(filter(None, [move.kind, move.program, move.node]))
+    duration = f"(the primary of {move.app}), lasting" if move.app else f"for {move.seconds:g} s"
+    return f"{move.at:g} s {what}{more} {duration}"
 
 
 def main() -> None:
@@ -331,15 +377,15 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=30)
     parser.add_argument("--show", type=int, metavar="EPISODES", help="print so many episodes of the schedule, and end")
     options = parser.parse_args()
-    cluster = Cluster()
+    cluster = ReplicaCluster()
     if options.show:
         for number, moves in zip(range(1, options.show + 1), schedule(options.seed, cluster.names), strict=False):
             print(f"episode {number}: " + "; ".join(_words(move) for move in moves))
         return
     cluster.ensure()
     leaks.follow(cluster)
-    with replicated.deployed(cluster):
-        found = Nemesis(cluster, options.seed).run(options.minutes)
+    with workload.deployed(cluster) as apps:
+        found = Nemesis(cluster, options.seed, apps).run(options.minutes)
     print("\n".join(found) or f"seed {options.seed}: no violation")
     sys.exit(bool(found))
 

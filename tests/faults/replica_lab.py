@@ -22,6 +22,9 @@ FILES = ("test_replication.py", "test_partial_faults.py")
 class ReplicaCluster(Cluster):
     """The lab `replicas`: three managers with pools, and a worker."""
 
+    def __init__(self, say=print):
+        super().__init__(say, state.Lab("replicas", nodes=COUNT, ingress=True, b2=True))
+
     def build(self):
         replicated.add_cards(self, self.names)
         if not self.commit():
@@ -51,7 +54,7 @@ class ReplicaCluster(Cluster):
 
 @pytest.fixture(scope="module")
 def cluster(request, say):
-    made = ReplicaCluster(say, state.Lab("replicas", nodes=COUNT, ingress=True, b2=True))
+    made = ReplicaCluster(say)
     made.ensure()
     leaks.note(made)
     yield made

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import time
 
@@ -15,8 +14,8 @@ from omega.replication.protocol import Record, Timing
 from rpiomega_lab import diary
 from rpiomega_lab.diary import APP
 
-# Shorter than the product's. A virtual Pi needs 20 s to boot, so the takeover is shortened least.
-TIMING = Timing(tick=2, lease=12, silence=18, takeover=30, reboot=40, copy=10, max_lag=80, replace_standby=90)
+# The lease and the takeover are the product's. Only the waits of several minutes are shorter.
+TIMING = Timing(reboot=40, copy=10, max_lag=80, replace_standby=90)
 POOL = f"{layout.POOL}/{APP}"
 DROP_IN = "/etc/systemd/system/rpiomega-replication.service.d/faults.conf"
 
@@ -35,63 +34,48 @@ def with_pools(site: dict) -> None:
         node["app_data"] = f"{diary.CARD}/apps"
 
 
-@contextlib.contextmanager
-def deployed(cluster):
-    """Give the shared lab pools and the app during the block."""
-    add_cards(cluster, cluster.names)
-    cluster.change_site(with_pools)
-    cluster.wait_salt(cluster.names)
-    cluster.must_apply()
-    cluster.rpiomega("deploy", diary.prepare(cluster.lab))
-    yield
-    cluster.rpiomega("rm", APP, "--volumes", "--yes")
-    cluster.change_site(lambda site: site.pop("replication"))
-    cluster.wait_salt(cluster.names)
-    cluster.must_apply()
-
-
 def break_card(cluster, node: str) -> None:
     """Make a node's card fail from now on, without a flush."""
     cluster.run(node, diary.BREAK_CARD)
 
 
-def record(cluster) -> Record:
+def record(cluster, app: str = APP) -> Record:
     """Return the app's record, read consistently."""
     for node in cluster.on():
-        status, value = cluster.ask(node, ["consul", "GET", f"/v1/kv/{records.PREFIX}{APP}?raw&consistent"])[0]
+        status, value = cluster.ask(node, ["consul", "GET", f"/v1/kv/{records.PREFIX}{app}?raw&consistent"])[0]
         if status == 200:
             return Record(**value)
     raise Failed("no node can read the record")
 
 
-def entries(cluster, node: str) -> list[str]:
+def entries(cluster, node: str, app: str = APP) -> list[str]:
     """Return the names in the app's directory of a node's pool."""
-    return cluster.run(node, f"ls {POOL}", check=False).out.split()
+    return cluster.run(node, f"ls {layout.POOL}/{app}", check=False).out.split()
 
 
-def with_live(cluster) -> list[str]:
+def with_live(cluster, app: str = APP) -> list[str]:
     """Return the nodes that have a writable subvolume of the app."""
-    return [node for node in cluster.on() if any(name.startswith("live-") for name in entries(cluster, node))]
+    return [node for node in cluster.on() if any(name.startswith("live-") for name in entries(cluster, node, app))]
 
 
-def state(cluster, node: str) -> dict:
+def state(cluster, node: str, app: str = APP) -> dict:
     """Return what a node's daemon reports of the app."""
     text = cluster.run(node, "cat /run/rpiomega/replication.json").out
-    return json.loads(text)[1]["apps"].get(APP, {})
+    return json.loads(text)[1]["apps"].get(app, {})
 
 
-def await_protection(cluster, timeout: float = 180) -> Record:
+def await_protection(cluster, timeout: float = 180, app: str = APP) -> Record:
     """Wait until the standby has a copy from now on, and would take over; return the record."""
     began = time.monotonic()
 
     def protected():
-        roles = record(cluster)
-        seen = state(cluster, roles.standby) if roles.standby and not roles.claimed else {}
+        roles = record(cluster, app)
+        seen = state(cluster, roles.standby, app) if roles.standby and not roles.claimed else {}
         age = time.monotonic() - began - TIMING.tick  # the status may be one tick old
         is_ready = seen.get("copy_age") is not None and not seen["problem"] and seen["copy_age"] < age
-        return is_ready and state(cluster, roles.primary)["leased"] and roles
+        return is_ready and state(cluster, roles.primary, app)["leased"] and roles
 
-    return cluster.wait("a standby with a current copy", timeout, protected)
+    return cluster.wait(f"a standby with a current copy of {app}", timeout, protected)
 
 
 def violations(cluster, client: diary.Client) -> list[str]:
@@ -103,14 +87,19 @@ def violations(cluster, client: diary.Client) -> list[str]:
         if after.time - before.time < 4 * diary.INTERVAL
     ]
     missing, node = client.missing(), client.writes[-1].node
-    cluster.wait("the former primaries to retire", 60, lambda: with_live(cluster) == [node])
-    check = "CREATE EXTENSION IF NOT EXISTS amcheck; "
-    check += "SELECT bt_index_check('entries_pkey', true), bt_index_check('ticks_pkey', true)"
-    done = cluster.run(node, f'docker exec {APP}-db-1 psql -U postgres app -c "{check}"', check=False)
-    found += [f"PostgreSQL is damaged: {done.err}"] if done.code else []
+    cluster.wait("the former primaries to retire", 60, lambda: with_live(cluster, client.app) == [node])
+    if "orders" in client.stores:
+        found += _postgres_damage(cluster, node)
     for writer, store in sorted({(write.node, write.store) for write in missing}):
-        search = f"grep -rahoE 'w[0-9a-f]{{16}}' {POOL}/kept-*/volumes/{store} | sort -u"
+        search = f"grep -rahoE 'w[0-9a-f]{{16}}' {layout.POOL}/{client.app}/kept-*/volumes/{store} | sort -u"
         kept = set(cluster.run(writer, search, check=False).out.split())
         lost = [write for write in missing if (write.node, write.store) == (writer, store) and write.key not in kept]
         found += [f"{len(lost)} writes to {store} on {writer} are in no kept snapshot"] if lost else []
     return found
+
+
+def _postgres_damage(cluster, node: str) -> list[str]:
+    check = "CREATE EXTENSION IF NOT EXISTS amcheck; "
+    check += "SELECT bt_index_check('entries_pkey', true), bt_index_check('ticks_pkey', true)"
+    done = cluster.run(node, f'docker exec {APP}-db-1 psql -U postgres app -c "{check}"', check=False)
+    return [f"PostgreSQL is damaged: {done.err}"] if done.code else []

@@ -21,6 +21,7 @@ BEGIN, END = "<!-- begin of the table: python -m tests.faults.report -->", "<!--
 # The checks of invariants.check_group.
 GROUP = "no secret found by its value, nothing changed by a second apply, nothing written by test=True"
 HEALED = "healthy after healing, s"
+APPS = "; the replicated apps took {writes} writes, with {failovers} failovers, and were down for {outage} s at worst"
 HEAD = f"| row | what was injected | result | seconds (timeout) | {HEALED} | lost |\n|---|---|---|---|---|---|"
 
 
@@ -75,11 +76,7 @@ def others(known: dict[str, dict]) -> list[str]:
             found.append(f"- {key}: {GROUP}: {outcome}, in {entry['took']} s{problems}")
         elif key.startswith("nemesis"):
             whole, lock = entry["healthy again, s"], entry["lock"]
-            app = (
-                "; a replicated app took {writes} writes, with {failovers} failovers".format(**entry["app"])
-                if "app" in entry
-                else ""
-            )
+            app = APPS.format(**entry["app"]) if "app" in entry else ""
             struck = ", ".join(f"{count} {kind}" for kind, count in entry["struck"].items())
             found.append(
                 f"- {key}, {entry['minutes']:g} minutes: {outcome}; {entry['episodes']} episodes ({struck}), "

@@ -103,3 +103,14 @@ def test_a_valid_history_has_no_violation():
 @pytest.mark.parametrize("what", BAD)
 def test_each_violation_is_detected(what):
     assert len(history.violations(GOOD + BAD[what], MANAGERS)) == 1
+
+
+def test_an_outage_counts_also_if_the_app_never_answers_again():
+    def is_reported(answers):
+        seconds = history.longest_gap(answers, since=100, until=400)
+        return bool(history.violations([{"t": 0, "kind": "outage", "app": "diary", "seconds": seconds}], []))
+
+    assert not is_reported([-500, 200, 350])
+    assert is_reported([110, 390])
+    assert is_reported([110, 120])
+    assert is_reported([])
