@@ -61,11 +61,9 @@ KINDS = {
     "swap": 1,
 }
 # Faults with a fixed target: the master, the worker, or a manager.
-FIRST, LAST, SEATED = (
-    ("master", "snapshot"),
-    ("leave", "role", "node rm", "rename", "swap"),
-    ("demote", "hang", "slow card"),
-)
+FIRST = ("master", "snapshot")
+LAST = ("leave", "role", "node rm", "rename", "swap")
+SEATED = ("demote", "hang", "slow card")
 # Operator actions (moves.py), and those that start an apply concurrently with the other faults.
 BY_HAND = ("leave", "role", "snapshot", "node rm", "demote", "rename", "rotate", "swap")
 APPLIED = ("apply", "leave", "role", "node rm", "demote", "swap")
@@ -212,6 +210,16 @@ class Nemesis:
         nodes = [node, *move.others] if move.kind == "partition" else [node]
         nodes += [self.cluster.managers[-1]] if move.kind == "swap" else []
         self.note("invoke", fault=move.kind, nodes=nodes, direction=move.direction, seconds=move.seconds)
+        if move.kind in BY_HAND:
+            getattr(operator, move.kind.replace(" ", "_"))(node)
+        else:
+            self._inject(injector, move)
+        if move.kind in APPLIED:
+            self._applies.append(threading.Thread(target=self._apply, daemon=True))
+            self._applies[-1].start()
+
+    def _inject(self, injector: Injector, move: Move) -> None:
+        node = move.node
         if move.kind == "power":
             if self.cluster.is_on(node):
                 replicated.break_card(self.cluster, node)
@@ -236,11 +244,6 @@ class Nemesis:
             self.cluster.run(node, "systemctl kill -s KILL salt-minion; systemctl restart --no-block salt-minion", 60)
         elif move.kind == "master":
             injector.stop_unit(node, "salt-master")
-        elif move.kind in BY_HAND:
-            getattr(operator, move.kind.replace(" ", "_"))(node)
-        if move.kind in APPLIED:
-            self._applies.append(threading.Thread(target=self._apply, daemon=True))
-            self._applies[-1].start()
 
     def _apply(self) -> None:
         try:
