@@ -90,6 +90,7 @@ def test_the_option_needs_no_mode(folder, monkeypatch, words, mode):
     ("service", "top", "named"),
     [
         ("devices: [/dev/ttyUSB0]", "", "/dev/ttyUSB0"),
+        ("devices: [/dev/net/tun, /dev/fuse], volumes: ['/lib/modules:/lib/modules', '/dev/net:/dev/net']", "", ""),
         ("volumes: ['/dev/bus/usb:/usb']", "", "/dev/bus/usb"),
         ("volumes: ['/mnt/photos:/photos']", "", "/mnt/photos"),
         ("volumes: ['old:/data']", "volumes: {old: {external: true}}", "old"),
@@ -99,6 +100,14 @@ def test_the_option_needs_no_mode(folder, monkeypatch, words, mode):
 def test_only_an_app_with_all_data_in_its_folder_is_replicated(folder, service, top, named):
     problems = list(replication.problems(site(), version(folder, service, top), None))
     assert [named in problem for problem in problems] == [True] * bool(named)
+
+
+@pytest.mark.parametrize(("path", "count"), [("/var/run/docker.sock", 1), ("/run", 1), ("/run/dbus", 0)])
+def test_dockers_socket_is_replicated_with_a_warning(folder, path, count):
+    shop = version(folder, f"volumes: ['{path}:{path}:ro']")
+    assert not list(replication.problems(site(), shop, None))
+    assert len(list(replication.warnings(shop))) == count
+    assert not list(replication.warnings(dataclasses.replace(shop, replicate="")))
 
 
 def test_two_managers_keep_a_replicated_app_but_take_no_new_one(folder):

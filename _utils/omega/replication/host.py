@@ -34,7 +34,7 @@ def prepare(app: App, version: AppVersion) -> str:
 
 
 def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
-    for path in version.paths():
+    for path in (*version.paths(), *version.devices()):
         if not (within(path, app.folder) or os.path.exists(path)):
             yield f"it does not have {path}"
     yield from preflight.port_conflicts(version)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator
 
 from omega.apps import naming
@@ -15,6 +16,9 @@ from rpiomega.remote.session import Session
 from rpiomega.site import Site
 
 GUIDE = "see `rpiomega help replication`"
+# The kernel provides these without any hardware, so the standby has them too.
+_VIRTUAL_DEVICE = re.compile(r"/dev/(net(/tun)?|fuse|ppp|null|zero|full|u?random|kmsg|log|shm(/.*)?)")
+_DOCKER_SOCKETS = ("/run/docker.sock", "/var/run/docker.sock")
 
 
 def problems(site: Site, version: AppVersion, old: AppVersion | None) -> Iterator[str]:
@@ -28,11 +32,22 @@ def problems(site: Site, version: AppVersion, old: AppVersion | None) -> Iterato
     yield from _single_node_problems(version)
 
 
+def warnings(version: AppVersion) -> Iterator[str]:
+    """Yield what replication would not protect of a version, if it asks for that."""
+    has_socket = any(within(socket, path) for socket in _DOCKER_SOCKETS for path in version.system_paths())
+    if version.replicate and has_socket:
+        yield (
+            f"{version.name} has Docker's socket. Containers that it creates are neither replicated nor fenced: "
+            f"in a failover they stay on the old node with their volumes, and may keep running; {GUIDE}"
+        )
+
+
 def _single_node_problems(version: AppVersion) -> Iterator[str]:
-    sources = [mount.get("source", "") for service in version.services.values() for mount in service["volumes"]]
     devices = [source for service in version.services.values() for source in devices_of(service)]
-    for device in [*devices, *(source for source in sources if within(source, "/dev"))]:
-        yield f"a replicated app cannot use a device, which only one node has: {device}"
+    devices += [path for path in version.system_paths() if within(path, "/dev")]
+    for device in devices:
+        if not _VIRTUAL_DEVICE.fullmatch(device):
+            yield f"a replicated app cannot use a device that only one node has: {device}"
     for path, use in version.paths().items():
         if use != "read-only" and not within(path, naming.folder_of(version.name)):
             yield f"{path} is outside the app's folder, and would not be copied; use a volume, or add `:ro`"

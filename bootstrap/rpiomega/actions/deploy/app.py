@@ -109,6 +109,7 @@ class AppDeployment:
             record = replace(record, images={} if request.pull else self.previous.images)
         if self.version.replicate:
             compose.refuse(self.project, replication.node_problems(site, self.project.name, node, report))
+        cluster.warn(*replication.warnings(self.version))
         if not consent.ask(self.session, node, report.new_paths):  # before a build runs any of the project's code
             return
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
