@@ -10,7 +10,7 @@ import contextlib
 import os
 from dataclasses import asdict
 
-from omega.apps import channel, control, master, record_store, rpc, runtime
+from omega.apps import channel, control, inspection, master, record_store, rpc, runtime
 from omega.apps.cluster import SiteFacts
 from omega.apps.plans.rollback import RollbackRequest, read_versions
 from omega.apps.plans.update import UpdateOptions
@@ -48,7 +48,7 @@ def list_():
 
         salt '*' app.list
     """
-    return {name: _service_states(state) for name, state in runtime.states().items()}
+    return {name: _service_states(state) for name, state in inspection.states().items()}
 
 
 @execution.errors_of_node

@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from omega.apps import local_names, registry, runtime, sightings, update_check
+from omega.apps import inspection, local_names, registry, runtime, sightings, update_check
 from omega.apps.naming import DEFINITION_LABEL, SERVICE_LABEL
 from omega.apps.state import RESTARTING, STOPPED
 from omega.apps.version import AppVersion
@@ -102,7 +102,7 @@ def test_a_stopped_service_reports_a_pruned_image(app, monkeypatch, image):
     app.update_data_state(stopped=["a"])
     monkeypatch.setattr(app, "containers", list)
     monkeypatch.setattr(runtime, "image", lambda name: image)
-    state = app.state(version()).services["a"]
+    state = inspection.state(app, version()).services["a"]
     assert (state.state, bool(state.error)) == (STOPPED, image is None)
 
 
@@ -119,7 +119,7 @@ def test_a_container_that_restarts_between_two_requests_has_not_ended(app, monke
     state = {"Running": True, "Restarting": False, "ExitCode": 0, "Error": "", "OOMKilled": False}
     monkeypatch.setattr(app, "containers", lambda: [listed])
     monkeypatch.setattr(runtime, "engine", lambda *_: {"State": {**state, "FinishedAt": "2026-01-01T00:00:00Z"}})
-    assert app.state(version()).services["a"].state == RESTARTING
+    assert inspection.state(app, version()).services["a"].state == RESTARTING
 
 
 @pytest.mark.parametrize(
@@ -162,5 +162,5 @@ def test_an_update_stays_known_while_its_registry_is_down_and_a_fixed_image_has_
 def test_the_listening_ports_count_only_on_the_host_network(app, monkeypatch, network, ports):
     container = {"Id": "1", "State": "running", "Status": "Up", "Ports": [], "Labels": {SERVICE_LABEL: "a"}}
     monkeypatch.setattr(app, "containers", lambda: [container])
-    monkeypatch.setattr(runtime.sockets, "listening_ports", {"1": [8123]}.get)
-    assert app.state(version(network_mode=network)).services["a"].ports == ports
+    monkeypatch.setattr(inspection.sockets, "listening_ports", {"1": [8123]}.get)
+    assert inspection.state(app, version(network_mode=network)).services["a"].ports == ports

@@ -71,7 +71,7 @@ class Home(SimulatedCluster):
     def update_check_observe(self, node, *arguments):
         return update_check.observe(*arguments)
 
-    def runtime_states(self, node):
+    def inspection_states(self, node):
         return {}
 
     def notices_send(self, node, notice, cluster):
@@ -194,7 +194,7 @@ OUTAGES = {
     "master_problem": "the clock is not synchronised",
     "silent_images": {OLD},
     "control_read_state": lambda node, _: AppState(node.installed.id, {"web": ServiceState(UNHEALTHY)}),
-    "runtime_states": lambda _: {"wiki": AppState(phase="returning")},
+    "inspection_states": lambda _: {"wiki": AppState(phase="returning")},
     "images_resolve": lambda *_: {TAG: Resolution(problem=RegistryProblem(UNREACHABLE, ""))},
 }
 

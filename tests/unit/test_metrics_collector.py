@@ -207,7 +207,7 @@ def test_a_slow_new_version_starts_no_alert(collector, monkeypatch, tmp_path, ph
     app = AppState(services={"web": ServiceState(UNHEALTHY)}, phase=phase)
     replica = SimpleNamespace(leased=True, standby="b", problem="", copy_age=900, failover_age=None)
     pool = SimpleNamespace(problem="", used=0.1, apps={"shop": replica})
-    monkeypatch.setattr(collector.runtime, "states", lambda: {"shop": app})
+    monkeypatch.setattr(collector.inspection, "states", lambda: {"shop": app})
     monkeypatch.setattr(collector.naming, "gate_of", lambda _: tmp_path)
     monkeypatch.setattr(collector.journal, "phase", lambda _: phase)
     monkeypatch.setattr(collector.replicas, "read_status", lambda: pool)

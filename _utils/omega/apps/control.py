@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Optional
 
-from omega.apps import journal, naming, replicas, runtime
+from omega.apps import inspection, journal, naming, replicas
 from omega.apps.runtime import App
 from omega.apps.startup import Patience, Startup, StillStarting
 from omega.apps.state import AppState
@@ -23,7 +23,7 @@ BUSY_TIMEOUT = 600  # seconds for a replicated app to finish starting
 
 def read_state(name: str) -> Optional[AppState]:
     """Return the state of an app; None if this node has no version of it."""
-    return runtime.states().get(name)
+    return inspection.states().get(name)
 
 
 def read_new_state(name: str) -> AppState:

@@ -23,20 +23,7 @@ from dataclasses import asdict, replace
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import (
-    image_versions,
-    journal,
-    lease,
-    local_names,
-    naming,
-    registry,
-    replicas,
-    rpc,
-    sightings,
-    sockets,
-    tags,
-    validation,
-)
+from omega.apps import journal, lease, local_names, naming, registry, replicas, rpc, tags, validation
 from omega.apps import mounts as app_mounts
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
 from omega.apps.state import (
@@ -49,22 +36,11 @@ from omega.apps.state import (
     STARTING,
     STOPPED,
     UNHEALTHY,
-    AppState,
     DataState,
     ServiceState,
 )
 from omega.apps.version import AppVersion
-from omega.core import (
-    dockerd,
-    files,
-    layout,
-    local_api,
-    mounts,
-    process,
-    rfc3339,
-    schema,
-    service_data,
-)
+from omega.core import dockerd, files, layout, local_api, mounts, process, rfc3339, schema, service_data
 from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, until
 
@@ -143,11 +119,6 @@ def versions() -> list[AppVersion]:
     """Return the installed version of each app on this node."""
     names = sorted(os.listdir(layout.APP_VERSIONS)) if os.path.isdir(layout.APP_VERSIONS) else []
     return [version for name in names if (version := App(name).installed())]
-
-
-def states() -> dict[str, AppState]:
-    """Return the state of each app of which this node has a version."""
-    return {version.name: App(version.name).state(version) for version in versions()}
 
 
 def absent_disk(path: str, recorded: str = "") -> str:
@@ -493,11 +464,10 @@ class App:
 
     # -- inspecting ----------------------------------------------------------------------------------------
 
-    def service_states(self, version: AppVersion) -> dict[str, ServiceState]:
-        """Return the state of each service. Changes nothing."""
-        return self._service_states(version, self.containers())
-
-    def _service_states(self, version: AppVersion, found: list[dict[str, Any]]) -> dict[str, ServiceState]:
+    def service_states(self, version: AppVersion, found: list[dict[str, Any]] | None = None) -> dict[str, ServiceState]:
+        """Return the state of each service. Changes nothing. `found`: the `containers`, if the caller has them."""
+        if found is None:
+            found = self.containers()
         finished, _ = self._finished(version, found)
         stopped = self.data_state().stopped
         states = {}
@@ -512,28 +482,6 @@ class App:
             else:
                 states[name] = worst
         return states
-
-    def state(self, version: AppVersion) -> AppState:
-        """Return the state of the app and its services. Changes nothing."""
-        found = self.containers()
-        result = AppState(
-            version.id,
-            _with_host_ports(version, self._service_states(version, found), found),
-            is_busy=self.is_locked() or any(item["State"] == "paused" for item in found),
-            release=_release(version),
-            deployed=self.data_state().deployed,
-            phase=journal.phase(self.name),
-            is_outdated=sightings.is_outdated(version),
-        )
-        pull_lock = f"{self.runtime}/pulling"
-        if files.locked(pull_lock):
-            return replace(result, pulling=os.path.getmtime(pull_lock))
-        if not any(state.state == DOWN for state in result.services.values()):
-            return result
-        if missing := self.missing_requirement(version):
-            return replace(result, problem=missing.message, hint=missing.hint)
-        problem, _, hint = (files.read(self.error_file) or "").partition("\n")
-        return replace(result, problem=problem, hint=hint)
 
 
 def installed_mounts() -> dict[str, list[app_mounts.Mount]]:
@@ -551,28 +499,6 @@ def _compose_file(version: AppVersion) -> str:
         return str((engine("GET", f"/networks/{quote(network)}") or {}).get("Driver", "bridge"))
 
     return local_names.added_to(version, driver_of).to_text()
-
-
-def _release(version: AppVersion) -> str:
-    """Return the name and version of the image of the service that has a route, or else a port."""
-    routed = [forward.service for forward in version.forwards]
-    main = min(version.services, key=lambda name: (name not in routed, not version.services[name].get("ports")))
-    pin = version.services[main]["image"]
-    number = image_versions.of(pin, (image(pin) or {}).get("Config") or {})
-    return image_versions.describe(pin.partition("@")[0], number)
-
-
-def _with_host_ports(
-    version: AppVersion, states: dict[str, ServiceState], found: list[dict[str, Any]]
-) -> dict[str, ServiceState]:
-    """Return `states` with the listening TCP ports of the services on the host network, which publish none."""
-    result = dict(states)
-    for container in found:
-        name = container["Labels"][SERVICE_LABEL]
-        if name in states and version.services[name].get("network_mode") == "host":
-            ports = [f"{port}/tcp" for port in sockets.listening_ports(container["Id"])]
-            result[name] = replace(states[name], ports=ports)
-    return result
 
 
 def _service_state(container: dict[str, Any]) -> ServiceState:

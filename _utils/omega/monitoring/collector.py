@@ -21,7 +21,7 @@ from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
-from omega.apps import journal, naming, replicas, runtime
+from omega.apps import inspection, journal, naming, replicas
 from omega.apps.placement import MAINTENANCE_LABEL
 from omega.apps.state import FAILING
 from omega.core import backup_state, constraints, consul_agent, disk_health, dockerd, local_api, quorum, urls
@@ -242,7 +242,7 @@ def apps(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield whether each app of this node runs undisturbed; once its supervisor has started it, its failures."""
     if not DOCKER_PID_FILE.exists():
         return
-    for name, app in runtime.states().items():
+    for name, app in inspection.states().items():
         yield "app_should_answer", {"app": name}, app.should_answer
         # A version that converts its data may be unhealthy for long. If it fails, its update reports that.
         if os.path.isdir(naming.gate_of(name)) and app.phase != journal.STARTING:

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from dataclasses import asdict, replace
 
-from omega.apps import journal, naming, replicas, runtime
+from omega.apps import inspection, journal, naming, replicas, runtime
 from omega.apps.checkpoints import backends, scope
 from omega.apps.checkpoints.model import BACKUP, COPY, LIFETIME, POOL, Checkpoint, Proposal
 from omega.apps.runtime import App
@@ -161,7 +161,7 @@ def _is_in_the_way(checkpoint: Checkpoint) -> bool:
 
 
 def _may_serve_dns(version: AppVersion) -> bool:
-    state = App(version.name).state(version)
+    state = inspection.state(App(version.name), version)
     ports = [port for service in state.services.values() for port in service.ports]
     return any(port.rpartition(":")[2].startswith(f"{DNS_PORT}/") for port in ports)
 

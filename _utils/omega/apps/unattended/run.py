@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 
-from omega.apps import channel, control, endpoints, history, images, runtime, update_check
+from omega.apps import channel, control, endpoints, history, images, inspection, update_check
 from omega.apps.cluster import Cluster
 from omega.apps.master import Outcome
 from omega.apps.plans import operations
@@ -147,7 +147,7 @@ class UnattendedRun:
             raise Refused("unhealthy", problem)
         if problem := policy.app_problem(read_running_state(cluster, record.node, record.app_version)):
             raise Refused("unhealthy", problem)
-        for other, state in cluster.query(record.node, runtime.states).items():
+        for other, state in cluster.query(record.node, inspection.states).items():
             if state.phase:  # the cause of a stuck rollback, such as a full disk, would hit this app too
                 raise Refused("busy", f"the update of {other} has not finished")
         urls = endpoints.of_app(cluster.site, record)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from omega.apps import control, replicas, rpc, runtime
+from omega.apps import control, inspection, replicas, rpc
 from omega.apps.sealed import copies
 from omega.apps.state import AppState
 from omega.core.errors import Cancelled
@@ -58,7 +58,7 @@ class ReadApps(Step[dict[Name, AppState]]):
     new: list[str] = field(default_factory=list)
 
     def result(self) -> dict[str, AppState]:
-        return runtime.states() | {name: control.read_new_state(name) for name in self.new}
+        return inspection.states() | {name: control.read_new_state(name) for name in self.new}
 
 
 @dataclass

@@ -11,7 +11,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.apps import crashes, replicas, runtime
+from omega.apps import crashes, inspection, replicas, runtime
 from omega.apps.crashes import Crashes
 from omega.apps.naming import APP_LABEL
 from omega.apps.state import AppState
@@ -271,7 +271,7 @@ def _volumes(board: Board) -> dict[str, Any]:
 def _apps() -> dict[str, Any]:
     """Return `apps`, `lacks_supervisor_image`, `crashes` and `absent_disks` of ClusterStatus."""
     return {
-        "apps": runtime.states(),
+        "apps": inspection.states(),
         "lacks_supervisor_image": runtime.lacks_supervisor_image(),
         "crashes": crashes.read(),
         "absent_disks": sorted({*mounts.expected()} - mounts.known().keys()),

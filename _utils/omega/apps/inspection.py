@@ -1,0 +1,64 @@
+"""What this node reports of its apps: for `status`, `ps`, the dashboard and the metrics. Changes nothing."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from typing import Any
+
+from omega.apps import image_versions, journal, runtime, sightings, sockets
+from omega.apps.naming import SERVICE_LABEL
+from omega.apps.runtime import App
+from omega.apps.state import DOWN, AppState, ServiceState
+from omega.apps.version import AppVersion
+from omega.core import files
+
+
+def states() -> dict[str, AppState]:
+    """Return the state of each app of which this node has a version."""
+    return {version.name: state(App(version.name), version) for version in runtime.versions()}
+
+
+def state(app: App, version: AppVersion) -> AppState:
+    """Return the state of an app and its services. Changes nothing."""
+    found = app.containers()
+    result = AppState(
+        version.id,
+        _with_host_ports(version, app.service_states(version, found), found),
+        is_busy=app.is_locked() or any(item["State"] == "paused" for item in found),
+        release=_release(version),
+        deployed=app.data_state().deployed,
+        phase=journal.phase(app.name),
+        is_outdated=sightings.is_outdated(version),
+    )
+    pull_lock = f"{app.runtime}/pulling"
+    if files.locked(pull_lock):
+        return replace(result, pulling=os.path.getmtime(pull_lock))
+    if not any(state.state == DOWN for state in result.services.values()):
+        return result
+    if missing := app.missing_requirement(version):
+        return replace(result, problem=missing.message, hint=missing.hint)
+    problem, _, hint = (files.read(app.error_file) or "").partition("\n")
+    return replace(result, problem=problem, hint=hint)
+
+
+def _release(version: AppVersion) -> str:
+    """Return the name and version of the image of the service that has a route, or else a port."""
+    routed = [forward.service for forward in version.forwards]
+    main = min(version.services, key=lambda name: (name not in routed, not version.services[name].get("ports")))
+    pin = version.services[main]["image"]
+    number = image_versions.of(pin, (runtime.image(pin) or {}).get("Config") or {})
+    return image_versions.describe(pin.partition("@")[0], number)
+
+
+def _with_host_ports(
+    version: AppVersion, states: dict[str, ServiceState], found: list[dict[str, Any]]
+) -> dict[str, ServiceState]:
+    """Return `states` with the listening TCP ports of the services on the host network, which publish none."""
+    result = dict(states)
+    for container in found:
+        name = container["Labels"][SERVICE_LABEL]
+        if name in states and version.services[name].get("network_mode") == "host":
+            ports = [f"{port}/tcp" for port in sockets.listening_ports(container["Id"])]
+            result[name] = replace(states[name], ports=ports)
+    return result
