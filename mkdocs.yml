@@ -24,6 +24,7 @@ nav:
       - how-to/boards.md
       - how-to/network.md
       - how-to/firewall.md
+      - how-to/address.md
       - how-to/dns-dhcp.md
       - how-to/apps.md
       - how-to/updates.md

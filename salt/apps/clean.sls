@@ -13,6 +13,20 @@ apps.clean.sealed:
       - /etc/systemd/system/rpiomega-sealed.service
       - /var/lib/rpiomega/sealed
 
+{#- Without claims, the daemon removes its addresses and its rules, and exits. #}
+apps.clean.addresses:
+  service.dead:
+    - name: rpiomega-addresses.path
+    - enable: False
+  file.absent:
+    - require:
+      - service: apps.clean.addresses
+    - names:
+      - /run/rpiomega/addresses
+      - /etc/rpiomega/addresses.json
+      - /etc/systemd/system/rpiomega-addresses.path
+      - /etc/systemd/system/rpiomega-addresses.service
+
 apps.clean:
   service.dead:
     - names:

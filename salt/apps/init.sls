@@ -5,6 +5,7 @@
 include:
   - docker
   - packages.dpkg
+  - apps.addresses
   - apps.haproxy
   - apps.image
   - apps.releases

@@ -53,6 +53,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.step]
 needs_backups_and_alerts = pytest.mark.needs("test_an_edit_enables_backups_and_alerts")
 needs_ca = pytest.mark.needs("test_a_browser_loads_the_app_by_name")
 needs_shop = pytest.mark.needs("test_build_and_rollback")
+APP_HOST = 229  # of Miniflux's own address, in the lab's network
 needs_programs = pytest.mark.needs("test_miniflux_and_mosquitto_run_and_one_is_updated")
 needs_a_backup = pytest.mark.needs("test_back_up_and_restore_an_app")
 needs_apps_on_the_victim = pytest.mark.needs("test_an_app_moves_with_its_data")
@@ -389,7 +390,7 @@ def test_miniflux_and_mosquitto_run_and_one_is_updated(cluster):
     example = example.replace("      start_period:", "      start_interval: 2s\n      start_period:")
     passwords = "DB_PASSWORD=battery\nADMIN_PASSWORD=correct-horse\n"
     compose_file = project(cluster, "miniflux", {"compose.yaml": example, ".env": passwords})
-    cluster.must("deploy", "--replicate", compose_file, "--node", MASTER)
+    cluster.must("deploy", "--replicate", compose_file, "--node", MASTER, "--address", cluster.lab.address(APP_HOST))
     miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "Boards"}))
     deploy = "deploy", project(cluster, "mosquitto", MOSQUITTO), "--node", MONITOR
     assert cluster.rpiomega(*deploy, "--yes").returncode == 2
@@ -610,8 +611,12 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
         assert {"Boards", "Moved"} <= categories(cluster, timeout=180)
         failover, alert = sorted(phone.take_messages(2), key=lambda message: "miniflux" not in message["title"])
         assert cluster.running("db", others) == [], "the database runs on a node that does not have its data"
-        show_address = f"ip address show to {cluster.lab.address(ingress.HOST)}"
-        assert len([other for other in others if cluster.on(other, show_address)]) == 1
+        for host in (ingress.HOST, APP_HOST):
+            show_address = f"ip address show to {cluster.lab.address(host)}"
+            assert len([other for other in others if cluster.on(other, show_address)]) == 1
+        own_address = cluster.lab.address(APP_HOST)
+        assert urls.request(f"http://{own_address}:8070/healthcheck").ok
+        assert ingress.request(own_address, "miniflux.local", cluster.lab.ca_file, "GET", "/healthcheck") == b"OK"
         restore_miniflux_from(cluster, VICTIM)
     assert VICTIM in alert["title"] and node_of_app(cluster, "miniflux") in failover["title"]
     assert status.returncode == 1

@@ -18,6 +18,8 @@ What happens on the app's node:
 A release also uses `checkpoints` (the saved data), `startup` and `activity` (how long to wait), and a `journal`, from
 which `recovery` finishes it.
 
+`address` holds the address that follows an app.
+
 `sealed` runs an isolated copy of an app, for `rpiomega try` and the drill.
 
 For a replicated app, `replicas` and `lease` are the interface to `omega.replication`.

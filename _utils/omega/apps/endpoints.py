@@ -24,11 +24,16 @@ NOT_HTTP = "not HTTP"
 
 @dataclass
 class Endpoints:
-    """The URLs of a deployment: {URL: its service}, for its routes and for its published ports."""
+    """
+    The URLs of a deployment: {URL: its service}, for its routes and for its published ports.
+
+    :param address: of an app that has its own, to which its .local names resolve
+    """
 
     routes: dict[str, str] = field(default_factory=dict)
     ports: dict[str, str] = field(default_factory=dict)
     answers: dict[str, Answer] = field(default_factory=dict)
+    address: str = ""
 
     def add_port(self, service: str, address: str, published: int | str, target: int, protocol: str) -> None:
         """Add the likely URL of a published port."""
@@ -42,6 +47,9 @@ class Endpoints:
         ingress = cluster.site.ingress
         if self.routes and ingress:
             self.answers |= cluster.query(cluster.manager, request_all, list(self.routes), ingress, URL_TIMEOUT)
+        local = [url for url in self.routes if str(urlsplit(url).hostname).endswith(".local")]
+        if self.address and ingress and local and all(answer.ok for answer in self.answers.values()):
+            self.answers |= cluster.query(cluster.manager, request_all, local, self.address, URL_TIMEOUT)
         tcp_ports = [url for url in self.ports if not url.startswith("udp:")]
         if tcp_ports:
             timeout = 0.0 if self.answers else URL_TIMEOUT  # the routes have decided
@@ -68,6 +76,7 @@ class Endpoints:
         return Endpoints(
             {url: service for url, service in self.routes.items() if service in names},
             {url: service for url, service in self.ports.items() if service in names},
+            address=self.address,
         )
 
     def service_lines(self, states: Mapping[str, str]) -> list[str]:
@@ -109,9 +118,9 @@ def working_routes(cluster: Cluster, record: DeploymentRecord) -> list[str]:
 
 def of_app(site: SiteFacts, record: DeploymentRecord) -> Endpoints:
     """Return the URLs of an app on the record's node."""
-    version = record.app_version
+    version = record.app_version.with_bound_ports()
     supervisor = record.compose["services"][naming.SUPERVISOR]
-    endpoints = Endpoints()
+    endpoints = Endpoints(address=version.address)
     for entry in supervisor.get(routes.EXTENSION, []):
         forward = version.forwards[entry["port"] - naming.FIRST_FORWARD_PORT]
         scheme = "https" if entry.get("tls", True) else "http"

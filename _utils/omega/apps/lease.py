@@ -24,11 +24,16 @@ def path(app: str) -> str:
 
 def is_held(app: str) -> bool:
     """Return whether an app may run on this node."""
+    return remaining(app) > 0
+
+
+def remaining(app: str) -> float:
+    """Return the seconds that are left of an app's lease; 0 if it has none."""
     try:
         with open(path(app), encoding="ascii") as file:
-            return now() < float(file.read())
+            return max(0.0, float(file.read()) - now())
     except (OSError, ValueError):
-        return False
+        return 0.0
 
 
 def write(app: str, deadline: float) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 from typing import Any
 
 from omega.core import layout, service_data
@@ -12,6 +13,7 @@ from omega.core import layout, service_data
 APP_LABEL = "rpiomega.app"  # on an app's containers and volumes: its name
 SUPERVISOR_LABEL = "rpiomega.supervisor"  # on the service that supervises an app, and on its container: the app's name
 SERVICES_LABEL = "rpiomega.services"  # on that service: the app's services, separated by commas
+ADDRESS_LABEL = "rpiomega.address"  # on that service: the address that follows the app, if it has one
 DEFINITION_LABEL = "rpiomega.definition"  # on an app's container: a digest of its settings and files
 EXPIRES_LABEL = "rpiomega.expires"  # on the service that routes to a sealed copy: a Unix time
 SERVICE_LABEL = "com.docker.compose.service"
@@ -28,6 +30,11 @@ TRY_SUFFIX = "-try"
 def is_sealed(name: str) -> bool:
     """Return whether a Compose project, or a container, volume or Swarm service, belongs to a sealed copy."""
     return name.startswith((TRY_PREFIX, DRILL_PREFIX))
+
+
+def host_name(name: str) -> str:
+    """Return the name of a project or service as a label of a host name."""
+    return re.sub("[^a-z0-9]+", "-", name.lower()).strip("-")
 
 
 def folder_of(app: str) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 from omega.apps import replicas, runtime, storage
+from omega.apps.address import claims, interface
 from omega.apps.naming import APP_LABEL, SUPERVISOR_LABEL, incoming_of
 from omega.apps.runtime import App, engine
 from omega.apps.transfer import tree
@@ -21,6 +22,7 @@ from omega.core.service_data import DISPOSABLE, has_content, is_system_path, wit
 
 SUPERVISOR_SCRIPT = "/usr/local/lib/rpiomega/supervisor.sh"
 COMPOSE_PLUGINS = ("/usr/*/docker/cli-plugins/docker-compose", "/usr/local/*/docker/*/docker-compose")
+IP_FREEBIND = 15  # ip(7)
 
 
 @dataclass(frozen=True)
@@ -63,7 +65,7 @@ def inspect(version: AppVersion) -> NodeReport:
     hardware = _devices_and_volumes(version)
 
     problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
-    problems += _software_problems()
+    problems += _software_problems(version)
     problems += _data_problems(app, version)
     problems += [str(violation) for violation in app.violations(version)]
     problems += _conflicts(version, others)
@@ -138,8 +140,8 @@ def _mount_point(path: str) -> str:
     return path
 
 
-def _software_problems() -> Iterator[str]:
-    if not os.path.exists(SUPERVISOR_SCRIPT):
+def _software_problems(version: AppVersion) -> Iterator[str]:
+    if not os.path.exists(SUPERVISOR_SCRIPT) or (version.address and not os.path.exists(claims.SETTINGS)):
         yield "it is not set up for apps; run `rpiomega apply`"
     elif not any(glob.glob(pattern) for pattern in COMPOSE_PLUGINS):
         yield "it has no Compose 2, which Debian 12 lacks; set `docker: {source: vendor}`, and apply"
@@ -208,11 +210,17 @@ def _is_dependent(container: dict[str, Any], version: AppVersion) -> bool:
     return False
 
 
+def _is_of_node(address: str) -> bool:
+    """A bind does not tell: it always succeeds once the node has held the address of an app."""
+    own = [entry.address for entry in interface.addresses() if not entry.is_of_app]
+    return address in ("", "0.0.0.0", *own) or address.startswith("127.")
+
+
 def port_conflicts(version: AppVersion) -> Iterator[str]:
     """Yield the published ports that this node cannot bind, with the cause. Those that the app holds do not count."""
     own = runtime.containers(f"{APP_LABEL}={version.name}")
     held = {(port.get("PublicPort"), port["Type"]) for item in own for port in item["Ports"] or []}
-    for port in [port for service in version.services.values() for port in service.get("ports", [])]:
+    for port in [port for service in version.with_bound_ports().services.values() for port in service.get("ports", [])]:
         number = str(port.get("published", ""))
         protocol = port.get("protocol", "tcp")
         if number.isdigit() and (int(number), protocol) not in held:
@@ -220,6 +228,11 @@ def port_conflicts(version: AppVersion) -> Iterator[str]:
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             with socket.socket(family, socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM) as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol != "udp")
+                if address and address == version.address:  # the node gets it only when the app starts
+                    probe.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+                elif family == socket.AF_INET and not _is_of_node(address):
+                    yield f"port {address}:{number}/{protocol}: the node does not have that address"
+                    continue
                 try:
                     probe.bind((address, int(number)))
                 except OSError as error:

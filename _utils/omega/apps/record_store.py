@@ -24,6 +24,7 @@ NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
 VERSIONED = "rpiomega.versioned"  # the label of a config or secret whose name ends with a digest of its content
 DIGEST_LENGTH = 12  # hexadecimal digits
 EXTERNAL = "rpiomega.external"  # the label of a service that lists its external volumes, separated by commas
+ADDRESS_PERMISSION = "address:"  # the prefix of the permission for an app's address
 PUBLIC_PERMISSION = "public:"  # the prefix of the permission for a public route
 # With `minion_data_cache`, the master keeps each minion's last pillar (salt/pillar/__init__.py, PillarCache).
 PILLAR_CACHE = "/var/cache/salt/master/pillar"

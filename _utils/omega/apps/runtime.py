@@ -25,6 +25,7 @@ from urllib.parse import quote
 
 from omega.apps import journal, lease, local_names, naming, registry, replicas, rpc, tags, validation
 from omega.apps import mounts as app_mounts
+from omega.apps.address import claims
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
 from omega.apps.state import (
     DOWN,
@@ -307,6 +308,7 @@ class App:
         self.wait("a backup to resume the containers", lambda: all(c["State"] != "paused" for c in self.containers()))
         try:
             if names:
+                claims.acquire(version, self.wait)
                 self._up(version, image_ids)
         finally:
             self.record_finished(version)
@@ -376,7 +378,11 @@ class App:
             files.write(self._stops_file, f"{files.read(self._stops_file) or ''}{time.time()}\n")
         if not only:
             files.remove_tree(naming.gate_of(self.name))
-        self.compose(version, "stop", *only)
+        try:
+            self.compose(version, "stop", *only)
+        finally:  # not earlier, so that the app's clients see their connections end
+            if not only or not any(item["State"] in ("running", "restarting", "paused") for item in self.containers()):
+                claims.withdraw(self.name)
 
     def remove_containers(self, version: AppVersion) -> None:
         """Stop and remove the app's containers and networks."""
@@ -389,6 +395,7 @@ class App:
     def remove(self, version: AppVersion | None) -> None:
         """Remove all of the app from this node but its data."""
         journal.close(self.name)
+        claims.withdraw(self.name)
         if version:
             self.remove_containers(version)
         for container in containers(f"{APP_LABEL}={self.name}"):
@@ -498,7 +505,7 @@ def _compose_file(version: AppVersion) -> str:
     def driver_of(network: str) -> str:
         return str((engine("GET", f"/networks/{quote(network)}") or {}).get("Driver", "bridge"))
 
-    return local_names.added_to(version, driver_of).to_text()
+    return local_names.added_to(version.with_bound_ports(), driver_of).to_text()
 
 
 def _service_state(container: dict[str, Any]) -> ServiceState:

@@ -44,6 +44,7 @@ class AppState:
     :param deployed: the Unix time of the last deployment or update
     :param is_outdated: a registry had a newer image at the last check
     :param phase: of a release that is in progress; see `omega.apps.journal`
+    :param address: as `AppVersion.address`
     """
 
     version: str = ""
@@ -56,6 +57,7 @@ class AppState:
     deployed: float = 0.0
     is_outdated: bool = False
     phase: str = ""
+    address: str = ""
 
     def service(self, name: str) -> ServiceState:
         """Return the state of a service; DOWN if the node has not reported it."""

@@ -13,6 +13,7 @@ import sys
 import time
 
 from omega.apps import journal, naming, runtime, validation
+from omega.apps.address import claims
 from omega.apps.runtime import App, AppError
 from omega.apps.sealed import copies
 from omega.apps.version import AppVersion
@@ -143,6 +144,7 @@ def stop(app: App) -> None:
     try:
         local_api.request(dockerd.SOCKET, "GET", "/_ping", PING_TIMEOUT)
     except ConnectionError:
+        claims.withdraw(app.name)
         return
     with app.locked():
         if version := app.installed():

@@ -67,6 +67,7 @@ class AppVersion:
     :param replicate: "" or a mode of `omega.apps.replicas`: the app starts only under a lease
     :param fixed_images: those that the project itself names with a digest
     :param rejected: the digests that the owner has rolled back, which are not installed again unasked
+    :param address: follows the app, see `omega.apps.address`; or "". Like `replicate`, it is not part of the `id`
     """
 
     compose: dict[str, Any] = field(repr=False)
@@ -77,6 +78,7 @@ class AppVersion:
     replicate: str = ""
     fixed_images: list[str] = field(default_factory=list)
     rejected: list[str] = field(default_factory=list)
+    address: str = ""
 
     @property
     def name(self) -> str:
@@ -258,6 +260,23 @@ class AppVersion:
         sent = [self.files[path] for path in self.mounted_by(name) if path in self.files]
         contents = [file.digest for file in sent if file.policy != ONCE]
         service["labels"][DEFINITION_LABEL] = digest([service, contents])
+
+    def with_bound_ports(self) -> AppVersion:
+        """Return a version that publishes its ports at its `address`, except those that name another one."""
+        if not self.address:
+            return self
+        version = replace(self, compose=copy.deepcopy(self.compose))
+        for service in version.services.values():
+            for port in service.get("ports", []):
+                if port.get("host_ip", "") in ("", "0.0.0.0", self.address):
+                    port["host_ip"] = self.address
+                    if str(port.get("published", "")) in ("", "0"):  # each node would choose another one
+                        port["published"] = str(port["target"])
+        return version
+
+    def with_placement_of(self, current: AppVersion) -> AppVersion:
+        """Return this version with what stays the same in a rollback: the disks, the replication and the address."""
+        return replace(self, disks=current.disks, replicate=current.replicate, address=current.address)
 
     def without_settings(self) -> AppVersion:
         """Return what `omega.apps.preflight` needs. A node that is only a candidate must not see the passwords."""

@@ -47,7 +47,12 @@ def holder(frame: bytes, own_mac: bytes, address: str) -> bytes | None:
 
 
 def probe(
-    interface: str, own_mac: bytes, addresses: list[str], sender_ip: str = UNSPECIFIED, stop_early: bool = False
+    interface: str,
+    own_mac: bytes,
+    addresses: list[str],
+    sender_ip: str = UNSPECIFIED,
+    stop_early: bool = False,
+    pace: float = 1.0,
 ) -> dict[str, str]:
     """Probe `addresses`; return IP address -> MAC address for those in use.
 
@@ -55,6 +60,7 @@ def probe(
 
     :param own_mac: the MAC address of `interface`
     :param stop_early: return as soon as all addresses have replied
+    :param pace: a factor for all pauses
     :raises OSError: if the interface cannot send packets
     """
     holders: dict[str, str] = {}
@@ -65,10 +71,17 @@ def probe(
                 if address not in holders:
                     sock.send(packet(REQUEST, own_mac, sender_ip, address))
             pause = ANNOUNCE_WAIT if number == PROBE_COUNT - 1 else random.uniform(*PROBE_INTERVAL)
-            _listen(sock, own_mac, addresses, holders, time.monotonic() + pause, stop_early)
+            _listen(sock, own_mac, addresses, holders, time.monotonic() + pace * pause, stop_early)
             if len(holders) == len(addresses):
                 break
     return holders
+
+
+def announce(interface: str, own_mac: bytes, addresses: list[str]) -> None:
+    """Send a gratuitous ARP for each address, which updates the neighbours' caches (RFC 5227, 2.3). Raise OSError."""
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as sock:
+        for address in addresses:
+            sock.sendto(packet(REQUEST, own_mac, address, address), (interface, ETHERTYPE))
 
 
 def _listen(

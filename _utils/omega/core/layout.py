@@ -20,6 +20,7 @@ APP_DATA = "/srv/rpiomega-data"  # these three have a directory for each app
 APP_VERSIONS = "/var/lib/rpiomega/apps"
 IMAGE_TAGS = "/var/lib/rpiomega/image-tags"  # see omega.apps.tags
 APP_RUNTIME = "/run/rpiomega/apps"
+APP_ADDRESSES = "/run/rpiomega/addresses"  # see omega.apps.address.claims; salt/apps/addresses.sls watches it
 APP_RELEASES = "/var/lib/rpiomega/releases"  # see omega.apps.journal; salt/apps/releases.sls watches it
 SEALED_COPIES = "/var/lib/rpiomega/sealed"  # see omega.apps.sealed.copies
 POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IMAGE; see omega.replication.pool

@@ -12,6 +12,7 @@ Usage: python3 -m omega.names.daemon ADDRESS CA_DIRECTORY TRAEFIK_DIRECTORY NODE
 from __future__ import annotations
 
 import contextlib
+import ipaddress
 import json
 import os
 import subprocess
@@ -32,6 +33,7 @@ RESOLVER_DIRECTORY = Path("/run/rpiomega-names")  # salt/names/resolver.sls
 # In seconds.
 POLL_INTERVAL = 3
 CHECK_INTERVAL = 3600
+SETTLE_TIME = 60  # for all managers to see a change
 TIMEOUT = 60
 
 
@@ -49,6 +51,23 @@ def list_services() -> list[dict[str, Any]]:
 def local_names(services: list[dict[str, Any]]) -> set[str]:
     """Return the set of .local names that the services' routers match."""
     return {name for service in services for name in routes.hosts(service["Spec"]) if name.endswith(".local")}
+
+
+def app_addresses(services: list[dict[str, Any]]) -> dict[str, str]:
+    """Return {.local name: address} for the apps that have their own address. One without a route gets APP.local."""
+    addresses = {}
+    for service in services:
+        labels = service["Spec"].get("Labels") or {}
+        try:
+            address = str(ipaddress.IPv4Address(labels[naming.ADDRESS_LABEL]))
+            default = f"{naming.host_name(labels[naming.SUPERVISOR_LABEL])}.local"
+        except (KeyError, ValueError):
+            continue
+        if routes.hosts(service["Spec"]):
+            addresses.update(dict.fromkeys(local_names([service]), address))
+        elif default not in local_names(services):
+            addresses[default] = address
+    return addresses
 
 
 def write(path: Path, text: str, mode: int) -> None:
@@ -83,9 +102,9 @@ def fallback_routers(urls: set[str], public_rules: set[str]) -> dict[str, Any]:
     return {"http": {"routers": routers}} if routers else {}
 
 
-def update_resolver(names: set[str], address: str) -> None:
-    """Make dnsmasq answer for these names, and keep their other record types from the upstream servers."""
-    write(RESOLVER_DIRECTORY / "hosts", "".join(f"{address} {name}\n" for name in sorted(names)), 0o644)
+def update_resolver(names: dict[str, str]) -> None:
+    """Make dnsmasq answer for {name: its address}, and keep their other record types from the upstream servers."""
+    write(RESOLVER_DIRECTORY / "hosts", "".join(f"{names[name]} {name}\n" for name in sorted(names)), 0o644)
     write(RESOLVER_DIRECTORY / "servers", "".join(f"server=/{name}/\n" for name in sorted(names)), 0o644)
     subprocess.run(["systemctl", "--no-block", "--quiet", "reload", "rpiomega-resolver"], check=False)
 
@@ -97,6 +116,7 @@ class SwarmRoutes:
     local_names: set[str]
     urls: set[str]
     public_rules: set[str]
+    app_addresses: dict[str, str]
 
 
 def remove_expired(services: list[dict[str, Any]], now: float) -> None:
@@ -113,6 +133,7 @@ def routes_of(services: list[dict[str, Any]]) -> SwarmRoutes:
         local_names=local_names(services),
         urls={url for service in services for url in routes.urls(service["Spec"])},
         public_rules={rule for service in services for rule in routes.public_rules(service["Spec"])},
+        app_addresses=app_addresses(services),
     )
 
 
@@ -130,7 +151,7 @@ class NamesDaemon:
         self._authority = authority
         self._directory = directory
         self._dashboard = dashboard
-        self._publisher = mdns.Publisher(address)
+        self._publisher = mdns.Publisher()
         self._applied: SwarmRoutes | None = None
         self._applied_at = 0.0
 
@@ -141,14 +162,19 @@ class NamesDaemon:
         current = routes_of(services)
         # A correction of the clock also triggers the check. On every poll, a name conflict would flood the journal.
         is_due = abs(now - self._applied_at) > CHECK_INTERVAL
+        addresses = dict.fromkeys(current.local_names, self._address) | current.app_addresses
+        addresses[self._dashboard] = self._address
         if current == self._applied and not is_due:
+            # A name's new address is a conflict for Avahi until the other managers have withdrawn the old one.
+            if abs(now - self._applied_at) < SETTLE_TIME:
+                self._publisher.publish(addresses)
             return
         names = current.local_names | {self._dashboard}
-        update_resolver(names, self._address)
+        update_resolver(addresses)
         certificates.update_certificates(names, self._authority, self._directory, now)
         fallbacks = fallback_routers(current.urls, current.public_rules)
         write(self._directory / "unavailable.yml", json.dumps(fallbacks), 0o600)
-        self._publisher.publish(names)
+        self._publisher.publish(addresses)
         self._applied = current
         self._applied_at = now
 
@@ -157,7 +183,7 @@ class NamesDaemon:
         threading.Thread(target=self._publisher.deny_other_types, args=(node_address,), daemon=True).start()
         # Without a quorum after a boot, the dashboard is needed most.
         with contextlib.suppress(OSError):
-            self._publisher.publish({self._dashboard})
+            self._publisher.publish({self._dashboard: self._address})
         last_problem = ""
         while True:
             try:

@@ -8,7 +8,7 @@ import socket
 import struct
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 GROUP = "224.0.0.251"
 PORT = 5353
@@ -92,27 +92,27 @@ def denial(query: bytes, names: set[str], is_legacy: bool) -> bytes:
 
 
 class Publisher:
-    """Publishes names for one IPv4 address, with one avahi-publish for each name."""
+    """Publishes the IPv4 addresses of names, with one avahi-publish for each name."""
 
-    def __init__(self, address: str):
-        self._address = address
-        self._names: set[str] = set()  # replaced, never modified: `deny_other_types` reads it in another thread
+    def __init__(self) -> None:
+        self._names: dict[str, str] = {}  # replaced, never modified: `deny_other_types` reads it in another thread
         self._processes: dict[str, subprocess.Popen[str]] = {}
 
-    def publish(self, names: set[str]) -> None:
-        """Publish these names, and withdraw all others.
+    def publish(self, names: Mapping[str, str]) -> None:
+        """Publish {name: its address}, and withdraw all other names.
 
         :raises OSError: Avahi has not finished probing a name; the next call publishes that name again
         """
-        self._names = set(names)
+        previous = self._names
+        self._names = dict(names)
         for name, process in list(self._processes.items()):
             # avahi-publish exits if another device has the name.
-            if name not in names or process.poll() is not None:
+            if names.get(name) != previous[name] or process.poll() is not None:
                 self._withdraw(name)
-        new_names = sorted(names - self._processes.keys())
+        new_names = sorted(names.keys() - self._processes.keys())
         for name in new_names:
-            # The names share the address, so their reverse records would collide. --no-fail survives Avahi's restarts.
-            command = ["avahi-publish", "--address", "--no-reverse", "--no-fail", name, self._address]
+            # Names share an address, so their reverse records would collide. --no-fail survives Avahi's restarts.
+            command = ["avahi-publish", "--address", "--no-reverse", "--no-fail", name, names[name]]
             self._processes[name] = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
         self._await_probes(new_names)
 
@@ -148,7 +148,7 @@ class Publisher:
             while True:
                 query, sender = channel.recvfrom(9000)
                 is_legacy = sender[1] != PORT
-                response = denial(query, self._names, is_legacy)
+                response = denial(query, set(self._names), is_legacy)
                 if not response:
                     continue
                 with contextlib.suppress(OSError):  # the link is down

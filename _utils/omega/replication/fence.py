@@ -17,6 +17,7 @@ import sys
 import time
 
 from omega.apps import lease
+from omega.apps.address import interface
 from omega.core import layout
 
 INTERVAL = 0.5  # seconds
@@ -58,7 +59,16 @@ def fence(app: str) -> bool:
             is_done = False
             with contextlib.suppress(OSError, ValueError), open(f"{bundle}/init.pid", encoding="ascii") as file:
                 os.kill(int(file.read()), signal.SIGKILL)
+    _remove_address(app)
     return is_done
+
+
+def _remove_address(app: str) -> None:
+    """Withdraw the app's claim (`omega.apps.address.claims`), and do not rely on that daemon."""
+    with contextlib.suppress(OSError, ValueError), open(f"{layout.APP_ADDRESSES}/{app}", encoding="ascii") as claim:
+        os.remove(claim.name)
+        interface.remove(json.load(claim)["address"])
+        os.remove(f"{layout.APP_RUNTIME}/{app}/address")
 
 
 def _is_open(app: str) -> bool:

@@ -102,9 +102,10 @@ def has_address(host: str) -> bool | None:
         socket.inet_pton(family, host)
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.bind((host, 0))
+            probe.connect(probe.getsockname())  # with ip_nonlocal_bind, which an app's address sets, only this fails
         return True
     except OSError as error:
-        return False if error.errno == errno.EADDRNOTAVAIL else None
+        return False if error.errno in (errno.EADDRNOTAVAIL, errno.ENETUNREACH) else None
 
 
 def address_towards(host: str) -> str:

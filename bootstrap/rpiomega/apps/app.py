@@ -70,7 +70,7 @@ class _Converter:
         self.project = project
         self.folder = naming.folder_of(project.name)
         self.compose = copy.deepcopy(project.model)
-        self.result = Conversion(AppVersion(self.compose))
+        self.result = Conversion(AppVersion(self.compose, address=project.address))
         sources = [source for source, is_writable in project.bind_mounts if is_writable]
         self.written = [path for path in map(project.local_path, sources) if path]
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import contextlib
 import difflib
 import io
+import ipaddress
 import os
 import re
 import shutil
 import sys
 import tempfile
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar
@@ -60,6 +61,7 @@ class Project:
     :param shell_variables: the variables that it takes from the shell, except PLAIN_VARIABLES
     :param replicate: its `x-replicate`: one of REPLICATE_MODES, or ""
     :param update: its `x-update`: one of UPDATE_MODES, or ""
+    :param address: its `x-address`: an IPv4 address, OFF, or ""
     """
 
     files: list[Path]
@@ -71,6 +73,7 @@ class Project:
     shell_variables: list[str] = field(default_factory=list)
     replicate: str = ""
     update: str = ""
+    address: str = ""
 
     @property
     def name(self) -> str:
@@ -167,6 +170,7 @@ def load(
         shell_variables=shell_variables,
         replicate=_mode(config.document, "x-replicate", REPLICATE_MODES, source),
         update=_mode(config.document, "x-update", UPDATE_MODES, source),
+        address=_address(config.document, source),
     )
 
 
@@ -350,14 +354,37 @@ def _mode(document: dict[str, Any], key: str, modes: Sequence[str], source: str)
         mode = AUTO if value else OFF
     if mode not in ("", *modes):
         raise BadInput(f"invalid {key} {value!r}", f"use one of {', '.join(modes)}", subject=source)
+    _require_top_level(document, key, lambda given: given in modes, source)
+    return str(mode)
+
+
+def is_address(value: object) -> bool:
+    """Return whether a value is valid for `x-address`: an IPv4 address, or OFF."""
+    try:
+        return value == OFF or str(ipaddress.IPv4Address(value)) == value
+    except ValueError:
+        return False
+
+
+def _address(document: dict[str, Any], source: str) -> str:
+    value = document.get("x-address", "")
+    if value is False:
+        value = OFF
+    if value != "" and not is_address(value):
+        raise BadInput(f"invalid x-address {value!r}", "use an address such as 192.168.1.53, or off", subject=source)
+    _require_top_level(document, "x-address", is_address, source)
+    return str(value)
+
+
+def _require_top_level(document: dict[str, Any], key: str, is_valid: Callable[[object], bool], source: str) -> None:
+    """Raise BadInput if a key is in a service, or is misspelled. `is_valid` recognizes its values."""
     if any(key in service for service in document["services"].values()):
         raise BadInput(f"{key} applies to the whole app", "move it to the top level of the file", subject=source)
     # Compose accepts any key that begins with x-, so nothing else would notice a misspelled one.
     for section in (document, *document["services"].values()):
-        others = [name for name, given in section.items() if name != key and given in modes]
+        others = [name for name, given in section.items() if name != key and is_valid(given)]
         if typos := difflib.get_close_matches(key, others, cutoff=0.75):
             raise BadInput(f"unknown key {typos[0]}", f"write {key}, at the top level of the file", subject=source)
-    return str(mode)
 
 
 def swarm_features(project: Project, overlays: Iterable[str] = ()) -> list[str]:

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from omega.apps import naming
+from omega.apps.naming import host_name
 from omega.apps.version import AppVersion, Forward
 from omega.core import routes
 from omega.core.compose_file import escaped
@@ -24,14 +25,12 @@ _SERVICE = re.compile(r"traefik\.(http|tcp)\.services\.([^.]+)\.(.+)", re.IGNORE
 _PORT = "loadbalancer.server.port"
 
 
-def host_name(name: str) -> str:
-    """Return the name of a project or service as a label of a host name."""
-    return re.sub("[^a-z0-9]+", "-", name.lower()).strip("-")
-
-
 def problems(project: Project, taken: Mapping[str, str]) -> Iterator[str]:
     """Yield what is wrong with the project's routes. `taken`: {name without .local: its owner}."""
     owners = dict(taken)
+    has_routes = any(is_routed(project, name) for name in project.services)
+    if project.address and not has_routes and (owner := taken.get(host_name(project.name))):
+        yield f"the name {host_name(project.name)}.local belongs to {owner}; choose another with --name"
     yield from routes.label_problems({name: traefik_labels(project, name) for name in project.services})
     for name, service in project.services.items():
         for host in sorted(routes.claimed_hosts(traefik_labels(project, name))):
@@ -145,6 +144,8 @@ def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "")
             },
         },
     }
+    if version.address:
+        service["deploy"]["labels"][naming.ADDRESS_LABEL] = version.address
     if routed.extension:
         service[routes.EXTENSION] = routed.extension
     constraint = f"node.hostname == {remote_node}" if remote_node else f"node.labels.{naming.label_of(app)}=={HERE}"

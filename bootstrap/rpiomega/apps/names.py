@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from omega.apps.naming import host_name
 from omega.apps.version import WebPort
 from omega.apps.web_ports import ANY_PORT
 from omega.core import routes
@@ -104,7 +105,7 @@ class NamePlan:
 def plan_name(project: Project, facts: NameFacts) -> NamePlan:
     """Return how a project gets its name, in a site with an ingress. Raise BadInput if it needs one, and cannot."""
     option = facts.option
-    name = option.name or ingress.host_name(project.name)
+    name = option.name or host_name(project.name)
     candidates = _candidates(project, option)
     displaced = []  # without a name, nothing would reach these
     if not facts.keeps_ingress_ports:

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from omega.apps import mounts, naming
 from omega.apps.mounts import Access, Mount
-from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
 from omega.apps.version import DEFAULT_CAPABILITIES, devices_of
 from omega.core import layout, routes, service_data
 from omega.core.service_data import within
@@ -55,7 +55,7 @@ _UPSTREAM_LABEL = re.compile(
     r"traefik\.\w+\.(service|middleware)s\.[^.]+\.(?!headers\.).*\.(url|address)", re.IGNORECASE
 )
 # With these labels, a container would pass for a part of another deployment.
-_RESERVED_LABEL = re.compile(r"rpiomega\.(app|supervisor|services)|com\.docker\.(compose|stack|swarm)\..*")
+_RESERVED_LABEL = re.compile(r"rpiomega\.(address|app|supervisor|services)|com\.docker\.(compose|stack|swarm)\..*")
 
 
 class Permission(NamedTuple):
@@ -83,6 +83,8 @@ def wanted(
     others = deployed.keys() - {name}
     found = list(_of_workstation(project))
     found += _of_routes(project, is_stack)
+    if project.address:  # no probe finds a device that is switched off
+        found.append(Permission(ADDRESS_PERMISSION + project.address, "receives your network's traffic to it"))
     for service in converted["services"].values():
         found += _of_keys(service)
         found += _of_capabilities(service, is_stack)

@@ -52,6 +52,11 @@ class _DeployCommand(options.SectionedCommand):
     help="Copy the app to another manager each minute; without a mode: auto, which fails over by itself. Remembered.",
 )
 @click.option(
+    "--address",
+    metavar="ADDRESS|off",
+    help="Publish the app's ports at this unused address of your network, which follows the app. Remembered.",
+)
+@click.option(
     "--update",
     type=click.Choice(compose.UPDATE_MODES),
     help="auto: the cluster installs newer images at night, and undoes an update that fails. Remembered.",
@@ -84,6 +89,8 @@ def deploy(
     Asks before a project gets more than its own folder and containers, such as a path of the node. --yes does not
     answer that question.
     """
+    if given["address"] and not compose.is_address(given["address"]):
+        raise click.BadParameter("use an address such as 192.168.1.53, or off", param_hint="--address")
     given["node"] = given["node"] and session.select_one(given["node"])
     request = DeployRequest(**{key: value for key, value in given.items() if value})
     run.deploy(session, compose.load(files, name, env_files, profiles), request)

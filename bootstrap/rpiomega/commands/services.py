@@ -49,7 +49,7 @@ def _table(rows: list[dict[str, Any]]) -> list[str]:
             [row["name"]],
             [f"{row['running']}/{row['desired']}"],
             nodes,
-            _url_cells(row) + row["ports"],
+            _url_cells(row) + _port_cells(row),
             [_data_cell(data, row["nodes"]) for data in row["data"]],
             [status[:MAX_ERROR]],
             fillvalue="",
@@ -63,6 +63,13 @@ def _url_cells(row: dict[str, Any]) -> list[str]:
     for name in row["public"]:
         cells[name] = f"{cells.get(name, name)} (public)"
     return list(cells.values())
+
+
+def _port_cells(row: dict[str, Any]) -> list[str]:
+    """Return a row's ports; if none is known, an app's own address."""
+    if row.get("address") and not row["ports"]:
+        return [row["address"]]
+    return list(row["ports"])
 
 
 def _with_replica(row: dict[str, Any]) -> tuple[list[str], str]:

@@ -144,6 +144,8 @@ def describe_changes(
             yield f"warning: no service will see the data in {node}:{path}, which is kept"
     if new.replicate != old.replicate:
         yield f"~ replication: {new.replicate or 'off'}"
+    if new.address != old.address:
+        yield f"~ address: {new.address or 'off'}"
 
     for name in sorted(old.services.keys() | new.services.keys()):
         before = old.services.get(name)

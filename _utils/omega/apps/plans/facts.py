@@ -140,7 +140,7 @@ def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> Deployme
     actual = cluster.read_earlier_record(app, state.version)
     if not actual or actual.compose != record.compose or not actual.permissions.keys() <= record.permissions.keys():
         return record
-    version = replace(actual.app_version, disks=record.app_version.disks, replicate=record.app_version.replicate)
+    version = actual.app_version.with_placement_of(record.app_version)
     version = version.rejecting([*version.rejected, *record.app_version.rejected])
     private_values = sorted({*record.private_values, *actual.private_values})
     record = replace(record, version=version, images=actual.images, private_values=private_values)

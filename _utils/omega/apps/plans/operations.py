@@ -111,7 +111,9 @@ class Release(Operation):
             self._update_standby(cluster)
 
         duration = "" if self.started is None else f" in {time.monotonic() - self.started:.0f} s"
-        cluster.say(f"app {self.app} {self.outcome}{duration} on {self.record.node}")
+        address = self.record.app_version.address
+        place = f"{self.record.node}, at {address}" if address else self.record.node
+        cluster.say(f"app {self.app} {self.outcome}{duration} on {place}")
         self._show_services(cluster, result)
 
     def _activate(self, cluster: Cluster) -> release.Activation:

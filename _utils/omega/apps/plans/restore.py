@@ -14,7 +14,7 @@ from omega.apps.plans.base import Operation, Plan
 from omega.apps.plans.facts import manager_logins
 from omega.apps.plans.move import target_problems, with_host_disks
 from omega.apps.plans.operations import AssignNode, Release
-from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
 from omega.apps.stays import AppBackup
 from omega.apps.version import AppVersion
 from omega.core import routes
@@ -177,7 +177,7 @@ def prepare_record(
 ) -> DeploymentRecord:
     """Return `restored_record` with the current registry logins, for a release with this `timeout` in seconds."""
     record = replace(restored_record(earlier, current), created=time.time(), timeout=timeout)
-    if record.permissions != earlier.permissions:
+    if any(name.startswith(PUBLIC_PERMISSION) for name in earlier.permissions.keys() - record.permissions.keys()):
         cluster.warn("warning: that version had a public route which you no longer share: its routes will be private")
     logins = record.app_version.logins | current.app_version.logins
     logins |= manager_logins(cluster, logins)
@@ -186,7 +186,8 @@ def prepare_record(
 
 def restored_record(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
     """Return an earlier record for the app's current node. It shares no route that the owner no longer shares."""
-    version = replace(earlier.app_version, disks=current.app_version.disks, replicate=current.app_version.replicate)
+    earlier = _with_address_of(earlier, current)
+    version = earlier.app_version.with_placement_of(current.app_version)
     record = replace(earlier, node=current.node, version=version.rejecting(_rejected(version, current.app_version)))
     record = replace(record, auto_update=current.auto_update, update_key=current.update_key)
     public = {name for name in earlier.permissions if name.startswith(PUBLIC_PERMISSION)}
@@ -194,6 +195,22 @@ def restored_record(earlier: DeploymentRecord, current: DeploymentRecord) -> Dep
         return record
     permissions = {name: effect for name, effect in earlier.permissions.items() if name not in public}
     return replace(record, compose=_with_private_routes(earlier.compose), permissions=permissions)
+
+
+def _with_address_of(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
+    """Give a record the label and the permission of the current address. Another app may have the earlier one now."""
+    address = current.app_version.address
+    if earlier.app_version.address == address:
+        return earlier
+    stack = copy.deepcopy(earlier.compose)
+    labels = stack["services"][naming.SUPERVISOR]["deploy"]["labels"]
+    labels.pop(naming.ADDRESS_LABEL, None)
+    permissions = dict(earlier.permissions)
+    permissions.pop(ADDRESS_PERMISSION + earlier.app_version.address, None)
+    if address:
+        labels[naming.ADDRESS_LABEL] = address
+        permissions[ADDRESS_PERMISSION + address] = current.permissions[ADDRESS_PERMISSION + address]
+    return replace(earlier, compose=stack, permissions=permissions)
 
 
 def _rejected(earlier: AppVersion, current: AppVersion) -> set[str]:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.apps import memory, preflight
+from omega.apps.address import claims
 from omega.apps.images import ImageFacts
 from omega.apps.in_progress import DeploymentProgress
 from omega.apps.memory import MemoryDemand
@@ -32,8 +33,8 @@ from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.deploy.name_search import PortSearch
 from rpiomega.actions.deploy.upload import PendingUpload
+from rpiomega.apps import address, compose, ingress
 from rpiomega.apps import app as apps
-from rpiomega.apps import compose, ingress
 from rpiomega.apps.compose import OFF, Project
 from rpiomega.apps.locations import notation
 from rpiomega.apps.names import NamePlan
@@ -56,6 +57,7 @@ class DeployRequest:
     retry: bool = False
     no_backup: bool = False
     update: str = ""
+    address: str = ""
 
 
 class AppDeployment:
@@ -110,6 +112,7 @@ class AppDeployment:
         if self.version.replicate:
             compose.refuse(self.project, replication.node_problems(site, self.project.name, node, report))
         cluster.warn(*replication.warnings(self.version))
+        compose.refuse(self.project, self._address_problems(node))
         if not consent.ask(self.session, node, report.new_paths):  # before a build runs any of the project's code
             return
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
@@ -131,6 +134,17 @@ class AppDeployment:
         if cluster.execute(plan_deploy(facts)):
             self.builds.collect()
         cluster.say(*self._describe_updates(record))
+
+    def _address_problems(self, node: str) -> Iterator[str]:
+        """Yield why a node cannot hold the app's address, if that is new."""
+        wanted = self.version.address
+        if not wanted or (self.old and self.old.address == wanted):
+            return
+        site = self.cluster.site
+        if node in site.remote:
+            yield f"{node} is not in your home network, so it cannot hold {wanted}; add --address off"
+        elif cause := self.cluster.query(node, claims.probe, self.project.name, wanted, site.addresses[node]):
+            yield f"{node} cannot take the address {wanted}: {cause}; {address.HINT}"
 
     def _describe_updates(self, record: DeploymentRecord) -> Iterator[str]:
         if not record.auto_update:

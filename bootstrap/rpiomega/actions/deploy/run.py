@@ -10,7 +10,7 @@ from omega.apps.images import successors
 from omega.apps.plans.attempt import data_path_questions
 from omega.apps.plans.base import Plan
 from omega.apps.plans.facts import read_stack_images
-from omega.apps.record_store import PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
 from omega.core import image_names, routes
 from rpiomega.actions.build import Builds, always_pulls
 from rpiomega.actions.deploy import app, lock, pins, records
@@ -18,7 +18,7 @@ from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest, agrees
 from rpiomega.actions.services import Swarm
-from rpiomega.apps import compose, ingress, names, permissions, stack
+from rpiomega.apps import address, compose, ingress, names, permissions, stack
 from rpiomega.apps.app import Conversion
 from rpiomega.apps.app import convert as convert_app
 from rpiomega.apps.compose import Project
@@ -53,6 +53,7 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
         return
 
     project = replace(project, replicate=request.replicate or project.replicate)
+    project = replace(project, address=address.choose(request.address, project.address, previous))
     name_plan = _plan_name(swarm, project, kind, request, previous)
     project = name_plan.project
 
@@ -60,10 +61,16 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
     builds = Builds(session, project, request.pull, _forced_builds(project, request, previous))
     converted = stack.convert(project) if kind == STACK else convert_app(project)
     problems = [*ingress.problems(project, _taken_names(swarm, name)), *builds.problems, *converted.problems]
+    if project.address:
+        problems += address.problems(session.site, name, project.address, recorded)
+    if project.address in session.site.network.dns:
+        session.warn(f"warning: {project.address} is in network.dns, so the nodes cannot pull images without {name}")
 
     deployed = permissions.deployed_mounts([*swarm.apps, *swarm.stacks], recorded)
     wanted = permissions.wanted(project, converted.compose, session.site, kind == STACK, deployed)
     allowed = set(request.allow) | permissions.inherited(name, record.source, previous, deployed)
+    if request.address and project.address:
+        allowed.add(ADDRESS_PERMISSION + project.address)
     consent = PermissionRequest(name, wanted, allowed)
     if not session.site.ingress.domain and any(permission.startswith(PUBLIC_PERMISSION) for permission in wanted):
         session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
@@ -218,6 +225,8 @@ def _check_stack(project: Project, request: DeployRequest, record: DeploymentRec
         raise BadInput("--node is for apps", "give the stack's services a placement constraint")
     if project.replicate not in ("", compose.OFF):
         raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
+    if project.address:
+        raise BadInput("only an app can have an address, not a stack", "see `rpiomega help address`")
     if record.auto_update:
         cause = "only an app can be updated unattended: a failed update of a stack would not get its data back"
         raise BadInput(cause, "add --update off, and use `rpiomega update`")

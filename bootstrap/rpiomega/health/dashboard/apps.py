@@ -35,6 +35,7 @@ class Tile:
     :param details: label -> text, for what is known of it
     :param ports: its published ports, as ADDRESS:PORT
     :param survives: whether it keeps running, or returns by itself, if any one node fails now
+    :param address: the app's own, if it has one
     """
 
     name: str
@@ -44,6 +45,7 @@ class Tile:
     urls: list[str] = field(default_factory=list)
     ports: list[str] = field(default_factory=list)
     survives: bool = False
+    address: str = ""
 
     @property
     def severity(self) -> str:
@@ -92,6 +94,7 @@ def _tile(cluster: ClusterView, name: str, parts: dict[str, Service]) -> Tile:
         urls=[url for part in parts.values() for url in part.urls],
         ports=_published_ports(cluster, nodes[0], parts, app) if nodes else [],
         survives=state is State.RUNNING and all(_survives(cluster, key, part) for key, part in parts.items()),
+        address=app.address,
     )
 
 
@@ -127,7 +130,7 @@ def _published_ports(cluster: ClusterView, node_name: str, parts: dict[str, Serv
     ports = [port for service in app.services.values() for port in service.ports]
     ports += [f"{port.number}/{port.protocol}" for part in parts.values() for port in part.ports]
     address = node.host if node.is_remote else node.address
-    with_addresses = [port if ":" in port else f"{address}:{port}" for port in ports]
+    with_addresses = [port if ":" in port else f"{app.address or address}:{port}" for port in ports]
     return [port.removesuffix("/tcp") for port in with_addresses]
 
 
