@@ -33,6 +33,7 @@ from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
 from ntfy import TOPIC, Ntfy
 from public_keys import public_key
 
+from omega.core import urls
 from rpiomega import site as sites
 from rpiomega.site.ingress import Ingress
 from rpiomega_lab import (
@@ -53,11 +54,11 @@ pytestmark = [pytest.mark.cluster, pytest.mark.step]
 needs_backups_and_alerts = pytest.mark.needs("test_an_edit_enables_backups_and_alerts")
 needs_ca = pytest.mark.needs("test_a_browser_loads_the_app_by_name")
 needs_shop = pytest.mark.needs("test_build_and_rollback")
-APP_HOST = 229  # of Miniflux's own address, in the lab's network
 needs_programs = pytest.mark.needs("test_miniflux_and_mosquitto_run_and_one_is_updated")
 needs_a_backup = pytest.mark.needs("test_back_up_and_restore_an_app")
 needs_apps_on_the_victim = pytest.mark.needs("test_an_app_moves_with_its_data")
 
+APP_HOST = 229  # of Miniflux's own address, in the lab's network
 MASTER, MONITOR, VICTIM = "rpiomega-master", "rpiomega-2", "rpiomega-3"
 LOST_KEY = public_key("owner@lost-laptop")
 # An execution module that says what its job got from the memory of the minion.

@@ -201,7 +201,7 @@ BREAKS = {
             "the_certificate_of_the_domain_is_valid_for_two_more_weeks",
             "keepalived_runs_and_starts_at_boot",
             "the_ingress_address_responds",
-            "each_local_name_resolves_to_the_ingress_address",
+            "each_local_name_resolves_to_its_address",
             "each_local_name_has_a_valid_certificate",
             "the_resolver_of_the_apps_knows_the_local_names",
             "the_dashboard_answers_and_is_private_unless_configured_otherwise",

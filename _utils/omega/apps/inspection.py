@@ -7,9 +7,10 @@ from dataclasses import replace
 from typing import Any
 
 from omega.apps import image_versions, journal, runtime, sightings, sockets
+from omega.apps.address import claims
 from omega.apps.naming import SERVICE_LABEL
 from omega.apps.runtime import App
-from omega.apps.state import DOWN, AppState, ServiceState
+from omega.apps.state import DOWN, RUNNING, UNHEALTHY, AppState, ServiceState
 from omega.apps.version import AppVersion
 from omega.core import files
 
@@ -30,10 +31,15 @@ def state(app: App, version: AppVersion) -> AppState:
         deployed=app.data_state().deployed,
         phase=journal.phase(app.name),
         is_outdated=sightings.is_outdated(version),
+        address=version.address,
     )
     pull_lock = f"{app.runtime}/pulling"
     if files.locked(pull_lock):
         return replace(result, pulling=os.path.getmtime(pull_lock))
+    if unassigned := claims.problem(app.name):
+        running = [name for name, service in result.services.items() if service.state == RUNNING]
+        unreachable = dict.fromkeys(running, ServiceState(UNHEALTHY, "it lacks its address"))
+        return replace(result, services=result.services | unreachable, problem=unassigned.message, hint=unassigned.hint)
     if not any(state.state == DOWN for state in result.services.values()):
         return result
     if missing := app.missing_requirement(version):

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from omega.apps.naming import ADDRESS_LABEL
 from omega.core import routes
 from rpiomega.health.verify.suite.desired import is_remote
 
@@ -22,19 +23,22 @@ print(socket.inet_ntoa(response[-4:]) if response[7] else "")
 
 @pytest.fixture(scope="module")
 def local_names(host, site, node):
-    """The .local names of the swarm's services."""
+    """The .local names of the swarm's services, with their addresses."""
     if not site["ingress"]["address"] or "manager" not in node["roles"]:
         pytest.skip("only the managers of a site with ingress.address publish names")
     command = "docker service ls --quiet | xargs --no-run-if-empty docker service inspect --format '{{json .Spec}}'"
-    specs = map(json.loads, host.check_output(command).splitlines())
-    return sorted({name for spec in specs for name in routes.hosts(spec) if name.endswith(".local")})
+    addresses = {}
+    for spec in map(json.loads, host.check_output(command).splitlines()):
+        address = (spec.get("Labels") or {}).get(ADDRESS_LABEL, site["ingress"]["address"])
+        addresses |= {name: address for name in routes.hosts(spec) if name.endswith(".local")}
+    return addresses
 
 
-def test_each_local_name_resolves_to_the_ingress_address(host, site, local_names):
+def test_each_local_name_resolves_to_its_address(host, local_names):
     assert host.service("rpiomega-names").is_running, "rpiomega-names is not running"
-    for name in local_names:
+    for name, address in local_names.items():
         answer = host.run("avahi-resolve -4 --name %s", name).stdout.split()[1:]
-        assert answer == [site["ingress"]["address"]], f"{name} resolves to {' '.join(answer) or 'nothing'}"
+        assert answer == [address], f"{name} resolves to {' '.join(answer) or 'nothing'}"
 
 
 def test_each_local_name_has_a_valid_certificate(host, node, local_names):
