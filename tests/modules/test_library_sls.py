@@ -11,6 +11,7 @@ import formula_minion
 import pytest
 import salt.state
 
+from omega.apps.address.rules import NodeSettings
 from omega.core import library, schema
 from omega.monitoring.settings import MonitoringSettings
 from rpiomega.health.site_outline import SiteOutline
@@ -135,3 +136,9 @@ def test_the_programs_can_read_their_settings_and_agree_on_the_deputy(manager):
     assert site.all_nodes["cloud-1"].cloud.provider == "aws"
     assert site.monitoring_deputy == "pi2"
     assert settings(MonitoringSettings, "monitoring.collector.settings").deputy.node == "pi1"
+
+
+def test_the_nodes_own_ports_stay_closed_at_an_apps_address(manager):
+    node = NodeSettings(**manager.chunk(__id__="apps.addresses.settings")["dataset"])
+    assert {22, 2377, 4789, 5493} <= set(node.ports)
+    assert node.has_ingress and not node.relay
