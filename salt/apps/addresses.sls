@@ -11,7 +11,6 @@
 {% if omega.cache.packages %}{% do ports.append(omega.cache.packages_port) %}{% endif %}
 {% if omega.cache.images %}{% do ports.append(omega.image_cache.port) %}{% endif %}
 {% endif %}
-{% set ingress = omega.ingress.address or '' %}
 
 include:
   - packages.dpkg
@@ -33,8 +32,8 @@ apps.addresses.settings:
     - dataset:
         address: {{ node.get('address', '') | json }}
         ports: {{ ports | sort | json }}
-        relay: {{ ('' if 'manager' in roles else ingress) | json }}
-        has_ingress: {{ (ingress != '' and 'manager' in roles) | json }}
+        ingress: {{ omega.ingress.address | json }}
+        is_manager: {{ ('manager' in roles) | json }}
 
 apps.addresses:
   file.managed:

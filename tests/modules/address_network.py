@@ -17,7 +17,7 @@ import sys, time
 from omega.apps.address import claims, daemon
 claims.SETTINGS = sys.argv[1]
 daemon.INTERVAL = 0.05
-daemon.PROBE_PACE = 0.02
+daemon.PROBE_TIME = 0.09
 while True:
     if claims.read_all():
         daemon.main()
@@ -64,10 +64,10 @@ def holders(nodes, address):
     return [node.name for node in nodes if f" {address}/" in node.run("ip", "-o", "-4", "address")]
 
 
-def ask(address, port, kind=socket.SOCK_STREAM, source=("", 0)):
+def ask(address, port, kind=socket.SOCK_STREAM, source=("", 0), timeout=2):
     """Return the answer of a SERVER; "" if there is none, or if it comes from another address."""
     with socket.socket(type=kind) as client:
-        client.settimeout(2)
+        client.settimeout(timeout)
         client.bind(source)
         try:
             client.connect((address, port))
@@ -78,11 +78,11 @@ def ask(address, port, kind=socket.SOCK_STREAM, source=("", 0)):
             return ""
 
 
-def await_announcements(interface, address, count):
-    """Wait until an interface of this machine has received so many gratuitous ARP packets."""
+def await_arp(interface, sender, target, count=2):
+    """Wait until an interface of this machine has received `count` ARP packets with these IP addresses."""
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(arp.ETHERTYPE)) as listener:
         listener.bind((interface, 0))
         listener.settimeout(TIMEOUT)
         while count:
-            if arp.parse(listener.recv(2048))[2:] == (address, address):
+            if arp.parse(listener.recv(2048))[2:] == (sender, target):
                 count -= 1

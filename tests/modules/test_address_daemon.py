@@ -1,4 +1,4 @@
-"""Which node holds an app's address, and what answers there: real kernels' networks, without Docker."""
+"""Which node holds an app's address, and what answers there: network namespaces, without Docker."""
 
 import contextlib
 import itertools
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import dockerds
 import pytest
-from address_network import DAEMON, SERVER, ask, await_announcements, holders, program, wait
+from address_network import DAEMON, SERVER, ask, await_arp, holders, program, wait
 
 from omega.apps import lease
 from omega.apps.address.claims import Claim
@@ -18,6 +18,12 @@ from omega.core import files, layout
 
 UDP = socket.SOCK_DGRAM
 HOST_NUMBERS = itertools.count(100)
+MONITOR = """
+import sys
+from omega.core import arp
+while True:
+    arp.quick_probe("eth0", bytes([2] * 6), sys.argv[1:], 0.03)
+"""
 
 
 class Worker:
@@ -26,7 +32,7 @@ class Worker:
     def __init__(self, node, ingress, stack):
         self.node = node
         self.root = f"/proc/{node.keeper.pid}/root"
-        settings = {"address": node.address, "ports": [22], "relay": ingress}
+        settings = {"address": node.address, "ports": [22], "ingress": ingress}
         files.write(f"{self.root}/run/settings", json.dumps(settings))
         node.run("sysctl", "net.ipv4.ip_forward=1", "net.ipv4.icmp_ratelimit=0")
         node.run("iptables", "--policy", "FORWARD", "DROP")  # as Docker does
@@ -94,7 +100,7 @@ def test_a_second_node_waits_for_the_first_and_then_announces_it(nodes, workers,
     assert address not in first.node.run("ip", "address", "show", "scope", "global")
     first.withdraw()
     wait("the move", lambda: holders(nodes, address) == ["pi2"])
-    await_announcements(f"ds{nodes.fabric.pid}", address, 2)
+    await_arp(f"ds{nodes.fabric.pid}", address, address)
     wait("the rules to go", lambda: "rpiomega" not in first.node.run("nft", "list", "tables"))
 
 
@@ -159,6 +165,25 @@ def test_a_server_on_the_host_network_answers_a_client_that_began_too_early(node
     with program(worker.node, SERVER, "dns", address if is_bound else "", 53, 54):
         assert wait("the server", lambda: ask(address, 54)) == f"dns {client[0]}"
         assert ask(address, 53, UDP, client) == f"dns {client[0]}"
+
+
+def test_a_flow_that_the_node_has_routed_before_it_had_the_address_reaches_the_app(nodes, worker, address):
+    client = (f"{nodes.subnet}.1", 20054)
+    worker.node.run("iptables", "-I", "FORWARD", "-d", address, "-m", "conntrack", "--ctstate", "NEW", "-j", "ACCEPT")
+    with program(worker.node, SERVER, "dns", "", 53):
+        worker.claim(address, uses_host_network=True)
+        wait("the server", lambda: ask(address, 53, UDP))
+        with worker.hanging(), socket.socket(type=UDP) as early:
+            worker.node.run("ip", "address", "delete", f"{address}/32", "dev", "eth0")
+            early.bind(client)
+            early.sendto(b"?", (address, 53))
+        wait("the answer", lambda: ask(address, 53, UDP, client, timeout=0.1))
+
+
+def test_a_monitors_probes_do_not_keep_the_address_away(nodes, worker, address):
+    with program(nodes["manager"], MONITOR, address):
+        await_arp(f"ds{nodes.fabric.pid}", "0.0.0.0", address)
+        assert not worker.claim(address)
 
 
 def test_a_worker_relays_https_only_for_its_own_network(nodes, worker, address):

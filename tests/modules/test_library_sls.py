@@ -141,4 +141,4 @@ def test_the_programs_can_read_their_settings_and_agree_on_the_deputy(manager):
 def test_the_nodes_own_ports_stay_closed_at_an_apps_address(manager):
     node = NodeSettings(**manager.chunk(__id__="apps.addresses.settings")["dataset"])
     assert {22, 2377, 4789, 5493} <= set(node.ports)
-    assert node.has_ingress and not node.relay
+    assert node.ingress and not node.relay

@@ -363,5 +363,5 @@ def test_a_new_directory_in_a_usual_place_needs_no_question(project, site, path,
 
 def test_a_project_gets_an_address_only_with_a_permission(project, site):
     loaded = project("labels: [rpiomega.address=192.168.1.1]", top="x-address: 192.168.1.${N}")
-    assert list(wanted(loaded, site)) == ["address:192.168.1.2"]
+    assert list(wanted(loaded, site)) == ["address:192.168.1.2", "env:N"]
     assert len(list(permissions.problems(loaded))) == 1

@@ -10,6 +10,7 @@ import select
 import socket
 import struct
 import time
+from collections.abc import Iterator
 
 ETHERTYPE, REQUEST, REPLY = 0x0806, 1, 2
 # RFC 5227, 1.1: three probes, one to two seconds apart, then two seconds of listening.
@@ -47,12 +48,7 @@ def holder(frame: bytes, own_mac: bytes, address: str) -> bytes | None:
 
 
 def probe(
-    interface: str,
-    own_mac: bytes,
-    addresses: list[str],
-    sender_ip: str = UNSPECIFIED,
-    stop_early: bool = False,
-    pace: float = 1.0,
+    interface: str, own_mac: bytes, addresses: list[str], sender_ip: str = UNSPECIFIED, stop_early: bool = False
 ) -> dict[str, str]:
     """Probe `addresses`; return IP address -> MAC address for those in use.
 
@@ -60,7 +56,6 @@ def probe(
 
     :param own_mac: the MAC address of `interface`
     :param stop_early: return as soon as all addresses have replied
-    :param pace: a factor for all pauses
     :raises OSError: if the interface cannot send packets
     """
     holders: dict[str, str] = {}
@@ -71,9 +66,24 @@ def probe(
                 if address not in holders:
                     sock.send(packet(REQUEST, own_mac, sender_ip, address))
             pause = ANNOUNCE_WAIT if number == PROBE_COUNT - 1 else random.uniform(*PROBE_INTERVAL)
-            _listen(sock, own_mac, addresses, holders, time.monotonic() + pace * pause, stop_early)
+            _listen(sock, own_mac, addresses, holders, pause, stop_early)
             if len(holders) == len(addresses):
                 break
+    return holders
+
+
+def quick_probe(interface: str, own_mac: bytes, addresses: list[str], seconds: float) -> dict[str, str]:
+    """Like `probe`, in so many `seconds`. Another host's probe does not count: a monitor may send them all the time."""
+    holders: dict[str, str] = {}
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETHERTYPE)) as sock:
+        sock.bind((interface, 0))
+        for _ in range(PROBE_COUNT):
+            for address in set(addresses) - holders.keys():
+                sock.send(packet(REQUEST, own_mac, UNSPECIFIED, address))
+            for fields in filter(None, map(parse, _receive(sock, seconds / PROBE_COUNT))):
+                _, sender, sender_ip, _ = fields
+                if sender_ip in addresses and sender != own_mac:
+                    holders[sender_ip] = sender.hex(":")
     return holders
 
 
@@ -84,22 +94,25 @@ def announce(interface: str, own_mac: bytes, addresses: list[str]) -> None:
             sock.sendto(packet(REQUEST, own_mac, address, address), (interface, ETHERTYPE))
 
 
+def _receive(sock: socket.socket, seconds: float) -> Iterator[bytes]:
+    deadline = time.monotonic() + seconds
+    while seconds > 0 and select.select([sock], [], [], seconds)[0]:
+        yield sock.recv(2048)
+        seconds = deadline - time.monotonic()
+
+
 def _listen(
     sock: socket.socket,
     own_mac: bytes,
     addresses: list[str],
     holders: dict[str, str],
-    deadline: float,
+    seconds: float,
     stop_early: bool,
 ) -> None:
-    while True:
-        remaining = deadline - time.monotonic()
-        if remaining <= 0 or (stop_early and len(holders) == len(addresses)):
-            return
-        if not select.select([sock], [], [], remaining)[0]:
-            return
-        frame = sock.recv(2048)
+    for frame in _receive(sock, seconds):
         for address in addresses:
             mac = holder(frame, own_mac, address)
             if mac is not None:
                 holders.setdefault(address, mac.hex(":"))
+        if stop_early and len(holders) == len(addresses):
+            return

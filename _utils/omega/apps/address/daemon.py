@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 from omega.apps import lease
-from omega.apps.address import claims, interface, rules
+from omega.apps.address import claims, conntrack, interface, rules
 from omega.apps.address.claims import Claim
 from omega.apps.address.interface import Interface
 from omega.apps.address.rules import NodeSettings
@@ -27,7 +27,7 @@ INTERVAL = 0.5
 LIFETIME = 30
 ANNOUNCE_BURST = 3  # after taking an address, it is announced in each round
 ANNOUNCE_INTERVAL = 10  # afterwards, because broadcasts get lost, above all on Wi-Fi
-PROBE_PACE = 0.25  # about one second, because the app waits. `deploy` has made the full probe
+PROBE_TIME = 1.0  # short, because the app waits. `deploy` has made the full probe
 RENEW_BELOW = 0.85  # of the lifetime that an address could have. Each renewal wakes Avahi and the network manager
 NO_LEASE = "the node has no lease"
 
@@ -67,6 +67,7 @@ class AddressHolder:
             if seconds := lifetime(app, usable[app]):
                 interface.assign(lan.link, usable[app].address, seconds)
                 self._taken_at = time.monotonic()
+                conntrack.forget_untranslated(usable[app].address)
             else:
                 causes[app] = NO_LEASE
         self._announce(lan)
@@ -79,7 +80,9 @@ class AddressHolder:
         causes = {}
         for app, claim in claimed.items():
             owner = self._owners.setdefault(claim.address, app)
-            if claim.address in of_node:
+            if claim.address == self._node.ingress:
+                causes[app] = "it belongs to the ingress"
+            elif claim.address in of_node:
                 causes[app] = "the node already uses it"
             elif owner != app:
                 causes[app] = f"it is in use by the app {owner}"
@@ -106,7 +109,7 @@ class AddressHolder:
     def _probe(self, lan: Interface, missing: dict[str, Claim]) -> dict[str, str]:
         if not missing:
             return {}
-        holders = arp.probe(lan.name, lan.mac, [claim.address for claim in missing.values()], pace=PROBE_PACE)
+        holders = arp.quick_probe(lan.name, lan.mac, [claim.address for claim in missing.values()], PROBE_TIME)
         return {self._owners[address]: f"it is in use by {mac}" for address, mac in holders.items()}
 
     def _load(self, commands: str) -> None:

@@ -1,5 +1,5 @@
 """
-Reads and changes this node's IPv4 addresses. All functions raise OSError. Formats: netlink(7), rtnetlink(7).
+Reads and changes this node's IPv4 addresses. All functions raise OSError. Formats: rtnetlink(7).
 
 It does not run `ip`: a program that starts late on a busy board would let an address outlive its lease, and would hold
 up the fence. The fence keeps this module in memory, so it imports little.
@@ -9,20 +9,16 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import os
 import socket
 import struct
-from collections.abc import Iterator
 from typing import NamedTuple
 
+from omega.apps.address import netlink
+
 TUNNEL = "wg-rpiomega"  # has the node's address too
-_HEADER = struct.Struct("=IHHII")  # nlmsghdr: length, type, flags, sequence number, port
 _ADDRESS = struct.Struct("=BBBBI")  # ifaddrmsg: family, prefix length, flags, scope, interface
-_ATTRIBUTE = struct.Struct("=HH")  # rtattr: length, type
 _LIFETIMES = struct.Struct("=II8x")  # ifa_cacheinfo: preferred, valid
-_NLMSG_ERROR, _NLMSG_DONE = 2, 3
 _RTM_NEWADDR, _RTM_DELADDR, _RTM_GETADDR = 20, 21, 22
-_REQUEST, _ACK, _DUMP, _CREATE_OR_REPLACE = 0x1, 0x4, 0x300, 0x500
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO = 1, 2, 6
 _SCOPE_LINK = 253
 _FOREVER = 0xFFFFFFFF
@@ -56,9 +52,11 @@ class Interface(NamedTuple):
 def addresses() -> list[AssignedAddress]:
     """Return the addresses of all interfaces."""
     found = []
-    for message in _request(_RTM_GETADDR, _DUMP, _ADDRESS.pack(socket.AF_INET, 0, 0, 0, 0)):
+    for message in netlink.request(
+        netlink.ROUTE, _RTM_GETADDR, netlink.DUMP, _ADDRESS.pack(socket.AF_INET, 0, 0, 0, 0)
+    ):
         _, prefix, _, scope, link = _ADDRESS.unpack_from(message)
-        attributes = dict(_split(message[_ADDRESS.size :], _ATTRIBUTE))
+        attributes = netlink.attributes(message[_ADDRESS.size :])
         _, lifetime = _LIFETIMES.unpack(attributes[_IFA_CACHEINFO])
         found.append(AssignedAddress(socket.inet_ntoa(attributes[_IFA_LOCAL]), prefix, scope, link, lifetime))
     return found
@@ -79,8 +77,8 @@ def find(node_address: str) -> Interface | None:
 
 def assign(link: int, address: str, lifetime: int) -> None:
     """Add an app's address to the interface with the index `link`, or renew it, for `lifetime` seconds."""
-    lifetimes = _attribute(_IFA_CACHEINFO, _LIFETIMES.pack(lifetime, lifetime))
-    _request(_RTM_NEWADDR, _ACK | _CREATE_OR_REPLACE, _address_message(link, address) + lifetimes)
+    lifetimes = netlink.attribute(_IFA_CACHEINFO, _LIFETIMES.pack(lifetime, lifetime))
+    netlink.request(netlink.ROUTE, _RTM_NEWADDR, netlink.CREATE_OR_REPLACE, _address_message(link, address) + lifetimes)
 
 
 def remove(address: str) -> None:
@@ -88,7 +86,7 @@ def remove(address: str) -> None:
     for entry in addresses():
         if entry.address == address and entry.is_of_app:
             try:
-                _request(_RTM_DELADDR, _ACK, _address_message(entry.link, address))
+                netlink.request(netlink.ROUTE, _RTM_DELADDR, 0, _address_message(entry.link, address))
             except OSError as error:
                 if error.errno != errno.EADDRNOTAVAIL:  # otherwise another process was faster
                     raise
@@ -98,31 +96,4 @@ def _address_message(link: int, address: str) -> bytes:
     """With /32 and link scope, nothing takes it for the node's address: see salt/keepalived/files/keepalived.conf."""
     packed = socket.inet_aton(address)
     header = _ADDRESS.pack(socket.AF_INET, 32, 0, _SCOPE_LINK, link)
-    return header + _attribute(_IFA_LOCAL, packed) + _attribute(_IFA_ADDRESS, packed)
-
-
-def _attribute(kind: int, value: bytes) -> bytes:
-    return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value
-
-
-def _request(kind: int, flags: int, payload: bytes) -> list[bytes]:
-    """Send a message to the kernel, and return the payloads of its response."""
-    messages: list[bytes] = []
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as channel:
-        channel.send(_HEADER.pack(_HEADER.size + len(payload), kind, _REQUEST | flags, 0, 0) + payload)
-        while True:
-            for message_type, message in _split(channel.recv(65536), _HEADER):
-                if message_type in (_NLMSG_ERROR, _NLMSG_DONE):
-                    (code,) = struct.unpack_from("=i", message)
-                    if code:
-                        raise OSError(-code, os.strerror(-code))
-                    return messages
-                messages.append(message)
-
-
-def _split(data: bytes, header: struct.Struct) -> Iterator[tuple[int, bytes]]:
-    """Yield (type, payload) of consecutive messages or attributes. Each is padded to a multiple of four bytes."""
-    while data:
-        length, kind, *_ = header.unpack_from(data)
-        yield kind, data[header.size : length]
-        data = data[(length + 3) // 4 * 4 :]
+    return header + netlink.attribute(_IFA_LOCAL, packed) + netlink.attribute(_IFA_ADDRESS, packed)

@@ -40,14 +40,18 @@ class NodeSettings:
 
     :param address: the node's own
     :param ports: those of SSH and of the cluster's programs
-    :param relay: on a worker, the address of the ingress; otherwise ""
-    :param has_ingress: Traefik runs on this node
+    :param ingress: its address; "" if the site has none
     """
 
     address: str
     ports: list[int]
-    relay: str = ""
-    has_ingress: bool = False
+    ingress: str = ""
+    is_manager: bool = False
+
+    @property
+    def relay(self) -> str:
+        """Where this node sends HTTP and HTTPS; "" if it runs Traefik itself, or if no node does."""
+        return "" if self.is_manager else self.ingress
 
 
 def render(claims: Iterable[Claim], node: NodeSettings, lan: Interface) -> str:
@@ -79,7 +83,7 @@ def _rules(claim: Claim, node: NodeSettings, lan: Interface) -> Iterator[str]:
 
     for protocol in PROTOCOLS:
         ports = list(filter(_is_port_or_range, claim.ports.get(protocol, [])))
-        if protocol == "tcp" and node.has_ingress:
+        if protocol == "tcp" and node.ingress and node.is_manager:
             ports += web_ports
         if ports:
             published = f"{new} meta l4proto {protocol} ct original proto-dst {_set(ports)}"
