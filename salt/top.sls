@@ -8,6 +8,7 @@ base:
     - time
     - journal
     - swap
+    - watchdog
     - upgrades
     - docker
     {#- Before Consul, the swarm and the caches listen. After docker, whose packages usually bring nftables. #}

@@ -26,6 +26,7 @@ include:
   - firewall.clean
   - docker.clean
   - upgrades.clean
+  - watchdog.clean
   - swap.clean
   - journal.clean
   - time.clean

@@ -189,6 +189,12 @@ upgrades:
   # the boot loader in place, and a power cut would leave the board unbootable.
   held: [docker*, containerd*, runc, salt-*, linux-u-boot-*]
 
+watchdog:
+  # The low number lets a drop-in of the owner or of the distribution win.
+  config: /etc/systemd/system.conf.d/10-rpiomega-watchdog.conf
+  device: /sys/class/watchdog/watchdog0
+  timeout: 60
+
 swap:
   config: /etc/systemd/zram-generator.conf
   size: min(ram / 2, 4096)    # uncompressed size in MB; zram-generator.conf(5)

@@ -25,6 +25,7 @@ site:
     timezone: ''
     locale: ''
     swap: keep
+    watchdog: true
     ssh_passwords: keep
   salt:
     version: '3008'

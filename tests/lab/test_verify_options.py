@@ -15,9 +15,10 @@ from rpiomega.health.verify import checks
 from rpiomega_lab import demo, engine, remote, vendor
 
 pytestmark = pytest.mark.long
-# A container has the clock and the swap of its host; Backblaze is not reached from here.
+# A container has the clock, the watchdog and the swap of its host; Backblaze is not reached from here.
 NOT_HERE = {
     "the_clock_is_synchronised",
+    "the_hardware_watchdog_is_armed",
     "no_swap_is_on_the_card",
     "zram_is_active_only_if_configured",
     "the_admin_users_b2_account_is_configured_and_private",

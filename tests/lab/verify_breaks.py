@@ -156,6 +156,12 @@ BREAKS = {
     "no compressed memory at the next boot": Break(
         ["zram_is_enabled_at_boot_only_if_configured"], site={"system": {"swap": "zram"}}
     ),
+    "idle watchdog": Break(
+        ["the_hardware_watchdog_is_armed"],
+        f"{BOARD}; touch /dev/watchdog0",
+        f"{NO_BOARD}; rm /dev/watchdog0",
+        without=True,
+    ),
     "no firewall": Break(
         ["the_firewall_is_loaded_and_starts_at_boot", "the_firewall_admits_exactly_the_nodes_of_the_site"],
         "nft delete table inet rpiomega",

@@ -187,6 +187,11 @@ def test_docker_waits_for_the_clock_after_a_reboot_with_a_wrong_time(cluster, fi
         household.check(cluster.lab)
 
 
+def test_the_watchdog_is_armed_after_the_reboot(cluster):
+    assert "/dev/watchdog" in cluster.on(MACHINE, "find /proc/1/fd -lname '/dev/watchdog*' -printf %l")
+    assert cluster.on(MACHINE, "systemctl show --value --property RuntimeWatchdogUSec") == "1min"
+
+
 def test_a_power_cut_loses_no_acknowledged_write(cluster, figures, container):
     household.check(cluster.lab)  # ends with a write to each store
     pi.kill(container)

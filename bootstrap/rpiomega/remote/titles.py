@@ -49,6 +49,7 @@ COMPONENTS = {
     "time": "Clock",
     "updates": "Unattended updates of apps",
     "upgrades": "Security updates",
+    "watchdog": "Hardware watchdog",
     "wireguard": "WireGuard",
 }
 

@@ -135,4 +135,5 @@ class System(Section):
     swap: Literal["keep", "off", "zram"] = Field(
         "keep", description="`off`: no swap; `zram`: compressed memory. Both reduce SD card wear."
     )
+    watchdog: bool = Field(True, description="Arm the hardware watchdog, which restarts a board that hangs.")
     ssh_passwords: Literal["keep", "off"] = Field("keep", description='`"off"` disables SSH password authentication.')
