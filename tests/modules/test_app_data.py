@@ -243,3 +243,12 @@ def test_a_replicated_app_starts_only_under_a_lease_and_on_its_subvolume(site, a
 
     lease_file.write_text(str(lease.now() + 3600))
     site.wait("the app", lambda: app.log() == ["start 1 a", "stop", "start 1 a"])
+
+    # After the fence, the same supervisor starts the app: a new one would need the swarm's leader.
+    site.wait_supervised(app.name)
+    (supervisor,) = pi1.containers(f"rpiomega.supervisor={app.name}")
+    (container,) = pi1.containers(f"rpiomega.app={app.name}")
+    pi1.docker.kill(container["Id"])
+    pi1.docker.kill(supervisor["Id"], "SIGUSR1")
+    site.wait("another start", lambda: app.log().count("start 1 a") == 3)
+    assert [each["Id"] for each in pi1.containers(f"rpiomega.supervisor={app.name}")] == [supervisor["Id"]]

@@ -76,7 +76,7 @@ def start(app: App) -> AppVersion:
         # A deployment that repairs the app deletes the file.
         deadline = time.monotonic() + interval
         while time.monotonic() < deadline and os.path.exists(app.error_file):
-            time.sleep(1)
+            time.sleep(0.2)
 
 
 def _start_once(app: App) -> AppVersion:

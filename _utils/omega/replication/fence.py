@@ -53,12 +53,12 @@ def fence(app: str) -> bool:
         except (OSError, ValueError):  # it has ended, or has not mounted anything yet
             continue
         is_own = any(mount.get("source") == gate for mount in config["mounts"])
-        # Swarm replaces the supervisor, and the new one starts the app when the lease is back.
+        # On SIGUSR1 the supervisor waits for the lease, and then starts the app again.
         is_supervisor = config["process"]["args"][-2:] == ["/usr/local/lib/rpiomega/supervisor.sh", app]
         if is_own or (is_supervisor and was_open):
             is_done = False
             with contextlib.suppress(OSError, ValueError), open(f"{bundle}/init.pid", encoding="ascii") as file:
-                os.kill(int(file.read()), signal.SIGKILL)
+                os.kill(int(file.read()), signal.SIGKILL if is_own else signal.SIGUSR1)
     _remove_address(app)
     return is_done
 

@@ -146,6 +146,9 @@ def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "")
     }
     if version.address:
         service["deploy"]["labels"][naming.ADDRESS_LABEL] = version.address
+    if version.replicate:
+        # Swarm's default of 5 s would delay a failover. Other apps keep it: without a disk, they retry for days.
+        service["deploy"]["restart_policy"] = {"delay": "1s"}
     if routed.extension:
         service[routes.EXTENSION] = routed.extension
     constraint = f"node.hostname == {remote_node}" if remote_node else f"node.labels.{naming.label_of(app)}=={HERE}"
