@@ -1,4 +1,6 @@
-{% from 'rpiomega/map.jinja' import omega with context %}
+{% from 'rpiomega/map.jinja' import omega, roles with context %}
+{#- Only the ingress address and replicated apps can leave a manager that fails its probes. #}
+{% set is_probed = 'manager' in roles and (omega.ingress.address or omega.replication.size) %}
 
 include:
   - rpiomega.library
@@ -12,6 +14,7 @@ consul.health.unit:
         programs: {{ omega.consul.programs }}
         library: {{ omega.package.library | json }}
         config_dir: {{ omega.consul.config_dir }}
+        options: {{ ('--probe ' ~ (omega.ingress.address or '') if is_probed else '') | json }}
     - mode: '0644'
     - require:
       - rpiomega_library: rpiomega.library

@@ -14,7 +14,8 @@
 {% for entry in omega.nodes.values() if 'manager' in entry.get('roles', []) and entry.address != node.address %}
 {% do peers.append(entry.address) %}
 {% endfor %}
-{% set priority = 140 - 120 * (peers | select('lt', node.address) | list | length) // (peers | length + 1) %}
+{#- Less than the weight of one rank in keepalived.conf. #}
+{% set priority = 60 - 58 * (peers | select('lt', node.address) | list | length) // (peers | length + 1) %}
 {% set interface = interfaces | first | default('') %}
 
 include:

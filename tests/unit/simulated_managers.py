@@ -18,7 +18,7 @@ from urllib.parse import parse_qs, urlsplit
 import fake_app
 from fake_app import APP
 
-from omega.apps import lease, replicas
+from omega.apps import lease, node_health, replicas
 from omega.apps.replicas import ReplicationError
 from omega.apps.runtime import STATE_FILE, App
 from omega.core import events, layout, local_api, polling
@@ -94,6 +94,7 @@ class Manager:
     :ivar unreachable: "consul", or the names of managers
     :ivar problem: the result of `host.problem`
     :ivar missing: the result of `host.prepare`
+    :ivar verdicts: those of `node_health.read`
     """
 
     def __init__(self, cluster, name, root):
@@ -106,6 +107,7 @@ class Manager:
         self.unreachable = set()
         self.problem = ""
         self.missing = ""
+        self.verdicts = {}
         self.boot()
 
     def boot(self):
@@ -225,6 +227,7 @@ class Cluster:
         patch(App, "stop", fake_app.stop)
         patch(App, "remove", fake_app.remove)
         patch(host, "problem", lambda: self.current.problem)
+        patch(node_health, "read", lambda: node_health.NodeHealth(self.current.verdicts))
         patch(host, "prepare", lambda *_: self.current.missing)
         patch(host, "take_label", lambda _: setattr(self, "label", self.current))
         patch(host, "is_pinned_here", lambda _: self.label and self.label is self.current)

@@ -448,7 +448,7 @@ def test_an_app_can_move_back_at_once(cluster, a, b):
 
 
 def test_a_primary_without_a_lease_is_not_ready(cluster, a):
-    a.problem = "Docker is not running"
+    a.problem = "the pool is read-only"
     cluster.run(TIMING.lease)
     cluster.managers["b"].cut_power()
     with pytest.raises(Failure):

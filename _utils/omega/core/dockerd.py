@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.core import rfc3339
+from omega.core import files, rfc3339
 
 SOCKET = "/run/docker.sock"
 PID_FILE = "/run/docker.pid"
@@ -21,6 +21,12 @@ CRASH_LOOP_LIFETIME = 600.0  # seconds; the failure of an older task, as at a po
 _UNASSIGNED = ("new", "pending")
 _FAILED = ("failed", "rejected")
 _TERMINAL = ("complete", "shutdown", "failed", "rejected", "remove", "orphaned")
+
+
+def is_running() -> bool:
+    """Return whether dockerd has a process. A connection to its socket would start one that was stopped on purpose."""
+    pid = (files.read(PID_FILE) or "").strip()
+    return bool(pid) and os.path.isdir(f"/proc/{pid}")
 
 
 def swarm_state(swarm: dict[str, Any]) -> str:

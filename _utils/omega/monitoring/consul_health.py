@@ -5,7 +5,9 @@ The agent runs in a container and may not run scripts, so it has TTL checks, whi
 report. systemd is queried before docker.sock, because a connection to the socket would start a stopped dockerd.
 While monitoring is on, a second thread collects metrics. Standard library only.
 
-Usage: python3 -m omega.monitoring.consul_health CONFIG_DIR  (the directory with the agent's consul.json)
+Usage: python3 -m omega.monitoring.consul_health CONFIG_DIR [--probe [INGRESS_ADDRESS]]
+
+CONFIG_DIR has the agent's consul.json. With --probe, this process also runs `omega.monitoring.prober`.
 """
 
 from __future__ import annotations
@@ -168,6 +170,13 @@ def collect_metrics() -> None:
     collector.run(COLLECTOR_SETTINGS)
 
 
+def run_prober(ingress_address: str = "") -> None:
+    """Run the prober forever."""
+    from omega.monitoring import prober  # as above
+
+    prober.Prober(ingress_address).run()
+
+
 def main(config_dir: str) -> None:
     """Probe the units and report their status forever."""
     reporter = HealthReporter(pathlib.Path(config_dir, "consul.json"))
@@ -180,4 +189,6 @@ def main(config_dir: str) -> None:
 if __name__ == "__main__":
     if COLLECTOR_SETTINGS.exists():
         threading.Thread(target=collect_metrics, daemon=True).start()
+    if "--probe" in sys.argv:
+        threading.Thread(target=run_prober, args=sys.argv[3:], daemon=True).start()
     main(sys.argv[1])

@@ -30,9 +30,9 @@ TIMING_VARIABLE = "RPIOMEGA_REPLICATION_TIMING"  # for tests: fields of `Timing`
 MAX_REQUEST = 1 << 24  # bytes
 LOG_INTERVAL = 3600  # seconds between two lines about the same error
 # A primary calls these on another manager, so their errors name the node.
-PEER_OPERATIONS = ("offer", "receive", "prepare", "snapshots")
+PEER_OPERATIONS = ("offer", "readiness", "receive", "prepare", "snapshots")
 # After any other operation the status is written at once, because the caller may read it next.
-QUERIES = ("ping", "offer", "snapshots")
+QUERIES = ("ping", "readiness", "offer", "snapshots")
 log = logging.getLogger(__name__)
 
 
@@ -53,6 +53,7 @@ class Daemon:
                 self._replicas[name] = replica
                 _repeat(name, replica.member.ping, self.timing.tick)
                 _repeat(name, replica.follow, self.timing.tick, replica.member.changed)
+                _repeat(name, replica.resign_if_unable, self.timing.tick)
                 _repeat(name, replica.maintain, self.timing.tick / 5)
             return self._replicas[name]
 
@@ -88,6 +89,7 @@ class Daemon:
             "copy": replica.primary.copy,
             "move": replica.primary.move,
             "snapshots": replica.standby.snapshots,
+            "readiness": replica.standby.readiness,
             "prepare": replica.standby.prepare,
             "offer": functools.partial(replica.standby.offer, sender),
             "receive": functools.partial(replica.standby.receive, sender, _blocks(reader)),

@@ -9,21 +9,20 @@ from typing import Any
 from omega.apps import images, naming, placement, preflight, runtime
 from omega.apps.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
-from omega.core import dockerd, files
+from omega.core import dockerd
 from omega.core.service_data import HERE, within
 from omega.replication import fence, pool
 
+DOCKER_STOPPED = "Docker is not running"
+
 
 def problem() -> str:
-    """Return why this node can run no replicated app, or "". Asking Docker's socket would start a stopped dockerd."""
+    """Return why this node can run no replicated app, or "". What may hang is in `omega.apps.node_health`."""
     if pool_problem := pool.problem():
         return pool_problem
-    pid = (files.read(dockerd.PID_FILE) or "").strip()
-    if not (pid and os.path.isdir(f"/proc/{pid}")):
-        return "Docker is not running"
     if not fence.can_fence():
         return "containerd's bundles are not where the fence expects them"
-    return ""
+    return "" if dockerd.is_running() else DOCKER_STOPPED
 
 
 def prepare(app: App, version: AppVersion) -> str:

@@ -14,11 +14,12 @@ from omega.apps.runtime import App
 from omega.core import events
 from omega.core.errors import Failure
 from omega.core.polling import until
-from omega.replication import host, protocol
+from omega.replication import fence, host, protocol
 from omega.replication.member import Member
 from omega.replication.pool import AppPool
 from omega.replication.primary import Primary
 from omega.replication.protocol import Timing
+from omega.replication.resignation import Resignation
 from omega.replication.standby import Standby
 from omega.replication.transfer import TransferState
 from omega.replication.volume import Volume
@@ -58,6 +59,7 @@ class Replica:
         self.transfer = TransferState()
         self.primary = Primary(self.volume, self.transfer)
         self.standby = Standby(self.volume, self.transfer)
+        self.resignation = Resignation(self.member)
         self._label_check = Schedule()
         self._maintenance = Schedule()
 
@@ -83,9 +85,17 @@ class Replica:
         """Make the app's folder and its node label follow the record."""
         self.volume.follow()
         epoch = self.member.record.epoch
-        if self.app.is_leased() and self._label_check.is_due(epoch):
+        if self.app.is_leased() and self._label_check.is_due(epoch) and not host.problem():
             host.take_label(self.name)
             self._label_check = Schedule(epoch, lease.now() + self.timing.copy)
+
+    def resign_if_unable(self) -> None:
+        """As a primary that cannot serve the app, leave it to a standby that can."""
+        self.resignation.review()
+        if self.resignation.is_in_effect() and lease.is_held(self.name):
+            self.member.revoke()
+            fence.fence(self.name)
+            self._maintenance = Schedule()  # the standby takes the last writes until it claims the record
 
     def maintain(self) -> None:
         """Once in each `Timing.copy`: copy as the primary, pull as the standby, or delete what is no longer needed."""
@@ -121,7 +131,7 @@ class Replica:
             problem = self.standby.failover_blocker()
         else:
             copy_age = self.transfer.copy_age()
-            problem = self.transfer.problem
+            problem = self.resignation.problem or self.transfer.problem
         return ReplicaState(
             record.epoch,
             record.primary,
@@ -134,7 +144,10 @@ class Replica:
         )
 
     def _is_healthy(self) -> bool:
-        if host.problem():
+        problem = host.problem()
+        # Docker may only be restarting. If it stays away, the primary resigns.
+        is_tolerated = problem == host.DOCKER_STOPPED and self.member.record.primary == self.node
+        if (problem and not is_tolerated) or self.resignation.is_in_effect():
             return False
         return self.member.record.primary != self.node or self.volume.has_data()
 

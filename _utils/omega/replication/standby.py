@@ -6,10 +6,11 @@ import contextlib
 import time
 from collections.abc import Iterable
 
-from omega.apps import lease
+from omega.apps import lease, node_health
 from omega.apps.replicas import MANUAL, ReplicationError
 from omega.apps.runtime import AppError
 from omega.apps.version import AppVersion
+from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.replication import host, protocol
 from omega.replication.pool import SNAPSHOT
@@ -37,15 +38,20 @@ class Standby:
 
     def prepare(self, version: str) -> str:
         """Pull the images of an `AppVersion`'s text; return why this node could not run it, or "". Raise AppError."""
-        self.transfer.problem = host.problem() or host.prepare(self.app, AppVersion.from_text(version))
+        with contextlib.suppress(Failure):  # a move may follow the end of a maintenance at once
+            until(lambda: not node_health.read().problem(), node_health.DELAY, "the probes to pass", extend=False)
+        return _node_problem() or self._pull(version)
+
+    def _pull(self, version: str) -> str:
+        self.transfer.problem = host.prepare(self.app, AppVersion.from_text(version))
         return self.transfer.problem
 
     def prepare_newest(self) -> None:
-        """Call `prepare` for the version of the newest snapshot, so that a takeover needs no registry."""
+        """Pull the images of the newest snapshot, so that a takeover needs no registry."""
         version = self.pool.version(self.pool.newest)
-        if version:
+        if version and not _node_problem():
             with contextlib.suppress(AppError):  # the swarm may be electing a leader
-                self.prepare(version)
+                self._pull(version)
 
     def offer(self, sender: str) -> list[str]:
         """Return `snapshots` if this node would accept a stream from `sender`; otherwise raise ReplicationError."""
@@ -82,7 +88,7 @@ class Standby:
                 self.pool.sync()
             self.transfer.complete_at = complete_at
             self._offered_at = lease.now()
-        return self.transfer.problem
+        return _node_problem() or self.transfer.problem
 
     def _require_sender(self, sender: str) -> None:
         record = self.member.record
@@ -123,8 +129,15 @@ class Standby:
         if not version:
             return "the standby has no copy"
         is_manual = AppVersion.from_text(version).replicate == MANUAL
-        problem = host.problem() or self.transfer.problem
+        problem = _node_problem() or self.transfer.problem
         return protocol.failover_blocker(is_manual, self.transfer.copy_age(), problem, self.member.timing)
+
+    def readiness(self) -> str:
+        """Return why a living primary should not leave the app to this node, or "". Raise ReplicationError."""
+        self.member.refresh()  # a takeover needs Consul
+        if blocker := self.failover_blocker():
+            return blocker
+        return "" if node_health.read().is_steady() else "the standby has just failed a probe too"
 
     def may_claim(self) -> bool:
         """Return whether this node may claim the record once the primary is silent."""
@@ -151,3 +164,7 @@ class Standby:
             until(lambda: self.member.record.primary == node, timeout, failure=failure)
         finally:
             self._is_forced = False
+
+
+def _node_problem() -> str:
+    return host.problem() or node_health.read().problem()
