@@ -3,7 +3,7 @@
 
 replication.clean.services:
   service.dead:
-    - names: [rpiomega-replication, rpiomega-fence]
+    - names: [rpiomega-replication, rpiomega-fence]  # in this order, because the first upholds the second
     - enable: False
 
 replication.clean.pool:

@@ -40,10 +40,10 @@ def run_daemon(folder):
             self.server_address = (settings["managers"][node], replicas.PORT)
             super().server_bind()
 
-    class Daemon(daemon.Daemon):
-        def _read(self):
+    class Replica(daemon.Replica):
+        def decide(self):
             now = lease.now()
-            super()._read()
+            super().decide()
             (folder / f"decided-at-{now}").touch()
 
     def connect_unless_cut_off(channel, address, connect=socket.socket.connect):
@@ -52,7 +52,7 @@ def run_daemon(folder):
         connect(channel, address)
 
     daemon._Server = Server
-    daemon.Daemon = Daemon
+    daemon.Replica = Replica
     socket.socket.connect = connect_unless_cut_off
     daemon.main()
 

@@ -21,10 +21,10 @@ from fake_app import APP
 from omega.apps import lease, node_health, replicas
 from omega.apps.replicas import ReplicationError
 from omega.apps.runtime import STATE_FILE, App
-from omega.core import events, layout, local_api, polling
+from omega.core import events, files, layout, local_api, polling
 from omega.core.errors import Failure
-from omega.replication import daemon, fence, host, pool, records, replica, standby
-from omega.replication.protocol import Record, Timing
+from omega.replication import daemon, fence, host, member, pool, records, replica, standby
+from omega.replication.protocol import Timing
 
 TIMING = Timing()
 
@@ -68,6 +68,15 @@ def run_program(*command):
     elif command[:3] == ("btrfs", "subvolume", "delete"):
         for path in command[3:]:
             shutil.rmtree(path)
+
+
+def write_file(path, text, _mode=0):
+    """Replaces `files.write`, which is slower, and runs several times in each tick."""
+    with contextlib.suppress(FileNotFoundError):
+        os.remove(path)
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, "w") as file:
+        file.write(text)
 
 
 def copy_tree(source, target, _free, stop):
@@ -208,6 +217,7 @@ class Cluster:
             patch(layout, name, "")
         patch(events, "PATH", str(folder / "events"))
         patch(os, "fsync", lambda _: None)
+        patch(files, "write", write_file)
         patch(lease, "now", lambda: self.now)
         for module in (replica, standby):
             patch(module, "until", functools.partial(polling.until, clock=lease.now, sleep=self.run))
@@ -222,6 +232,8 @@ class Cluster:
         patch(pool, "copy_tree", copy_tree)
         patch(pool, "problem", lambda: "")
         patch(pool, "spare_bytes", lambda: 1e9)
+        patch(member, "_in_background", lambda ask, node, wait=0: ask(node))
+        patch(fence, "is_mounted", is_mounted)
         patch(fence, "unmount", unmount)
         patch(fence, "BUNDLES", ())
         patch(App, "stop", fake_app.stop)
@@ -256,8 +268,7 @@ class Cluster:
         return next(iter(writers), None)
 
     def record(self):
-        entry = self.consul[records.PREFIX + APP]
-        return Record(**json.loads(base64.b64decode(entry["Value"])), index=entry["ModifyIndex"])
+        return records._decode(self.consul[records.PREFIX + APP])
 
     def _before_response(self, request):
         self.writer()
@@ -279,7 +290,7 @@ class Cluster:
                 "Value": base64.b64encode(json.dumps(body).encode()),
                 "ModifyIndex": self.index,
             }
-        entries = list(self.consul.values())
+        entries = [entry for name, entry in self.consul.items() if name == key or "recurse" in query]
         self._before_response(method)
         return local_api.Response(200 if entries else 404, "", entries or None)
 

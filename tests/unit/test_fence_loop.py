@@ -49,6 +49,7 @@ def test_the_fence_kills_an_app_without_a_lease_until_it_is_gone(killed, tmp_pat
 
     def after_each_round():
         assert killed == []
+        assert fence.is_running()
         lease.write("diary", 0)
         yield
         assert killed == [WEB, SUPERVISOR]
@@ -63,6 +64,9 @@ def test_the_fence_kills_an_app_without_a_lease_until_it_is_gone(killed, tmp_pat
         killed.clear()
         handlers[signal.SIGTERM]()
 
+    monkeypatch.setattr(fence, "LOCK", tmp_path / "lock")
+    fence.LOCK.touch()
+    assert not fence.is_running()
     rounds = after_each_round()
     monkeypatch.setattr(fence, "time", SimpleNamespace(sleep=lambda _: next(rounds)))
     monkeypatch.setattr(signal, "signal", handlers.__setitem__)

@@ -83,6 +83,7 @@ def test_a_node_needs_its_pool_dockerd_and_a_working_fence(tmp_path, monkeypatch
     pid_file.write_text(str(os.getpid()))
     monkeypatch.setattr(dockerd, "PID_FILE", str(pid_file))
     monkeypatch.setattr(fence, "BUNDLES", [tmp_path])
+    monkeypatch.setattr(fence, "is_running", lambda: True)
     monkeypatch.setattr(pool, "problem", lambda: "")
     assert not host.problem()
     if fault == "pool":

@@ -80,7 +80,7 @@ def stop_daemon(manager, system_state, monkeypatch):
 def test_an_isolated_primary_loses_its_lease_long_before_the_takeover(cluster, a, b):
     a.unreachable = {"consul", "b", "c"}
     assert cluster.seconds_until(lambda: not a.state().leased) == TIMING.lease
-    assert cluster.seconds_until(lambda: cluster.writer() is b) >= TIMING.takeover
+    assert cluster.seconds_until(lambda: cluster.writer() is b) >= TIMING.takeover - TIMING.lease
 
 
 @pytest.mark.parametrize("unreachable", ["consul", "b"])
@@ -92,15 +92,16 @@ def test_either_consul_or_the_standby_renews_the_lease(cluster, a, unreachable):
         assert cluster.writer() is a
 
 
-@pytest.mark.parametrize(("unreachable", "slow_request"), [("consul", "ping"), ("b", "GET")])
-def test_a_late_response_grants_no_lease(cluster, a, unreachable, slow_request):
+@pytest.mark.parametrize(("renew", "slow_request"), [("ping", "ping"), ("refresh", "GET")])
+def test_a_late_response_grants_no_lease(cluster, a, renew, slow_request):
     def delay():
         cluster.now += TIMING.lease
-        a.unreachable = {"consul", "b"}
+        a.unreachable = {"consul", "b", "c"}
 
-    a.unreachable = {unreachable}
+    member = a.daemon.replica(APP).member
     cluster.after[slow_request] = delay
-    a.tick()
+    with a.active():
+        getattr(member, renew)()
     assert not a.state().leased
 
 
@@ -122,6 +123,7 @@ def test_a_standby_that_has_claimed_renews_no_lease(cluster, a, b):
     a.unreachable = {"consul", "b"}
     cluster.seconds_until(lambda: cluster.record().claimed)
     a.unreachable = {"consul"}
+    assert cluster.seconds_until(lambda: not cluster.writer()) <= TIMING.lease
     cluster.seconds_until(cluster.writer)
     assert cluster.writer() is b
 
@@ -204,8 +206,9 @@ def test_a_takeover_loses_against_a_primary_that_writes_first(cluster, a, b):
     cluster.seconds_until(lambda: cluster.record().claimed)
     cluster.now += TIMING.takeover
     a.boot()
-    cluster.after["GET"] = a.tick
-    b.tick()
+    cluster.after["GET"] = lambda: cluster.after.update(GET=a.tick)  # after the last read before the write
+    with b.active(), fails("consul"):
+        b.daemon.replica(APP).decide()
     cluster.run(TICK)
     assert cluster.writer() is a
     assert events.read(events.PATH) == []
@@ -224,13 +227,14 @@ def test_pings_of_another_manager_do_not_delay_the_failover(cluster, a, b, c):
     assert cluster.seconds_until(cluster.writer) <= AFTER_FAILOVER
 
 
-@pytest.mark.parametrize("cause", ["manual", "restart", "old copy", "missing device"])
+@pytest.mark.parametrize("cause", ["manual", "reboot", "old copy", "missing device"])
 def test_only_the_owner_fails_over_despite(cluster, a, b, cause):
     assert not b.state().problem
     if cause == "manual":
         a.install(fake_app.version(MANUAL))
         a.call("copy")
-    elif cause == "restart":
+    elif cause == "reboot":
+        b.cut_power()
         b.boot()
     elif cause == "old copy":
         with a.app.locked():
@@ -480,11 +484,10 @@ def test_a_move_without_a_suitable_target_does_not_stop_the_app(cluster, a, b):
 
 @pytest.mark.parametrize("lost", ["b", "consul"])
 def test_the_app_continues_after_a_move_that_fails_halfway(cluster, a, lost):
-    cluster.after["receive"] = lambda: a.unreachable.add(lost)
+    cluster.after["read_token"] = lambda: cluster.after.update(offer=lambda: a.unreachable.add(lost))
     with pytest.raises(ReplicationError):
         a.call("move")
     assert cluster.writer() is None, "only the fence makes the supervisor start the app again"
-    a.unreachable.clear()
     cluster.run(2 * TICK)
     assert a.data() == {"first", LAST_WRITE}
 

@@ -68,11 +68,11 @@ def test_nothing_is_sent_to_a_worker_or_to_a_server_with_another_name(server):
 def test_a_stopped_consul_agent_is_an_error_and_not_an_empty_list(short_folder, monkeypatch):
     monkeypatch.setattr(consul_agent, "URL", f"unix://{short_folder}/missing")
     with pytest.raises(ReplicationError):
-        records.read()
+        records.read("diary")
 
 
 def test_a_loop_survives_errors_and_logs_a_repeated_one_once(monkeypatch, caplog):
-    errors = [OSError("card"), OSError("card"), ReplicationError("consul", "no leader"), SystemExit()]
+    errors = [OSError("card"), OSError("card"), KeyError("of a newer release"), SystemExit()]
     pauses = []
 
     def action():

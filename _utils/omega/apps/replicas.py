@@ -32,6 +32,7 @@ MAX_LAG = 300.0  # seconds: an older copy takes over only on the owner's command
 FULL = 0.85  # the share of a pool from which it counts as full
 CONNECT_TIMEOUT = 5.0  # seconds
 STATUS_LIFETIME = 60.0  # seconds
+UPGRADE_HINT = "bring all managers to the same release: rpiomega apply"
 # A request may take hours. With these options it fails two minutes after the peer has lost its power (tcp(7)).
 _KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_USER_TIMEOUT": 120_000}
 
@@ -106,7 +107,7 @@ def read_status() -> PoolState | None:
     for app in status["apps"].values():  # an age must not understate what a takeover loses
         if app["copy_age"] is not None:
             app["copy_age"] += lease.now() - written
-    state: PoolState = schema.decode(PoolState, status, STATUS)
+    state: PoolState = schema.decode(PoolState, status, STATUS, strict=False)
     return state
 
 

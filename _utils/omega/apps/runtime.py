@@ -134,8 +134,7 @@ def read_data_state(folder: str) -> DataState:
     """Return the STATE_FILE in a folder; the defaults if it is absent or damaged."""
     try:
         saved = json.loads(files.read(f"{folder}/{STATE_FILE}") or "{}")
-        known = {key: saved[key] for key in asdict(DataState()) if key in saved}  # a later release may add keys
-        return schema.decode(DataState, known, STATE_FILE)
+        return schema.decode(DataState, saved, STATE_FILE, strict=False)
     except (OSError, ValueError, TypeError):
         return DataState()
 

@@ -17,7 +17,7 @@ from typing import Annotated, Any
 
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, digest, folder_of
 from omega.core import compose_file, image_names, layout, service_data
-from omega.core.schema import Matches
+from omega.core.schema import Matches, known_fields
 
 EXTENSION = "x-rpiomega"
 # When a file or directory of the project replaces the node's copy.
@@ -121,11 +121,13 @@ class AppVersion:
 
     @classmethod
     def from_text(cls, text: str) -> AppVersion:
-        """Return the version of `to_text`."""
+        """Return the version of `to_text`, without the fields that a newer release has added."""
         compose = compose_file.unescaped(json.loads(text))
-        extension = compose.pop(EXTENSION)
-        extension["files"] = {path: ProjectFile(**entry) for path, entry in extension["files"].items()}
-        extension["forwards"] = [Forward(**entry) for entry in extension["forwards"]]
+        extension = known_fields(cls, compose.pop(EXTENSION))
+        extension["files"] = {
+            path: ProjectFile(**known_fields(ProjectFile, entry)) for path, entry in extension["files"].items()
+        }
+        extension["forwards"] = [Forward(**known_fields(Forward, entry)) for entry in extension["forwards"]]
         return cls(compose, **extension)
 
     def names(self, section: str) -> set[str]:

@@ -59,12 +59,13 @@ Ipv4Address = Annotated[str, Matches(r"[0-9]{1,3}(\.[0-9]{1,3}){3}")]
 Timestamp = Annotated[float, _check_timestamp]
 
 
-def decode(kind: Any, value: Any, path: str) -> Any:
+def decode(kind: Any, value: Any, path: str, strict: bool = True) -> Any:
     """Return a JSON value as an instance of the type `kind`.
 
-    :param kind: a dataclass, ``list[X]``, ``dict[str, X]``, ``Optional[X]``, ``Any``, a scalar type, or
-        ``Annotated[X, constraint]``, where ``constraint(value, path)`` raises ValueError
+    :param kind: a dataclass, ``list[X]``, ``tuple[X, ...]``, ``dict[str, X]``, ``Optional[X]``, ``Any``, a scalar
+        type, or ``Annotated[X, constraint]``, where ``constraint(value, path)`` raises ValueError
     :param path: the name of the value, for error messages
+    :param strict: False to ignore unknown fields, which a newer release may have written
     :raises ValueError: the value has another type, or a field is missing or unknown
     """
     origin = get_origin(kind)
@@ -72,18 +73,18 @@ def decode(kind: Any, value: Any, path: str) -> Any:
     if kind is Any:
         return value
     if origin is Annotated:
-        decoded = decode(parameters[0], value, path)
+        decoded = decode(parameters[0], value, path, strict)
         parameters[1](decoded, path)
         return decoded
     if origin is Union:  # Optional
-        return None if value is None else decode(parameters[0], value, path)
+        return None if value is None else decode(parameters[0], value, path, strict)
     if dataclasses.is_dataclass(kind) and isinstance(value, dict):
-        return _dataclass(kind, value, path)
-    if origin is list and isinstance(value, (list, tuple)):
-        return [decode(parameters[0], item, f"{path}[{index}]") for index, item in enumerate(value)]
+        return _dataclass(kind, value if strict else known_fields(kind, value), path, strict)
+    if origin in (list, tuple) and isinstance(value, (list, tuple)):
+        return origin(decode(parameters[0], item, f"{path}[{index}]", strict) for index, item in enumerate(value))
     if origin is dict and isinstance(value, dict):
         keys, values = parameters
-        return {decode(keys, key, path): decode(values, item, f"{path}.{key}") for key, item in value.items()}
+        return {decode(keys, key, path): decode(values, item, f"{path}.{key}", strict) for key, item in value.items()}
     if type(value) in (int, float) and not abs(value) <= MAX_NUMBER:  # also true for NaN
         raise ValueError(f"{path}: the number is out of range")
     if kind is float and type(value) is int:
@@ -93,16 +94,21 @@ def decode(kind: Any, value: Any, path: str) -> Any:
     return value
 
 
+def known_fields(kind: Any, given: dict[str, Any]) -> dict[str, Any]:
+    """Return the items of `given` that are fields of the dataclass `kind`."""
+    return {field.name: given[field.name] for field in dataclasses.fields(kind) if field.name in given}
+
+
 @functools.cache
 def _annotations(kind: Any) -> dict[str, Any]:
     return get_type_hints(kind, include_extras=True)
 
 
-def _dataclass(kind: Any, given: dict[str, Any], path: str) -> Any:
+def _dataclass(kind: Any, given: dict[str, Any], path: str, strict: bool) -> Any:
     annotations = _annotations(kind)
     fields = {field.name: field for field in dataclasses.fields(kind)}
     required = {name for name, field in fields.items() if field.default is field.default_factory is dataclasses.MISSING}
     for problem, names in (("unknown", given.keys() - fields), ("missing", required - given.keys())):
         if names:
             raise ValueError(f"{path}: {problem}: {', '.join(sorted(names))}")
-    return kind(**{name: decode(annotations[name], value, f"{path}.{name}") for name, value in given.items()})
+    return kind(**{name: decode(annotations[name], value, f"{path}.{name}", strict) for name, value in given.items()})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import inspect
 import json
 import logging
 import os
@@ -17,22 +18,24 @@ from dataclasses import asdict
 from typing import IO, Any
 
 from omega.apps import lease, record_store, replicas, runtime
-from omega.apps.replicas import PoolState, ReplicationError
+from omega.apps.replicas import UPGRADE_HINT, PoolState, ReplicaState, ReplicationError
 from omega.core import files, layout, process
 from omega.core.errors import Failure
-from omega.replication import host, pool, records
-from omega.replication.member import Member
-from omega.replication.protocol import Record, Timing
+from omega.replication import fence, host, pool, records
+from omega.replication.protocol import Timing
 from omega.replication.replica import Replica
 
 MOUNT_POOL = "/usr/local/lib/rpiomega/pool.sh"
 TIMING_VARIABLE = "RPIOMEGA_REPLICATION_TIMING"  # for tests: fields of `Timing` as JSON
 MAX_REQUEST = 1 << 24  # bytes
+WATCHDOG_INTERVAL = 2  # seconds; see WatchdogSec in the unit
 LOG_INTERVAL = 3600  # seconds between two lines about the same error
-# A primary calls these on another manager, so their errors name the node.
-PEER_OPERATIONS = ("offer", "readiness", "receive", "prepare", "snapshots")
+# These need no pool: a manager without one is still a witness.
+LEASE_OPERATIONS = ("ping", "read_token")
+# Another manager calls these, so their errors name the node, and arguments of a newer release are ignored.
+PEER_OPERATIONS = (*LEASE_OPERATIONS, "offer", "readiness", "receive", "prepare", "snapshots")
 # After any other operation the status is written at once, because the caller may read it next.
-QUERIES = ("ping", "readiness", "offer", "snapshots")
+QUERIES = (*LEASE_OPERATIONS, "readiness", "offer", "snapshots")
 log = logging.getLogger(__name__)
 
 
@@ -51,6 +54,7 @@ class Daemon:
             if name not in self._replicas:
                 replica = Replica(name, self.node, self.timing)
                 self._replicas[name] = replica
+                _repeat(name, replica.decide, replica.decision_interval)
                 _repeat(name, replica.member.ping, self.timing.tick)
                 _repeat(name, replica.follow, self.timing.tick, replica.member.changed)
                 _repeat(name, replica.resign_if_unable, self.timing.tick)
@@ -59,14 +63,14 @@ class Daemon:
 
     def start(self) -> None:
         """Start the loops, also for the apps that may have lost their record; see `Volume.follow`."""
-        self._report()
-        for name in replicas.primaries():
-            self.replica(name)
-        for version in runtime.versions():
-            if version.replicate:
-                self.replica(version.name)
+        # The running apps come first, because the rest may wait for a busy card.
+        running = [self.replica(name) for name in fence.leased_apps()]
+        for replica in running:
+            _attempt(replica.primary.end_handover)
+        _attempt(self._report)
+        _attempt(self._discover_local)
         _repeat("pool", self._report, self.timing.tick)
-        _repeat("records", self._read, self.timing.tick)
+        _repeat("records", self._discover, self.timing.tick)
 
     def shut_down(self) -> None:
         """If the node is shutting down, let each primary send its last writes. A mere restart changes nothing."""
@@ -94,13 +98,20 @@ class Daemon:
             "offer": functools.partial(replica.standby.offer, sender),
             "receive": functools.partial(replica.standby.receive, sender, _blocks(reader)),
             "ping": functools.partial(replica.member.answer, sender),
+            "read_token": replica.member.read_token,
             "take_over": replica.take_over,
             "await_primary": replica.await_primary,
             "delete": replica.delete,
         }
-        if operation != "ping" and (problem := pool.problem()):
+        if operation not in operations:
+            raise ReplicationError("refused", f"{self.node} does not know the operation {operation}", UPGRADE_HINT)
+        parameters = inspect.signature(operations[operation]).parameters
+        known = {name: value for name, value in arguments.items() if name in parameters}
+        if known != arguments and operation not in PEER_OPERATIONS:
+            raise ReplicationError("refused", f"{self.node} does not know all arguments of {operation}", UPGRADE_HINT)
+        if operation not in LEASE_OPERATIONS and (problem := pool.problem()):
             raise ReplicationError("pool", problem, "rpiomega status")
-        result = operations[operation](**arguments)
+        result = operations[operation](**known)
         if operation not in QUERIES:
             self._report()
         return result
@@ -109,36 +120,55 @@ class Daemon:
         with self._lock:
             return list(self._replicas.values())
 
-    def _read(self) -> None:
-        with Member.consul:
-            asked = lease.now()
-            found = records.read()
-            for name, record in found.items():
-                if record.primary or os.path.isdir(f"{layout.POOL}/{name}"):
-                    self.replica(name)
-            known = self._all()
-            for replica in known:
-                replica.member.observe(found.get(replica.name, Record()), asked)
-            for replica in known:
-                _attempt(replica.decide)
+    def _discover_local(self) -> None:
+        for name in replicas.primaries():
+            self.replica(name)
+        for version in runtime.versions():
+            if version.replicate:
+                self.replica(version.name)
+
+    def _discover(self) -> None:
+        for name, record in records.read_all().items():
+            is_relevant = record.primary or os.path.isdir(f"{layout.POOL}/{name}")
+            if is_relevant and record_store.NAME.fullmatch(name):
+                self.replica(name)
 
     def _report(self) -> None:
         if not os.path.ismount(layout.POOL):  # its disk may appear late
             process.run([MOUNT_POOL], pool.TIMEOUT)
-        apps = {replica.name: replica.state() for replica in self._all()}
+        apps = {replica.name: _state_of(replica) for replica in self._all()}
         state = PoolState(host.problem(), pool.used() if os.path.ismount(layout.POOL) else 0.0, apps)
         files.write(replicas.STATUS, json.dumps([lease.now(), asdict(state)]))
+
+
+def _state_of(replica: Replica) -> ReplicaState:
+    try:
+        return replica.state()
+    except Exception as error:  # noqa: BLE001 - one app must not hide the status of the others
+        record = replica.member.record
+        is_leased = replica.member.is_serving()
+        problem = f"{replica.node} cannot read its state: {error}"
+        return ReplicaState(record.epoch, record.primary, record.standby, leased=is_leased, problem=problem)
+
+
+def _is_unexpected(error: Exception) -> bool:
+    return not isinstance(error, (Failure, OSError))
 
 
 def _attempt(action: Callable[[], object]) -> None:
     try:
         action()
-    except (Failure, OSError) as error:
-        log.error("%s", error)
+    except Exception as error:
+        log.error("%s", error, exc_info=_is_unexpected(error))
 
 
-def _repeat(subject: str, action: Callable[[], object], interval: float, wake: threading.Event | None = None) -> None:
-    """Call `action` in a new thread every `interval` seconds, or when `wake` is set."""
+def _repeat(
+    subject: str,
+    action: Callable[[], object],
+    interval: float | Callable[[], float],
+    wake: threading.Event | None = None,
+) -> None:
+    """Call `action` in a new thread every `interval` seconds, or when `wake` is set. No error ends the loop."""
 
     def loop(event: threading.Event) -> None:
         last_error = ""
@@ -147,12 +177,13 @@ def _repeat(subject: str, action: Callable[[], object], interval: float, wake: t
             started = time.monotonic()
             try:
                 action()
-            except (Failure, OSError) as error:
+            except Exception as error:
                 if str(error) != last_error or started - logged_at > LOG_INTERVAL:
-                    log.warning("%s: %s", subject, error)
+                    log.warning("%s: %s", subject, error, exc_info=_is_unexpected(error))
                     last_error = str(error)
                     logged_at = started
-            event.wait(started + interval - time.monotonic())
+            seconds = interval() if callable(interval) else interval
+            event.wait(started + seconds - time.monotonic())
             event.clear()
 
     threading.Thread(target=loop, args=[wake or threading.Event()], daemon=True).start()
@@ -198,7 +229,9 @@ class _Server(socketserver.ThreadingTCPServer):
         operation, app, arguments = json.loads(line)
         try:
             return {"result": self.daemon.execute(sender, operation, app, arguments, reader)}
-        except (Failure, OSError) as error:
+        except Exception as error:
+            if _is_unexpected(error):
+                log.exception("%s: %s", app, operation)
             message = getattr(error, "message", "") or str(error)
             if operation in PEER_OPERATIONS:
                 message = f"{self.daemon.node}: {message}"
@@ -219,9 +252,11 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
     server = _Server(("", replicas.PORT), socketserver.BaseRequestHandler)
     server.daemon = Daemon(replicas.settings()["node"], Timing(**json.loads(os.environ.get(TIMING_VARIABLE, "{}"))))
-    server.daemon.start()
+    threading.Thread(target=server.daemon.start, daemon=True).start()
     threading.Thread(target=server.serve_forever, args=[3600], daemon=True).start()
-    stop.wait()
+    while not stop.is_set():
+        fence.notify_systemd()
+        stop.wait(WATCHDOG_INTERVAL)
     server.daemon.shut_down()
 
 

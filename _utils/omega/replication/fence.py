@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import fcntl
 import glob
 import json
 import os
@@ -21,6 +22,7 @@ from omega.apps.address import interface
 from omega.core import layout
 
 INTERVAL = 0.5  # seconds
+LOCK = "/run/rpiomega-fence.lock"  # held while `main` runs
 # The OCI bundle of each running container, with config.json and init.pid (containerd, docs/ops.md). The second place is
 # that of a containerd that dockerd has started itself.
 BUNDLES = tuple(f"{run}/io.containerd.runtime.v2.task" for run in ("/run/containerd", "/run/docker/containerd/daemon"))
@@ -30,6 +32,29 @@ _MNT_DETACH = 2  # umount(2)
 def can_fence() -> bool:
     """Return whether this node's containers are where `fence` looks for them."""
     return any(map(os.path.isdir, BUNDLES))
+
+
+def is_running() -> bool:
+    """Return whether a process watches the leases. Without one, no lease may be renewed."""
+    try:
+        with open(LOCK, "rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
+def is_mounted(app: str) -> bool:
+    """Return whether an app's folder is a mount point."""
+    return os.path.ismount(f"{layout.APP_DATA}/{app}")
+
+
+def notify_systemd() -> None:
+    """Tell systemd that this process is ready, and reset its watchdog (sd_notify(3))."""
+    if address := os.environ.get("NOTIFY_SOCKET"):
+        # Without waiting, because a hung systemd must not hold up the fence.
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd, contextlib.suppress(OSError):
+            systemd.sendto(b"READY=1\nWATCHDOG=1", socket.MSG_DONTWAIT, address.replace("@", "\0"))
 
 
 def unmount(app: str) -> bool:
@@ -72,16 +97,17 @@ def _remove_address(app: str) -> None:
 
 
 def _is_open(app: str) -> bool:
-    return os.path.isdir(f"{layout.APP_RUNTIME}/{app}/gate") or os.path.ismount(f"{layout.APP_DATA}/{app}")
+    return os.path.isdir(f"{layout.APP_RUNTIME}/{app}/gate") or is_mounted(app)
 
 
-def _leased_apps() -> list[str]:
+def leased_apps() -> list[str]:
+    """Return the apps that have a lease on this node, whether or not it has ended."""
     return [path.split("/")[-2] for path in glob.glob(lease.path("*"))]
 
 
 def _stop(*_: object) -> None:
     """Fence all apps, because nobody would watch their leases any more."""
-    for app in _leased_apps():
+    for app in leased_apps():
         lease.write(app, 0)
         fence(app)
     sys.exit()
@@ -96,15 +122,15 @@ def main() -> None:
     """Watch the leases forever. SIGHUP loads the program again without touching an app."""
     signal.signal(signal.SIGTERM, _stop)
     signal.signal(signal.SIGHUP, _reload)
-    systemd = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    fcntl.flock(os.open(LOCK, os.O_CREAT | os.O_WRONLY, 0o600), fcntl.LOCK_EX)
     fenced = set[str]()
     while True:
-        expired = {app for app in _leased_apps() if not lease.is_held(app)}
+        expired = {app for app in leased_apps() if not lease.is_held(app)}
         for app in filter(_is_open, expired):
             print(f"{app}: the lease has ended; killing its containers", flush=True)
             fenced.discard(app)
         fenced = {app for app in expired if app in fenced or fence(app)}
-        systemd.sendto(b"READY=1\nWATCHDOG=1", os.environ["NOTIFY_SOCKET"].replace("@", "\0"))  # sd_notify(3)
+        notify_systemd()
         time.sleep(INTERVAL)
 
 

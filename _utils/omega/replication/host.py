@@ -20,6 +20,8 @@ def problem() -> str:
     """Return why this node can run no replicated app, or "". What may hang is in `omega.apps.node_health`."""
     if pool_problem := pool.problem():
         return pool_problem
+    if not fence.is_running():
+        return "rpiomega-fence is not running"
     if not fence.can_fence():
         return "containerd's bundles are not where the fence expects them"
     return "" if dockerd.is_running() else DOCKER_STOPPED

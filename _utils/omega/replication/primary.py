@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -11,7 +12,7 @@ from omega.apps import journal, lease, naming, replicas
 from omega.apps.replicas import ReplicationError
 from omega.core import files
 from omega.core.errors import Failure
-from omega.replication import protocol
+from omega.replication import fence, protocol
 from omega.replication.transfer import TransferState
 from omega.replication.volume import Volume
 
@@ -50,6 +51,7 @@ class Primary:
         self.app = volume.app
         self.member = volume.member
         self.pool = volume.pool
+        self._handover_file = f"{self.app.runtime}/handover"  # exists while a move has stopped the app
         self._failing_since: float | None = None
         self._flushed: Snapshot | None = None  # what the standby got before the update that is in progress
 
@@ -96,6 +98,7 @@ class Primary:
         :raises Failure: unless the record was written, the app continues on this node
         """
         with self.transfer.lock:
+            self.member.refresh()
             standby = self._require_primary().standby
             if target:
                 candidates = [target]
@@ -109,16 +112,24 @@ class Primary:
         replicas.call(node, "await_primary", self.app.name)
         return node
 
+    def end_handover(self) -> None:
+        """Have the app started again if a move has stopped it, and then failed or died with the daemon."""
+        if not os.path.exists(self._handover_file):
+            return
+        if fence.is_mounted(self.app.name):
+            self.volume.fence()  # a new supervisor starts the app when the lease is back
+        files.remove(self._handover_file)
+
     def shut_down(self) -> None:
         """At the node's shutdown: stop the app, send its last writes, and ask the standby to wait for a reboot."""
         self.member.is_shutting_down = True
         standby = self.member.record.standby
         if not (self.app.is_leased() and standby):
             return
-        self.member.ping()
+        self.member.ping_node(standby)
         with self.transfer.lock, self.app.locked():
             self._stop_and_send(standby)
-            self.member.ping()
+            self.member.ping_node(standby)
 
     def forget_failures(self) -> None:
         """Let the standby fail for all of `Timing.replace_standby` again before it is replaced."""
@@ -132,15 +143,18 @@ class Primary:
         return record
 
     def _hand_over(self, node: str) -> None:
+        # Both nodes need Consul for the handover. Find that out while the app still runs.
+        replicas.call(node, "read_token", self.app.name, timeout=self.member.timing.lease)
+        self.member.refresh()
+        files.write(self._handover_file, "")
         try:
             snapshot = self._stop_and_send(node)
             with self.volume.lock, self.member.consul:
                 record = protocol.handed_over(self._require_primary(), node, snapshot.name)
                 # The new primary starts at once, so this node's lease must end before the write.
                 self.member.write(record, before=self.volume.fence)
-        except Failure:
-            self.volume.fence()  # the supervisor starts the app again when the lease is back
-            raise
+        finally:
+            self.end_handover()
 
     # -- choosing the standby ------------------------------------------------------------------------------
 

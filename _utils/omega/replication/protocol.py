@@ -3,14 +3,16 @@ Decide which manager may run a replicated app. Pure functions; tests/unit/test_r
 their interleavings.
 
 The app's `Record` is a key in Consul, which is read consistently and written only by check-and-set. The primary renews
-its lease by such a read, or by an answer of the standby. A standby that hears nothing claims the record, stops
-answering, and takes over after the lease must have ended. Only durations are compared, never the clocks of two nodes.
+its lease by such a read, or by the answer to a ping: from the standby, or else from a witness, which is any other
+manager. A standby that hears nothing claims the record, stops answering, and shows the claim to the witnesses. It takes
+over after the lease must have ended. Only durations are compared, never the clocks of two nodes.
 """
 
 from __future__ import annotations
 
-import math
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from typing import Optional
 
 from omega.apps.replicas import MAX_LAG
 
@@ -21,18 +23,22 @@ class Timing:
     The intervals in seconds. All managers need the same values; only tests change them.
 
     :param tick: between two reads of the records, and between two pings
-    :param silence: without a ping, before the standby claims the record
-    :param takeover: from the claim to the takeover. What it has more than `lease` is the time for the fence
+    :param silence: without a sign of life, before the standby claims the record
+    :param takeover: from the claim to the takeover. What it has more than `lease` is the time for the fence, which
+        includes a restart by its watchdog
+    :param vouch: for which a witness answers after its last read; longer than an election of Consul (13 to 23 s were
+        measured). A witness that cannot be shown the claim delays the takeover by as much
     :param reboot: added to `silence` after a clean shutdown
     :param copy: between two copies
     :param replace_standby: for which a standby may fail before another manager gets a copy
     """
 
     tick: float = 5
-    lease: float = 30
-    silence: float = 45
-    takeover: float = 45
-    reboot: float = 120
+    lease: float = 20
+    silence: float = 15
+    takeover: float = 28
+    vouch: float = 30
+    reboot: float = 170
     copy: float = 60
     max_lag: float = MAX_LAG
     replace_standby: float = 600
@@ -41,7 +47,7 @@ class Timing:
 @dataclass(frozen=True)
 class Record:
     """
-    The roles of an app.
+    The roles of an app. An older release drops the fields that it does not know, so each needs a safe default.
 
     :param epoch: increases with each change of the primary
     :param primary: "" after replication was switched off
@@ -49,6 +55,7 @@ class Record:
     :param token: new with each write
     :param base: the snapshot from which the primary has created its subvolume
     :param failed_over: the Unix time of the takeover that began this epoch; 0 for a planned move
+    :param witnesses: the other managers. They are named here, because two nodes may differ about the site
     :param index: Consul's ModifyIndex; 0 if the key does not exist
     """
 
@@ -59,30 +66,55 @@ class Record:
     token: str = ""
     base: str = ""
     failed_over: float = 0.0
+    witnesses: tuple[str, ...] = ()
     index: int = 0
 
 
 @dataclass(frozen=True)
 class View:
     """
-    What a manager knows of an app. A restart of the daemon forgets it.
+    What a manager knows of an app. A reboot forgets it.
 
     :param record: of the last read; None before the first
     :param since: when this node first saw that record
     :param token: of the last write that this node has attempted, whatever its outcome
-    :param heard: when the primary's last ping arrived
+    :param heard: when the primary's last sign of life arrived
+    :param read_at: when the last successful read was sent
+    :param witnessed: on the standby: when all witnesses had seen the claim in `record`
+    :param claims: on the primary: how many it has seen since it last served the app
     """
 
     node: str
-    record: Record | None = None
+    record: Optional[Record] = None
     since: float = 0.0
-    token: str | None = None
-    heard: float = -math.inf
+    token: Optional[str] = None
+    heard: float = 0.0
+    read_at: float = 0.0
+    witnessed: Optional[float] = None
+    claims: int = 0
 
 
-def observe(view: View, record: Record, now: float) -> View:
-    """Return the view after a consistent read whose response arrived at `now`."""
-    return view if record == view.record else replace(view, record=record, since=now)
+def observe(view: View, record: Record, asked: float, now: float) -> View:
+    """Return the view after a consistent read that was sent at `asked`, and whose response arrived at `now`."""
+    if record == view.record:
+        return replace(view, read_at=asked)
+    claims = view.claims
+    if record.primary != view.node:
+        claims = 0
+    elif record.claimed:
+        claims += 1
+    return replace(view, record=record, since=now, read_at=asked, witnessed=None, claims=claims)
+
+
+def hear(view: View, sender: str, is_serving: bool, until: float) -> View:
+    """
+    Return the view after a ping. A primary that cannot serve the app must not keep the standby from taking over.
+
+    :param is_serving: the sender has the lease, and has mounted the data
+    :param until: when the silence begins
+    """
+    is_sign_of_life = is_serving and view.record and view.record.primary == sender
+    return replace(view, heard=until) if is_sign_of_life else view
 
 
 def is_primary(view: View) -> bool:
@@ -105,29 +137,61 @@ def renewal(view: View, token: str, asked: float, timing: Timing) -> float | Non
     return asked + timing.lease if is_primary(view) and token == view.token else None
 
 
-def answers(view: View, token: str) -> bool:
-    """Return whether this node, as the standby, may answer a ping, and so promises not to take over yet."""
+def answers(view: View, token: str, now: float, timing: Timing) -> bool:
+    """Return whether this node may answer a ping, and so promises that nobody takes over within a lease."""
     record = view.record
-    return bool(record and record.standby == view.node and record.token == token and not record.claimed)
+    if not record or record.token != token or record.claimed:
+        return False
+    if view.node in record.witnesses:
+        return now - view.read_at < timing.vouch
+    return view.node == record.standby
 
 
-def next_record(view: View, now: float, timing: Timing, copy: str, may_claim: bool) -> Record | None:
+def confirmation(view: View, now: float, timing: Timing) -> Record | None:
+    """Return the record that a healthy primary writes to get a lease again; None if it writes nothing."""
+    record = view.record
+    if not record or record.primary != view.node or is_primary(view):
+        return None
+    # Resetting the previous claim has not brought the app back. The wait ends, because the standby may die too.
+    is_standbys_turn = record.claimed and view.claims > 1 and now - view.since < timing.vouch + 2 * timing.takeover
+    return None if is_standbys_turn else replace(record, claimed=False)
+
+
+def claim_time(view: View, timing: Timing) -> float:
+    """Return when the standby may claim the record, unless it gets a sign of life before."""
+    return max(view.since, view.heard) + timing.silence
+
+
+def takeover_time(view: View, timing: Timing) -> float:
+    """Return when the standby that has read its claim may take over."""
+    # This node has answered pings until that read, and each witness until it saw the claim or its last read expired.
+    last_answer = view.since + timing.vouch
+    if view.witnessed is not None:
+        last_answer = min(last_answer, view.witnessed)
+    return last_answer + timing.takeover
+
+
+def failover_step(view: View, now: float, timing: Timing, copy: str, may_claim: bool) -> Record | None:
     """
-    Return the record that a healthy node writes next, with a new token; None if it writes nothing.
+    Return the record that a healthy standby writes next: the claim or the takeover; None if it writes nothing.
 
     :param copy: this node's newest snapshot, or ""
     :param may_claim: see `failover_blocker`
     """
     record = view.record
-    if record and record.primary == view.node:
-        return None if is_primary(view) else replace(record, claimed=False)
     if not (record and record.standby == view.node and copy):
         return None
     if record.claimed:
-        # Counted from the read, because this node has answered pings until then.
-        return handed_over(record, view.node, copy) if now - view.since >= timing.takeover else None
-    is_silent = now - max(view.since, view.heard) >= timing.silence
-    return replace(record, claimed=True) if is_silent and may_claim else None
+        return handed_over(record, view.node, copy) if now >= takeover_time(view, timing) else None
+    return replace(record, claimed=True) if may_claim and now >= claim_time(view, timing) else None
+
+
+def with_witnesses(record: Record, managers: Iterable[str]) -> Record:
+    """Return the record with the site's other managers as witnesses. A claim keeps those that may have answered."""
+    if record.claimed:
+        return record
+    others = set(managers) - {record.primary, record.standby}
+    return replace(record, witnesses=tuple(sorted(others)))
 
 
 def with_standby(record: Record, node: str) -> Record:
@@ -144,14 +208,14 @@ def failover_blocker(is_manual: bool, copy_age: float | None, problem: str, timi
     """
     Return why a standby would not take over by itself, or "".
 
-    :param copy_age: seconds since the primary has last confirmed the copy; None if not since this daemon's start.
+    :param copy_age: seconds since the primary has last confirmed the copy; None if not since this node's boot.
         After a power cut of the whole house, the primary may merely boot more slowly, and it has the newer data
     :param problem: why this node could not run the app
     """
     if is_manual:
         return "its failover is manual"
     if copy_age is None:
-        return "the standby has restarted since the last copy"
+        return "the standby has rebooted since the last copy"
     if copy_age > timing.max_lag:
         return f"the copy is more than {timing.max_lag / 60:g} minutes behind"
     if problem:

@@ -3,30 +3,50 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
 from dataclasses import asdict
+from typing import Any
 
-from omega.apps.replicas import ReplicationError
-from omega.core import consul_agent, local_api
+from omega.apps.replicas import UPGRADE_HINT, ReplicationError
+from omega.core import consul_agent, local_api, schema
 from omega.replication.protocol import Record
 
 PREFIX = "rpiomega/replicas/"  # omega.consul.policies.REPLICAS
 TIMEOUT = 4.0  # seconds
+# The defaults of these would mean that replication was switched off, which deletes the copies.
+_REQUIRED = schema.Keys({"epoch": int, "primary": str, "standby": str})
 
 
-def read() -> dict[str, Record]:
+def read(app: str) -> Record:
     """
-    Return the records by app. Raise ReplicationError.
+    Return an app's record; an empty one if it has none. Raise ReplicationError.
 
     In the default mode, a deposed leader may answer with old data (developer.hashicorp.com/consul/api-docs/features/
     consistency).
     """
-    entries = _request("GET", "?recurse&consistent").data or []
-    values = {entry["Key"]: json.loads(base64.b64decode(entry["Value"])) for entry in entries}
-    return {
-        entry["Key"].removeprefix(PREFIX): Record(**values[entry["Key"]], index=entry["ModifyIndex"])
-        for entry in entries
-    }
+    entries = _request("GET", f"{app}?consistent").data
+    return _decode(entries[0]) if entries else Record()
+
+
+def read_all() -> dict[str, Record]:
+    """Return the readable records by app. Raise ReplicationError."""
+    found = {}
+    for entry in _request("GET", "?recurse&consistent").data or []:
+        with contextlib.suppress(ReplicationError):
+            found[entry["Key"].removeprefix(PREFIX)] = _decode(entry)
+    return found
+
+
+def _decode(entry: dict[str, Any]) -> Record:
+    try:
+        value = json.loads(base64.b64decode(entry["Value"]))
+        _REQUIRED(value, "record")
+        record: Record = schema.decode(Record, {**value, "index": entry["ModifyIndex"]}, "record", strict=False)
+    except (TypeError, ValueError) as error:
+        cause = f"Consul's key {entry['Key']} is unreadable ({error})"
+        raise ReplicationError("consul", cause, UPGRADE_HINT) from None
+    return record
 
 
 def write(app: str, record: Record) -> None:

@@ -8,7 +8,7 @@ import os
 import time
 from dataclasses import dataclass, replace
 
-from omega.apps import lease
+from omega.apps import lease, replicas
 from omega.apps.replicas import ReplicaState
 from omega.apps.runtime import App
 from omega.core import events
@@ -56,7 +56,7 @@ class Replica:
         self.pool = AppPool(name)
         self.member = Member(name, node, timing, self._is_healthy)
         self.volume = Volume(self.app, self.member, self.pool)
-        self.transfer = TransferState()
+        self.transfer = TransferState(name)
         self.primary = Primary(self.volume, self.transfer)
         self.standby = Standby(self.volume, self.transfer)
         self.resignation = Resignation(self.member)
@@ -66,15 +66,41 @@ class Replica:
     # -- the daemon's loops --------------------------------------------------------------------------------
 
     def decide(self) -> None:
-        """Write the record that the protocol asks for, if any. The caller has just read it, under `Member.consul`."""
-        if not self._is_healthy():
-            return
+        """Read the record, and write the one that the protocol asks for, if any."""
+        record = self.member.refresh()
+        if record.primary == self.node and self._is_healthy():
+            self._confirm()
+        elif self._misses_primary() and self._is_healthy():
+            self._fail_over()
+            self.member.show_claim()
+
+    def decision_interval(self) -> float:
+        """Return the seconds between two calls of `decide`. No step of a failover waits for a whole tick."""
+        return self.timing.tick / 5 if self._misses_primary() else self.timing.tick
+
+    def _misses_primary(self) -> bool:
+        record = self.member.record
+        is_claim_near = lease.now() + self.timing.tick >= protocol.claim_time(self.member.view, self.timing)
+        return record.standby == self.node and (record.claimed or is_claim_near)
+
+    def _confirm(self) -> None:
+        with self.member.consul:
+            view = self.member.view
+            updated = protocol.with_witnesses(self.member.record, replicas.settings()["managers"])
+            if record := protocol.confirmation(view, lease.now(), self.timing):
+                log.info("%s: confirming the record", self.name)
+                self.member.write(record)
+            elif protocol.is_primary(view) and updated != view.record:
+                self.member.write(updated)
+
+    def _fail_over(self) -> None:
         may_claim = self.standby.may_claim()
-        record = protocol.next_record(self.member.view, lease.now(), self.timing, self.pool.newest, may_claim)
+        copy = self.pool.newest
+        record = protocol.failover_step(self.member.view, lease.now(), self.timing, copy, may_claim)
         if record is None:
             return
-        if record.epoch == self.member.record.epoch:
-            log.info("%s: %s the record", self.name, "claiming" if record.claimed else "confirming")
+        if record.claimed:
+            log.info("%s: claiming the record", self.name)
             self.member.write(record)
         else:
             log.warning("%s: taking over from %s", self.name, record.standby)
@@ -149,7 +175,8 @@ class Replica:
         is_tolerated = problem == host.DOCKER_STOPPED and self.member.record.primary == self.node
         if (problem and not is_tolerated) or self.resignation.is_in_effect():
             return False
-        return self.member.record.primary != self.node or self.volume.has_data()
+        # `has_data` lists the app's directory, which btrfs locks for as long as a snapshot takes.
+        return self.member.record.primary != self.node or fence.is_mounted(self.name) or self.volume.has_data()
 
     # -- the operations that span both roles ---------------------------------------------------------------
 
@@ -162,9 +189,7 @@ class Replica:
         """Wait until this node has mounted the app's data, and Swarm pins the app here."""
 
         def is_ready() -> bool:
-            with self.member.consul:
-                self.member.refresh()
-                self.decide()
+            self.decide()
             self.follow()
             return self.app.is_leased() and self._label_check.epoch == self.member.record.epoch
 

@@ -113,7 +113,7 @@ class Standby:
     # -- taking over ---------------------------------------------------------------------------------------
 
     def reported_copy_age(self) -> float | None:
-        """Return the copy's age in seconds for the status. After a restart, the wall clock gives an estimate."""
+        """Return the copy's age in seconds for the status. After a reboot, the wall clock gives an estimate."""
         age = self.transfer.copy_age()
         newest = self.pool.newest
         if age is None and newest:
@@ -128,6 +128,8 @@ class Standby:
             version = self.pool.version(self.pool.newest)
         if not version:
             return "the standby has no copy"
+        if lease.now() - self.member.view.read_at > 2 * self.member.timing.vouch:  # longer than any election
+            return "the standby cannot read the app's record in Consul"
         is_manual = AppVersion.from_text(version).replicate == MANUAL
         problem = _node_problem() or self.transfer.problem
         return protocol.failover_blocker(is_manual, self.transfer.copy_age(), problem, self.member.timing)
@@ -158,7 +160,7 @@ class Standby:
         hint = "if it is running, repair its connection to the standby; otherwise see `rpiomega status`"
         failure = ReplicationError("refused", f"{record.primary} has not given up {self.app.name}", hint)
         timing = self.member.timing
-        timeout = timing.reboot + timing.silence + timing.takeover + 4 * timing.tick
+        timeout = timing.reboot + timing.silence + timing.vouch + timing.takeover + 4 * timing.tick
         self._is_forced = True
         try:
             until(lambda: self.member.record.primary == node, timeout, failure=failure)

@@ -84,6 +84,7 @@ class Volume:
         with self.lock:
             if not self.app.is_leased():
                 raise ReplicationError("refused", f"this node has no lease for {self.app.name}", "rpiomega status")
+            self.member.refresh()  # without Consul, fail before the app is stopped
             staging = f"{self.app.folder}.new"
             live = self.pool.live
             try:
