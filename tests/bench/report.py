@@ -175,7 +175,7 @@ def _replication_goals(results: dict) -> list[tuple[str, float, str, str, float]
     values = collections.defaultdict(lambda: MISSING, results.get("replication", {}).get("values", {}))
     longer = {key: values[key] - values["restart"] for key in ("failover", "move")}
     return [
-        ("A failover, against the app's restart", longer["failover"], "s longer", "at most", 120),
+        ("A failover, against the app's restart", longer["failover"], "s longer", "at most", 60),
         ("Writes lost in a failover", values["lost"], "s", "at most", 75),
         ("A planned move of a replicated app, against its restart", longer["move"], "s longer", "at most", 10),
         ("Writes to the primary's card, against ext4", values["primary"] / values["ext4"], "times", "at most", 3),
