@@ -19,6 +19,9 @@ BYTES_PER_SECOND = 10_000_000
 WRITES_PER_SECOND = 500
 CGROUPS = Path("/sys/fs/cgroup")
 BLKIO = CGROUPS / "blkio"  # exists only with cgroup v1
+# On a board, this script limits the pool's write-back cache. In a container, it finds /sys read-only.
+POOL_SCRIPT = "/usr/local/lib/rpiomega/pool.sh"
+LIMIT_CACHE = f"[ ! -e {POOL_SCRIPT} ] || unshare --mount sh -c 'mount -o remount,rw /sys && {POOL_SCRIPT}'"
 
 
 def slow_down(lab: Lab, node: str) -> None:
@@ -30,6 +33,7 @@ def slow_down(lab: Lab, node: str) -> None:
     speed_up(lab, node)
     container = pi.find(engine.connect(), lab, node)
     device = engine.run(container, ["mountpoint", "--fs-devno", diary.CARD])
+    engine.run(container, LIMIT_CACHE)
     root = BLKIO if BLKIO.exists() else CGROUPS
     cgroups = list(root.glob(f"*/*{container.id}*"))
     if not cgroups:

@@ -29,6 +29,7 @@ replication.units:
     - template: jinja
     - context:
         programs: {{ omega.consul.programs }}
+        interval: {{ replication.interval }}
         library: {{ omega.package.library | json }}
     - mode: '0644'
     - require:

@@ -120,6 +120,7 @@ site:
     image: traefik:v3.7.20
   replication:
     size: ''
+    interval: 60
   monitoring:
     node: ''
     alerts:

@@ -15,7 +15,7 @@ from rpiomega_lab import diary
 from rpiomega_lab.diary import APP
 
 # The lease and the takeover are the product's. Only the waits of several minutes are shorter.
-TIMING = Timing(reboot=40, copy=10, max_lag=80, replace_standby=90)
+TIMING = Timing(reboot=40, copy=10, check=10, max_lag=80, replace_standby=90)
 POOL = f"{layout.POOL}/{APP}"
 DROP_IN = "/etc/systemd/system/rpiomega-replication.service.d/faults.conf"
 

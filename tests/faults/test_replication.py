@@ -249,7 +249,7 @@ def test_r9_the_standbys_pool_fills(fault, cluster, client):
     filler = f"{layout.POOL}/filler"
     fault.undo_later("the filler", lambda: cluster.run(roles.standby, f"rm {filler} && sync"))
     fault.undo_later("the file", lambda: cluster.run(roles.primary, f"rm {FOLDER}/large"))
-    size = f"$(($(df -m --output=avail {POOL} | tail -n 1) - 140))M"
+    size = f"$(($(df -m --output=avail {POOL} | tail -n 1) - 90))M"  # and the ballast's 50
     cluster.run(roles.standby, f"fallocate -l {size} {filler}")
     fault.begins("the standby's pool has room for less than a new file of the app")
     cluster.run(roles.primary, f"head -c 100M /dev/urandom > {FOLDER}/large")

@@ -1,5 +1,6 @@
 """`omega.replication.pool` on a real btrfs file system."""
 
+import mmap
 import os
 import pathlib
 import subprocess
@@ -7,7 +8,7 @@ import time
 
 import pytest
 
-from omega.apps import lease, replicas
+from omega.apps import replicas
 from omega.apps.checkpoints.backends import PoolSnapshot
 from omega.apps.checkpoints.model import POOL, Checkpoint, Tree
 from omega.apps.replicas import ReplicationError
@@ -15,6 +16,7 @@ from omega.apps.runtime import App
 from omega.core import layout
 from omega.replication import pool
 from omega.replication.pool import AppPool
+from omega.replication.space import Change
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="root is needed for mounts")
 
@@ -106,28 +108,49 @@ def test_a_failed_send_has_no_end_mark(primary):
         next(primary.send("missing", ""))
 
 
-def test_a_stream_that_was_too_large_waits_for_time_or_space(primary, standby, monkeypatch):
-    def set_spare(size):
-        monkeypatch.setattr(pool, "spare_bytes", lambda: size)
+def test_a_change_is_measured_before_it_is_sent(primary, standby):
+    old = pathlib.Path(primary.live, "old")
+    old.write_bytes(bytes(100 * pool.SECTOR))
+    assert primary.measure(primary.begin_snapshot(primary.live, "1"), "") == Change(added=100 * pool.SECTOR)
+    copy(primary, standby)
+    old.unlink()
+    old.with_name("small").write_text("x")
+    change = primary.measure(primary.begin_snapshot(primary.live, "1"), primary.newest)
+    assert change == Change(added=pool.SECTOR, freed=100 * pool.SECTOR)
 
-    def filling_stream():
-        set_spare(-1)
-        yield b"data"
 
-    assert 0 < pool.used() < 0.5
-    assert 50e6 < pool.spare_bytes() < (1 - pool.used() - pool.RESERVE / 2) * (128 << 20)
-    set_spare(1000)
-    standby.require_space()
+def test_each_write_to_a_mapped_page_is_noticed_and_copied(primary, standby):
+    database = pathlib.Path(primary.live, "database")
+    database.write_bytes(bytes(pool.SECTOR))
+    with database.open("r+b") as file, mmap.mmap(file.fileno(), 0) as page:
+        for value in (1, 2):
+            page[0] = value
+            copy(primary, standby)
+            assert pathlib.Path(standby.path(standby.newest), "database").read_bytes()[0] == value
+        page[0] = 3
+        assert not primary.is_current(primary.newest)
+
+
+def test_a_copy_is_on_the_card_while_the_upload_of_another_app_is_not(primary, standby, short_folder, tmp_path):
+    content = os.urandom(500_000)
+    pathlib.Path(primary.live, "photo").write_bytes(content)
+    assert not pool.is_busy()
+    pathlib.Path(AppPool("other").create("live-1"), "upload").write_bytes(bytes(5_000_000))
+    copy(primary, standby)
+    assert pool.is_busy()
+
+    card = short_folder / "card"  # as a power cut would leave it
+    pool.run("cp", str(short_folder / "image"), str(card))
+    pool.run("btrfs", "restore", "--snapshots", str(card), str(tmp_path))
+    assert (tmp_path / "standby" / standby.newest / "photo").read_bytes() == content
+
+
+def test_a_copy_that_the_card_failed_to_write_is_not_kept(primary, standby, monkeypatch):
+    counters = iter([pool._write_errors(), ["write_errs 1", "flush_errs 0"]])
+    monkeypatch.setattr(pool, "_write_errors", lambda: next(counters))
     with pytest.raises(ReplicationError):
-        standby.receive(primary.begin_snapshot(primary.live, "1"), "1", filling_stream())
-    set_spare(2000 + pool.FREED)
-    standby.require_space()
-    set_spare(2000)
-    with pytest.raises(ReplicationError):
-        standby.require_space()
-    later = lease.now() + pool.FULL_RETRY + 1
-    monkeypatch.setattr(lease, "now", lambda: later)
-    standby.require_space()
+        copy(primary, standby)
+    assert standby.names("0.*") == []
 
 
 def test_a_read_only_or_missing_pool_is_a_problem(primary, short_folder, monkeypatch):

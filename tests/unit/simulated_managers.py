@@ -23,10 +23,11 @@ from omega.apps.replicas import ReplicationError
 from omega.apps.runtime import STATE_FILE, App
 from omega.core import events, files, layout, local_api, polling
 from omega.core.errors import Failure
-from omega.replication import daemon, fence, host, member, pool, records, replica, standby
+from omega.replication import daemon, fence, host, member, pool, records, replica, space, standby
 from omega.replication.protocol import Timing
 
 TIMING = Timing()
+FILE_SIZE = 15_000_000  # the bytes that each file counts for, in a pool of 1 GB
 
 
 class DirectoryPool(pool.AppPool):
@@ -48,6 +49,11 @@ class DirectoryPool(pool.AppPool):
 
     def nested(self):
         return [name for name in os.listdir(self.live) if name.startswith("subvolume")]
+
+    def measure(self, name, parent):
+        new = set(os.listdir(self.path(f"{name}.new")))
+        old = set(os.listdir(self.path(parent))) if parent else set()
+        return space.Change(added=FILE_SIZE * len(new - old), freed=FILE_SIZE * len(old - new))
 
     def send(self, name, parent):
         yield json.dumps(os.listdir(self.path(f"{name}.new"))).encode()
@@ -117,6 +123,7 @@ class Manager:
         self.problem = ""
         self.missing = ""
         self.verdicts = {}
+        self.free_bytes = 1e9
         self.boot()
 
     def boot(self):
@@ -231,7 +238,10 @@ class Cluster:
         patch(pool, "run", run_program)
         patch(pool, "copy_tree", copy_tree)
         patch(pool, "problem", lambda: "")
-        patch(pool, "spare_bytes", lambda: 1e9)
+        patch(pool, "is_busy", lambda: False)
+        patch(space, "total_bytes", lambda: 1e9)
+        patch(space, "free_bytes", lambda: self.current.free_bytes)
+        patch(daemon.Daemon, "_manage_space", lambda _: None)
         patch(member, "_in_background", lambda ask, node, wait=0: ask(node))
         patch(fence, "is_mounted", is_mounted)
         patch(fence, "unmount", unmount)

@@ -12,7 +12,7 @@ from simulated_managers import TIMING, Cluster, DirectoryPool
 
 from omega.apps import journal, lease, naming
 from omega.apps.replicas import AUTO, MANUAL, ReplicationError
-from omega.core import events, mounts, process
+from omega.core import events, files, mounts, process
 from omega.core.errors import Failure
 from omega.replication import host, pool
 
@@ -289,19 +289,19 @@ def test_a_shutdown_sends_the_last_write_and_leaves_time_for_a_reboot(cluster, a
 
 def test_a_label_that_was_moved_by_hand_returns(cluster, a, c):
     cluster.label = c
-    assert TICK < cluster.seconds_until(lambda: cluster.label is a) <= TIMING.copy
+    assert TICK < cluster.seconds_until(lambda: cluster.label is a) <= TIMING.check
 
 
 # -- copies ------------------------------------------------------------------------------------------------
 
 
-def test_copies_are_periodic_and_the_standby_keeps_the_parent(cluster, a, b, c):
+def test_copies_are_periodic_and_both_nodes_keep_only_the_last(cluster, a, b, c):
     a.write("second")
     cluster.seconds_until(lambda: "second" in b.snapshots()[-1])
     a.write("third")
     assert cluster.seconds_until(lambda: "third" in b.snapshots()[-1]) == TIMING.copy
     assert a.snapshots() == [{"first", "second", "third"}]
-    assert b.snapshots() == [{"first", "second"}, {"first", "second", "third"}]
+    assert b.snapshots() == [{"first", "second", "third"}]
     assert c.snapshots() == []
 
 
@@ -326,7 +326,7 @@ def test_the_age_of_a_copy_counts_from_before_the_snapshot(cluster, a, b, monkey
 
 def test_the_standby_syncs_its_copy_before_the_primary_deletes_the_parent(cluster, a, b, monkeypatch):
     synced = []
-    monkeypatch.setattr(DirectoryPool, "sync", lambda _: synced.append((a.snapshots(), b.snapshots()[-1])))
+    monkeypatch.setattr(files, "sync_folder", lambda _: synced.append((a.snapshots(), b.snapshots()[-1])))
     a.write("second")
     a.call("copy")
     assert any({"first"} in on_primary and "second" in on_standby for on_primary, on_standby in synced)
@@ -337,7 +337,7 @@ def test_a_failed_copy_is_reported_and_tried_again_early(cluster, a):
     cluster.after["receive"] = lose_response
     cluster.seconds_until(lambda: a.state().problem)
     assert a.snapshots() == [{"first"}]
-    assert cluster.seconds_until(lambda: not a.state().problem) == TIMING.copy / 4
+    assert cluster.seconds_until(lambda: not a.state().problem) == TIMING.check / 4
 
 
 def test_nothing_is_copied_during_a_deployment(cluster, a, b):
@@ -384,14 +384,11 @@ def test_a_stream_that_ends_after_the_claim_is_not_promoted(cluster, a, b, monke
     assert b.data() == {"first"}
 
 
-def test_a_bad_stream_or_a_full_pool_leaves_the_last_copy(cluster, a, b, monkeypatch):
+def test_a_bad_stream_leaves_the_last_copy(cluster, a, b):
     with fails("refused"):
         send_stream(a, b, name="../other")
     with fails("unreachable"):
         send_stream(a, b, stream=[b'["without the end mark"]'])
-    monkeypatch.setattr(pool, "spare_bytes", lambda: 0)
-    with fails("pool"):
-        send_stream(a, b)
     assert b.snapshots() == [{"first"}]
 
 

@@ -21,12 +21,12 @@ from omega.apps import lease, record_store, replicas, runtime
 from omega.apps.replicas import UPGRADE_HINT, PoolState, ReplicaState, ReplicationError
 from omega.core import files, layout, process
 from omega.core.errors import Failure
-from omega.replication import fence, host, pool, records
+from omega.replication import fence, host, pool, records, space
 from omega.replication.protocol import Timing
 from omega.replication.replica import Replica
 
 MOUNT_POOL = "/usr/local/lib/rpiomega/pool.sh"
-TIMING_VARIABLE = "RPIOMEGA_REPLICATION_TIMING"  # for tests: fields of `Timing` as JSON
+TIMING_VARIABLE = "RPIOMEGA_REPLICATION_TIMING"  # fields of `Timing` as JSON
 MAX_REQUEST = 1 << 24  # bytes
 WATCHDOG_INTERVAL = 2  # seconds; see WatchdogSec in the unit
 LOG_INTERVAL = 3600  # seconds between two lines about the same error
@@ -45,6 +45,7 @@ class Daemon:
     def __init__(self, node: str, timing: Timing) -> None:
         self.node = node
         self.timing = timing
+        self._ballast = space.Ballast()
         self._replicas: dict[str, Replica] = {}
         self._lock = threading.Lock()
 
@@ -70,6 +71,7 @@ class Daemon:
         _attempt(self._report)
         _attempt(self._discover_local)
         _repeat("pool", self._report, self.timing.tick)
+        _repeat("space", self._manage_space, self.timing.tick / 2)
         _repeat("records", self._discover, self.timing.tick)
 
     def shut_down(self) -> None:
@@ -133,11 +135,16 @@ class Daemon:
             if is_relevant and record_store.NAME.fullmatch(name):
                 self.replica(name)
 
+    def _manage_space(self) -> None:
+        if not pool.problem():
+            self._ballast.adjust()
+            space.reclaim()
+
     def _report(self) -> None:
         if not os.path.ismount(layout.POOL):  # its disk may appear late
             process.run([MOUNT_POOL], pool.TIMEOUT)
         apps = {replica.name: _state_of(replica) for replica in self._all()}
-        state = PoolState(host.problem(), pool.used() if os.path.ismount(layout.POOL) else 0.0, apps)
+        state = PoolState(host.problem(), space.used() if os.path.ismount(layout.POOL) else 0.0, apps)
         files.write(replicas.STATUS, json.dumps([lease.now(), asdict(state)]))
 
 

@@ -12,30 +12,37 @@ An app's subvolumes in this node's btrfs pool. Its directory there has:
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import functools
 import math
 import os
 import re
 import secrets
-import shutil
+import struct
 import subprocess
 import tempfile
 import time
+import uuid
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from datetime import datetime
 
-from omega.apps import lease, naming, replicas
+from omega.apps import naming, replicas
 from omega.apps.replicas import ReplicationError
 from omega.core import files, layout, process
+from omega.replication import space
+from omega.replication.space import Change
 
 SNAPSHOT = re.compile(r"\d{8}-[0-9a-f]{6}-[0-9a-f]{12}")
 TIMEOUT = 600.0  # seconds for a command of btrfs, which may wait for a slow card
 COPY_TIMEOUT = 7 * 86400.0
 BLOCK = 1 << 17  # bytes
-RESERVE = 0.1  # the share of the pool that copies leave to this node's own apps
-FULL_RETRY = 3600.0  # seconds after which a stream that was too large is tried again
-FREED = 50e6  # bytes: it is tried earlier once so much more is free
-FULL_HINT = "increase `replication.size`, or delete the kept snapshots that `rpiomega status` lists"
+SECTOR = 4096  # bytes
+BUSY = 4e6  # bytes that wait for the card
+BTRFS_IOC_FS_INFO = 0x8400941F  # linux/btrfs.h
+# The stream of `btrfs send` (btrfs-progs, Documentation/dev/dev-send-stream.rst):
+STREAM_HEADER_SIZE = 17
+COMMAND_HEADER = struct.Struct("<IHI")  # the length of the attributes, the command, a checksum
+UPDATE_EXTENT = 22  # stands for a write under --no-data. Its last attribute is the size, in 8 bytes
 
 
 def problem() -> str:
@@ -45,16 +52,10 @@ def problem() -> str:
     return "the pool is read-only" if os.statvfs(layout.POOL).f_flag & os.ST_RDONLY else ""
 
 
-def used() -> float:
-    """Return the share of the pool that is not available."""
-    usage = shutil.disk_usage(layout.POOL)
-    return 1 - usage.free / usage.total
-
-
-def spare_bytes() -> float:
-    """Return the free space without the RESERVE."""
-    usage = shutil.disk_usage(layout.POOL)
-    return usage.free - RESERVE * usage.total
+def is_busy() -> bool:
+    """Return whether so much data waits for the card that `AppPool.sync` would be slow. It chases a steady writer."""
+    counters = (_read_sysfs(f"allocation/data/{name}") for name in ("bytes_may_use", "bytes_reserved"))
+    return sum(int(counter or 0) for counter in counters) > BUSY
 
 
 def run(*command: str, timeout: float = TIMEOUT) -> str:
@@ -74,9 +75,9 @@ def copy_tree(source: str, target: str, free: float, stop: Callable[[], object])
     """
     size = int(process.run(["du", "--summarize", "--block-size=1", f"{source}/"], COPY_TIMEOUT).stdout.split()[0])
     if size > free:
-        shortage = f"its {size / 1e6:.0f} MB exceed the {free / 1e6:.0f} MB left"
+        shortage = f"its {size / 1e6:.0f} MB exceed the {max(free, 0) / 1e6:.0f} MB left"
         if target.startswith(layout.POOL):
-            raise ReplicationError("pool", f"{shortage} in the pool", FULL_HINT)
+            raise ReplicationError("pool", f"{shortage} in the pool", space.size_hint(size))
         raise ReplicationError("pool", f"{shortage} in {layout.APP_DATA}", "free some space")
     rsync = ["rsync", "-aHAXS", "--numeric-ids", "--delete", f"{source}/", f"{target}/"]
     process.run(rsync, COPY_TIMEOUT)  # fails if the app deletes a file meanwhile
@@ -97,9 +98,6 @@ class AppPool:
     def __init__(self, app: str) -> None:
         self.app = app
         self.folder = f"{layout.POOL}/{app}"
-        # Of the last stream that was too large: when it was aborted, and the `spare_bytes` before it.
-        self._overflow_at = -math.inf
-        self._overflow_spare = 0.0
 
     def path(self, name: str) -> str:
         """Return the path of an entry."""
@@ -174,12 +172,14 @@ class AppPool:
         return name
 
     def commit(self, name: str, keep: Collection[str] = ()) -> None:
-        """Mark a snapshot as complete, and delete the others, except `keep`."""
+        """Durably mark a snapshot as complete, and delete the others, except `keep`."""
         os.rename(self.path(f"{name}.new"), self.path(name))
-        needed = set()
-        for snapshot in (name, *keep):
-            needed.add(snapshot)
-            needed.add(_version_entry(snapshot))
+        self.keep_only([name, *keep])
+        files.sync_folder(self.folder)
+
+    def keep_only(self, snapshots: Collection[str]) -> None:
+        """Delete all other complete snapshots, and their versions."""
+        needed = {*snapshots, *map(_version_entry, snapshots)}
         entries = self.names() + self.names("version-.*")
         obsolete = [entry for entry in entries if entry not in needed]
         self.delete(*obsolete)
@@ -196,8 +196,13 @@ class AppPool:
         paths = [self.path(name) for name in names]
         if subvolumes := list(filter(os.path.isdir, paths)):
             run("btrfs", "subvolume", "delete", *subvolumes)
+            space.deleted.set()
         for path in paths:
             files.remove(path)
+
+    def delete_unfinished(self) -> None:
+        """Delete the snapshots that were begun or received, but not committed."""
+        self.delete(*self.names(rf"({SNAPSHOT.pattern}|flush)\.new"))
 
     def send(self, name: str, parent: str) -> Generator[bytes, None, None]:
         """Yield the stream of a begun snapshot: its difference to `parent`, if any. If complete, it ends with b""."""
@@ -208,35 +213,40 @@ class AppPool:
                 yield block
         yield b""
 
-    def require_space(self) -> None:
-        """Raise ReplicationError if the next stream would not fit. Each attempt wears the card."""
-        needed = 0.0
-        if lease.now() - self._overflow_at < FULL_RETRY:
-            needed = self._overflow_spare + FREED
-        if spare_bytes() <= needed:
-            raise ReplicationError("pool", "the pool is full", FULL_HINT)
+    def measure(self, name: str, parent: str) -> Change:
+        """Return what a begun snapshot changes against `parent`, if any. It reads only the metadata that differs."""
+        snapshot = self.path(f"{name}.new")
+        if not parent:
+            return Change(added=_content_size(snapshot))
+        return Change(
+            added=_content_size("-p", self.path(parent), snapshot),
+            freed=_content_size("-p", snapshot, self.path(parent)),
+        )
 
     def receive(self, name: str, version: str, stream: Iterable[bytes]) -> None:
         """Store the stream of `send` on the card, ready for `commit`. After any error nothing of it is left."""
         self._prepare(name, version)
-        spare = spare_bytes()
+        write_errors = _write_errors()
         try:
             with _btrfs("receive", "-e", self.folder) as program:
                 assert program.stdin
                 for block in stream:
-                    if spare_bytes() <= 0:
-                        self._overflow_at = lease.now()
-                        self._overflow_spare = spare
-                        raise ReplicationError("pool", "the pool is full", FULL_HINT)
                     program.stdin.write(block)
-            self.sync()
+            self._flush(f"{name}.new")
+            if _write_errors() != write_errors:
+                raise ReplicationError("pool", "the card has failed to write the copy", "see `dmesg`")
         except BaseException:
             self.delete(f"{name}.new")
             raise
 
+    def _flush(self, name: str) -> None:
+        """Write one subvolume to the card, without waiting for other apps. Only taking a snapshot does that."""
+        self.clone(self.path(name), "flush.new")
+        self.delete("flush.new")
+
     def _prepare(self, name: str, version: str) -> None:
         os.makedirs(self.folder, 0o700, exist_ok=True)
-        self.delete(*self.names(rf"{SNAPSHOT.pattern}\.new"))
+        self.delete_unfinished()
         if self.version(name) != version:
             files.write(self.path(_version_entry(name)), version, 0o600)
 
@@ -244,6 +254,36 @@ class AppPool:
 def _version_entry(snapshot: str) -> str:
     digest = snapshot.rpartition("-")[2]
     return f"version-{digest}"
+
+
+def _content_size(*arguments: str) -> int:
+    """Return the bytes of file content that `btrfs send` would send with these arguments, in whole sectors."""
+    sectors = 0
+    with _btrfs("send", "--quiet", "--no-data", *arguments) as program:
+        assert program.stdout
+        program.stdout.read(STREAM_HEADER_SIZE)
+        while len(header := program.stdout.read(COMMAND_HEADER.size)) == COMMAND_HEADER.size:
+            length, command, _ = COMMAND_HEADER.unpack(header)
+            attributes = program.stdout.read(length)
+            if command == UPDATE_EXTENT:
+                sectors += math.ceil(int.from_bytes(attributes[-8:], "little") / SECTOR)
+    return sectors * SECTOR
+
+
+def _write_errors() -> list[str]:
+    """Return the device's counters of failed writes. A snapshot succeeds even if its data could not be written."""
+    return re.findall(r"(?:write|flush)_errs \d+", _read_sysfs("devinfo/1/error_stats"))
+
+
+def _read_sysfs(name: str) -> str:
+    """Return one of the pool's files in sysfs (btrfs(5), SYSFS INTERFACE); "" if the kernel lacks it."""
+    descriptor = os.open(layout.POOL, os.O_RDONLY)
+    try:
+        info = fcntl.ioctl(descriptor, BTRFS_IOC_FS_INFO, bytes(1024))
+    finally:
+        os.close(descriptor)
+    file_system = uuid.UUID(bytes=info[16:32])
+    return files.read(f"/sys/fs/btrfs/{file_system}/{name}") or ""
 
 
 @functools.lru_cache(maxsize=32)

@@ -12,7 +12,8 @@ from omega.apps import journal, lease, naming, replicas
 from omega.apps.replicas import ReplicationError
 from omega.core import files
 from omega.core.errors import Failure
-from omega.replication import fence, protocol
+from omega.replication import fence, pool, protocol, space
+from omega.replication.space import Change
 from omega.replication.transfer import TransferState
 from omega.replication.volume import Volume
 
@@ -70,6 +71,7 @@ class Primary:
             except ReplicationError as error:
                 if error.kind != "busy":
                     self.transfer.problem = error.message
+                    self._unpin_deleted_files()
                 raise
             nested = self.pool.nested()[:MAX_NESTED_SHOWN]
             self.transfer.problem = "; ".join(f"{path!a} is a subvolume, which is not copied" for path in nested)
@@ -241,33 +243,66 @@ class Primary:
             version = self._version()
             common = set(their_snapshots) & set(self.pool.names())
             parent = max(common, default="")
-            if parent.endswith(naming.digest(version)) and self.pool.is_current(parent):
+            # In a busy pool, a needless snapshot is much faster than the proof that nothing has changed.
+            if parent.endswith(naming.digest(version)) and not pool.is_busy() and self.pool.is_current(parent):
                 name = parent
             else:
                 name = self.pool.begin_snapshot(self.pool.live, version)
         return Snapshot(name, parent, version, complete_at=now)
 
     def _send(self, node: str, snapshot: Snapshot) -> str:
-        """Call `Standby.receive` on a manager, and return its result."""
+        """Make a snapshot the only one of this node and of a manager. Return the result of `Standby.receive`."""
         try:
-            with contextlib.closing(self.pool.send(snapshot.name, snapshot.parent)) as stream:
-                problem: str = replicas.call(
-                    node,
-                    "receive",
-                    self.app.name,
-                    stream=stream if snapshot.is_new else (),
-                    name=snapshot.name,
-                    parent=snapshot.parent,
-                    version=snapshot.version,
-                    age=lease.now() - snapshot.complete_at,
-                )
+            problem = self._call_receive(node, snapshot)
         except Failure:
-            self.pool.delete(f"{snapshot.name}.new")
+            self.pool.delete_unfinished()
             raise
         if snapshot.is_new:
             self.pool.commit(snapshot.name)
+            # Only now may the receiver delete the parent. If it misses this call, the next copy tells it.
+            with contextlib.suppress(ReplicationError):
+                self._call_receive(node, replace(snapshot, parent=snapshot.name))
         self.transfer.complete_at = snapshot.complete_at
         return problem
+
+    def _call_receive(self, node: str, snapshot: Snapshot) -> str:
+        change = self.pool.measure(snapshot.name, snapshot.parent) if snapshot.is_new else Change()
+        with contextlib.closing(self.pool.send(snapshot.name, snapshot.parent)) as stream:
+            problem: str = replicas.call(
+                node,
+                "receive",
+                self.app.name,
+                stream=stream if snapshot.is_new else (),
+                name=snapshot.name,
+                parent=snapshot.parent,
+                version=snapshot.version,
+                age=lease.now() - snapshot.complete_at,
+                added=change.added,
+                freed=change.freed,
+            )
+        return problem
+
+    def _unpin_deleted_files(self) -> None:
+        """
+        In a full pool, replace the last snapshot if it holds much deleted data, although nobody takes the new one.
+
+        The standby keeps its copy, but the next one has to send all data. So a mere reboot of it is waited for.
+        """
+        if self._failing_since is None or lease.now() - self._failing_since < self.member.timing.reboot:
+            return
+        if space.spare_bytes() >= 0:
+            return
+        with self.app.locked(wait=False):
+            snapshot = self._take_snapshot(self.pool.names())
+        if not snapshot.is_new:
+            return
+        try:
+            freed = self.pool.measure(snapshot.name, snapshot.parent).freed
+            if freed > max(space.free_bytes(), space.EXHAUSTED):
+                log.warning("%s: the pool is full, so the last copied snapshot is deleted", self.app.name)
+                self.pool.commit(snapshot.name)
+        finally:
+            self.pool.delete_unfinished()
 
     def _version(self) -> str:
         if journal.phase(self.app.name) in journal.UNSETTLED:

@@ -20,7 +20,7 @@ from omega.apps.replicas import MAX_LAG
 @dataclass(frozen=True)
 class Timing:
     """
-    The intervals in seconds. All managers need the same values; only tests change them.
+    The intervals in seconds. All managers need the same values; only tests change any but `copy`.
 
     :param tick: between two reads of the records, and between two pings
     :param silence: without a sign of life, before the standby claims the record
@@ -29,7 +29,8 @@ class Timing:
     :param vouch: for which a witness answers after its last read; longer than an election of Consul (13 to 23 s were
         measured). A witness that cannot be shown the claim delays the takeover by as much
     :param reboot: added to `silence` after a clean shutdown
-    :param copy: between two copies
+    :param copy: between two copies: the site's `replication.interval`
+    :param check: between two checks of the node label, and of the standby's images
     :param replace_standby: for which a standby may fail before another manager gets a copy
     """
 
@@ -40,6 +41,7 @@ class Timing:
     vouch: float = 30
     reboot: float = 170
     copy: float = 60
+    check: float = 60
     max_lag: float = MAX_LAG
     replace_standby: float = 600
 

@@ -113,7 +113,7 @@ class Replica:
         epoch = self.member.record.epoch
         if self.app.is_leased() and self._label_check.is_due(epoch) and not host.problem():
             host.take_label(self.name)
-            self._label_check = Schedule(epoch, lease.now() + self.timing.copy)
+            self._label_check = Schedule(epoch, lease.now() + self.timing.check)
 
     def resign_if_unable(self) -> None:
         """As a primary that cannot serve the app, leave it to a standby that can."""
@@ -124,7 +124,7 @@ class Replica:
             self._maintenance = Schedule()  # the standby takes the last writes until it claims the record
 
     def maintain(self) -> None:
-        """Once in each `Timing.copy`: copy as the primary, pull as the standby, or delete what is no longer needed."""
+        """When it is due: copy as the primary, pull as the standby, or delete what is no longer needed."""
         record = self.member.record
         if record.primary == self.node and self.pool.live_epoch != record.epoch:
             return  # `follow` has not promoted the snapshot yet
@@ -133,7 +133,8 @@ class Replica:
         if record.epoch != self._maintenance.epoch:  # the failures were those of the former role
             self.transfer.problem = ""
             self.primary.forget_failures()
-        self._maintenance = Schedule(record.epoch, lease.now() + self.timing.copy)
+        interval = self.timing.copy if record.primary == self.node else self.timing.check
+        self._maintenance = Schedule(record.epoch, lease.now() + interval)
 
         if record.primary == self.node:
             self._copy_or_retry_early(record.epoch)
@@ -146,7 +147,7 @@ class Replica:
         try:
             self.primary.copy()
         except Failure:
-            self._maintenance = Schedule(epoch, lease.now() + self.timing.copy / 4)
+            self._maintenance = Schedule(epoch, lease.now() + self.timing.check / 4)
             raise
 
     def state(self) -> ReplicaState:

@@ -14,6 +14,7 @@ from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.replication import host, protocol
 from omega.replication.pool import SNAPSHOT
+from omega.replication.space import Budget, Change
 from omega.replication.transfer import TransferState
 from omega.replication.volume import Volume
 
@@ -27,6 +28,7 @@ class Standby:
         self.app = volume.app
         self.member = volume.member
         self.pool = volume.pool
+        self._budget = Budget()
         self._is_forced = False
         self._offered_at = lease.now()
 
@@ -62,14 +64,25 @@ class Standby:
         self._offered_at = lease.now()
         return self.snapshots()
 
-    def receive(self, sender: str, stream: Iterable[bytes], name: str, parent: str, version: str, age: float) -> str:
+    def receive(
+        self,
+        sender: str,
+        stream: Iterable[bytes],
+        name: str,
+        parent: str,
+        version: str,
+        age: float,
+        added: int = 0,
+        freed: int = 0,
+    ) -> str:
         """
-        Store the snapshot `name`, unless this node has it.
+        Store the snapshot `name`, unless this node has it. Delete those older than `parent`.
 
         :param sender: the name in the certificate of the calling manager
         :param stream: of `btrfs send`: the difference to the snapshot `parent`, or all data if that is ""
         :param version: the text of the `AppVersion` that wrote the data
         :param age: seconds since the snapshot had all of the app's writes
+        :param added: with `freed`, the stream's `Change`
         :return: why this node could not run the app, or ""
         :raises ReplicationError: the sender is not the primary, or the stream is incomplete or too large
         """
@@ -78,14 +91,16 @@ class Standby:
         if not SNAPSHOT.fullmatch(name):
             raise ReplicationError("refused", "invalid name of a snapshot")
         with self.transfer.lock:
+            self.pool.delete_unfinished()
+            if parent in self.snapshots():
+                self.pool.keep_only([snapshot for snapshot in self.snapshots() if snapshot >= parent])
             if name not in self.snapshots():
-                self.pool.require_space()
-                self.pool.receive(name, version, stream)
+                with self._budget.admit(Change(added, freed), stream) as admitted:
+                    self.pool.receive(name, version, admitted)
                 # A stream may take hours. After a takeover, the commit would delete the promoted snapshot.
                 self._require_sender(sender)
                 # If the response is lost, the primary has only the parent.
                 self.pool.commit(name, keep=[parent])
-                self.pool.sync()
             self.transfer.complete_at = complete_at
             self._offered_at = lease.now()
         return _node_problem() or self.transfer.problem

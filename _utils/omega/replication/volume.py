@@ -18,7 +18,7 @@ from omega.apps.replicas import ReplicationError
 from omega.apps.runtime import STATE_FILE, App
 from omega.core import files, layout, mounts, service_data
 from omega.core.polling import until
-from omega.replication import fence, host, pool
+from omega.replication import fence, host, pool, space
 from omega.replication.member import Member
 from omega.replication.pool import AppPool
 from omega.replication.protocol import Record
@@ -125,12 +125,11 @@ class Volume:
         os.makedirs(folder, 0o700, exist_ok=True)
         try:
             imported = self.pool.create("import.new")
-            pool.copy_tree(folder, imported, pool.spare_bytes(), self.stop)
+            pool.copy_tree(folder, imported, space.spare_bytes(), self.stop)
             base = self.pool.begin_snapshot(imported, self._installed_with(mode))
             self.pool.commit(base)
         finally:
             self.pool.delete("import.new")
-        self.pool.sync()
         self.member.write(Record(record.epoch + 1, self.member.node, base=base, index=record.index))
         self._promote(self.member.record)
         files.remove_tree(self._set_aside())

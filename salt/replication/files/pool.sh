@@ -45,6 +45,15 @@ if ! mountpoint --quiet $pool; then
     losetup --direct-io=on "$(findmnt --noheadings --output SOURCE $pool)" 2>/dev/null || true
 fi
 
+# A snapshot waits for the app's cached writes, which could take a card minutes. Linux before 6.2 has only the ratio,
+# and applies it only once the whole cache is half full (Documentation/ABI/testing/sysfs-class-bdi).
+cache=/sys/fs/btrfs/$(blkid --probe --match-tag UUID --output value $image)/bdi
+if [ -w "$cache/strict_limit" ] && echo 32000000 >"$cache/max_bytes"; then
+    echo 1 >"$cache/strict_limit"
+elif [ -w "$cache/max_ratio" ]; then
+    echo 5 >"$cache/max_ratio"
+fi
+
 if [ $# = 1 ] && [ "$size" != "$current" ]; then
     losetup --set-capacity "$(findmnt --noheadings --output SOURCE $pool)"
     btrfs --quiet filesystem resize max $pool >&2

@@ -34,7 +34,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
         if pool.problem:
             yield Finding(node, "pool", "error", f"it takes no part in replication: {pool.problem}", GUIDE)
         elif pool.used > replicas.FULL:
-            hint = "increase `replication.size` in the site file, then rpiomega apply"
+            hint = "delete files of a replicated app, or increase `replication.size` and run rpiomega apply"
             yield Finding(node, "pool-full", "warning", f"its pool is {pool.used:.0%} full", hint)
         for app, name in [(app, name) for app, state in pool.apps.items() for name in state.kept]:
             path = f"{layout.POOL}/{app}/{name}"
