@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 
 from omega.apps import lease
-from omega.core import files, layout, schema, units
+from omega.core import files, layout, rfc3339, schema, units
 from omega.core.errors import ClassifiedFailure
 from omega.core.schema import Name
 
@@ -220,7 +220,7 @@ class Replicas:
         state = self.apps[app]
         # The query of a dead primary times out long after the standby has answered.
         copied = self.asked - (self.standby_copy(app) or 0.0)
-        when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(copied))
+        when = rfc3339.local(copied)
         age = units.short_age(time.time() - copied)
         return (
             f"{app} starts on {state.standby} with its data as of {when} ({age} ago); "

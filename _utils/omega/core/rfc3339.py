@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from datetime import datetime
 
 _SECOND = re.compile(r"(?:[ T]\d\d:\d\d:|T\d{4})\d\d(?![.,\d])")
@@ -21,7 +22,8 @@ def seconds(text: str) -> float:
 
 def local(timestamp: float) -> str:
     """Format a Unix time in this machine's time zone, as `typed` reads it."""
-    return datetime.fromtimestamp(timestamp).isoformat(" ", "seconds")
+    # A node can report a year that `datetime` refuses.
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(timestamp))
 
 
 def typed(text: str, now: float) -> float:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from omega.core import rfc3339
 from omega.core.backup_disk import DiskLocation
-from omega.core.rfc3339 import seconds
 from rpiomega.actions import master_archive
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.backup_access import OLD_MASTER_NOTE, KeyRevocation
@@ -200,10 +199,12 @@ def _describe_backup(repositories: Repositories, name: str, at: float) -> str:
     """Return the time and the groups of the backup that a node would get."""
     if name not in repositories.kit["nodes"]:
         return "not in the kit: would start without data"
-    snapshots = [snapshot for snapshot in repositories.snapshots(name) if not at or seconds(snapshot["time"]) <= at]
+    snapshots = [
+        snapshot for snapshot in repositories.snapshots(name) if not at or rfc3339.seconds(snapshot["time"]) <= at
+    ]
     if not snapshots:
         return "no backup from that time or earlier: would start without data"
     tags = [dict(tag.partition("=")[::2] for tag in snapshot.get("tags") or ()) for snapshot in snapshots]
     groups = sorted(tag["group"] for tag in tags if tag.get("run") == tags[-1].get("run") and tag.get("group"))
-    created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds(snapshots[-1]["time"])))
+    created = rfc3339.local(rfc3339.seconds(snapshots[-1]["time"]))
     return f"backup of {created}: {', '.join(groups)}"

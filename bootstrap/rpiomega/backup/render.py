@@ -11,6 +11,7 @@ from rich.console import Console
 from rich.table import Table
 
 from omega.apps.stays import AppBackup
+from omega.core import rfc3339
 from rpiomega.health.finding import Finding
 from rpiomega.health.status.cells import backup_cells
 from rpiomega.health.terminal import print_findings
@@ -52,7 +53,7 @@ def print_snapshots(console: Console, by_node: dict[str, list[dict[str, Any]]]) 
     table = _table("NODE", "TIME", "GROUP", "MODE", "SNAPSHOT", "RUN", "FROM")
     for name, snapshots in by_node.items():
         for snapshot in sorted(snapshots, key=lambda snapshot: snapshot["time"]):
-            created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(snapshot["time"]))
+            created = rfc3339.local(snapshot["time"])
             cells = [snapshot["group"], snapshot["mode"], snapshot["id"][:8], snapshot["run"], snapshot.get("target")]
             table.add_row(name, created, *cells)
     console.print(table)
@@ -64,7 +65,7 @@ def print_app_backups(console: Console, backups: list[AppBackup]) -> None:
     """Print the backups of one app."""
     table = _table("TIME", "NODE", "TARGET", "SIZE", "NOTE")
     for backup in backups:
-        created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(backup.time))
+        created = rfc3339.local(backup.time)
         note = f"without {', '.join(backup.missing)}" if backup.missing else ""
         table.add_row(created, backup.node, backup.target, size(backup.size), note)
     console.print(table)

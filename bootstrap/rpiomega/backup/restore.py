@@ -166,7 +166,7 @@ def refusal(request: RestoreRequest, preview: dict[str, Any]) -> NodeError | Non
 
 def describe(node: str, result: dict[str, Any]) -> list[str]:
     """Return the report of a restore as lines: a heading, the actions, and the items that were not restored."""
-    created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(result["time"]))
+    created = rfc3339.local(result["time"])
     amount = f"{count(result['files'], 'file')}, {size(result['bytes'])}"
     lines = [f"{node}: {result['what']}: snapshot {result['snapshot'][:8]} of {created}, {amount}"]
     lines += [f"  {local(action)}" for action in result["actions"]]

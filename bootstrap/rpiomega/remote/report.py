@@ -7,7 +7,6 @@ breaks, with which a node could print a line that seems to be about another node
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Iterable
 from typing import TextIO
 
@@ -31,7 +30,7 @@ def local(text: str) -> str:
 
     def convert(match: re.Match[str]) -> str:
         try:
-            return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(rfc3339.seconds(match[0])))
+            return rfc3339.local(rfc3339.seconds(match[0]))
         except ValueError:  # there is no such date
             return match[0]
 

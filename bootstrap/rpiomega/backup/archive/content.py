@@ -9,11 +9,10 @@ import json
 import posixpath
 import tarfile
 import tempfile
-import time
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 
-from omega.core import layout
+from omega.core import layout, rfc3339
 from omega.core.service_data import within
 from rpiomega.errors import Refused
 from rpiomega.node.steps.master_restore import MasterFile
@@ -66,7 +65,7 @@ class MasterArchive:
 
     def describe(self) -> str:
         """Return the master, the cluster, the number of files and the local time of creation, in one line."""
-        created = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(self.created))
+        created = rfc3339.local(self.created)
         files = count(sum(item.kind == "file" for item in self.files), "file")
         return f"master {self.site.master.name} of cluster {self.site.cluster}, {files}, saved {created}"
 
