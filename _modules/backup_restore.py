@@ -118,7 +118,7 @@ def volume(name, at=None, dry_run=False, force=False):
 
 
 @execution.errors_of_node
-def node(at=None, dry_run=False, force=False, only=(), app="", snapshots=()):
+def node(at=None, dry_run=False, force=False, only=(), app="", snapshots=(), skip=()):
     """Restore this node's backup on its replacement board: `backup.paths` outside /etc, then all volumes.
 
     Current data that differs is kept as NAME.before-restore-DATE. A failed item does not stop the others. Login
@@ -132,6 +132,7 @@ def node(at=None, dry_run=False, force=False, only=(), app="", snapshots=()):
     :param only: list of names from `left` of an earlier restore; by default, everything is restored
     :param app: for `rpiomega restore app`: the app whose data `only` lists
     :param snapshots: the IDs of that app's backup, from `backup.list_apps` or `transfer`
+    :param skip: list of the folders and volumes of the apps that other nodes have now
     :return: dict: what, run (ID), snapshot, time, files, bytes, actions (one line per step), kept, seconds and left
         (items not restored: name, why, hint, failed); the exit code is 1 if an item failed
     :raises CommandExecutionError: there is no backup; the repository cannot be read
@@ -143,9 +144,10 @@ def node(at=None, dry_run=False, force=False, only=(), app="", snapshots=()):
         salt-call --local backup_restore.node dry_run=True
     """
     options = RestoreOptions(at, bool(dry_run), bool(force), snapshots=tuple(snapshots))
+    repository = restic.node_repository()
     with _optional_engine() as (client, problem):
         report = restore_node.NodeRestore(
-            restic.node_repository(), client, settings.load(), options, settings.BackupDirs(), problem, only or (), app
+            repository, client, settings.load(), options, settings.BackupDirs(), problem, only or (), app, skip
         ).run()
     if report["stopped"] or any(item["failed"] for item in report["left"]):
         __context__["retcode"] = 1

@@ -197,6 +197,26 @@ def move(daemon, tmp_path, monkeypatch):
     shutil.rmtree(root)
 
 
+def test_a_new_card_of_the_old_node_neither_gets_the_app_nor_is_told_to_restore_it(move):
+    node = move.old
+
+    def restore(*skip):
+        return NodeRestore(node.repository, node.client, node.settings, RestoreOptions(), node.dirs, skip=skip).run()
+
+    assert any(line.startswith(f"skip volume {move.folder}:") for line in restore(str(move.folder))["actions"])
+    assert not move.folder.exists()
+
+    move.folder.mkdir()
+    (move.folder / "file").write_text("saved")
+    container = node.container(mounts=[Mount("/data", str(move.folder), type="bind")])
+    node.run()
+    container.remove(force=True)
+    shutil.rmtree(move.folder)
+    node.run()
+    assert f"volume {move.folder}" in [item["name"] for item in restore()["left"]]
+    assert f"volume {move.folder}" not in [item["name"] for item in restore(str(move.folder))["left"]]
+
+
 def test_the_new_node_restores_the_app_and_gets_nothing_else(move):
     ids = move.transfer()
     assert move.restore(move.new, ids, move.photos)["left"] == []

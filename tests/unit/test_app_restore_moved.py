@@ -92,6 +92,16 @@ def test_a_replaced_node_gets_an_app_that_it_had_not_backed_up(monkeypatch, has_
         assert_restored(cluster)
 
 
+@pytest.mark.parametrize(("holder", "down", "is_skipped"), [("b", "a", True), ("b", "ab", False), ("a", "", False)])
+def test_a_replaced_node_does_not_get_an_app_that_runs_elsewhere(monkeypatch, holder, down, is_skipped):
+    cluster = lost(replicate=AUTO)
+    cluster.labels = {naming.label_of(APP): holder}
+    cluster.down = set(down)
+    monkeypatch.setattr(action, "SshCluster", lambda session: cluster)
+    monkeypatch.setattr(records, "read", lambda session: {APP: cluster.record})
+    assert (FOLDER in action.data_of_other_nodes(None, "a")) == is_skipped
+
+
 def test_the_master_remembers_an_apps_nodes_beyond_its_removal(tmp_path, monkeypatch):
     monkeypatch.setattr(record_store, "PILLAR_CACHE", str(tmp_path))
     secrets = str(tmp_path)

@@ -42,6 +42,7 @@ class Cluster:
     def __init__(self):
         self.events, self.restored, self.failed, self.not_saved, self.marker = [], {}, [], "", ""
         self.warnings = []
+        self.skipped = []
 
     def of(self, name):
         return [operation for node, operation in self.events if node in (name, "*")]
@@ -58,6 +59,7 @@ class Cluster:
 
     def restore(self, _session, row, request):
         self.events.append((row.name, request.scope))
+        self.skipped += request.skip
         if request.scope == self.not_saved:
             raise restore.BackupNotFound("no snapshot")
         left = self.failed if request.scope == "node" else []
@@ -93,6 +95,7 @@ def cluster(monkeypatch):
     monkeypatch.setattr(board, "probe", lambda *_: board.NewBoard("", [], "", blank, cluster.marker))
     monkeypatch.setattr(restore, "run", cluster.restore)
     monkeypatch.setattr(recovery, "restore_moved_apps", lambda *_: [])
+    monkeypatch.setattr(recovery, "data_of_other_nodes", lambda *_: ["moved_data"])
     monkeypatch.setattr(live, "write", cluster.record("secrets", 0))
     monkeypatch.setattr(KeyRevocation, "_run", cluster.record("b2_key"))
     monkeypatch.setattr(apply.Bootstrap, "run", bootstrap)
@@ -281,3 +284,10 @@ def test_steps_and_changes_are_only_in_the_log(cluster, recover, capsys, tmp_pat
     output, log = capsys.readouterr().out, (tmp_path / "m.log").read_text()
     assert "an internal" not in output and str(tmp_path) in output
     assert "an internal step" in log and "an internal change" in log
+
+
+def test_only_a_replacement_leaves_out_the_apps_of_other_nodes(cluster, session):
+    restore_all(session)
+    assert cluster.skipped == []
+    replace(session, "w")
+    assert cluster.skipped == ["moved_data"]

@@ -95,6 +95,11 @@ class Placement:
         entries = [node for node_id, node in self.swarm.nodes.items() if self.node_name(node_id) == name]
         return any(not node.down and not node.in_maintenance for node in entries)
 
+    def is_down(self, name: str) -> bool:
+        """Return whether a node is a member of the swarm, and the managers have lost contact with it."""
+        entries = [node for node_id, node in self.swarm.nodes.items() if self.node_name(node_id) == name]
+        return bool(entries) and all(node.down for node in entries)
+
     def holder(self, app: str) -> str:
         """Return the node that an app's folder belongs on, also after `rm`; "" if there is none."""
         if node_id := self._labelled(app):

@@ -104,6 +104,7 @@ class NodeRestore:
     :param problem: why Docker is not available
     :param only: restore only these items, as named in the report of an earlier restore; empty for all
     :param app: restore the data of this app, which `only` lists, from the `options.snapshots`
+    :param skip: the folders and volumes of the apps that other nodes have now
     """
 
     def __init__(
@@ -116,6 +117,7 @@ class NodeRestore:
         problem: str = "",
         only: Iterable[str] = (),
         app: str = "",
+        skip: Iterable[str] = (),
     ):
         self.repository = repository
         self.client = client
@@ -125,6 +127,7 @@ class NodeRestore:
         self.dirs = dirs
         self.problem = problem
         self.only = set(only)
+        self.skip = tuple(skip)
         named = named_paths(settings)
         if app:  # then `only` comes from the master's record, whose paths the owner has allowed
             volumes = tuple(item.removeprefix("volume ") for item in self.only)
@@ -202,6 +205,9 @@ class NodeRestore:
         """Return whether an item is to be restored, given its alternative names."""
         self._matched |= self.only.intersection(names)
         return not self.only or bool(self.only.intersection(names))
+
+    def _has_moved(self, volume: str) -> bool:
+        return any(within(volume, root) for root in self.skip)
 
     # -- files and directories ------------------------------------------------------------------------------
 
@@ -301,6 +307,9 @@ class NodeRestore:
             for name in names:
                 if not self._is_selected(group, f"volume {name}"):
                     continue
+                if self._has_moved(name):
+                    self.report["actions"].append(f"skip volume {name}: its app is on another node now")
+                    continue
                 if name == consul_agent.VOLUME:  # the agent replicates current data from the other servers
                     self._not_restored(
                         f"volume {name}", "Consul replicates its data from the other servers", "`rpiomega help restore`"
@@ -355,8 +364,16 @@ class NodeRestore:
                 name = group.partition(":")[2]
                 if any(catalog.has_volume(other, name) for other in groups.values()):
                     continue  # saved as part of another group
+                if self._has_moved(name):
+                    continue
                 cause = f"not in this backup run; last backed up at {catalog.format_time(catalog.time_of(snapshot))}"
-                self._not_restored(f"volume {name}", cause, f"rpiomega restore volume {name} --node {self.node}")
+                self._not_restored(f"volume {name}", cause, self._older_volume_hint(name))
+
+    def _older_volume_hint(self, name: str) -> str:
+        app = os.path.basename(name)
+        if name == naming.folder_of(app):  # usually the app has left this node, and has newer data elsewhere
+            return f"only if `rpiomega status` reports the data of {app} as missing: rpiomega restore app {app}"
+        return f"rpiomega restore volume {name} --node {self.node}"
 
     def _merge_report(self, result: RestoreReport) -> None:
         self.report["files"] += result.files

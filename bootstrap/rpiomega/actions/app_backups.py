@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from omega.apps.stays import AppBackup
 from omega.core import rfc3339
+from rpiomega.actions.managers import connect_master
 from rpiomega.errors import Refused
 from rpiomega.remote import boundary, report
 from rpiomega.remote.node import Event, Node
@@ -21,7 +22,7 @@ def list_all(session: Session, apps: Collection[str], source: str = "") -> dict[
         if event["event"] == "note" and event["text"] not in notes:  # each node's repository lacks the same target
             notes.append(event["text"])
 
-    master = Node(session.master().remote, on_event, session.wait)
+    master = Node(connect_master(session).remote, on_event, session.wait)
     listed = master.call("backup.list_apps", names=list(apps), source=source, local=True, read_only=True)
     for note in notes:
         session.warn(f"warning: {note}")

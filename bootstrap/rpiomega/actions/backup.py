@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 from omega.core.generations import EXPOSED, key_path
 from omega.core.schema import Keys, Timestamp
+from rpiomega.actions.managers import NodeDown, connect_unless_down
 from rpiomega.actions.states import apply_on_node, apply_states
 from rpiomega.backup import phrase, runs
 from rpiomega.backup.account import Account, AdminKey
@@ -104,16 +106,38 @@ def _deliver_keys(session: Session, names: list[str]) -> None:
     bulk.check()
 
 
-def run(session: Session, names: list[str], job: str) -> tuple[dict[str, dict[str, Any]], Bulk]:
-    """Run a ``backup`` or a ``drill`` on nodes.
+@dataclass(frozen=True)
+class JobReport:
+    """The outcome of `run`.
 
-    :return: the result of each node that has one, even if its run failed; and the Bulk, for the caller to check
+    :param bulk: for the caller to check
+    :param results: of each node that has one, even if its run failed
+    :param skipped: the nodes that are down
     """
+
+    bulk: Bulk
+    results: dict[str, dict[str, Any]] = field(default_factory=dict)
+    skipped: list[str] = field(default_factory=list)
+
+
+def run(session: Session, names: list[str], job: str, skip_down: bool = False) -> JobReport:
+    """Run a ``backup`` or a ``drill`` on nodes. `skip_down`: a node that is down is no error."""
     session.require_backups()
-    results: dict[str, dict[str, Any]] = {}
-    bulk = session.bulk(names, quiet=True)
-    bulk.run(lambda row: runs.run(session, row, job, results), session.pool.cancel)
-    return results, bulk
+    report = JobReport(session.bulk(names, quiet=True))
+
+    def run_on_node(row: Row) -> None:
+        try:
+            node = connect_unless_down(session, row.name, row)
+        except NodeDown:
+            if not skip_down:
+                raise
+            row.show("skipped: it is down")
+            report.skipped.append(row.name)
+        else:
+            runs.run(node, row, job, report.results)
+
+    report.bulk.run(run_on_node, session.pool.cancel)
+    return report
 
 
 def read_state(session: Session, row: Row) -> BackupState:
@@ -126,7 +150,7 @@ def read_states(session: Session, names: list[str]) -> tuple[dict[str, BackupSta
     states: dict[str, BackupState] = {}
 
     def query(row: Row) -> None:
-        states[row.name] = read_state(session, row)
+        states[row.name] = connect_unless_down(session, row.name, row).step(ReadBackupState(), dry_run=True)
 
     return states, session.run(names, query, quiet=True).errors
 

@@ -2,11 +2,51 @@
 
 from __future__ import annotations
 
+import contextlib
+
+from omega.apps.placement import Placement, SwarmListing
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.step import Step
+from rpiomega.node.steps.service_list import ListServices
 from rpiomega.node.steps.services import IsManager
+from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node, Result
 from rpiomega.remote.session import Session
+from rpiomega.remote.ssh_errors import SshError
+
+
+class NodeDown(SshError):
+    """A node does not answer, and the swarm lists it as down."""
+
+
+def connect_unless_down(session: Session, name: str, row: Row | None = None) -> Node:
+    """Like `Session.node`, but raise NodeDown instead of waiting for a node that the swarm has lost too."""
+    try:
+        node = session.node(name, row, wait=0)
+    except SshError as error:
+        if error.kind in ("unreachable", "silent") and _is_down(session, name):
+            down = NodeDown(error.kind, f"{error.message}, and the swarm lists it as down", "rpiomega status")
+            down.subject = name
+            down.__notes__ = getattr(error, "__notes__", [])
+            raise down from None
+        return session.node(name, row)
+    node.wait = session.wait
+    return node
+
+
+def connect_master(session: Session) -> Node:
+    """Call `connect_unless_down` for the master."""
+    return connect_unless_down(session, session.site.master.name)
+
+
+def _is_down(session: Session, name: str) -> bool:
+    addresses = {node.name: node.address for node in session.site.nodes.values()}
+    for manager in session.site.managers:
+        if manager.name != name:
+            with contextlib.suppress(NodeError):
+                listed = session.node(manager.name, wait=0).step(ListServices(), dry_run=True)
+                return Placement(addresses, SwarmListing(listed.nodes, {})).is_down(name)
+    return False
 
 
 def connect(session: Session, name: str, wait: float | None = None) -> Node:
@@ -32,7 +72,7 @@ def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
     """
     name, manager, _ = query_manager(session, IsManager(), avoid)
     if name != session.site.master.name:
-        session.master()  # fail before any change, and not with the timeout of ``salt-call``
+        connect_master(session)  # fail before any change, and not with the timeout of ``salt-call``
     return name, manager
 
 

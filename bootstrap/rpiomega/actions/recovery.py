@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.core import built_images, consul_agent, layout
@@ -17,7 +17,7 @@ from omega.core.errors import Failure
 from rpiomega.actions import build, master_archive
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.backup_access import lend_access
-from rpiomega.actions.deploy.restore import restore_moved_apps
+from rpiomega.actions.deploy.restore import data_of_other_nodes, restore_moved_apps
 from rpiomega.actions.states import StateRun, apply_on_node, apply_states
 from rpiomega.backup import restore
 from rpiomega.backup.discovery import list_disk
@@ -46,12 +46,14 @@ class Recovery:
     :param failure_hint: the next step if a folder or volume cannot be restored
     :param at: restore the newest backups up to this time, in seconds since 1970; 0: the newest
     :param skip_failed: continue even if a folder or volume cannot be restored
+    :param has_survivors: other nodes have kept running, and may have taken apps over
     """
 
     session: Session
     failure_hint: str
     at: float = 0.0
     skip_failed: bool = False
+    has_survivors: bool = False
     lost: list[str] = field(default_factory=list)  # one line for each item that was not restored
     down: list[str] = field(default_factory=list)  # one line for each service that is not running
     outdated: list[str] = field(default_factory=list)  # one line for each app that lacks its newest backup
@@ -166,6 +168,8 @@ class Recovery:
         if request is None:
             self.session.say(f"{row.name}: folders and volumes: already restored")
             return
+        if self.has_survivors:
+            request = replace(request, skip=data_of_other_nodes(self.session, row.name))
         try:
             result = self._restore(row, request)
         except restore.BackupNotFound as error:

@@ -50,6 +50,7 @@ class RestoreRequest:
     :param only: the folders and volumes of a node that failed in an earlier restore; empty: all
     :param app: the app that has the file, or whose data `only` lists
     :param snapshots: the IDs of that app's backup; see `rpiomega.actions.app_backups`
+    :param skip: the folders and volumes that a node does not get back, because other nodes have their apps
     """
 
     scope: str
@@ -62,6 +63,7 @@ class RestoreRequest:
     only: list[str] = field(default_factory=list)
     app: str = ""
     snapshots: list[str] = field(default_factory=list)
+    skip: list[str] = field(default_factory=list)
 
 
 def remaining(restored: dict[str, Any], at: float = 0.0) -> RestoreRequest | None:

@@ -12,17 +12,16 @@ from rpiomega.health.doctor.backup import backup_hint, drill_hint, failure_cause
 from rpiomega.node.backup import UNITS
 from rpiomega.node.steps.backup import BackupFollow, BackupFollowResult, BackupStart
 from rpiomega.remote.bulk import Row
-from rpiomega.remote.session import Session
+from rpiomega.remote.node import Node
 
 
-def run(session: Session, row: Row, job: str, results: dict[str, dict[str, Any]]) -> None:
+def run(node: Node, row: Row, job: str, results: dict[str, dict[str, Any]]) -> None:
     """Start a job on a row's node, or attach to the running job, and wait until it ends.
 
     :param job: ``backup`` or ``drill``
     :param results: receives the job's result (as in state.json) under the node's name, even if the job failed
     :raises NodeError: the job failed, or ended without a result
     """
-    node = session.node(row.name, row)
     node.on_event = lambda event: row.event({**event, "step": job})  # in place of our steps' names
     started = node.step(BackupStart(job))
     if started.attached:

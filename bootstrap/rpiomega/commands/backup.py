@@ -40,6 +40,7 @@ def backup() -> None:
 def now(session: Session, nodes: tuple[str, ...]) -> None:
     """Back up all nodes, or those named, and wait for the result.
 
+    A node that is down is skipped with a warning, unless you name it.
     The backups continue on the nodes if this command is interrupted or loses its connection. Run it again to reattach.
     """
     with on_interrupt("Backups that have started continue: `rpiomega backup now` reattaches."):
@@ -61,17 +62,24 @@ def drill(session: Session, nodes: tuple[str, ...]) -> None:
 
 
 def _run(session: Session, nodes: tuple[str, ...], job: str) -> None:
-    results, bulk = backups.run(session, session.select_backed_up(nodes), job)
+    outcome = backups.run(session, session.select_backed_up(nodes), job, skip_down=not nodes)
+    bulk = outcome.bulk
     if session.as_json:
         errors = {name: {"message": error.message, "hint": error.hint} for name, error in bulk.errors.items()}
-        options.print_json({"results": results, "errors": errors})
+        options.print_json({"results": outcome.results, "errors": errors, "skipped": sorted(outcome.skipped)})
     else:
-        for name, result in results.items():
+        for name, result in outcome.results.items():
             session.say(f"{name}: {render.summary(job, result)}")
             lines = render.group_lines(result, brief=True) if job == "backup" else render.drill_lines(result)
             for line in lines:
                 session.say(f"  {line}")
         session.say(*bulk.notes())
+    command = "now" if job == "backup" else job
+    for name in sorted(outcome.skipped):
+        session.warn(
+            f"warning: {name} is down and was skipped: the data that only it has is not in this {job}",
+            f"  next: `rpiomega status` lists the apps that wait for it; later: rpiomega backup {command} {name}",
+        )
     bulk.check()
 
 

@@ -9,7 +9,7 @@ import click
 
 from rpiomega.actions import app_files
 from rpiomega.actions import restore as action
-from rpiomega.actions.deploy.restore import AppRestoreRequest, restore_app, select_file_backup
+from rpiomega.actions.deploy.restore import AppRestoreRequest, data_of_other_nodes, restore_app, select_file_backup
 from rpiomega.actions.restore_cluster import ClusterRestoreRequest, restore_cluster
 from rpiomega.apps.locations import AppPath
 from rpiomega.backup import restore as restores
@@ -124,7 +124,10 @@ def node(session: Session, name: str, at: float, force: bool) -> None:
     Without --at this uses the last backup of the previous card. Folders below /etc are not restored; everything that is
     skipped is listed. A current file that differs is kept as NAME.before-restore-DATE.
     """
-    _restore(session, session.select_one(name), RestoreRequest("node", at=at, dry_run=session.dry_run, force=force))
+    name = session.select_one(name)
+    session.require_confirmable()
+    skip = data_of_other_nodes(session, name)
+    _restore(session, name, RestoreRequest("node", at=at, dry_run=session.dry_run, force=force, skip=skip))
 
 
 def _restore(session: Session, node: str, request: RestoreRequest) -> None:

@@ -322,10 +322,23 @@ class CopyToStandby(Operation):
         try:
             standby = cluster.call(self.node, control.call_replica, self.app, "copy", {})
         except Failure as error:
+            if absent := self._absent_standby(cluster):  # as after a failover, for which the deployment is not to blame
+                cause = f"its standby {absent} is down; see `rpiomega status`"
+                cluster.warn(f"warning: {self.app} cannot fail over at present: {cause}")
+                return
             error.add_note(f"{self.app} runs, but cannot fail over until this is solved; its node keeps trying")
             raise
         how = "takes over" if self.mode == replicas.AUTO else "takes over with `rpiomega move`"
         cluster.say(f"{standby} has a copy, and {how} if {self.node} fails")
+
+    def _absent_standby(self, cluster: Cluster) -> str:
+        """Return the app's standby if the swarm lists it as down, or ""."""
+        down = [node for node in cluster.site.managers if cluster.placement.is_down(node)]
+        if not down:
+            return ""
+        pool = cluster.query(self.node, control.read_pool) or replicas.PoolState()
+        standby = pool.apps.get(self.app, replicas.ReplicaState()).standby
+        return standby if standby in down else ""
 
 
 @dataclass

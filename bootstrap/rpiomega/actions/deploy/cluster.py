@@ -164,7 +164,7 @@ class SshCluster(Cluster):
             raise NodeError(cause, "see `df -h`", subject=node)
 
     def back_up(self, nodes: list[str]) -> dict[str, str]:
-        _, bulk = backup.run(self.session, nodes, "backup")
+        bulk = backup.run(self.session, nodes, "backup").bulk
         if self.session.pool.stop.is_set():
             bulk.check()  # an interrupted backup has no error
         return {node: str(error) for node, error in bulk.errors.items()}

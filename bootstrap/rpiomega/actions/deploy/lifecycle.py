@@ -127,6 +127,9 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
     if with_data:
         # The former nodes of an app have copies too. Any node may have the volumes of a stack.
         nodes = [node for node in cluster.site.addresses if holder in ("", node) or placement.node_id(node)]
+        for node in sorted(cluster.site.addresses.keys() - nodes):
+            cause = f"{node} is not in service, and keeps any older copy of {name}"
+            cluster.warn(f"warning: {cause}; run the same command again when it is back")
         volumes = _stack_volumes(cluster, name, record)
         facts = replace(facts, volumes=volumes, data=cluster.query_all(nodes, storage.find, name, volumes))
 

@@ -17,6 +17,7 @@ from omega.apps import in_progress
 from omega.apps.in_progress import DeploymentProgress
 from omega.core.polling import until
 from omega.core.process import last_line
+from rpiomega.actions.managers import connect_master
 from rpiomega.errors import NodeError, Refused
 from rpiomega.remote import boundary
 from rpiomega.remote.session import Session
@@ -66,7 +67,7 @@ def hold(session: Session, name: str, timeout: float) -> Iterator[DeploymentLock
     if session.dry_run:
         yield DeploymentLock(name)
         return
-    master = session.master().remote
+    master = connect_master(session).remote
     other = f"another command that changes {name}"
     refusal = in_progress.refusal(name)
     holder = until(lambda: _acquire(master, name), timeout, other, retry_on=(), failure=refusal, report=session.say)

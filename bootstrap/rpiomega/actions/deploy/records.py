@@ -6,7 +6,7 @@ from omega.apps import naming, record_store
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.rpc import Request
 from omega.core import layout, routes
-from rpiomega.actions.managers import connect_manager
+from rpiomega.actions.managers import connect_manager, connect_master
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.steps.apps import ChangeApps
 from rpiomega.remote.node import Event, Node
@@ -30,7 +30,7 @@ def read(session: Session, name: str = "*") -> dict[str, DeploymentRecord]:
     """Return {name: record} of one deployment, or of all. A damaged record counts as absent."""
     pattern = record_store.path(layout.SECRETS, name)
     script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ basename "$file" .json && cat "$file" && echo; }}; done'
-    lines = _output(session.master().remote, script).splitlines()
+    lines = _output(connect_master(session).remote, script).splitlines()
     return record_store.parse_all(dict(zip(lines[::2], lines[1::2])))
 
 

@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
-from omega.apps import record_store, stays
+from omega.apps import naming, record_store, stays
 from omega.apps.plans.restore import RestoreFacts, choose_node, plan_restore
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.stays import AppBackup
@@ -94,6 +94,27 @@ def select_file_backup(app: DeployedApp, request: RestoreRequest) -> RestoreRequ
         session.warn(*app_backups.describe(version.name, backup), f"would copy {path} from it to {app.node}")
         return None
     return replace(request, snapshots=app_backups.provide(session, version.name, backup, app.node, path))
+
+
+def data_of_other_nodes(session: Session, node: str) -> list[str]:
+    """Return the folders and volumes of the apps whose data is on a running node other than `node`.
+
+    Without an answer of the swarm and the master, return none: an unused copy does less harm than a missing one.
+    Host paths are left out, because other apps of `node` may use the same paths.
+    """
+    try:
+        placement = SshCluster(session).placement
+        deployed = records.read(session)
+    except Failure:
+        return []
+    data = []
+    for app, record in deployed.items():
+        if record.version and placement.holder(app) != node and not placement.is_lost(app):
+            data.append(naming.folder_of(app))
+            # A volume with a name of the owner's choice may also exist on `node`, for another app.
+            volumes = [volume["name"] for volume in record.version.own_volumes()]
+            data += [name for name in volumes if name.startswith(f"{app}_")]
+    return data
 
 
 def restore_moved_apps(session: Session, nodes: Collection[str], at: float) -> list[str]:

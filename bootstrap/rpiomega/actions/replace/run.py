@@ -148,7 +148,7 @@ class Replacement:
         self.name = request.name
         self.new_swarm = request.new_swarm
         self.files = files
-        self.recovery = Recovery(session, FAILURE_HINT, request.at)
+        self.recovery = Recovery(session, FAILURE_HINT, request.at, has_survivors=True)
         self.removal = Removal(session, RemovalRequest(self.name, replace=True))
         self.keys = KeyRevocation(session, [self.name], request.admin_key, stolen_master=request.compromised)
         self.resumed = False
