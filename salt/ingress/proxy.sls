@@ -56,7 +56,9 @@ ingress.middlewares:
             rpiomega-nobody:
               loadBalancer: {passHostHeader: true}
           serversTransports:
-            rpiomega-self-signed: {insecureSkipVerify: true}
+            rpiomega-self-signed:
+              insecureSkipVerify: true
+              forwardingTimeouts: {dialTimeout: 2s, idleConnTimeout: 2s}  # as in files/compose.jinja
     - require:
       - file: ingress.directories
 

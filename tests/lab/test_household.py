@@ -220,14 +220,15 @@ def test_the_page_and_one_alert_outlast_the_monitoring_node(cluster, tmp_path):
     cluster.wait("a copy since the standby's reboot", lambda: cluster.on(SECOND, count_restarts) == "0")
     with cluster.powered_off(MASTER):
         cut = time.time()
-        page = cluster.wait_for_tile(diary.APP, "Down")
+        page = cluster.wait_for_tile(diary.APP, "back in about a minute")
         assert 'http-equiv="refresh"' in cluster.unavailable(diary.HOST_NAME)
         assert page.count('<span class="badge">error') == 1 and MASTER in dashboard_data.sections(page)["summary"]
         cluster.screenshot("node-down", page, tmp_path)
         page = cluster.wait_for_tile(diary.APP, "Running", 240)
         assert f"{diary.APP} failed over from {MASTER}" in dashboard_data.sections(page)["events"]
         cluster.screenshot("after-failover", page, tmp_path)
-        (alert,) = cluster.phone.take_messages(1)
+        failover, alert = sorted(cluster.phone.take_messages(2), key=lambda message: diary.APP not in message["title"])
+        assert f"rpiomega kept ls {diary.APP}" in failover["message"]
         assert MASTER in alert["title"] and alert["time"] - cut < cluster.lab.timeout(180)
     resolved = f"Resolved: {alert['title']}"
     cluster.wait(resolved, lambda: resolved in [message["title"] for message in cluster.phone.take_messages()], 180)

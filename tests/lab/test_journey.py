@@ -29,6 +29,7 @@ import port_scan
 import pytest
 import thief
 import yaml
+from failover_reports import FailoverReports
 from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
 from ntfy import TOPIC, Ntfy
 from public_keys import public_key
@@ -583,9 +584,9 @@ def node_of_app(cluster, app):
     return node
 
 
-def restore_miniflux_from(cluster, former_node):
+def restore_miniflux_from(cluster, former_node, *options):
     miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "Mistake"}))
-    assert former_node in cluster.must("restore", "app", "miniflux", "--yes")
+    assert former_node in cluster.must("restore", "app", "miniflux", "--yes", *options)
     assert categories(cluster) == {"All", "Boards", "Moved"}
 
 
@@ -600,16 +601,20 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     cluster.on(app["replica"]["standby"], "docker system prune --all --force")
     cluster.must("backup", "now", VICTIM)
     phone, others = Ntfy(cluster.lab), cluster.others(VICTIM)
+    reports = FailoverReports(cluster, "miniflux", VICTIM)
     with cluster.powered_off(VICTIM):
+        reports.await_forecast()
         cluster.wait(
             f"the swarm to report {VICTIM} as down",
             lambda: any(row.startswith(f"{VICTIM} Down") for row in cluster.swarm_nodes()),
         )
         status = cluster.rpiomega("status", "--json")
-        sections = dashboard_data.sections(ingress.dashboard(cluster.lab, password(cluster)))
-        request = cluster.lab.address(ingress.HOST), "household-api.local", cluster.lab.ca_file, "GET", "/"
-        assert b'http-equiv="refresh"' in ingress.request(*request, timeout=60, statuses=(503,))
+        page = ingress.dashboard(cluster.lab, password(cluster))
+        sections = dashboard_data.sections(page)
+        reports.check_during(status, page, plain_host="household-api.local")
         assert {"Boards", "Moved"} <= categories(cluster, timeout=180)
+        reports.check_backup()
+        later_page = ingress.dashboard(cluster.lab, password(cluster))
         failover, alert = sorted(phone.take_messages(2), key=lambda message: "miniflux" not in message["title"])
         assert cluster.running("db", others) == [], "the database runs on a node that does not have its data"
         for host in (ingress.HOST, APP_HOST):
@@ -618,7 +623,7 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
         own_address = cluster.lab.address(APP_HOST)
         assert urls.request(f"http://{own_address}:8070/healthcheck").ok
         assert ingress.request(own_address, "miniflux.local", cluster.lab.ca_file, "GET", "/healthcheck") == b"OK"
-        restore_miniflux_from(cluster, VICTIM)
+        restore_miniflux_from(cluster, VICTIM, "--at", reports.cut_at)
     assert VICTIM in alert["title"] and node_of_app(cluster, "miniflux") in failover["title"]
     assert status.returncode == 1
     findings = json.loads(status.stdout)["findings"]
@@ -628,6 +633,7 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     assert cluster.node_of("db") == VICTIM
     cluster.wait_healthy()
     assert [message["title"] for message in phone.take_messages(1)] == [f"Resolved: {alert['title']}"]
+    reports.check_loss(failover, later_page)
 
 
 @needs_ca

@@ -15,6 +15,7 @@ import pytest
 import yaml
 from alerts_minion import NODES, Minion, alertmanager_command
 
+from omega.apps import replicas
 from omega.apps.unattended import notices
 from omega.core import local_api
 from omega.core.polling import until
@@ -175,6 +176,13 @@ def test_the_deputy_sends_one_alert_for_a_dead_monitoring_node_and_none_for_a_re
     assert deputy("off", 150) == deputy("off", 900) == deputy("broken", 900) == ["NodeDown"]
     assert until(lambda: receiver.requests, 30) == [("webhook", "NodeDown")]
     assert deputy("ok", 15) == [] and deputy("broken", 630) == ["MonitoringDown"]
+
+
+def test_the_deputy_reports_only_a_failover_that_prometheus_has_missed(deputy, monkeypatch):
+    state = replicas.ReplicaState(2, "pi3", "pi1", failover_age=70, loss=replicas.Loss("pi1", 1000, 1060))
+    monkeypatch.setattr(replicas, "read_status", lambda: replicas.PoolState(apps={"shop": state}))
+    assert deputy("ok", 15) == deputy("off", 30) == []
+    assert deputy("off", 60) == ["FailedOver"]
 
 
 def test_the_deputy_respects_a_silence_and_a_maintenance(deputy, tmp_path):

@@ -6,6 +6,7 @@ import pytest
 import yaml
 from alerts_minion import NODES, Minion, program
 
+from omega.apps.replicas import Loss
 from omega.core import silence
 
 MANAGERS = ("pi1", "pi2", "pi3")
@@ -71,10 +72,10 @@ class History:
         labels = {"job": "node", "node": node, "role": "manager" if node in MANAGERS else "worker", **dict(labels)}
         return {"series": metric + selector(labels), "values": " ".join(values)}
 
-    def expect(self, minutes, sent, firing=None):
+    def expect(self, minutes, sent, firing=None, texts=()):
         """Assert which alerts were sent, each exactly once, and which are firing at some minutes.
 
-        An alert is written as "NAME", "NAME node=NODE" or "NAME service=SERVICE".
+        An alert is written as "NAME", "NAME node=NODE" or "NAME service=SERVICE". `texts`: promtool's alert_rule_test.
         """
 
         def check(expression, minute, alerts):
@@ -91,7 +92,7 @@ class History:
         checks = [check("last_over_time(ALERTS[1d])", minutes, sent)]
         checks += [check("ALERTS", minute, alerts) for minute, alerts in (firing or {}).items()]
         series = [self._series(*key, changes, minutes) for key, changes in self.changes.items()]
-        test = {"interval": "30s", "input_series": series, "promql_expr_test": checks}
+        test = {"interval": "30s", "input_series": series, "promql_expr_test": checks, "alert_rule_test": list(texts)}
         path = self.rules.with_name("test.yml")
         path.write_text(
             yaml.safe_dump({"rule_files": [str(self.rules)], "evaluation_interval": "15s", "tests": [test]})
@@ -248,7 +249,19 @@ def test_a_failover_is_one_alert_and_its_absent_standby_none(history):
     history.set("pi3", "rpiomega_replication_failover_age_seconds", 100, (7, 15), service="shop")
     history.set("pi3", "rpiomega_replication_has_standby", 0, (7, 17), service="shop")
     history.set("pi3", "rpiomega_replication_copy_age_seconds", 400, (11, 17), service="shop")
-    history.expect(20, [PI2_DOWN, "FailedOver node=pi3 service=shop"], {17: [PI2_DOWN]})
+    loss = Loss("pi2", 250, 400)
+    labels = {"service": "shop", "former_primary": loss.node, "description": loss.describe()}
+    history.set("pi3", "rpiomega_replication_loss_info", 1, (7, 10), **labels)  # then pi2 reports no change
+    alert = {
+        "exp_labels": {"cluster": "omega", "node": "pi3", "service": "shop", "severity": "warning", "since": "420"},
+        "exp_annotations": {
+            "summary": "shop has failed over to pi3",
+            "details": f"Its {loss.describe()}.",
+            "next": loss.hint("shop"),
+        },
+    }
+    text = {"alertname": "FailedOver", "eval_time": "7m", "exp_alerts": [alert]}
+    history.expect(20, [PI2_DOWN, "FailedOver node=pi3 service=shop"], {17: [PI2_DOWN]}, [text])
 
 
 def test_a_full_pool_on_the_standby_alerts_and_then_the_old_copy(history):

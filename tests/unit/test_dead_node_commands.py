@@ -72,7 +72,7 @@ def test_a_node_that_only_the_workstation_cannot_reach_fails_the_backup(run):
 )
 def test_a_command_that_needs_the_dead_node_fails_at_once(run, command):
     done, waited = run(command)
-    assert (done.exit_code, waited, "rpiomega replace m" in done.stderr) == (1, 0, True), done.output
+    assert (done.exit_code, waited, "lists it as down" in done.stderr) == (1, 0, True), done.output
 
 
 def test_only_a_dead_standby_excuses_the_missing_copy_of_a_deployment():

@@ -205,7 +205,7 @@ def test_only_the_leader_requests_the_urls_and_an_app_has_its_own_name(manager, 
 @pytest.mark.parametrize(("phase", "can_alert"), [("starting", False), ("resuming", True), ("", True)])
 def test_a_slow_new_version_starts_no_alert(collector, monkeypatch, tmp_path, phase, can_alert):
     app = AppState(services={"web": ServiceState(UNHEALTHY)}, phase=phase)
-    replica = SimpleNamespace(leased=True, standby="b", problem="", copy_age=900, failover_age=None)
+    replica = SimpleNamespace(leased=True, standby="b", problem="", copy_age=900, failover_age=None, loss=None)
     pool = SimpleNamespace(problem="", used=0.1, apps={"shop": replica})
     monkeypatch.setattr(collector.inspection, "states", lambda: {"shop": app})
     monkeypatch.setattr(collector.naming, "gate_of", lambda _: tmp_path)

@@ -23,7 +23,9 @@ from rpiomega.apps import app, compose
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput
 from rpiomega.health.status import replication as findings
+from rpiomega.health.status.view import ClusterView
 from rpiomega.node.steps.apps import ReadPool
+from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.service_list import ListServices, NodeDetails, ServiceList
 from rpiomega.remote import reach
 from rpiomega.site import Site
@@ -143,7 +145,7 @@ def pools(**states):
     ],
 )
 def test_findings(reported, expected):
-    cluster = SimpleNamespace(site=site(), facts={node: SimpleNamespace(pool=pool) for node, pool in reported.items()})
+    cluster = ClusterView(site(), {node: ClusterStatus(pool=pool) for node, pool in reported.items()}, {})
     assert [(found.node, found.check, found.severity) for found in findings.check(cluster)] == expected
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import glob
 import json
+import math
 import os
 import select
 import socket
@@ -20,7 +21,7 @@ from typing import Any, Optional
 from omega.apps import lease
 from omega.core import files, layout, rfc3339, schema, units
 from omega.core.errors import ClassifiedFailure
-from omega.core.schema import Name
+from omega.core.schema import Name, Timestamp
 
 PORT = 5492  # replication.port in salt/rpiomega/defaults.yaml
 SETTINGS = "/etc/rpiomega/replication.json"  # node: this node's name; managers: {name: address}
@@ -30,6 +31,7 @@ AUTO = "auto"  # these two are the modes of `AppVersion.replicate`
 MANUAL = "manual"
 MAX_LAG = 300.0  # seconds: an older copy takes over only on the owner's command
 FULL = 0.85  # the share of a pool from which it counts as full
+NOTHING_MISSING = "no changes are missing"
 CONNECT_TIMEOUT = 5.0  # seconds
 STATUS_LIFETIME = 60.0  # seconds
 UPGRADE_HINT = "bring all managers to the same release: rpiomega apply"
@@ -39,6 +41,33 @@ _KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_USER_TIMEOUT": 120_00
 
 class ReplicationError(ClassifiedFailure):
     """`kind`: unreachable (a daemon), consul, pool, busy (a deployment), or refused."""
+
+
+@dataclass(frozen=True)
+class Loss:
+    """
+    The Unix times between which an app's changes are only on `node`, its former primary.
+
+    `until` is the takeover: a primary that is only cut off keeps writing until its lease ends, just before.
+    """
+
+    node: Name
+    since: Timestamp
+    until: Timestamp
+
+    def describe(self) -> str:
+        """Return a phrase with both times in this machine's zone, and with their dates if those differ."""
+        since = time.localtime(self.since)
+        until = time.localtime(math.ceil(self.until))
+        pattern = "%H:%M:%S" if since[:3] == until[:3] else "%Y-%m-%d %H:%M:%S"
+        start = time.strftime(pattern, since)
+        if since.tm_zone != until.tm_zone:
+            start += f" {since.tm_zone}"
+        return f"changes from {start} to {time.strftime(pattern, until)} {until.tm_zone} are missing"
+
+    def hint(self, app: str) -> str:
+        """Return how to get the changes."""
+        return f"to get them once {self.node} is back: rpiomega kept ls {app}"
 
 
 @dataclass(frozen=True)
@@ -53,6 +82,8 @@ class ReplicaState:
         it would not take over by itself
     :param failover_age: since the primary has taken over, unless that was a planned move
     :param kept: the read-only snapshots on this node with writes that the app no longer has
+    :param loss: of that failover; None if it has lost nothing. Only the primary learns that afterwards
+    :param takeover_in: during a failover that needs no help: seconds until the standby starts the app; 0 while it does
     """
 
     epoch: int = 0
@@ -63,6 +94,15 @@ class ReplicaState:
     problem: str = ""
     failover_age: Optional[float] = None
     kept: list[Name] = field(default_factory=list)
+    loss: Optional[Loss] = None
+    takeover_in: Optional[float] = None
+
+    @property
+    def forecast(self) -> str:
+        """When the app will answer again, as a phrase; "" unless it is failing over."""
+        if self.takeover_in is None:
+            return ""
+        return "back in about a minute" if self.takeover_in < 75 else "back in a few minutes"
 
 
 @dataclass(frozen=True)
@@ -99,8 +139,11 @@ def _newest_state(pools: Mapping[str, PoolState], app: str) -> ReplicaState:
 
 def read_status() -> PoolState | None:
     """Return this node's status; None if the node is not set up for replication."""
-    if not os.path.exists(SETTINGS):
-        return None
+    return read_status_file() if os.path.exists(SETTINGS) else None
+
+
+def read_status_file() -> PoolState:
+    """Return what the daemon has last written. Any user may read it."""
     written, status = json.loads(files.read(STATUS) or "[null, null]")
     if written is None or lease.now() - written > STATUS_LIFETIME:
         return PoolState("rpiomega-replication is not running")

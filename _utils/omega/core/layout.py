@@ -25,6 +25,7 @@ APP_RELEASES = "/var/lib/rpiomega/releases"  # see omega.apps.journal; salt/apps
 SEALED_COPIES = "/var/lib/rpiomega/sealed"  # see omega.apps.sealed.copies
 POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IMAGE; see omega.replication.pool
 POOL_IMAGE = f"{APP_DATA}/rpiomega.pool"
+APPS_BY_HOST = "/run/rpiomega-names/apps.json"  # on managers with the ingress; see omega.names.daemon
 FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall
 
 BACKUP_CONFIG = "/etc/rpiomega/backup"

@@ -262,11 +262,17 @@ def replication(settings: MonitoringSettings) -> Iterator[Sample]:
             for metric, age in (("copy", app.copy_age), ("failover", app.failover_age)):
                 if age is not None:
                     yield f"replication_{metric}_age_seconds", {"service": name}, round(age)
+            if app.loss:
+                labels = {"service": name, "former_primary": app.loss.node, "description": app.loss.describe()}
+                yield "replication_loss_info", labels, 1
 
 
 def series(name: str, labels: dict[str, str]) -> str:
     """Return a metric's name and labels in Prometheus's text format. Unusual characters become underscores."""
-    pairs = [(key, re.sub(r"[^A-Za-z0-9_.-]", "_", value[:MAX_LABEL_LENGTH])) for key, value in labels.items()]
+    pairs = []
+    for key, value in labels.items():
+        unusual = r"[^A-Za-z0-9 :+-]" if key == "description" else r"[^A-Za-z0-9_.-]"
+        pairs.append((key, re.sub(unusual, "_", value[:MAX_LABEL_LENGTH])))
     return f"rpiomega_{name}{{" + ",".join(f'{key}="{value}"' for key, value in pairs if value) + "}"
 
 

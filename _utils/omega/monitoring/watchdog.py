@@ -2,7 +2,8 @@
 Watch the monitoring itself, because Prometheus cannot report its own failure. A thread beside collector.py.
 
 On the monitoring node, `Repair` sets a history aside that keeps Prometheus from working. On one other manager, `Deputy`
-sends an alert through its own Alertmanager when Prometheus has no fresh samples. Standard library only.
+sends an alert through its own Alertmanager when Prometheus has no fresh samples, and reports the failovers of that
+time. Standard library only.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from omega.apps import replicas
 from omega.core import events, files, local_api, process, prometheus
 from omega.monitoring.settings import DeputySettings, MonitoringSettings
 
@@ -26,6 +28,7 @@ NOTIFICATION_LOG = "/var/lib/private/rpiomega-alertmanager/nflog"
 REPAIR_AFTER = 240.0  # a board without a clock is behind until it has reached a time server
 FUTURE = 10 * 365 * 86400
 BOOT_TIME = SILENCE = 600.0  # as in salt/alerts/files/rules.yml.jinja
+FAILOVER_LIFETIME = 900.0  # likewise
 ALERT_LIFETIME = 3600.0  # unless it is sent again
 
 Alert = dict[str, Any]  # of Alertmanager's API
@@ -121,6 +124,28 @@ class Deputy:
             self.send(active, lifetime=0 if works else ALERT_LIFETIME)
         elif due and not is_planned and not may_be_booting:
             self.fire(due[0])
+        if failing:
+            self.report_failovers(now - min(self.since.values()) + 2 * INTERVAL)
+
+    def report_failovers(self, seconds: float) -> None:
+        """Send the alert FailedOver for each failover of the last `seconds`, which Prometheus has missed."""
+        pool = replicas.read_status() or replicas.PoolState()
+        for app, state in pool.apps.items():
+            # With a margin to the end of the alert, after which it would be sent again.
+            if state.failover_age is None or state.failover_age > min(seconds, FAILOVER_LIFETIME / 2):
+                continue
+            labels = {
+                "alertname": "FailedOver",
+                "cluster": self.settings.cluster,
+                "node": state.primary,
+                "service": app,
+                "severity": "warning",
+                "epoch": str(state.epoch),
+            }
+            annotations = {"summary": f"{app} has failed over to {state.primary}", "next": "rpiomega status"}
+            if state.loss:
+                annotations |= {"details": f"Its {state.loss.describe()}.", "next": state.loss.hint(app)}
+            self.send([{"labels": labels, "annotations": annotations}], FAILOVER_LIFETIME - state.failover_age)
 
     def failing_rules(self) -> list[str]:
         """Return the names of the alerts whose condition holds now."""

@@ -25,7 +25,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from omega.apps import naming
-from omega.core import dockerd, files, local_api, routes
+from omega.core import dockerd, files, layout, local_api, routes
 from omega.names import certificates, mdns
 
 DOCKER_SOCKET = "/var/run/docker.sock"
@@ -117,6 +117,7 @@ class SwarmRoutes:
     urls: set[str]
     public_rules: set[str]
     app_addresses: dict[str, str]
+    apps_by_host: dict[str, str]
 
 
 def remove_expired(services: list[dict[str, Any]], now: float) -> None:
@@ -134,6 +135,7 @@ def routes_of(services: list[dict[str, Any]]) -> SwarmRoutes:
         urls={url for service in services for url in routes.urls(service["Spec"])},
         public_rules={rule for service in services for rule in routes.public_rules(service["Spec"])},
         app_addresses=app_addresses(services),
+        apps_by_host={host: naming.name_of(service) for service in services for host in routes.hosts(service["Spec"])},
     )
 
 
@@ -167,13 +169,14 @@ class NamesDaemon:
         if current == self._applied and not is_due:
             # A name's new address is a conflict for Avahi until the other managers have withdrawn the old one.
             if abs(now - self._applied_at) < SETTLE_TIME:
-                self._publisher.publish(addresses)
-            return
+                return
         names = current.local_names | {self._dashboard}
         update_resolver(addresses)
         certificates.update_certificates(names, self._authority, self._directory, now)
         fallbacks = fallback_routers(current.urls, current.public_rules)
         write(self._directory / "unavailable.yml", json.dumps(fallbacks), 0o600)
+        self._publisher.publish(addresses)
+        write(Path(layout.APPS_BY_HOST), json.dumps(current.apps_by_host), 0o644)  # for the page of those routers
         self._publisher.publish(addresses)
         self._applied = current
         self._applied_at = now

@@ -32,8 +32,9 @@ WATCHDOG_INTERVAL = 2  # seconds; see WatchdogSec in the unit
 LOG_INTERVAL = 3600  # seconds between two lines about the same error
 # These need no pool: a manager without one is still a witness.
 LEASE_OPERATIONS = ("ping", "read_token")
+REPORTS = ("expect", "confirm_final", "confirm_complete")
 # Another manager calls these, so their errors name the node, and arguments of a newer release are ignored.
-PEER_OPERATIONS = (*LEASE_OPERATIONS, "offer", "readiness", "receive", "prepare", "snapshots")
+PEER_OPERATIONS = (*LEASE_OPERATIONS, *REPORTS, "offer", "readiness", "receive", "prepare", "snapshots")
 # After any other operation the status is written at once, because the caller may read it next.
 QUERIES = (*LEASE_OPERATIONS, "readiness", "offer", "snapshots")
 log = logging.getLogger(__name__)
@@ -60,6 +61,7 @@ class Daemon:
                 _repeat(name, replica.follow, self.timing.tick, replica.member.changed)
                 _repeat(name, replica.resign_if_unable, self.timing.tick)
                 _repeat(name, replica.maintain, self.timing.tick / 5)
+                _repeat(name, replica.reporter.send, self.timing.tick / 5)
             return self._replicas[name]
 
     def start(self) -> None:
@@ -101,6 +103,9 @@ class Daemon:
             "receive": functools.partial(replica.standby.receive, sender, _blocks(reader)),
             "ping": functools.partial(replica.member.answer, sender),
             "read_token": replica.member.read_token,
+            "expect": replica.reporter.expect,
+            "confirm_final": replica.reporter.confirm_final,
+            "confirm_complete": replica.reporter.confirm_complete,
             "take_over": replica.take_over,
             "await_primary": replica.await_primary,
             "delete": replica.delete,

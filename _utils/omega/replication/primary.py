@@ -30,12 +30,14 @@ class Snapshot:
     :param parent: the newest snapshot that both nodes have, or ""
     :param version: the text of the `AppVersion` that wrote the data
     :param complete_at: a value of `lease.now`; the snapshot has all earlier writes
+    :param is_held_back: except those of an update that may still be undone
     """
 
     name: str
     parent: str
     version: str
     complete_at: float
+    is_held_back: bool = False
 
     @property
     def is_new(self) -> bool:
@@ -132,6 +134,9 @@ class Primary:
         with self.transfer.lock, self.app.locked():
             self._stop_and_send(standby)
             self.member.ping_node(standby)
+            if not self.pool.nested():
+                token = self.member.record.token
+                replicas.call(standby, "confirm_final", self.app.name, timeout=self.member.timing.tick, token=token)
 
     def forget_failures(self) -> None:
         """Let the standby fail for all of `Timing.replace_standby` again before it is replaced."""
@@ -225,7 +230,7 @@ class Primary:
         if not update:
             self._flushed = None
         elif flushed and update.unattended and update.phase in journal.UNSETTLED:
-            self._send(standby, replace(flushed, parent=flushed.name, complete_at=lease.now()))
+            self._send(standby, replace(flushed, parent=flushed.name, complete_at=lease.now(), is_held_back=True))
 
     def _stop_and_send(self, node: str) -> Snapshot:
         """Stop the app, and send a manager the snapshot with its last writes. The caller holds the app's lock."""
@@ -277,6 +282,7 @@ class Primary:
                 parent=snapshot.parent,
                 version=snapshot.version,
                 age=lease.now() - snapshot.complete_at,
+                is_held_back=snapshot.is_held_back,
                 added=change.added,
                 freed=change.freed,
             )

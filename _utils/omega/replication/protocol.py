@@ -57,6 +57,8 @@ class Record:
     :param token: new with each write
     :param base: the snapshot from which the primary has created its subvolume
     :param failed_over: the Unix time of the takeover that began this epoch; 0 for a planned move
+    :param failed_primary: the node that was taken over from
+    :param missing_since: the Unix time from which `base` may lack its writes; 0 if it lacks none
     :param witnesses: the other managers. They are named here, because two nodes may differ about the site
     :param index: Consul's ModifyIndex; 0 if the key does not exist
     """
@@ -68,6 +70,8 @@ class Record:
     token: str = ""
     base: str = ""
     failed_over: float = 0.0
+    failed_primary: str = ""
+    missing_since: float = 0.0
     witnesses: tuple[str, ...] = ()
     index: int = 0
 

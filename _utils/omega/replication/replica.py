@@ -6,12 +6,11 @@ import logging
 import math
 import os
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from omega.apps import lease, replicas
 from omega.apps.replicas import ReplicaState
 from omega.apps.runtime import App
-from omega.core import events
 from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.replication import fence, host, protocol
@@ -19,6 +18,7 @@ from omega.replication.member import Member
 from omega.replication.pool import AppPool
 from omega.replication.primary import Primary
 from omega.replication.protocol import Timing
+from omega.replication.reporting import Reporter
 from omega.replication.resignation import Resignation
 from omega.replication.standby import Standby
 from omega.replication.transfer import TransferState
@@ -60,6 +60,7 @@ class Replica:
         self.primary = Primary(self.volume, self.transfer)
         self.standby = Standby(self.volume, self.transfer)
         self.resignation = Resignation(self.member)
+        self.reporter = Reporter(self.standby)
         self._label_check = Schedule()
         self._maintenance = Schedule()
 
@@ -99,13 +100,14 @@ class Replica:
         record = protocol.failover_step(self.member.view, lease.now(), self.timing, copy, may_claim)
         if record is None:
             return
+        record = self.reporter.annotated(record)
         if record.claimed:
             log.info("%s: claiming the record", self.name)
             self.member.write(record)
         else:
             log.warning("%s: taking over from %s", self.name, record.standby)
-            self.member.write(replace(record, failed_over=time.time()))
-            events.record(f"{self.name} failed over from {record.standby}", "warning")
+            self.member.write(record)
+            self.reporter.record_event()
 
     def follow(self) -> None:
         """Make the app's folder and its node label follow the record."""
@@ -168,6 +170,8 @@ class Replica:
             problem=problem,
             failover_age=time.time() - record.failed_over if record.failed_over else None,
             kept=self.pool.names("kept-.*"),
+            loss=self.reporter.loss(),
+            takeover_in=self.reporter.takeover_in(),
         )
 
     def _is_healthy(self) -> bool:

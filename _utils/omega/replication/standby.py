@@ -29,6 +29,7 @@ class Standby:
         self.member = volume.member
         self.pool = volume.pool
         self._budget = Budget()
+        self.is_copy_held_back = False  # see `receive`
         self._is_forced = False
         self._offered_at = lease.now()
 
@@ -72,6 +73,7 @@ class Standby:
         parent: str,
         version: str,
         age: float,
+        is_held_back: bool = False,
         added: int = 0,
         freed: int = 0,
     ) -> str:
@@ -82,6 +84,7 @@ class Standby:
         :param stream: of `btrfs send`: the difference to the snapshot `parent`, or all data if that is ""
         :param version: the text of the `AppVersion` that wrote the data
         :param age: seconds since the snapshot had all of the app's writes
+        :param is_held_back: `age` ignores the writes of an update that may still be undone
         :param added: with `freed`, the stream's `Change`
         :return: why this node could not run the app, or ""
         :raises ReplicationError: the sender is not the primary, or the stream is incomplete or too large
@@ -102,6 +105,7 @@ class Standby:
                 # If the response is lost, the primary has only the parent.
                 self.pool.commit(name, keep=[parent])
             self.transfer.complete_at = complete_at
+            self.is_copy_held_back = is_held_back
             self._offered_at = lease.now()
         return _node_problem() or self.transfer.problem
 

@@ -35,6 +35,7 @@ class Volume:
         self.member = member
         self.pool = own_pool
         self.lock = threading.RLock()
+        self.unchanged_base = ""  # of a retirement that found no later writes, until the new primary knows that
 
     def has_data(self) -> bool:
         """Return whether this node has the data of the record's epoch, or the snapshot to promote."""
@@ -176,6 +177,7 @@ class Volume:
         self.app.remove(self.app.installed())
         if record.base and self.pool.is_current(record.base) and not self.pool.nested():
             self.pool.delete(os.path.basename(self.pool.live))
+            self.unchanged_base = record.base
         else:
             kept = self.pool.keep_live()
             log.warning("%s: the writes that were not copied are kept in %s", self.app.name, kept)

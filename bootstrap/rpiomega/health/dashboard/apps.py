@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from omega.apps import replicas
 from omega.apps.state import AppState
@@ -19,6 +19,7 @@ SEVERITIES = {
     State.DOWN: "error",
     State.NOT_ANSWERING: "error",
     State.FAILING: "error",
+    State.FAILING_OVER: "warning",
     State.STARTING: "warning",
     State.DEGRADED: "warning",
     State.BUSY: "warning",
@@ -36,6 +37,8 @@ class Tile:
     :param ports: its published ports, as ADDRESS:PORT
     :param survives: whether it keeps running, or returns by itself, if any one node fails now
     :param address: the app's own, if it has one
+    :param forecast: when it will be back, while it is failing over
+    :param last_failover: what a recent failover has lost, and how to get that
     """
 
     name: str
@@ -46,6 +49,8 @@ class Tile:
     ports: list[str] = field(default_factory=list)
     survives: bool = False
     address: str = ""
+    forecast: str = ""
+    last_failover: str = ""
 
     @property
     def severity(self) -> str:
@@ -70,7 +75,20 @@ def tiles(cluster: ClusterView) -> list[Tile]:
         for name, (node, app) in sorted(apps.items()):
             details = _details(cluster, name, [node], app.release, app.deployed, [])
             result.append(Tile(name, state_of_containers(app), details, app.is_outdated))
-    return result
+        # The node of such an app may have been the swarm's leader too.
+        result += [
+            Tile(name, State.DOWN, {}, False) for name in replication.without_primary(cluster) if name not in apps
+        ]
+    return [_with_failover(cluster, tile) for tile in sorted(result, key=lambda tile: tile.name)]
+
+
+def _with_failover(cluster: ClusterView, tile: Tile) -> Tile:
+    if finding := replication.last_failover(cluster, tile.name):
+        tile = replace(tile, last_failover=f"{finding.message}; {finding.hint}")
+    forecast = replication.forecast(cluster, tile.name)
+    if forecast and tile.state in (State.DOWN, State.STARTING, State.NOT_ANSWERING):
+        return replace(tile, state=State.FAILING_OVER, forecast=forecast)
+    return tile
 
 
 def _tile(cluster: ClusterView, name: str, parts: dict[str, Service]) -> Tile:

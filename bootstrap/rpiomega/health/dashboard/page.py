@@ -148,7 +148,7 @@ def manifest(name: str) -> dict[str, object]:
 def notice(kind: str, host: str, **values: object) -> str:
     """Return a small page in place of `host`.
 
-    :param kind: ``login`` with `failed` and `wait` (seconds), or ``unavailable`` with `dashboard`
+    :param kind: ``login`` with `failed` and `wait` (seconds), or ``unavailable`` with `dashboard` and `forecast`
     """
     return _TEMPLATES.get_template(f"{kind}.html").render(host=host, reload_interval=RELOAD_INTERVAL, **values)
 

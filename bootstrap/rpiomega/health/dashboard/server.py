@@ -17,7 +17,7 @@ from werkzeug.wrappers import Response
 
 from omega.core.errors import Failure
 from rpiomega.errors import BadInput, Stopped
-from rpiomega.health.dashboard import apps, icon_search, page
+from rpiomega.health.dashboard import apps, icon_search, outage, page
 from rpiomega.health.dashboard.icon_cache import IconCache
 from rpiomega.health.dashboard.login import Login
 from rpiomega.health.dashboard.snapshot import Snapshot
@@ -116,7 +116,8 @@ def create_app(
     @app.get("/unavailable")
     def unavailable() -> Response:
         """Traefik requests this in place of an app's error, with the app's host name, and sets the status itself."""
-        html = page.notice("unavailable", flask.request.host, dashboard=next(iter(hosts)))
+        forecast = outage.forecast(_host())
+        html = page.notice("unavailable", flask.request.host, dashboard=next(iter(hosts)), forecast=forecast)
         return flask.Response(html, headers={"Retry-After": str(page.RELOAD_INTERVAL)})
 
     @app.after_request

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from omega.apps import replicas
-from omega.apps.replicas import PoolState, ReplicaState
+from omega.apps.replicas import Loss, PoolState, ReplicaState
 from omega.core import layout
 from rpiomega.health.finding import Finding
 from rpiomega.health.status.view import ClusterView
@@ -45,7 +45,9 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
             for finding in _running(app, state):
                 yield replace(finding, cause=state.standby)  # after a failover, that is the old primary
         else:
-            yield _down(app, state, replicas.on_standby(pools, app))
+            yield _down(cluster, app, state)
+        if failover := last_failover(cluster, app):
+            yield failover
 
 
 def _running(app: str, state: ReplicaState) -> Iterator[Finding]:
@@ -56,19 +58,83 @@ def _running(app: str, state: ReplicaState) -> Iterator[Finding]:
     elif state.problem or (age or 0) > replicas.MAX_LAG:
         copied = f"was last copied {short_age(age)} ago" if age is not None else "is not being copied"
         yield Finding(state.primary, "replica-behind", "warning", f"{app} {copied}{cause}", GUIDE)
-    if state.failover_age is not None and state.failover_age < RECENT:
-        message = f"{app} failed over to {state.primary} {short_age(state.failover_age)} ago"
-        yield Finding(state.primary, "replica-failover", "note", message, "nothing to do: it stays there")
 
 
-def _down(app: str, state: ReplicaState, on_standby: ReplicaState) -> Finding:
-    message = f"{app} is down: its primary {state.primary} does not run it"
-    if on_standby.copy_age is None:
-        hint = f"switch {' and '.join(filter(None, [state.primary, state.standby]))} on; {GUIDE}"
-        return Finding(state.primary, "replica-down", "error", f"{message}, and no copy is available", hint)
-    copy = f"{state.standby} has its data as of {short_age(on_standby.copy_age)} ago"
-    if not on_standby.problem:
-        return Finding(state.primary, "replica-down", "error", f"{message}; {copy}", "wait: it fails over by itself")
-    hint = f"switch {state.primary} on; or without the later writes: rpiomega move {app} --to {state.standby}"
-    message += f"; {copy}, but does not take over by itself, because {on_standby.problem}"
+def last_failover(cluster: ClusterView, app: str) -> Finding | None:
+    """Return what an app's failover has lost, and how to get that; None unless it has failed over recently."""
+    pools = pools_of(cluster)
+    state = replicas.newest(pools).get(app, ReplicaState())
+    if state.failover_age is None or state.failover_age >= RECENT:
+        return None
+    if state.loss:
+        outcome = state.loss.describe()
+        hint = _loss_hint(app, state.loss, pools.get(state.loss.node))
+    else:
+        outcome = replicas.NOTHING_MISSING
+        hint = "nothing to do: it stays there"
+    message = f"{app} failed over to {state.primary} {short_age(state.failover_age)} ago: {outcome}"
+    return Finding(state.primary, "replica-failover", "note", message, hint)
+
+
+def _loss_hint(app: str, loss: Loss, former: PoolState | None) -> str:
+    if not former or former.problem:
+        return loss.hint(app)
+    if former.apps.get(app, ReplicaState()).kept:
+        return f"to get them: rpiomega kept ls {app}"
+    return f"{loss.node} lists no snapshot with them; if it has only just returned: rpiomega kept ls {app}"
+
+
+def forecast(cluster: ClusterView, app: str) -> str:
+    """Return when an app will be back, as a phrase; "" unless it is failing over by itself."""
+    pools = pools_of(cluster)
+    state = replicas.newest(pools).get(app)
+    if not state or _lacks_quorum(cluster):
+        return ""
+    if state.takeover_in == 0:
+        return "" if cluster.app_on(state.primary, app).problem else state.forecast
+    if state.leased or _lacks_consul(cluster, state.standby):
+        return ""
+    return replicas.on_standby(pools, app).forecast
+
+
+def _lacks_quorum(cluster: ClusterView) -> bool:
+    return any(quorum.total and not quorum.is_met for quorum in (cluster.consul, cluster.swarm))
+
+
+def _lacks_consul(cluster: ClusterView, node: str) -> bool:
+    return node in cluster.facts and not cluster.facts[node].consul.members
+
+
+def _down(cluster: ClusterView, app: str, state: ReplicaState) -> Finding:
+    outlook, hint = _outlook(cluster, app, state)
+    on_primary = pools_of(cluster).get(state.primary, PoolState()).apps.get(app, ReplicaState())
+    cause = f" ({on_primary.problem})" if on_primary.problem else ""
+    message = f"{app} is down: its primary {state.primary} does not run it{cause}; {outlook}"
     return Finding(state.primary, "replica-down", "error", message, hint)
+
+
+def _outlook(cluster: ClusterView, app: str, state: ReplicaState) -> tuple[str, str]:
+    """Return whether the standby takes an app over, or else why not; and the hint."""
+    on_standby = replicas.on_standby(pools_of(cluster), app)
+    roles = [node for node in (state.primary, state.standby) if node]
+    if back := forecast(cluster, app):
+        return f"it will be {back}", "wait: it fails over by itself"
+    if on_standby.copy_age is None:
+        return "no copy is available", f"{_repair_hint(cluster, roles)}; {GUIDE}"
+    copy = f"{state.standby} has its data as of {short_age(on_standby.copy_age)} ago"
+    if _lacks_quorum(cluster):
+        managers = [node.name for node in cluster.site.managers]
+        return f"{copy}, but cannot take over without a quorum", _repair_hint(cluster, managers)
+    if _lacks_consul(cluster, state.standby):
+        return f"{copy}, but cannot take over, because its Consul is down", _repair_hint(cluster, [state.standby])
+    if on_standby.problem:
+        move = f"without the later writes: rpiomega move {app} --to {state.standby}"
+        hint = f"{_repair_hint(cluster, [state.primary])}; or {move}"
+        return f"{copy}, but does not take over by itself, because {on_standby.problem}", hint
+    hint = f"run `rpiomega status` again in a minute; if this remains: rpiomega doctor {' '.join(roles)}"
+    return f"{copy}, but has not announced a takeover", hint
+
+
+def _repair_hint(cluster: ClusterView, nodes: list[str]) -> str:
+    off = [node for node in nodes if node in cluster.switched_off]
+    return f"switch {' and '.join(off)} on" if off else f"rpiomega doctor {' '.join(nodes)}"

@@ -27,6 +27,7 @@ class State(enum.Enum):
     DOWN = "Down"
     NOT_ANSWERING = "Not answering"
     FAILING = "Failing"
+    FAILING_OVER = "Failing over"
     STARTING = "Starting"
     DEGRADED = "Degraded"
     BUSY = "Busy"
