@@ -169,13 +169,13 @@ class NamesDaemon:
         if current == self._applied and not is_due:
             # A name's new address is a conflict for Avahi until the other managers have withdrawn the old one.
             if abs(now - self._applied_at) < SETTLE_TIME:
-                return
+                self._publisher.publish(addresses)
+            return
         names = current.local_names | {self._dashboard}
         update_resolver(addresses)
         certificates.update_certificates(names, self._authority, self._directory, now)
         fallbacks = fallback_routers(current.urls, current.public_rules)
         write(self._directory / "unavailable.yml", json.dumps(fallbacks), 0o600)
-        self._publisher.publish(addresses)
         write(Path(layout.APPS_BY_HOST), json.dumps(current.apps_by_host), 0o644)  # for the page of those routers
         self._publisher.publish(addresses)
         self._applied = current
