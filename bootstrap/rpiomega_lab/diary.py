@@ -26,8 +26,10 @@ command -v mkfs.ext4 || {{ apt-get update -qq && apt-get install -qqy --no-insta
 truncate -s 4G /var/lib/card.img && mkfs.ext4 -q -E lazy_itable_init=0 /var/lib/card.img
 echo '/var/lib/card.img {CARD} ext4 loop,noatime 0 0' >> /etc/fstab && mount --mkdir {CARD}"""
 # EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH: what has not reached the device is lost.
-BREAK_CARD = f"""mountpoint -q {CARD} && python3 -c "import fcntl, os, struct
+SHUT_DOWN_CARD = f"""mountpoint -q {CARD} && python3 -c "import fcntl, os, struct
 fcntl.ioctl(os.open('{CARD}', os.O_RDONLY), 0x8004587D, struct.pack('I', 2))" """
+# The same until the next boot: nothing mounts the card again.
+BREAK_CARD = f"systemctl stop rpiomega-needs.path rpiomega-needs.service; {SHUT_DOWN_CARD}"
 # Drops what follows the first 50 MB of a snapshot, so that a power cut finds it half sent.
 STALL_STREAMS = f"""nft 'add table inet faults; add chain inet faults input {{ type filter hook input priority 0; }}
 add rule inet faults input tcp dport {replicas.PORT} quota over 50 mbytes drop'"""

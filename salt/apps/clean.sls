@@ -27,6 +27,18 @@ apps.clean.addresses:
       - /etc/systemd/system/rpiomega-addresses.path
       - /etc/systemd/system/rpiomega-addresses.service
 
+apps.clean.needs:
+  service.dead:
+    - names: [rpiomega-needs.path, rpiomega-needs.service]
+    - enable: False
+  file.absent:
+    - require:
+      - service: apps.clean.needs
+    - names:
+      - /etc/systemd/system/rpiomega-needs.path
+      - /etc/systemd/system/rpiomega-needs.service
+      - /var/lib/rpiomega/needs
+
 apps.clean:
   service.dead:
     - names:

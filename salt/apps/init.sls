@@ -8,6 +8,7 @@ include:
   - apps.addresses
   - apps.haproxy
   - apps.image
+  - apps.needs
   - apps.releases
   - rpiomega.library
 

@@ -44,6 +44,7 @@ mkdir -p /etc/rpiomega
 mount -t tmpfs tmpfs /etc/rpiomega
 mkdir -m 700 /etc/rpiomega/secrets
 ln -s $PWD/docker.sock /run/docker.sock
+ln -s $PWD/dockerd.pid /run/docker.pid
 """
 # A stand-in for OpenSSH's client. The real client still evaluates the configuration (-G).
 SSH = """#!/bin/sh

@@ -289,6 +289,13 @@ def test_an_app_that_does_not_answer_alerts_unless_its_own_node_excuses_it(histo
     history.expect(12, ["NotAnswering service=hung"], {12: []})
 
 
+def test_a_failed_disk_is_one_alert_without_a_workers_words(history):
+    history.set("pi2", "rpiomega_app_need_failed", 1, (4, 9), app="shop", need="disk")
+    history.set("pi2", "rpiomega_app_failing_services", 1, (4, 9), app="shop")
+    history.set("pi4", "rpiomega_app_need_failed", 1, app="shop", need="visit.example.com")
+    history.expect(12, ["AppNeedFailed node=pi2 need=disk"], {12: []})
+
+
 def test_a_cloud_node_alerts_when_it_dies_but_not_while_it_is_set_up(history):
     history.outages += [("cloud", 0, 8), ("cloud", 10, 30)]
     history.expect(13, ["NodeDown node=cloud"], {7: []})

@@ -20,6 +20,7 @@ def app(tmp_path, monkeypatch):
     for name in ("APP_DATA", "APP_VERSIONS", "APP_RUNTIME"):
         (tmp_path / name / "shop").mkdir(parents=True)
         monkeypatch.setattr(layout, name, str(tmp_path / name))
+    monkeypatch.setattr(layout, "APP_NEEDS", str(tmp_path / "needs"))
     monkeypatch.setattr(runtime.service_data, "is_system_path", lambda path: False)  # /tmp is one
     return runtime.App("shop")
 
@@ -56,7 +57,7 @@ def test_a_job_is_finished_if_it_has_succeeded_by_itself(app, monkeypatch, servi
 
 
 def test_an_app_waits_for_its_disk_its_data_and_its_device(app, tmp_path, monkeypatch):
-    disk, mounted = tmp_path / "ssd", []
+    disk, mounted = tmp_path / "ssd", {}
     monkeypatch.setattr(mounts, "expected", lambda: [str(disk)])
     monkeypatch.setattr(mounts, "known", lambda pid: mounted)
     mount = {"type": "bind", "source": f"{disk}/photos", "target": "/data"}
@@ -64,7 +65,7 @@ def test_an_app_waits_for_its_disk_its_data_and_its_device(app, tmp_path, monkey
 
     (disk / "photos").mkdir(parents=True)  # on the card, below the mount point
     assert "mount" in app.missing_requirement(needy).hint
-    mounted.append(str(disk))
+    mounted[str(disk)] = "ext4"
     (disk / "photos").rmdir()
     assert "rpiomega restore app shop" in app.missing_requirement(needy).hint
     (disk / "photos").mkdir()

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.core import backup_disk, disk_health
+from omega.core import backup_disk, disk_health, mount_health
 from omega.core.disk_health import DiskHealth
 from rpiomega.actions.deploy.backup_summary import same_disk_warnings
 from rpiomega.health.doctor import backup, backup_targets
@@ -30,7 +30,7 @@ def disk(tmp_path, monkeypatch):
     for folder in ("dev/block", "sda/sda1", "fs/ext4/sda1"):
         (tmp_path / folder).mkdir(parents=True)
     (tmp_path / f"dev/block/{os.major(number)}:{os.minor(number)}").symlink_to(tmp_path / "sda/sda1")
-    monkeypatch.setattr(disk_health, "SYS", tmp_path)
+    monkeypatch.setattr(mount_health, "SYS", tmp_path)
     monkeypatch.setattr(backup_disk, "mount_problem", lambda path: "")
     with socket.create_server(("127.0.0.1", 0)) as server:
         monkeypatch.setattr(backup_disk, "PORT", server.getsockname()[1])
@@ -67,7 +67,7 @@ def test_a_hanging_disk_holds_only_one_thread(disk, monkeypatch):
     monkeypatch.setattr(backup_disk, "mount_problem", lambda path: not responds.wait())
     before = set(threading.enumerate())
     with monkeypatch.context() as impatient:
-        impatient.setattr(disk_health, "TIMEOUT", 0.01)
+        impatient.setattr(mount_health, "TIMEOUT", 0.01)
         assert {disk_health.probe(str(disk)).fault for _ in range(3)} == {"hanging"}
     (thread,) = set(threading.enumerate()) - before
     responds.set()

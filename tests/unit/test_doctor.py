@@ -83,6 +83,7 @@ FAULTS = [
     ("file_systems /boot/firmware free_mb", 3, "space", "warning"),
     ("file_systems / inodes", 1, "inodes", "error"),
     ("file_systems / read_only", True, "read-only", "error"),
+    ("app_faults", {"shop": {"kind": "disk", "state": "absent", "message": "m", "hint": "h"}}, "app-needs", "error"),
     ("latency median_ms", 180.0, "latency", "warning"),
     ("latency median_ms", 900.0, "latency", "error"),
     ("latency slowest_ms", 2600.0, "latency", "warning"),

@@ -19,6 +19,7 @@ A release also uses `checkpoints` (the saved data), `startup` and `activity` (ho
 which `recovery` finishes it.
 
 `address` holds the address that follows an app.
+`needs` are an app's disks, shares and devices, which the `watcher` keeps checking. `inspection` reports an app's state.
 
 `sealed` runs an isolated copy of an app, for `rpiomega try` and the drill.
 

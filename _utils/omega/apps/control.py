@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Optional
 
-from omega.apps import inspection, journal, naming, replicas
+from omega.apps import inspection, journal, naming, needs, replicas
 from omega.apps.runtime import App
 from omega.apps.startup import Patience, Startup, StillStarting
 from omega.apps.state import AppState
@@ -42,7 +42,9 @@ def stop(name: str, services: list[str]) -> None:
         selected = _select(app, version, services)
         journal.take_over(name)
         app.stop(version, selected)
-        app.update_data_state(stopped=sorted({*app.data_state().stopped, *selected}))
+        stopped = {*app.data_state().stopped, *selected}
+        needs.set_idle(name, stopped.issuperset(_select(app, version, [])))
+        app.update_data_state(stopped=sorted(stopped))
 
 
 def start(name: str, services: list[str], timeout: float, restart: bool = False) -> None:
@@ -55,6 +57,7 @@ def start(name: str, services: list[str], timeout: float, restart: bool = False)
             journal.take_over(name)
             app.stop(version, selected)
         app.update_data_state(stopped=sorted(set(app.data_state().stopped) - set(selected)))
+        needs.set_idle(name, False)
         try:
             Startup(app, version, Patience(timeout), services).run()
         except StillStarting as error:

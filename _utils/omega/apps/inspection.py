@@ -6,11 +6,11 @@ import os
 from dataclasses import replace
 from typing import Any
 
-from omega.apps import image_versions, journal, runtime, sightings, sockets
+from omega.apps import image_versions, journal, needs, runtime, sightings, sockets
 from omega.apps.address import claims
 from omega.apps.naming import SERVICE_LABEL
 from omega.apps.runtime import App
-from omega.apps.state import DOWN, RUNNING, UNHEALTHY, AppState, ServiceState
+from omega.apps.state import DOWN, NOT_STARTED, RUNNING, UNHEALTHY, AppState, ServiceState
 from omega.apps.version import AppVersion
 from omega.core import files
 
@@ -21,7 +21,29 @@ def states() -> dict[str, AppState]:
 
 
 def state(app: App, version: AppVersion) -> AppState:
-    """Return the state of an app and its services. Changes nothing."""
+    """Return the state of an app and its services, also while one of its mounts hangs."""
+    fault = needs.worst_fault(needs.current(app.name), needs.QUICK_TIMEOUT)
+    if not fault:
+        return _full_state(app, version)
+    result = _state_without_data(app, version) if fault.blocks_data else _full_state(app, version)
+    if result.problem:
+        return replace(result, fault=fault.kind)
+    return replace(result, problem=fault.message, hint=fault.hint, fault=fault.kind)
+
+
+def _state_without_data(app: App, version: AppVersion) -> AppState:
+    """Use only the list of containers. Docker does not describe a container while it waits for one of its mounts."""
+    services = dict.fromkeys(version.services, ServiceState(DOWN, NOT_STARTED))
+    for container in app.containers():
+        name = container["Labels"][SERVICE_LABEL]
+        if name in services and container["State"] in ("running", "paused"):
+            services[name] = ServiceState(UNHEALTHY, "it cannot use its data")
+    return AppState(
+        version.id, services, release=_release(version), phase=journal.phase(app.name), address=version.address
+    )
+
+
+def _full_state(app: App, version: AppVersion) -> AppState:
     found = app.containers()
     result = AppState(
         version.id,

@@ -158,7 +158,9 @@ class _ResolvedMount:
     links: list[str]
 
 
-def link_problems(own: Sequence[Mount], others: Sequence[Mount], installed: Sequence[Mount] = ()) -> Iterator[str]:
+def link_problems(
+    own: Sequence[Mount], others: Sequence[Mount], installed: Sequence[Mount] = (), hanging: Sequence[str] = ()
+) -> Iterator[str]:
     """
     Yield why mounts would give more on this node than their paths say.
 
@@ -167,8 +169,10 @@ def link_problems(own: Sequence[Mount], others: Sequence[Mount], installed: Sequ
     :param own: the mounts of the version that is about to start
     :param others: those of the node's other apps
     :param installed: those of the app's installed version, whose containers may still run
+    :param hanging: mount points that do not respond. Another app's share must not keep this app from starting
     """
-    resolved = [_resolve(mount) for mount in dict.fromkeys([*own, *others, *installed]) if not mount.is_system]
+    unique = dict.fromkeys([*own, *others, *installed])
+    resolved = [_resolve(mount, () if mount in own else hanging) for mount in unique if not mount.is_system]
     neighbours = [mount for mount in resolved if not mount.real.is_system]
     for mount in resolved:
         if mount.written not in own:
@@ -236,7 +240,7 @@ def _backing(options: Mapping[str, str]) -> str:
     return f"a mount of {options.get('device')} ({options.get('type')})"
 
 
-def _resolve(mount: Mount) -> _ResolvedMount:
+def _resolve(mount: Mount, unread: Sequence[str] = ()) -> _ResolvedMount:
     """Follow a path as the kernel does. It need not exist."""
     current = "/"
     pending = mount.path.split("/")
@@ -245,7 +249,8 @@ def _resolve(mount: Mount) -> _ResolvedMount:
     while pending:
         entry = normalized(os.path.join(current, pending.pop(0)))
         visited.append(entry)
-        if len(links) < MAX_LINKS and os.path.islink(entry):
+        may_read = not any(within(entry, directory) for directory in unread)
+        if may_read and len(links) < MAX_LINKS and os.path.islink(entry):
             links.append(entry)
             target = os.readlink(entry)
             pending = target.split("/") + pending
@@ -256,8 +261,9 @@ def _resolve(mount: Mount) -> _ResolvedMount:
     return _ResolvedMount(mount, Mount(current, mount.writable), visited, links)
 
 
-def _real_path(path: str) -> str:
-    return _resolve(Mount(path, writable=False)).real.path
+def real_path(path: str, unread: Sequence[str] = ()) -> str:
+    """Return where a path leads, without looking for links in the directories `unread`."""
+    return _resolve(Mount(path, writable=False), unread).real.path
 
 
 def _target_problem(mount: _ResolvedMount) -> str:
@@ -266,16 +272,16 @@ def _target_problem(mount: _ResolvedMount) -> str:
     real = mount.real.path
     redirected = f"{path} leads to {real} through a link"
     if match := _match_app_data(path):
-        folder = _real_path(naming.folder_of(match["app"]))  # `app_data` makes a link of its parent
+        folder = real_path(naming.folder_of(match["app"]))  # `app_data` makes a link of its parent
         return redirected if any(within(link, folder) for link in mount.links) else ""
-    for directory in _docker_directories():
+    for directory in docker_directories():
         if overlap(real, directory):
             return f"{path} overlaps Docker's own directory {directory}"
     if not mount.links:
         return ""
     if mount.real.access > mount.written.access:
         return redirected
-    app_data = _real_path(layout.APP_DATA)
+    app_data = real_path(layout.APP_DATA)
     if within(app_data, real):
         return redirected
     # A link in /proc has another target for dockerd than for this process.
@@ -302,11 +308,11 @@ def _neighbour_problem(mount: _ResolvedMount, neighbour: _ResolvedMount) -> str:
     return ""
 
 
-def _docker_directories() -> list[str]:
+def docker_directories() -> list[str]:
     """Return where this node keeps its containers. The owner may have moved them to a disk."""
     try:
         settings = json.loads(files.read(layout.DOCKER_CONFIG) or "{}")
     except (OSError, ValueError):
         settings = {}
     data_root = settings.get("data-root") or layout.DEFAULT_DOCKER_ROOT
-    return [_real_path(data_root), _real_path(layout.DEFAULT_CONTAINERD_ROOT)]
+    return [real_path(data_root), real_path(layout.DEFAULT_CONTAINERD_ROOT)]

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import replicas, runtime, storage
+from omega.apps import needs, replicas, runtime, storage
 from omega.apps.address import claims, interface
 from omega.apps.naming import APP_LABEL, SUPERVISOR_LABEL, incoming_of
 from omega.apps.runtime import App, engine
 from omega.apps.transfer import tree
 from omega.apps.version import ALWAYS, ONCE, AppVersion, ProjectFile
-from omega.core import files, layout
+from omega.core import files, layout, mount_health
 from omega.core.schema import Name
 from omega.core.service_data import DISPOSABLE, has_content, is_system_path, within
 
@@ -59,8 +59,11 @@ class NodeReport:
 def inspect(version: AppVersion) -> NodeReport:
     """Return this node's report. `AppVersion.without_settings` has all that it needs. Raise AppError."""
     app = App(version.name)
-    others = _other_containers(app)
     installed = app.installed()
+    fault = needs.worst_fault(needs.mounts_of(version), mount_health.TIMEOUT)
+    if fault and fault.blocks_data and fault.state != mount_health.ABSENT:  # the other checks would hang or fail
+        return NodeReport([f"{fault.message}; {fault.hint}"], installed=installed.id if installed else "")
+    others = _other_containers(app)
     host_paths = [path for path in version.paths() if not within(path, app.folder)]
     hardware = _devices_and_volumes(version)
 

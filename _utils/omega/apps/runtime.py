@@ -23,7 +23,7 @@ from dataclasses import asdict, replace
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import journal, lease, local_names, naming, registry, replicas, rpc, tags, validation
+from omega.apps import journal, lease, local_names, naming, needs, registry, replicas, rpc, tags, validation
 from omega.apps import mounts as app_mounts
 from omega.apps.address import claims
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
@@ -59,7 +59,8 @@ class AppError(ClassifiedFailure):
     """
     An app cannot be started.
 
-    `kind`: engine, silent (dockerd is), pull, mount, compose, busy, or unhealthy (a dependency is, which may pass).
+    `kind`: engine, silent (dockerd is), pull, mount, volume (Docker cannot mount one), compose, busy, or unhealthy (a
+    dependency is, which may pass).
     """
 
 
@@ -248,11 +249,11 @@ class App:
         """Return the first lease, disk, data, device or volume that the app lacks, or one of its `violations`."""
         if rollback := journal.unfinished_rollback(self.name):
             return rollback
+        if unusable := needs.unusable_mount(version):
+            return unusable
         if version.replicate and not self.is_leased():
             return Failure("waits for its lease", "see `rpiomega help replication troubleshooting`")
         for path, use in {self.folder: "data", **version.paths()}.items():
-            if disk := absent_disk(path, version.disks.get(path, "")):
-                return Failure(f"waits for the disk at {disk}", f"connect it, then: sudo mount --mkdir {disk}")
             if use != service_data.DISPOSABLE and not os.path.exists(path):
                 empty = "rpiomega deploy" if path in version.files else f"to start empty: sudo mkdir -p {path}"
                 return Failure(
@@ -287,7 +288,7 @@ class App:
         by_app = installed_mounts()
         installed = by_app.pop(self.name, [])
         others = [mount for of_app in by_app.values() for mount in of_app]
-        for cause in app_mounts.link_problems(own, others, installed):
+        for cause in app_mounts.link_problems(own, others, installed, needs.hanging_shares()):
             yield Failure(cause, "remove the link, or name another path, such as its target, in the Compose file")
 
     def contains(self, path: str) -> bool:
@@ -303,6 +304,7 @@ class App:
         self.open_gate(version)
         skipped = [*self.record_finished(version), *self.data_state().stopped]
         names = list(only or (name for name in version.services if name not in skipped))
+        needs.set_idle(self.name, not names)
         image_ids = {name: self.pull(version, version.services[name]) for name in names}
         self.wait("a backup to resume the containers", lambda: all(c["State"] != "paused" for c in self.containers()))
         try:
@@ -310,6 +312,7 @@ class App:
                 claims.acquire(version, self.wait)
                 self._up(version, image_ids)
         finally:
+            self._register_needs(version)  # again, because Compose has created the volumes
             self.record_finished(version)
         self.connect_supervisor(version)
         files.remove(self.error_file)
@@ -352,9 +355,23 @@ class App:
         for network in version.external("networks"):
             if not engine("GET", f"/networks/{quote(network)}"):
                 engine("POST", "/networks/create", {"Name": network, "CheckDuplicate": True})
+        self._register_needs(version)
         os.makedirs(naming.gate_of(self.name), exist_ok=True)
         local_names.write_certificates(self.name)
         files.write(naming.running_file_of(self.name), _compose_file(version), 0o600)
+
+    def _register_needs(self, version: AppVersion) -> None:
+        if naming.is_sealed(self.name):
+            return
+        found = [*needs.mounts_of(version), *needs.devices_of(version)]
+        for volume in version.compose.get("volumes", {}).values():
+            if need := needs.of_volume(engine("GET", f"/volumes/{quote(volume['name'])}") or {}):
+                found.append(need)
+        needs.register(self.name, found)
+
+    def interruptions(self) -> list[str]:
+        """Return the gates that `omega.apps.watcher` has closed, and for which it still has to restart the app."""
+        return glob.glob(f"{naming.gate_of(self.name)}{naming.INTERRUPTED}*")
 
     def _create_mount_sources(self, version: AppVersion) -> None:
         """Create the mounted paths that hold no data. Those in /tmp and /run are gone after each boot."""
@@ -374,9 +391,12 @@ class App:
         """Stop these services; by default all, and then nothing starts them before `open_gate`."""
         with contextlib.suppress(OSError):  # a version that has filled the disk must stop too
             self.record_finished(version)
+        with contextlib.suppress(OSError):
             files.write(self._stops_file, f"{files.read(self._stops_file) or ''}{time.time()}\n")
         if not only:
             files.remove_tree(naming.gate_of(self.name))
+            for path in self.interruptions():
+                files.remove_tree(path)
         try:
             self.compose(version, "stop", *only)
         finally:  # not earlier, so that the app's clients see their connections end
@@ -404,6 +424,7 @@ class App:
             if is_own and service_data.bound_folder(volume["Options"] or {}):
                 with contextlib.suppress(AppError):  # another app uses it
                     engine("DELETE", f"/volumes/{quote(volume['Name'])}")  # leaves the bound directory alone
+        needs.register(self.name, [])
         files.remove_tree(os.path.dirname(self.version_file))
         files.remove(naming.running_file_of(self.name))  # it has the passwords too
 
@@ -447,6 +468,8 @@ class App:
             code, output = self.run(["docker", "compose", "--file", file.name, *arguments], f"compose {arguments[0]}")
         if code:
             cause = process.last_line(output).replace(file.name, "the Compose file")
+            if failure := needs.volume_failure(cause):
+                raise AppError("volume", failure.message, failure.hint)
             raise AppError("unhealthy" if cause.endswith("is unhealthy") else "compose", cause)
 
     def run(self, command: Sequence[str], description: str) -> tuple[int, str]:
@@ -520,6 +543,8 @@ def _service_state(container: dict[str, Any]) -> ServiceState:
     if container["State"] == "running":
         return ServiceState(UNHEALTHY, "its health check fails", ports=sorted(ports))
     details = (engine("GET", f"/containers/{container['Id']}/json") or {}).get("State")
+    if details and (failure := needs.volume_failure(details["Error"])):
+        return ServiceState(DOWN, failure.message)
     if container["State"] == "created" or not details:
         return ServiceState(DOWN, (details or {}).get("Error") or NOT_STARTED)
     if details["Running"] and not details["Restarting"]:  # the request has waited for its restart

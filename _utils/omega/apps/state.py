@@ -38,6 +38,7 @@ class AppState:
     An app on its node.
 
     :param problem: what keeps it from starting, with a `hint`
+    :param fault: disk, share or device, if the `problem` is with one of its `omega.apps.needs`; it may still run
     :param pulling: since which Unix time
     :param is_busy: a command is changing it, or a backup has paused it
     :param release: the image of its main service, with a version number if it has one
@@ -58,6 +59,7 @@ class AppState:
     is_outdated: bool = False
     phase: str = ""
     address: str = ""
+    fault: str = ""
 
     def service(self, name: str) -> ServiceState:
         """Return the state of a service; DOWN if the node has not reported it."""

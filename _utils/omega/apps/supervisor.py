@@ -12,7 +12,7 @@ import signal
 import sys
 import time
 
-from omega.apps import journal, naming, runtime, validation
+from omega.apps import journal, naming, needs, runtime, validation
 from omega.apps.address import claims
 from omega.apps.runtime import App, AppError
 from omega.apps.sealed import copies
@@ -22,6 +22,7 @@ from omega.core.errors import Failure
 
 POLL_INTERVAL = 3  # seconds, while a disk or a dependency is not ready
 MAX_RETRY_INTERVAL = 900  # seconds; each attempt runs a failing job again
+MAX_VOLUME_INTERVAL = 30  # seconds, while Docker cannot mount a volume, as when a NAS is still booting
 PING_TIMEOUT = 3
 # A name is resolved for each connection, so a new container is found at once, and an idle app costs nothing. Docker
 # passes unknown names to the router's DNS server, whose answer must not lead to the Internet or to another supervisor.
@@ -63,6 +64,7 @@ def start(app: App) -> AppVersion:
     """Start the app's installed version, and return it. After a failure, record the cause and try again."""
     interval = POLL_INTERVAL
     reported = ""
+    needs.set_idle(app.name, False)
     while True:
         try:
             return _start_once(app)
@@ -71,12 +73,17 @@ def start(app: App) -> AppVersion:
                 reported = str(error)
                 log(reported)
                 files.write(app.error_file, f"{error.message}\n{error.hint}", 0o600)
-            is_waiting = not isinstance(error, AppError) or error.kind == "unhealthy"
-            interval = POLL_INTERVAL if is_waiting else min(2 * interval, MAX_RETRY_INTERVAL)
+            interval = _next_interval(error, interval)
         # A deployment that repairs the app deletes the file.
         deadline = time.monotonic() + interval
         while time.monotonic() < deadline and os.path.exists(app.error_file):
             time.sleep(0.2)
+
+
+def _next_interval(error: Failure, interval: int) -> int:
+    if not isinstance(error, AppError) or error.kind == "unhealthy":
+        return POLL_INTERVAL
+    return min(2 * interval, MAX_VOLUME_INTERVAL if error.kind == "volume" else MAX_RETRY_INTERVAL)
 
 
 def _start_once(app: App) -> AppVersion:
@@ -149,6 +156,7 @@ def stop(app: App) -> None:
     with app.locked():
         if version := app.installed():
             app.stop(version)
+            needs.set_idle(app.name, True)
 
 
 def main(action: str, name: str) -> None:

@@ -7,21 +7,16 @@ is reported by the next backup: see `omega.core.backup_state.missed_disk`.
 from __future__ import annotations
 
 import os
-import queue
 import shutil
-import threading
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core import backup_disk, mounts
+from omega.core import backup_disk, mount_health, mounts
 
-TIMEOUT = 20.0  # seconds; a NAS may have to spin up
 MIN_FREE_BYTES = 50_000_000  # a few of restic's packs
-SYS = Path("/sys")
 TCP_TABLES = Path("/proc/net")
 _TCP_LISTEN = "0A"  # the kernel's include/net/tcp_states.h
-_probe_lock = threading.Lock()
 
 
 @dataclass(frozen=True)
@@ -40,32 +35,19 @@ class DiskHealth:
 
 
 def probe(disk: str, data_paths: Sequence[str] = ()) -> DiskHealth:
-    """Return the health of the disk at a path, within TIMEOUT seconds; at once while an earlier probe still hangs.
+    """Return the health of the disk at a path, within `mount_health.TIMEOUT`; at once while an earlier probe hangs.
 
     :param data_paths: the candidates for `DiskHealth.shared`
     """
-    if not _probe_lock.acquire(blocking=False):
-        return DiskHealth("hanging")
-    results: queue.Queue[DiskHealth] = queue.Queue()
-
-    def work() -> None:
-        try:
-            health = _examine(disk, data_paths)
-        except OSError:
-            health = DiskHealth("errors")
-        finally:
-            _probe_lock.release()
-        results.put(health)
-
-    threading.Thread(target=work, daemon=True).start()
     try:
-        return results.get(timeout=TIMEOUT)
-    except queue.Empty:
-        return DiskHealth("hanging")
+        health = mount_health.call_with_timeout(disk, lambda: _examine(disk, data_paths), mount_health.TIMEOUT)
+    except OSError:
+        return DiskHealth("errors")
+    return health or DiskHealth("hanging")
 
 
 def _examine(disk: str, data_paths: Sequence[str]) -> DiskHealth:
-    if backup_disk.mount_problem(disk) or _is_unplugged(disk):
+    if backup_disk.mount_problem(disk) or mount_health.is_unplugged(disk):
         return DiskHealth("absent")
     usage = shutil.disk_usage(disk)
     shared = [path for path in data_paths if os.path.exists(path) and _drive(path) == _drive(disk)]
@@ -75,28 +57,16 @@ def _examine(disk: str, data_paths: Sequence[str]) -> DiskHealth:
 def _fault(disk: str, free: int) -> str:
     if mounts.is_read_only(disk):
         return "read_only"
-    error_count = SYS / "fs/ext4" / _device(disk).name / "errors_count"  # since the last fsck
-    if error_count.exists() and int(error_count.read_text()):
+    if mount_health.is_damaged(disk):
         return "errors"
     if free < MIN_FREE_BYTES:
         return "full"
     return "" if _is_listening(backup_disk.PORT) else "not_served"
 
 
-def _device(path: str) -> Path:
-    """Return the directory in /sys of a path's block device. It does not exist for a NAS or btrfs, whose major is 0."""
-    number = os.stat(path).st_dev
-    return (SYS / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
-
-
 def _drive(path: str) -> Path:
-    device = _device(path)
+    device = mount_health.block_device(path)
     return device.parent if (device / "partition").exists() else device
-
-
-def _is_unplugged(disk: str) -> bool:
-    """Return whether a mount has outlived its device."""
-    return os.major(os.stat(disk).st_dev) != 0 and not _device(disk).exists()
 
 
 def _is_listening(port: int) -> bool:

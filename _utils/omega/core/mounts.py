@@ -20,6 +20,13 @@ def known(pid: str = "self") -> dict[str, str]:
     return mounts
 
 
+def device_number(point: str) -> str:
+    """Return MAJOR:MINOR of the file system that the node has mounted at a point, without accessing it; or ""."""
+    with open("/proc/1/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
+        numbers = {plain(fields[4]): fields[2] for fields in map(str.split, file)}
+    return numbers.get(point, "")
+
+
 def below(path: str) -> list[str]:
     """Return the sorted mount points below a directory, excluding the directory itself."""
     return sorted(point for point in known() if point.startswith(f"{path.rstrip('/')}/"))

@@ -244,6 +244,8 @@ def apps(settings: MonitoringSettings) -> Iterator[Sample]:
         return
     for name, app in inspection.states().items():
         yield "app_should_answer", {"app": name}, app.should_answer
+        if app.fault:
+            yield "app_need_failed", {"app": name, "need": app.fault}, 1
         # A version that converts its data may be unhealthy for long. If it fails, its update reports that.
         if os.path.isdir(naming.gate_of(name)) and app.phase != journal.STARTING:
             failing = [service for service in app.services.values() if service.state in FAILING]

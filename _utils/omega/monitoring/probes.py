@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import naming
+from omega.apps import naming, needs
 from omega.core import dockerd, files, layout, local_api, routes
 
 TIMEOUT = 10.0  # seconds
@@ -82,6 +82,10 @@ class DockerProbes:
 
     def supervisor(self, app: str) -> str:
         """Probe the supervisor of an app that belongs on this node. It runs also while the app is stopped."""
+        if not os.path.isdir(naming.gate_of(app)):  # it may wait for a disk or share that the standby has
+            fault = needs.worst_fault(needs.current(app), needs.QUICK_TIMEOUT)
+            if fault and fault.blocks_data:
+                return fault.message
         service_name = f"{app}_{naming.SUPERVISOR}"
         with contextlib.suppress(OSError):
             filters = {"label": [f"{dockerd.SERVICE_NAME}={service_name}"], "status": ["running"]}

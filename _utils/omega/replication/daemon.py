@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from typing import IO, Any
 
-from omega.apps import lease, record_store, replicas, runtime
+from omega.apps import lease, needs, record_store, replicas, runtime
 from omega.apps.replicas import UPGRADE_HINT, PoolState, ReplicaState, ReplicationError
 from omega.core import files, layout, process
 from omega.core.errors import Failure
@@ -29,6 +29,7 @@ MOUNT_POOL = "/usr/local/lib/rpiomega/pool.sh"
 TIMING_VARIABLE = "RPIOMEGA_REPLICATION_TIMING"  # fields of `Timing` as JSON
 MAX_REQUEST = 1 << 24  # bytes
 WATCHDOG_INTERVAL = 2  # seconds; see WatchdogSec in the unit
+NEEDS_INTERVAL = 60  # seconds
 LOG_INTERVAL = 3600  # seconds between two lines about the same error
 # These need no pool: a manager without one is still a witness.
 LEASE_OPERATIONS = ("ping", "read_token")
@@ -264,12 +265,14 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
     server = _Server(("", replicas.PORT), socketserver.BaseRequestHandler)
     server.daemon = Daemon(replicas.settings()["node"], Timing(**json.loads(os.environ.get(TIMING_VARIABLE, "{}"))))
+    _repeat("needs", host.register_needs, NEEDS_INTERVAL)
     threading.Thread(target=server.daemon.start, daemon=True).start()
     threading.Thread(target=server.serve_forever, args=[3600], daemon=True).start()
     while not stop.is_set():
         fence.notify_systemd()
         stop.wait(WATCHDOG_INTERVAL)
     server.daemon.shut_down()
+    needs.register(needs.REPLICATION, [])  # the owner may now unmount the pool's disk
 
 
 if __name__ == "__main__":

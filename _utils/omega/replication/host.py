@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps import images, naming, placement, preflight, runtime
+from omega.apps import images, naming, needs, placement, preflight, replicas, runtime
 from omega.apps.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
-from omega.core import dockerd
+from omega.core import dockerd, layout
 from omega.core.service_data import HERE, within
 from omega.replication import fence, pool
 
@@ -35,6 +36,8 @@ def prepare(app: App, version: AppVersion) -> str:
 
 
 def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
+    if unusable := needs.unusable_mount(version):
+        yield unusable.message
     for path in (*version.paths(), *version.devices()):
         if not (within(path, app.folder) or os.path.exists(path)):
             yield f"it does not have {path}"
@@ -53,6 +56,18 @@ def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
         built_for = runtime.image(service["image"])["Architecture"]
         if not images.can_run(architecture, built_for) and "platform" not in service:
             yield f"the image {service['image'].partition('@')[0]} is for {built_for}"
+
+
+def register_needs() -> None:
+    """Have `omega.apps.watcher` keep the pool's disk mounted, and the shares that a takeover would need."""
+    paths = {layout.POOL_IMAGE: True}
+    primaries = replicas.primaries()
+    for text in replicas.versions():
+        with contextlib.suppress(ValueError, TypeError, KeyError):  # of a later release
+            version = AppVersion.from_text(text)
+            if version.name not in primaries:
+                paths |= dict.fromkeys(version.paths(), False)
+    needs.register(needs.REPLICATION, needs.mounts_for(paths))
 
 
 def is_pinned_here(app: str) -> bool | None:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterator
 
-from omega.apps import naming
+from omega.apps import naming, needs
 from omega.apps.plans.move_replica import switch_primary
 from omega.apps.preflight import NodeReport
 from omega.apps.replicas import Replicas
@@ -16,8 +15,6 @@ from rpiomega.remote.session import Session
 from rpiomega.site import Site
 
 GUIDE = "see `rpiomega help replication`"
-# The kernel provides these without any hardware, so the standby has them too.
-_VIRTUAL_DEVICE = re.compile(r"/dev/(net(/tun)?|fuse|ppp|null|zero|full|u?random|kmsg|log|shm(/.*)?)")
 _DOCKER_SOCKETS = ("/run/docker.sock", "/var/run/docker.sock")
 
 
@@ -46,7 +43,7 @@ def _single_node_problems(version: AppVersion) -> Iterator[str]:
     devices = [source for service in version.services.values() for source in devices_of(service)]
     devices += [path for path in version.system_paths() if within(path, "/dev")]
     for device in devices:
-        if not _VIRTUAL_DEVICE.fullmatch(device):
+        if not needs.VIRTUAL_DEVICE.fullmatch(device):
             yield f"a replicated app cannot use a device that only one node has: {device}"
     for path, use in version.paths().items():
         if use != "read-only" and not within(path, naming.folder_of(version.name)):

@@ -27,6 +27,8 @@ def _node(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     yield from system.master_settings(name, facts)
     yield from storage.file_systems(name, facts.file_systems)
     yield from storage.latency(name, facts.latency)
+    for app, fault in facts.app_faults.items():
+        yield Finding(name, "app-needs", "error", f"{app}: {fault.message}", fault.hint)
     yield from power.check(name, facts.power)
     yield from network.address(node, facts, site)
     yield from network.dns(name, facts)

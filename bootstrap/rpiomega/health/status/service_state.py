@@ -92,7 +92,7 @@ def state_of(cluster: ClusterView, name: str, service: Service, app: AppState) -
 def state_of_containers(app: AppState) -> State:
     """Return the state of an app from its node's report alone, which needs no quorum."""
     states = {service.state for service in app.services.values()}
-    if states.intersection(FAILING):
+    if app.fault or states.intersection(FAILING):
         return State.BUSY if app.is_busy else State.FAILING
     if STARTING in states:
         return State.STARTING

@@ -74,6 +74,9 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
         return
     for node in cluster.nodes_of(service):
         app = cluster.app_on(node.name, name)
+        if app.fault:
+            yield Finding(node.name, "service", "error", f"{name}: {app.problem}", app.hint)
+            continue
         for key in service.app_services:
             state = app.services.get(key, ServiceState(RUNNING))
             if state.state in FAILING:

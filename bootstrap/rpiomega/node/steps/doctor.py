@@ -6,9 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
+from omega.apps import needs
+from omega.apps.needs import Fault
 from omega.core import overlay_mtu
 from omega.core.overlay_mtu import OversizedNetwork
-from omega.core.schema import Ipv4Address, Keys
+from omega.core.schema import Ipv4Address, Keys, Name
 from rpiomega.node import api, salt_config
 from rpiomega.node.doctor import firewall, identity, ports, storage, system
 from rpiomega.node.doctor.firewall import FirewallFacts
@@ -47,6 +49,7 @@ class BoardFacts:
     conflicting_software: list[str]
     unsafe_master_settings: list[str]
     oversized_networks: list[OversizedNetwork] = field(default_factory=list)
+    app_faults: dict[Name, Fault] = field(default_factory=dict)
 
 
 @dataclass
@@ -85,6 +88,7 @@ class Examine(Step[BoardFacts]):
             conflicting_software=system.conflicting_software(board),
             unsafe_master_settings=salt_config.unsafe_master_settings(board),
             oversized_networks=self._oversized_networks(),
+            app_faults=needs.faults() if board.live else {},
         )
 
     def _oversized_networks(self) -> list[OversizedNetwork]:

@@ -1,0 +1,50 @@
+{#- Watches the apps' disks, shares and devices, on a node whose apps have any. See _utils/omega/apps/watcher.py. -#}
+{% from 'rpiomega/map.jinja' import omega with context %}
+
+include:
+  - rpiomega.library
+
+apps.needs:
+  file.managed:
+    - names:
+      - /etc/systemd/system/rpiomega-needs.service:
+        - contents: |
+            # Managed by Salt, salt/apps/needs.sls.
+            # Library: {{ omega.package.library }}
+            [Unit]
+            Description=Watches the disks, shares and devices of apps
+            # At a shutdown this ends first, and so mounts nothing again.
+            After=docker.service remote-fs.target
+            StartLimitIntervalSec=0
+
+            [Service]
+            # No option here may create a mount namespace.
+            WorkingDirectory={{ omega.consul.programs }}
+            ExecStart=/usr/bin/python3 -BEs -m omega.apps.watcher
+            Environment=MALLOC_ARENA_MAX=1
+            RuntimeDirectory=rpiomega-needs
+            Restart=on-failure
+            RestartSec=10
+            # A running fsck, and the daemon of a FUSE mount such as ntfs-3g, must outlast a restart.
+            KillMode=process
+      - /etc/systemd/system/rpiomega-needs.path:
+        - contents: |
+            # Managed by Salt, salt/apps/needs.sls.
+            [Path]
+            DirectoryNotEmpty=/var/lib/rpiomega/needs
+            MakeDirectory=true
+
+            [Install]
+            WantedBy=multi-user.target
+    - require:
+      - rpiomega_library: rpiomega.library
+  service.running:
+    - name: rpiomega-needs.path
+    - enable: True
+    - watch:
+      - file: apps.needs
+  cmd.run:
+    - name: systemctl daemon-reload && systemctl try-restart --no-block rpiomega-needs.service
+    - shell: /bin/sh
+    - onchanges:
+      - file: apps.needs
