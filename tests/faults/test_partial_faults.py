@@ -1,12 +1,13 @@
 """Rows R11 and up: a board that does not die cleanly. The lab and the checks are those of test_replication.py."""
 
+import json
 import time
 
 import pytest
 import replica_lab
 from replicated import await_protection, record
 
-from rpiomega_lab import ingress
+from rpiomega_lab import diary, ingress
 from rpiomega_lab.diary import APP
 
 cluster = replica_lab.cluster
@@ -46,3 +47,45 @@ def test_r12_the_switch_is_off_for_50_seconds(fault, cluster, client):
     cluster.wait_healthy(120)
     assert record(cluster).epoch == roles.epoch
     assert client.missing() == []
+
+
+PLAIN_APP = """\
+name: album
+services:
+  main:
+    image: eclipse-mosquitto:2
+    entrypoint: [sh, -c, "echo start >> /data/log; sync /data/log; exec sleep infinity"]
+    init: true
+    volumes: [/data]
+"""
+
+
+def test_r15_the_disk_with_app_data_fails_and_returns(fault, cluster, client, tmp_path):
+    (worker,) = cluster.workers
+    (tmp_path / "compose.yaml").write_text(PLAIN_APP)
+    fault.undo_later("the app", lambda: cluster.rpiomega("rm", "album", "--volumes", "--yes", check=False))
+    cluster.rpiomega("deploy", str(tmp_path / "compose.yaml"), "--node", worker)
+    roles = await_protection(cluster)
+    nodes = (roles.primary, worker)
+
+    def plug_in():
+        for node in nodes:
+            cluster.run(node, "mv /var/lib/card.away /var/lib/card.img", check=False)
+
+    def starts():
+        return cluster.run(worker, "docker exec album-main-1 cat /data/log", check=False).out.count("start")
+
+    fault.begins("the disks of the primary and of a worker are unplugged")
+    fault.touched.update(nodes)
+    fault.undo_later("the disks", plug_in)
+    for node in nodes:
+        cluster.run(node, f"mv /var/lib/card.img /var/lib/card.away; {diary.SHUT_DOWN_CARD}")
+    replica_lab.fail_over(fault, cluster, client, roles, time.monotonic())
+    for command in (["status"], ["doctor", worker]):
+        findings = json.loads(cluster.rpiomega(*command, "--json", check=False).stdout)["findings"]
+        assert any(finding["node"] == worker and diary.CARD in finding["message"] for finding in findings)
+    assert starts() == 0
+
+    plug_in()
+    cluster.wait("the worker's app", 120, lambda: starts() == 2)
+    cluster.wait("the pool", 120, lambda: "pool" not in cluster.findings())
