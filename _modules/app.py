@@ -1,7 +1,7 @@
 """
 Operate the apps that `rpiomega deploy` has deployed, with the same code as the commands (`omega.apps`).
 
-`list`, `status`, `start`, `stop` and `restart` act on the apps of the minion that runs them. The others run on the
+`list`, `status`, `start`, `stop`, `restart` and `kept_list` act on the minion that runs them. The others run on the
 master's minion, and reach the other nodes by themselves. No function takes or returns an app's settings or logs,
 which may be secret.
 """
@@ -10,7 +10,7 @@ import contextlib
 import os
 from dataclasses import asdict
 
-from omega.apps import channel, control, inspection, master, record_store, rpc, runtime
+from omega.apps import channel, control, inspection, kept, master, record_store, rpc, runtime
 from omega.apps.cluster import SiteFacts
 from omega.apps.plans.rollback import RollbackRequest, read_versions
 from omega.apps.plans.update import UpdateOptions
@@ -257,6 +257,67 @@ def move(name, to, timeout=300, force=False, test=False):
     """
     with _cluster(test) as cluster:
         return _report(master.move(cluster, str(name), str(to), _seconds(timeout), force is True))
+
+
+@execution.errors_of_node
+def kept_list():
+    """
+    List this node's kept snapshots: data that a replicated app no longer has.
+
+    :return: list of dicts: ``app``, ``name``, ``path``, and the Unix ``time`` at which it was set aside
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt '*' app.kept_list
+    """
+    return [{"app": item.app, "name": item.name, "path": item.path, "time": item.time} for item in kept.read_all()]
+
+
+@execution.errors
+def kept_restore(name, snapshot, timeout=300, force=False, test=False):
+    """
+    Start an app from a kept snapshot, as `rpiomega kept restore` does. Run it on the master.
+
+    :param name: the app
+    :param snapshot: a name from `kept_list`
+    :param timeout: seconds for the services to become ready
+    :param force: must be True. The app's present data becomes another kept snapshot
+    :param test: only return the plan
+    :return: dict: ``result``, ``plan`` and ``comment``, as for `update`
+    :raises CommandExecutionError: this is not the master; there is no such snapshot; its version has other routes
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master app.kept_restore shop kept-20261231-090700 force=True
+    """
+    with _cluster(test) as cluster:
+        return _report(master.restore_kept(cluster, str(name), str(snapshot), _seconds(timeout), force is True))
+
+
+@execution.errors
+def kept_delete(name, snapshot, force=False, test=False):
+    """
+    Delete a kept snapshot, as `rpiomega kept rm` does. Run it on the master.
+
+    :param name: the app
+    :param snapshot: a name from `kept_list`
+    :param force: must be True
+    :param test: only return the plan
+    :return: dict: ``result``, ``plan`` and ``comment``, as for `update`
+    :raises CommandExecutionError: this is not the master; there is no such snapshot
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master app.kept_delete shop kept-20261231-090700 force=True
+    """
+    with _cluster(test) as cluster:
+        return _report(master.delete_kept(cluster, str(name), str(snapshot), force is True))
 
 
 @execution.errors_of_node

@@ -20,6 +20,7 @@ replication.clean.files:
       - /etc/systemd/system/rpiomega-fence.service
       - {{ omega.consul.programs }}/pool.sh
       - {{ omega.replication.settings }}
+      - /var/lib/rpiomega/replicas
     - require:
       - service: replication.clean.services
   module.run:

@@ -49,6 +49,56 @@ def test_r12_the_switch_is_off_for_50_seconds(fault, cluster, client):
     assert client.missing() == []
 
 
+def test_r13_a_consul_snapshot_and_a_kept_snapshot_are_restored(fault, cluster, client):
+    roles = record(cluster)
+    path = f"/root/r13-{roles.token}.snap"
+    cluster.run(cluster.master, f"salt-call consul.snapshot_save path={path}", 120)
+    fault.begins("a failover, then the restore of an earlier Consul snapshot, then of the kept snapshot")
+    replica_lab.fail_over(fault, cluster, client, roles, replica_lab.cut(fault, cluster, roles.primary))
+    fault.power_on(roles.primary)
+    cluster.wait_healthy(240)
+    cluster.wait_salt(cluster.names)
+    await_protection(cluster)
+
+    running = replica_lab.containers(cluster, roles.standby)
+    cluster.run(cluster.master, f"salt-call consul.snapshot_restore path={path} force=True && rm {path}", 120)
+    cluster.must_apply()
+    assert await_protection(cluster).primary == roles.standby
+    assert replica_lab.containers(cluster, roles.standby) == running
+
+    (kept,) = json.loads(cluster.rpiomega("kept", "ls", APP, "--json").stdout)
+    began = time.monotonic()
+    cluster.rpiomega("kept", "restore", APP, kept["name"], "--yes")
+    assert {write.node for write in client.missing() if write.time < began} == {roles.standby}
+    _, former = json.loads(cluster.rpiomega("kept", "ls", APP, "--json").stdout)
+    cluster.rpiomega("kept", "restore", APP, former["name"], "--yes")
+    cluster.rpiomega("kept", "rm", APP, former["name"], "--yes")
+    assert roles.standby not in {write.node for write in client.missing()}
+
+
+@pytest.mark.parametrize("role", ["primary", "standby"])
+def test_r14_the_last_manager_runs_the_app(fault, cluster, client, role):
+    survivor = getattr(record(cluster), role)
+    others = [node for node in cluster.managers if node != survivor]
+    start = ("start", APP, "--without-quorum", "--yes")
+    assert cluster.rpiomega(*start, check=False).returncode == 1
+    fault.begins(f"a power cut of all managers, after which only the {role} boots")
+    replica_lab.cut(fault, cluster, *cluster.managers)
+    fault.power_on(survivor)
+    cluster.wait("the hint", 120, lambda: start[2] in cluster.findings().get("replica-down", {}).get("hint", ""))
+    since = time.monotonic()
+    cluster.rpiomega(*start)
+    fault.recovers("HTTPS", lambda: replica_lab.runs_on(client, survivor, since) and replica_lab.answers(cluster))
+
+    for node in others:
+        fault.power_on(node)
+    cluster.wait_healthy(240)
+    assert await_protection(cluster).primary == survivor
+    assert {write.node for write in client.writes if write.time > since} == {survivor}
+    assert survivor not in {write.node for write in client.missing()}
+    cluster.wait("HTTPS through the swarm", 60, lambda: replica_lab.answers(cluster))
+
+
 PLAIN_APP = """\
 name: album
 services:

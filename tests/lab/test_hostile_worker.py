@@ -96,6 +96,7 @@ EXEMPT = {
     "firstboot": "contacts no node",
     "check": "contacts no node",
     "config": "contacts only the master",
+    "kept": "contacts only managers",
     "roster": "contacts no node",
     "exec": "passes the node's output on unchanged, as docs/security.md says",
     "run": "passes the node's output on unchanged, as docs/security.md says",

@@ -24,6 +24,7 @@ def run_daemon(folder):
     replicas.CERTIFICATES = str(folder)
     replicas.PORT = settings["port"]
     layout.APP_VERSIONS = str(folder / "versions")
+    layout.REPLICA_RECORDS = str(folder / "records")
     daemon.MOUNT_POOL = settings["mount_pool"]
     events.PATH = str(folder / "events")
     consul_agent.URL = settings["consul"]

@@ -154,6 +154,7 @@ class Manager:
         layout.APP_DATA = f"{self.root}/data"
         layout.APP_RUNTIME = f"{self.root}/run"
         layout.APP_VERSIONS = f"{self.root}/versions"
+        layout.REPLICA_RECORDS = f"{self.root}/records"
         layout.POOL = f"{self.root}/pool"
 
     def tick(self):
@@ -220,7 +221,7 @@ class Cluster:
         self.managers = {name: Manager(self, name, folder / name) for name in self.site}
 
     def _replace_the_system(self, folder, patch):
-        for name in ("APP_DATA", "APP_RUNTIME", "APP_VERSIONS", "POOL"):
+        for name in ("APP_DATA", "APP_RUNTIME", "APP_VERSIONS", "POOL", "REPLICA_RECORDS"):
             patch(layout, name, "")
         patch(events, "PATH", str(folder / "events"))
         patch(os, "fsync", lambda _: None)

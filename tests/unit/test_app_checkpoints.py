@@ -178,9 +178,9 @@ def test_after_a_power_cut_at_any_step_a_version_runs_on_its_own_data(tmp_path_f
                 break
             phases.add(journal.phase("shop"))
             with contextlib.suppress(Failure):
-                supervisor._start_once(node.app)
+                supervisor.start_once(node.app)
             recovery.attempt("shop")
-            supervisor._start_once(node.app)
+            supervisor.start_once(node.app)
 
             (running,) = node.running - {"db"}
             assert node.app.installed() == version_of(running)

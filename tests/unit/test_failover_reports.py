@@ -156,6 +156,7 @@ def shown(state, down=("pi-2",), **facts):
         ({"takeover_in": 30}, {}, "by itself"),
         ({"takeover_in": 30}, {"deployed": {}, "nodes": []}, "by itself"),  # the swarm elects a leader
         ({"takeover_in": 30}, {"down": ["pi-1", "pi-2"]}, "pi-1"),
+        ({}, {"down": ["pi-1", "pi-2"]}, "rpiomega start notes --without-quorum"),
         ({"takeover_in": 30}, {"consul": {}}, "rpiomega doctor pi-3"),
         ({"problem": "its failover is manual"}, {}, "rpiomega move notes --to pi-3"),
         ({}, {}, "rpiomega doctor pi-2 pi-3"),

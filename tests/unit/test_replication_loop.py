@@ -606,9 +606,13 @@ def test_a_failover_during_an_update_has_the_old_versions_last_write(cluster, a,
 
 
 @pytest.mark.parametrize(("label", "is_adopted"), [("a", True), (None, True), ("c", False)])
-def test_a_key_that_consul_has_lost_costs_no_data(cluster, a, b, label, is_adopted):
+def test_a_reset_of_all_managers_costs_no_data(cluster, a, b, c, label, is_adopted):
     a.write("unsent")
-    a.cut_power()
+    for manager in (a, b, c):
+        manager.cut_power()
+        shutil.rmtree(manager.root / "records")
+    b.boot()
+    c.boot()
     cluster.consul.clear()
     cluster.label = cluster.managers.get(label)
     cluster.run(TICK)
@@ -633,11 +637,12 @@ def test_a_restored_backup_does_not_replace_the_newer_copy_of_the_standby(cluste
     assert fake_app.entries(a.folder.with_suffix(".moved")) == {"from the backup"}
 
 
-def test_a_restored_cluster_replicates_the_backup_of_the_pinned_node(cluster, a, b):
+def test_a_restored_cluster_replicates_the_backup_of_the_pinned_node(cluster, a, b, c):
     cluster.consul.clear()
     cluster.label = b
     restore_on_new_card(a)
     restore_on_new_card(b)
+    restore_on_new_card(c)
     cluster.run(3 * TICK)
     assert cluster.writer() is b
     assert b.data() == {"from the backup"}

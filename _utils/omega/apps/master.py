@@ -14,6 +14,7 @@ from omega.apps import channel, control, history, in_progress, placement, record
 from omega.apps.channel import Command, NodeChannel
 from omega.apps.cluster import Cluster, SiteFacts
 from omega.apps.placement import Placement
+from omega.apps.plans import kept
 from omega.apps.plans import move as move_plan
 from omega.apps.plans.base import Plan
 from omega.apps.plans.facts import read_app_record
@@ -82,10 +83,28 @@ def move(cluster: MasterCluster, name: str, target: str, timeout: float, force: 
     if target not in cluster.site.addresses:
         raise BadInput(f"there is no node {target}", f"choose one of {', '.join(cluster.site.addresses)}")
     with cluster.lock(name, timeout):
-        plan = move_plan.prepare(cluster, name, target, timeout)
-        if plan.loses_writes and not force and not cluster.dry_run:
-            raise Refused("loses_writes", "; ".join(plan.notes), "to accept that, add force=True")
-        return cluster.execute(plan)
+        return _execute_confirmed(cluster, move_plan.prepare(cluster, name, target, timeout), force)
+
+
+def restore_kept(cluster: MasterCluster, name: str, snapshot: str, timeout: int, force: bool) -> Outcome:
+    """Start an app from a kept snapshot. `force` and the errors are as for `move`."""
+    with cluster.lock(name, timeout):
+        facts = kept.gather_restore(cluster, name, snapshot, timeout)
+        if facts.target.compose != facts.current.compose:
+            cause = "its version has other services or routes, which only the workstation deploys"
+            raise Refused("other_routes", cause, f"rpiomega kept restore {name} {snapshot}")
+        return _execute_confirmed(cluster, kept.plan_restore(facts), force)
+
+
+def delete_kept(cluster: MasterCluster, name: str, snapshot: str, force: bool) -> Outcome:
+    """Delete a kept snapshot. `force` and the errors are as for `move`."""
+    return _execute_confirmed(cluster, kept.plan_deletion(cluster, name, snapshot), force)
+
+
+def _execute_confirmed(cluster: MasterCluster, plan: Plan, force: bool) -> Outcome:
+    if plan.loses_writes and not force and not cluster.dry_run:
+        raise Refused("loses_writes", "; ".join(plan.notes), "to accept that, add force=True")
+    return cluster.execute(plan)
 
 
 def roll_back(cluster: MasterCluster, name: str, request: RollbackRequest) -> Outcome:

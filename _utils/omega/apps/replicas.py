@@ -84,6 +84,7 @@ class ReplicaState:
     :param kept: the read-only snapshots on this node with writes that the app no longer has
     :param loss: of that failover; None if it has lost nothing. Only the primary learns that afterwards
     :param takeover_in: during a failover that needs no help: seconds until the standby starts the app; 0 while it does
+    :param override: this node is the primary on the owner's word, without a quorum
     """
 
     epoch: int = 0
@@ -96,6 +97,7 @@ class ReplicaState:
     kept: list[Name] = field(default_factory=list)
     loss: Optional[Loss] = None
     takeover_in: Optional[float] = None
+    override: bool = False
 
     @property
     def forecast(self) -> str:

@@ -67,7 +67,7 @@ def start(app: App) -> AppVersion:
     needs.set_idle(app.name, False)
     while True:
         try:
-            return _start_once(app)
+            return start_once(app)
         except Failure as error:
             if str(error) != reported or not os.path.exists(app.error_file):
                 reported = str(error)
@@ -86,7 +86,8 @@ def _next_interval(error: Failure, interval: int) -> int:
     return min(2 * interval, MAX_VOLUME_INTERVAL if error.kind == "volume" else MAX_RETRY_INTERVAL)
 
 
-def _start_once(app: App) -> AppVersion:
+def start_once(app: App) -> AppVersion:
+    """Start the app's installed version, and return it. Raise Failure."""
     _require_no_release(app)  # also before the lock, which `omega.apps.recovery` would give up
     with app.locked():
         _require_no_release(app)

@@ -26,6 +26,7 @@ APP_NEEDS = "/var/lib/rpiomega/needs"  # see omega.apps.needs; salt/apps/needs.s
 APP_FAULTS = "/run/rpiomega-needs"
 SEALED_COPIES = "/var/lib/rpiomega/sealed"  # see omega.apps.sealed.copies
 POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IMAGE; see omega.replication.pool
+REPLICA_RECORDS = "/var/lib/rpiomega/replicas"  # see omega.replication.memory
 POOL_IMAGE = f"{APP_DATA}/rpiomega.pool"
 APPS_BY_HOST = "/run/rpiomega-names/apps.json"  # on managers with the ingress; see omega.names.daemon
 FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall

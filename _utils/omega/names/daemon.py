@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from omega.apps import naming
+from omega.apps import naming, saved_routes
 from omega.core import dockerd, files, layout, local_api, routes
 from omega.names import certificates, mdns
 
@@ -159,9 +159,18 @@ class NamesDaemon:
 
     def step(self, now: float) -> None:
         """Apply the routes if they have changed, and every CHECK_INTERVAL. `now`: the Unix time. Raise OSError."""
-        services = list_services()
+        try:
+            services = list_services()
+        except OSError:
+            # After a boot, for `rpiomega start --without-quorum`.
+            if not self._applied and (saved := saved_routes.read()):
+                self._apply(routes_of([{"Spec": spec} for spec in saved.values()]), now)
+            raise
         remove_expired(services, now)
-        current = routes_of(services)
+        self._apply(routes_of(services), now)
+        saved_routes.save(services)
+
+    def _apply(self, current: SwarmRoutes, now: float) -> None:
         # A correction of the clock also triggers the check. On every poll, a name conflict would flood the journal.
         is_due = abs(now - self._applied_at) > CHECK_INTERVAL
         addresses = dict.fromkeys(current.local_names, self._address) | current.app_addresses

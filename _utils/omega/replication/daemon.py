@@ -21,7 +21,7 @@ from omega.apps import lease, needs, record_store, replicas, runtime
 from omega.apps.replicas import UPGRADE_HINT, PoolState, ReplicaState, ReplicationError
 from omega.core import files, layout, process
 from omega.core.errors import Failure
-from omega.replication import fence, host, pool, records, space
+from omega.replication import fence, host, memory, pool, records, space
 from omega.replication.protocol import Timing
 from omega.replication.replica import Replica
 
@@ -32,7 +32,7 @@ WATCHDOG_INTERVAL = 2  # seconds; see WatchdogSec in the unit
 NEEDS_INTERVAL = 60  # seconds
 LOG_INTERVAL = 3600  # seconds between two lines about the same error
 # These need no pool: a manager without one is still a witness.
-LEASE_OPERATIONS = ("ping", "read_token")
+LEASE_OPERATIONS = ("ping", "describe", "read_token")
 REPORTS = ("expect", "confirm_final", "confirm_complete")
 # Another manager calls these, so their errors name the node, and arguments of a newer release are ignored.
 PEER_OPERATIONS = (*LEASE_OPERATIONS, *REPORTS, "offer", "readiness", "receive", "prepare", "snapshots")
@@ -61,6 +61,7 @@ class Daemon:
                 _repeat(name, replica.member.ping, self.timing.tick)
                 _repeat(name, replica.follow, self.timing.tick, replica.member.changed)
                 _repeat(name, replica.resign_if_unable, self.timing.tick)
+                _repeat(name, replica.override.supervise, self.timing.tick)
                 _repeat(name, replica.maintain, self.timing.tick / 5)
                 _repeat(name, replica.reporter.send, self.timing.tick / 5)
             return self._replicas[name]
@@ -110,6 +111,10 @@ class Daemon:
             "take_over": replica.take_over,
             "await_primary": replica.await_primary,
             "delete": replica.delete,
+            "describe": replica.member.describe,
+            "override": replica.override.begin,
+            "restore_kept": replica.kept.restore,
+            "delete_kept": replica.kept.delete,
         }
         if operation not in operations:
             raise ReplicationError("refused", f"{self.node} does not know the operation {operation}", UPGRADE_HINT)
@@ -129,7 +134,7 @@ class Daemon:
             return list(self._replicas.values())
 
     def _discover_local(self) -> None:
-        for name in replicas.primaries():
+        for name in replicas.primaries() + memory.apps():
             self.replica(name)
         for version in runtime.versions():
             if version.replicate:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import logging
 import os
 import secrets
 import threading
@@ -14,8 +15,10 @@ from omega.apps import lease, replicas
 from omega.apps.replicas import ReplicationError
 from omega.core import files, layout, schema
 from omega.core.errors import Failure
-from omega.replication import fence, protocol, records
+from omega.replication import fence, memory, protocol, records
 from omega.replication.protocol import Record, Timing, View
+
+log = logging.getLogger(__name__)
 
 
 class Member:
@@ -35,6 +38,9 @@ class Member:
         self.is_healthy = is_healthy
         self._view_file = f"{layout.APP_RUNTIME}/{app}/view.json"
         self.view = self._load_view()
+        self.memory = memory.Memory(app)
+        if not memory.is_newer(self.memory.record, self.record):
+            self.memory.record = self.record
         self.consul = threading.RLock()
         self.changed = threading.Event()
         self.is_shutting_down = False
@@ -54,14 +60,53 @@ class Member:
         """Read the record, renew the lease by it, and return it. Raise ReplicationError."""
         with self.consul:
             asked = lease.now()
-            record = records.read(self.app)
+            record = self._read_and_repair()
             with self._lock:
+                self.memory.record = record
                 is_new = record != self.view.record
                 self._set_view(protocol.observe(self.view, record, asked, lease.now()))
             if is_new:
                 self.changed.set()
             self._renew(record.token, asked)
             return record
+
+    def _read_and_repair(self) -> Record:
+        """Return Consul's record. If this node remembers a newer one, write that back, with its token."""
+        newest = self.memory.record
+        record = records.read(self.app)
+        if memory.is_newer(newest, record):
+            log.warning("%s: replacing Consul's outdated record, of epoch %d", self.app, record.epoch)
+            records.write(self.app, replace(newest, index=record.index))
+            record = records.read(self.app)
+        if memory.is_newer(newest, record):
+            raise ReplicationError("consul", f"Consul's record of {self.app} is outdated", "try again")
+        return record
+
+    def describe(self) -> dict[str, int]:
+        """Return this node's answer to `peers.ask`."""
+        return {"epoch": self.memory.record.epoch, "is_running": self.is_serving()}
+
+    @property
+    def is_overriding(self) -> bool:
+        """Whether this node is the primary by a record that Consul has never had; see `omega.replication.override`."""
+        record = self.memory.record
+        return record.primary == self.node and not record.index
+
+    def override(self, record: Record) -> None:
+        """Accept a record without Consul. Raise OSError."""
+        with self.consul:
+            self.memory.save(record)
+            self.memory.record = record
+
+    def renew_override(self) -> None:
+        """During an override, renew the lease as if its record had been written and read."""
+        now = lease.now()
+        with self._lock:
+            if not self.is_overriding:
+                return
+            record = self.memory.record
+            self._set_view(protocol.observe(replace(self.view, token=record.token), record, now, now))
+        self._renew(record.token, now)
 
     def read_token(self) -> str:
         """Read the record at the request of another manager, and return its token. Raise ReplicationError."""
@@ -84,7 +129,7 @@ class Member:
             with self._lock:
                 self._set_view(replace(self.view, token=token))
             before()
-            records.write(self.app, replace(record, token=token))
+            records.write(self.app, replace(record, token=token, serial=self.record.serial + 1))
             if self.refresh().token != token:
                 raise conflict
 
@@ -96,6 +141,7 @@ class Member:
 
     def ping(self) -> None:
         """As a healthy primary, renew the lease by the standby's answer; if none comes soon, by any witness's."""
+        self.renew_override()
         record = self.record
         if not (protocol.is_primary(self.view) and self.is_healthy()):
             return

@@ -27,6 +27,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from datetime import datetime
 
 from omega.apps import naming, replicas
+from omega.apps.kept import NAME_FORMAT
 from omega.apps.replicas import ReplicationError
 from omega.core import files, layout, process
 from omega.replication import space
@@ -109,6 +110,10 @@ class AppPool:
             return sorted(name for name in os.listdir(self.folder) if re.fullmatch(pattern, name))
         return []
 
+    def has(self, snapshot: str) -> bool:
+        """Return whether this node has a complete or a kept snapshot of this name."""
+        return snapshot in self.names(f"{SNAPSHOT.pattern}|kept-.*")
+
     @property
     def newest(self) -> str:
         """The name of the newest snapshot, or ""."""
@@ -186,10 +191,19 @@ class AppPool:
 
     def keep_live(self) -> str:
         """Turn the writable subvolume into a kept snapshot, and return its path."""
-        kept = files.free_name(self.path(time.strftime("kept-%Y%m%d-%H%M%S")))
+        kept = self._free_kept_path()
         os.rename(self.live, kept)
         run("btrfs", "property", "set", "-t", "subvol", kept, "ro", "true")
         return kept
+
+    def keep_newest(self) -> str:
+        """Create a kept snapshot with the data of the newest snapshot, and return its path."""
+        kept = self._free_kept_path()
+        self.clone(self.path(self.newest), os.path.basename(kept))
+        return kept
+
+    def _free_kept_path(self) -> str:
+        return files.free_name(self.path(time.strftime(NAME_FORMAT)))
 
     def delete(self, *names: str) -> None:
         """Delete those of these entries that exist."""
@@ -247,6 +261,10 @@ class AppPool:
     def _prepare(self, name: str, version: str) -> None:
         os.makedirs(self.folder, 0o700, exist_ok=True)
         self.delete_unfinished()
+        self.save_version(name, version)
+
+    def save_version(self, name: str, version: str) -> None:
+        """Store the text of the version that wrote a snapshot. That of a kept one lasts until the next `commit`."""
         if self.version(name) != version:
             files.write(self.path(_version_entry(name)), version, 0o600)
 

@@ -55,11 +55,12 @@ class Record:
     :param primary: "" after replication was switched off
     :param standby: is named only after it has a copy
     :param token: new with each write
-    :param base: the snapshot from which the primary has created its subvolume
+    :param base: the snapshot from which the primary has created its subvolume; "" if it had one already
     :param failed_over: the Unix time of the takeover that began this epoch; 0 for a planned move
     :param failed_primary: the node that was taken over from
     :param missing_since: the Unix time from which `base` may lack its writes; 0 if it lacks none
     :param witnesses: the other managers. They are named here, because two nodes may differ about the site
+    :param serial: increases with each write. Unlike `index`, it shows that a record is from a restored snapshot
     :param index: Consul's ModifyIndex; 0 if the key does not exist
     """
 
@@ -73,6 +74,7 @@ class Record:
     failed_primary: str = ""
     missing_since: float = 0.0
     witnesses: tuple[str, ...] = ()
+    serial: int = 0
     index: int = 0
 
 

@@ -14,7 +14,9 @@ from omega.apps.runtime import App
 from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.replication import fence, host, protocol
+from omega.replication.kept import KeptSnapshots
 from omega.replication.member import Member
+from omega.replication.override import Override
 from omega.replication.pool import AppPool
 from omega.replication.primary import Primary
 from omega.replication.protocol import Timing
@@ -61,6 +63,8 @@ class Replica:
         self.standby = Standby(self.volume, self.transfer)
         self.resignation = Resignation(self.member)
         self.reporter = Reporter(self.standby)
+        self.kept = KeptSnapshots(self.volume, self.transfer)
+        self.override = Override(self.volume, self.reporter)
         self._label_check = Schedule()
         self._maintenance = Schedule()
 
@@ -112,6 +116,8 @@ class Replica:
     def follow(self) -> None:
         """Make the app's folder and its node label follow the record."""
         self.volume.follow()
+        if self.member.is_overriding:
+            return
         epoch = self.member.record.epoch
         if self.app.is_leased() and self._label_check.is_due(epoch) and not host.problem():
             host.take_label(self.name)
@@ -154,7 +160,7 @@ class Replica:
 
     def state(self) -> ReplicaState:
         """Return the app's part of this node's status."""
-        record = self.member.record
+        record = self.member.memory.record  # also after a boot without a quorum
         if record.standby == self.node:
             copy_age = self.standby.reported_copy_age()
             problem = self.standby.failover_blocker()
@@ -172,6 +178,7 @@ class Replica:
             kept=self.pool.names("kept-.*"),
             loss=self.reporter.loss(),
             takeover_in=self.reporter.takeover_in(),
+            override=self.member.is_overriding,
         )
 
     def _is_healthy(self) -> bool:

@@ -117,7 +117,7 @@ class Reporter:
 
     def annotated(self, record: Record) -> Record:
         """Return a claim or a takeover as this node writes it. A takeover gets its time and its loss."""
-        current = self.member.record
+        current = self.member.memory.record
         # A primary that returns writes a new token before it starts the app.
         if not current.claimed and current.token != self._final_token:
             self._final_token = ""

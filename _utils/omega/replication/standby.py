@@ -120,6 +120,7 @@ class Standby:
         """Delete the snapshots if the record gives this node no role. Writable and kept subvolumes stay."""
         with self.transfer.lock, self.volume.lock:
             record = self.member.record
+            self.volume.remember()
             if not record.index:  # not read yet, or Consul has lost the key
                 return
             if self.member.node in (record.primary, record.standby):

@@ -18,13 +18,20 @@ from omega.apps.replicas import ReplicationError
 from omega.apps.runtime import STATE_FILE, App
 from omega.core import files, layout, mounts, service_data
 from omega.core.polling import until
-from omega.replication import fence, host, pool, space
+from omega.replication import fence, host, memory, peers, pool, space
 from omega.replication.member import Member
 from omega.replication.pool import AppPool
 from omega.replication.protocol import Record
 
 FENCE_TIMEOUT = 60.0  # seconds for killed containers to end
 log = logging.getLogger(__name__)
+
+
+def _bypasses_copy(before: Record, after: Record, node: str) -> bool:
+    """Return whether a node was the standby, and the app now has data that does not continue from its copy."""
+    is_owners_choice = after.epoch >= memory.next_era(before.epoch)
+    has_same_roles = (after.primary, after.standby) == (before.primary, before.standby)
+    return before.standby == node and bool(after.primary) and is_owners_choice and not has_same_roles
 
 
 class Volume:
@@ -36,22 +43,24 @@ class Volume:
         self.pool = own_pool
         self.lock = threading.RLock()
         self.unchanged_base = ""  # of a retirement that found no later writes, until the new primary knows that
+        self._remembered = member.memory.saved
 
     def has_data(self) -> bool:
         """Return whether this node has the data of the record's epoch, or the snapshot to promote."""
         record = self.member.record
-        return self.pool.live_epoch == record.epoch or record.base in self.pool.names()
+        return self.pool.live_epoch == record.epoch or self.pool.has(record.base)
 
     def follow(self) -> None:
         """Take the next steps towards the role that the record gives this node."""
         with self.lock:
             record = self.member.view.record
             name = self.app.name
+            self.remember()
             if not record or host.problem():
                 return
             is_primary = record.primary == self.member.node
-            if record.index and self.pool.live and not (is_primary and self.pool.live_epoch == record.epoch):
-                self._retire(record)
+            is_takeover = bool(record.failed_over) and not self.pool.live
+            self._leave_former_epoch(record)
             if (is_primary or not record.primary) and not self.has_data():
                 self._adopt(record)
             elif is_primary and not self.pool.live:
@@ -61,7 +70,28 @@ class Volume:
                 log.warning("%s: the older data of a backup is kept in %s", name, kept)
                 self.app.remove(None)
             if self.pool.live and lease.is_held(name) and not replicas.is_mounted(name):
+                if not is_takeover:  # this node may have been away, and Consul may have been restored meanwhile
+                    peers.require_no_rival(name, self.member.node, record.epoch)
                 self._mount()
+
+    def remember(self) -> None:
+        """Save the newest record on the card. Keep a standby's copy if the owner has chosen other data."""
+        with self.lock:
+            record = self.member.memory.record
+            if _bypasses_copy(self._remembered, record, self.member.node) and self.pool.newest not in ("", record.base):
+                log.warning("%s: the last copy is kept in %s", self.app.name, self.pool.keep_newest())
+            self._remembered = record
+            with contextlib.suppress(OSError):  # a full card must not prevent a failover
+                self.member.memory.save(record)
+
+    def _leave_former_epoch(self, record: Record) -> None:
+        is_primary = record.primary == self.member.node
+        if not (record.epoch and self.pool.live) or (is_primary and self.pool.live_epoch == record.epoch):
+            return
+        if is_primary and not record.base:
+            os.rename(self.pool.live, self.pool.path(f"live-{record.epoch}"))
+        else:
+            self._retire(record)
 
     def fence(self) -> None:
         """End the lease, and wait until no container of the app is left."""
@@ -136,9 +166,9 @@ class Volume:
         files.remove_tree(self._set_aside())
 
     def _adopt(self, record: Record) -> None:
-        """Replicate the app again after Consul has lost its key, or after its folder was restored on a new card."""
+        """Replicate the app again after `rpiomega reset`, or after its folder was restored on a new card."""
         if epoch := self.pool.live_epoch:
-            if host.is_pinned_here(self.app.name) is not False:  # after `rpiomega reset`, the labels are gone too
+            if host.is_pinned_here(self.app.name) is not False:  # the labels may be gone too
                 self.member.write(Record(epoch, self.member.node))
             return
         if (mode := self._restored_mode()) and host.is_pinned_here(self.app.name):

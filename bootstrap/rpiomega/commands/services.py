@@ -11,8 +11,9 @@ from urllib.parse import urlsplit
 
 import click
 
-from rpiomega.actions import services
+from rpiomega.actions import recover_replica, services
 from rpiomega.commands import options
+from rpiomega.errors import BadInput
 from rpiomega.remote import report
 from rpiomega.remote.session import Session
 
@@ -166,12 +167,31 @@ def _control(action: str, done: str, description: str) -> click.Command:
 
 
 restart = _control("restart", "restarted", "Restart an app or a stack, or some of its services.")
-start = _control(
-    "start", "started", "Start a stopped app, or some of its services.\n\nA job runs again if you name it."
-)
 stop = _control(
     "stop", "stopped", "Stop an app or some of its services.\n\nThey stay stopped until `start` or `deploy`."
 )
+
+
+@options.command()
+@click.argument("app")
+@click.argument("names", nargs=-1, metavar="[SERVICE]...")
+@click.option("--without-quorum", is_flag=True, help="Run a replicated app on the last manager that is on.")
+@options.timeout
+@options.connection(wait=WAIT)
+@options.yes
+@options.pass_session
+def start(session: Session, app: str, names: tuple[str, ...], without_quorum: bool, timeout: int) -> None:
+    """Start a stopped app, or some of its services.
+
+    A job runs again if you name it. --without-quorum first shows which writes the app would lack, and asks.
+    """
+    if without_quorum and names:
+        raise BadInput("--without-quorum starts the whole app", "omit the services")
+    if without_quorum:
+        recover_replica.start_without_quorum(session, app, timeout)
+        return
+    services.control(session, "start", app, names, timeout)
+    session.say(f"started {' '.join([app, *names])}")
 
 
 @options.command()

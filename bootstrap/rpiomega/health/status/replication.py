@@ -38,10 +38,14 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
             yield Finding(node, "pool-full", "warning", f"its pool is {pool.used:.0%} full", hint)
         for app, name in [(app, name) for app, state in pool.apps.items() for name in state.kept]:
             path = f"{layout.POOL}/{app}/{name}"
-            hint = f"copy what you need ({GUIDE}), then: rpiomega ssh {node} -- sudo btrfs subvolume delete {path}"
+            hint = f"see `rpiomega help replication kept-snapshots`; to delete them: rpiomega kept rm {app} {name}"
             yield Finding(node, "replica-kept", "note", f"writes that {app} no longer has are kept in {path}", hint)
     for app, state in replicas.newest(pools).items():
-        if state.leased:
+        if state.leased and state.override:
+            message = f"{app} runs on {state.primary} without a quorum, and is not copied"
+            hint = f"switch another manager on, and leave {state.primary} on"
+            yield Finding(state.primary, "replica-override", "warning", message, hint)
+        elif state.leased:
             for finding in _running(app, state):
                 yield replace(finding, cause=state.standby)  # after a failover, that is the old primary
         else:
@@ -117,13 +121,17 @@ def _outlook(cluster: ClusterView, app: str, state: ReplicaState) -> tuple[str, 
     """Return whether the standby takes an app over, or else why not; and the hint."""
     on_standby = replicas.on_standby(pools_of(cluster), app)
     roles = [node for node in (state.primary, state.standby) if node]
+    managers = [node.name for node in cluster.site.managers]
     if back := forecast(cluster, app):
         return f"it will be {back}", "wait: it fails over by itself"
+    if survivor := _survivor(cluster, state, on_standby):
+        others = " or ".join(name for name in managers if name not in pools_of(cluster))
+        hint = f"switch {others} on; or, if they stay off: rpiomega start {app} --without-quorum"
+        return f"{survivor}, but no quorum", hint
     if on_standby.copy_age is None:
         return "no copy is available", f"{_repair_hint(cluster, roles)}; {GUIDE}"
     copy = f"{state.standby} has its data as of {short_age(on_standby.copy_age)} ago"
     if _lacks_quorum(cluster):
-        managers = [node.name for node in cluster.site.managers]
         return f"{copy}, but cannot take over without a quorum", _repair_hint(cluster, managers)
     if _lacks_consul(cluster, state.standby):
         return f"{copy}, but cannot take over, because its Consul is down", _repair_hint(cluster, [state.standby])
@@ -133,6 +141,18 @@ def _outlook(cluster: ClusterView, app: str, state: ReplicaState) -> tuple[str, 
         return f"{copy}, but does not take over by itself, because {on_standby.problem}", hint
     hint = f"run `rpiomega status` again in a minute; if this remains: rpiomega doctor {' '.join(roles)}"
     return f"{copy}, but has not announced a takeover", hint
+
+
+def _survivor(cluster: ClusterView, state: ReplicaState, on_standby: ReplicaState) -> str:
+    """Return which data of an app the last manager has, as a phrase; "" if none, or if it is not the last."""
+    if not _lacks_quorum(cluster):
+        return ""
+    responding = list(pools_of(cluster))
+    if responding == [state.primary]:
+        return f"{state.primary} has its data"
+    if responding == [state.standby] and on_standby.copy_age is not None:
+        return f"{state.standby} has its data as of {short_age(on_standby.copy_age)} ago"
+    return ""
 
 
 def _repair_hint(cluster: ClusterView, nodes: list[str]) -> str:
