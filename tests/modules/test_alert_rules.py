@@ -293,7 +293,7 @@ def test_a_failed_disk_is_one_alert_without_a_workers_words(history):
     history.set("pi2", "rpiomega_app_need_failed", 1, (4, 9), app="shop", need="disk")
     history.set("pi2", "rpiomega_app_failing_services", 1, (4, 9), app="shop")
     history.set("pi4", "rpiomega_app_need_failed", 1, app="shop", need="visit.example.com")
-    history.expect(12, ["AppNeedFailed node=pi2 need=disk"], {12: []})
+    history.expect(12, ["AppNeedFailed node=pi2"], {12: []})
 
 
 def test_a_cloud_node_alerts_when_it_dies_but_not_while_it_is_set_up(history):

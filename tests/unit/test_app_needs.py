@@ -10,7 +10,7 @@ from simulated_docker import SimulatedNode
 
 from omega.apps import control, inspection, naming, needs, watcher
 from omega.apps.version import AppVersion
-from omega.core import dockerd, files, layout, mount_health, mounts, remount
+from omega.core import dockerd, files, layout, mount_health, mounts, process, remount
 from omega.core.errors import Failure
 from omega.core.remount import MountError
 from omega.monitoring.probes import DockerProbes
@@ -205,3 +205,17 @@ def test_the_error_of_a_volume_has_no_password():
     message = needs.volume_failure(error).message
     assert "//nas/films: no route to host" in message
     assert "hunter2" not in message
+
+
+@pytest.mark.parametrize(("exit_code", "last_program"), [(1, "mount"), (4, "fsck"), (12, "fsck")])
+def test_a_disk_with_errors_left_is_not_mounted_and_mounts_success_is_checked(monkeypatch, exit_code, last_program):
+    programs = []
+
+    def run(command, timeout):
+        programs.append(command[0])
+        return process.Result(exit_code if command[0] == "fsck" else 0, "/dev/null 2")
+
+    monkeypatch.setattr(process, "run", run)
+    with pytest.raises(MountError):
+        remount.mount("/mnt/absent")
+    assert programs[-1] == last_program

@@ -542,6 +542,10 @@ def _service_state(container: dict[str, Any]) -> ServiceState:
         return ServiceState(STARTING if "(health: starting)" in status else RUNNING, ports=sorted(ports))
     if container["State"] == "running":
         return ServiceState(UNHEALTHY, "its health check fails", ports=sorted(ports))
+    return _state_without_process(container)
+
+
+def _state_without_process(container: dict[str, Any]) -> ServiceState:
     details = (engine("GET", f"/containers/{container['Id']}/json") or {}).get("State")
     if details and (failure := needs.volume_failure(details["Error"])):
         return ServiceState(DOWN, failure.message)

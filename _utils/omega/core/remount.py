@@ -12,7 +12,7 @@ from omega.core.errors import ClassifiedFailure
 TIMEOUT = 90.0  # seconds, as for a mount unit
 FSCK_TIMEOUT = 86400.0
 UDEV_LINKS = "/dev/disk"
-_ERRORS_LEFT = 4  # an exit code of fsck(8)
+_ERRORS_LEFT = 4  # a bit of the exit code in fsck(8)
 
 
 class MountError(ClassifiedFailure):
@@ -62,3 +62,5 @@ def _check(source: str) -> None:
     result = process.run(["fsck", "-a", "-T", "-l", "-M", source], FSCK_TIMEOUT)
     if result.returncode == _ERRORS_LEFT:
         raise MountError("damaged", f"fsck cannot repair {source} by itself")
+    if result.returncode & _ERRORS_LEFT and not result.aborted:  # with I/O errors, which may pass
+        raise MountError("failed", f"fsck cannot finish on {source}")
