@@ -34,6 +34,7 @@ nav:
       - how-to/build.md
       - how-to/ci.md
       - how-to/ingress.md
+      - how-to/away.md
       - how-to/public.md
       - how-to/names.md
       - how-to/dashboard.md

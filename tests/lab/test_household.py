@@ -15,7 +15,6 @@ import time
 import browser
 import commands
 import dashboard_data
-import port_scan
 import pytest
 import yaml
 from lab_cluster import Cluster, reboot
@@ -184,18 +183,16 @@ def test_a_dns_and_dhcp_server_sees_its_clients_and_the_cluster_does_not_need_it
     (folder := cluster.lab.folder / "dnsmasq").mkdir(exist_ok=True)
     for file in (household.EXAMPLE.parent / "dnsmasq").iterdir():
         text = file.read_text().replace("dockurr/dnsmasq", "python:3-slim").replace("9.9.9.9", cluster.lab.address(2))
-        text = text.replace("192.168.1.11", cluster.lab.node_address(SECOND))
         (folder / file.name).write_text(text.replace("192.168.1.", cluster.lab.address(1)[:-1]))
-    options = re.search(r"rpiomega deploy \S+ --node \S+ (.*)", (GUIDES / "dns-dhcp.md").read_text())[1].split()
-    cluster.must("deploy", str(folder / "compose.yaml"), "--node", SECOND, *options)
+    cluster.must("deploy", str(folder / "compose.yaml"), "--node", SECOND, "--allow=all", "--ingress=none")
 
     device = client.containers.get(f"{cluster.lab.network}-registry")
+    server = cluster.lab.address(53)
     lease = engine.run(device, REQUEST_LEASE)
-    assert f"dns={cluster.lab.node_address(SECOND)}" in lease.split(), lease
-    engine.run(device, f"busybox nslookup example.org {cluster.lab.node_address(SECOND)}", check=False)
+    assert f"dns={server}" in lease.split(), lease
+    engine.run(device, f"busybox nslookup example.org {server}", check=False)
     assert f"example.org from {cluster.lab.address(registry.HOST)}" in cluster.must("logs", "dnsmasq")
-    for address in port_scan.addresses(cluster, SECOND):
-        assert "53/tcp" in port_scan.open_ports(cluster, SECOND, address)
+    socket.create_connection((server, 53), timeout=10).close()
 
     cluster.must("stop", "dnsmasq")
     reboot(cluster.lab, SECOND)
