@@ -18,6 +18,13 @@ from rpiomega_lab.state import Lab
 
 HOST = 6
 PUSH_TIMEOUT = 600  # seconds
+_PUSH_PROGRAMS = """
+import sys
+sys.path.append("/lab")
+import registry_images as images
+name, programs = sys.argv[1:]
+images.push(name, [images.layer(images.BASE), images.layer(f"add {programs}")], {"Env": [images.PATH]})
+"""
 
 
 def hub_reachable() -> bool:
@@ -65,6 +72,17 @@ def publish_release(client: docker.DockerClient, lab: Lab, name: str, script: st
     """Move the tag `name` to a new image, which has the files that a shell script writes to the directory $out."""
     container = client.containers.get(f"{lab.network}-registry")
     engine.run(container, ["python3", "/lab/registry_images.py", name, script])
+
+
+def add_packages(client: docker.DockerClient, lab: Lab, name: str, packages: str, programs: str) -> None:
+    """Add an image of busybox and programs from Debian, which the registry's container installs. Raise LabError.
+
+    :param name: the image with its tag
+    :param packages: separated by spaces, as are the absolute paths in `programs`
+    """
+    container = client.containers.get(f"{lab.network}-registry")
+    engine.run(container, f"set -e; . /lab/common.sh; install_packages {packages}", True, PUSH_TIMEOUT)
+    engine.run(container, ["python3", "-c", _PUSH_PROGRAMS, name, programs], True, PUSH_TIMEOUT)
 
 
 def add_program(client: docker.DockerClient, lab: Lab, program: str, binary: Path, *names: str) -> None:

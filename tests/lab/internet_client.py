@@ -1,4 +1,4 @@
-"""A client on the lab's Internet, for which the home router forwards port 443 to the ingress."""
+"""A client on the lab's Internet, for which the home router forwards a port."""
 
 import contextlib
 
@@ -19,15 +19,28 @@ print(connection.getresponse().status)
 
 def statuses(lab, names):
     """Return {name: status} of `curl -k -H 'Host: NAME' https://PUBLIC_ADDRESS/`, with a forged X-Forwarded-For."""
+    public_address = internet.home_address(engine.connect(), lab)
+    with forwarded(lab, "tcp", 443, lab.address(ingress.HOST)) as client:
+        command = ["python3", "-c", CLIENT, ADDRESS, public_address]
+        return {name: int(engine.run(client, [*command, name, lab.address(1)])) for name in names}
+
+
+def add_routes(lab):
+    """Give the nodes a route to the client. It stays until they reboot, so that no late reply leaves the lab."""
+    remote.run_everywhere(lab, f"sudo ip route replace {ADDRESS} via {lab.address(internet.ROUTER_HOST)}")
+
+
+@contextlib.contextmanager
+def forwarded(lab, protocol, port, target):
+    """Forward a port of the router to the address `target` at home, and yield the client's container."""
     docker = engine.connect()
     router = internet.router(docker, lab)
     public_address = internet.home_address(docker, lab)
-    # The routes stay, so that no late reply leaves the lab by a default route.
-    remote.run_everywhere(lab, f"sudo ip route replace {ADDRESS} via {lab.address(internet.ROUTER_HOST)}")
+    add_routes(lab)
     interface = engine.run(router, f"ip -o address show to {public_address}").split()[1]
     engine.run(router, f"ip route replace {ADDRESS} dev {interface}")
     rules = [
-        f"PREROUTING -s {ADDRESS} -p tcp --dport 443 -j DNAT --to-destination {lab.address(ingress.HOST)}",
+        f"PREROUTING -s {ADDRESS} -p {protocol} --dport {port} -j DNAT --to-destination {target}",
         f"POSTROUTING -s {ADDRESS} -j ACCEPT",  # keeps the client's address
     ]
     with contextlib.ExitStack() as cleanup:
@@ -44,5 +57,5 @@ def statuses(lab, names):
         )
         cleanup.callback(client.remove, force=True)
         engine.run(client, f"ip route del default && ip address add {ADDRESS}/32 dev eth0")
-        command = ["python3", "-c", CLIENT, ADDRESS, public_address]
-        return {name: int(engine.run(client, [*command, name, lab.address(1)])) for name in names}
+        engine.run(client, f"ip route add {public_address} dev eth0 src {ADDRESS}")
+        yield client

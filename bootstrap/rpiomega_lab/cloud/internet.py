@@ -75,7 +75,7 @@ def connect_node(lab: Lab, container: Container) -> None:
 
 def router(client: docker.DockerClient, lab: Lab) -> Container:
     """Return the router's container; raise LabError if the lab has no Internet."""
-    if not lab.cloud:
+    if not lab.internet:
         raise LabError(f"lab {lab.name} has no Internet", f"run `rpiomega lab up --name {lab.name} --cloud`")
     with engine.translate_errors(f"cannot find the router of lab {lab.name}"):
         return client.containers.get(f"{lab.network}-nat")
