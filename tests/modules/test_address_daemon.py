@@ -173,10 +173,10 @@ def test_a_flow_that_the_node_has_routed_before_it_had_the_address_reaches_the_a
     with program(worker.node, SERVER, "dns", "", 53):
         worker.claim(address, uses_host_network=True)
         wait("the server", lambda: ask(address, 53, UDP))
-        with worker.hanging(), socket.socket(type=UDP) as early:
-            worker.node.run("ip", "address", "delete", f"{address}/32", "dev", "eth0")
-            early.bind(client)
-            early.sendto(b"?", (address, 53))
+        worker.withdraw()
+        wait("the rules to go", lambda: "rpiomega" not in worker.node.run("nft", "list", "tables"))
+        assert not ask(address, 53, UDP, client, timeout=0.1)  # the client's ARP cache still names the node
+        worker.claim(address, uses_host_network=True)
         wait("the answer", lambda: ask(address, 53, UDP, client, timeout=0.1))
 
 
