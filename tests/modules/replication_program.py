@@ -48,7 +48,8 @@ def run_daemon(folder):
             (folder / f"decided-at-{now}").touch()
 
     def connect_unless_cut_off(channel, address, connect=socket.socket.connect):
-        if (folder / "cut-off").exists():
+        lacks_consul = address[1] != replicas.PORT and (folder / "no-consul").exists()
+        if lacks_consul or (folder / "cut-off").exists():
             raise OSError(errno.ENETUNREACH, "Network is unreachable")
         connect(channel, address)
 

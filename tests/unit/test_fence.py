@@ -24,5 +24,4 @@ def test_the_fence_closes_a_gate_with_certificates_and_kills_its_container(tmp_p
         (bundle / "init.pid").write_text(str(container.pid))
         assert not fence.fence("diary")
         assert container.wait(30) == -signal.SIGKILL
-    (bundle / "config.json").unlink()
-    assert not gate.exists() and fence.fence("diary")
+    assert not gate.exists() and fence.fence("diary"), "a bundle without a process does not count"

@@ -80,12 +80,24 @@ def fence(app: str) -> bool:
         is_own = any(mount.get("source") == gate for mount in config["mounts"])
         # On SIGUSR1 the supervisor waits for the lease, and then starts the app again.
         is_supervisor = config["process"]["args"][-2:] == ["/usr/local/lib/rpiomega/supervisor.sh", app]
-        if is_own or (is_supervisor and was_open):
+        if is_own and _signal(bundle, signal.SIGKILL):
             is_done = False
-            with contextlib.suppress(OSError, ValueError), open(f"{bundle}/init.pid", encoding="ascii") as file:
-                os.kill(int(file.read()), signal.SIGKILL if is_own else signal.SIGUSR1)
+        elif is_supervisor and was_open:
+            _signal(bundle, signal.SIGUSR1)
     _remove_address(app)
     return is_done
+
+
+def _signal(bundle: str, number: int) -> bool:
+    """Send a signal to a container; return whether it may still have a process."""
+    try:
+        with open(f"{bundle}/init.pid", encoding="ascii") as file:
+            os.kill(int(file.read()), number)
+    except ProcessLookupError:  # a hung dockerd leaves the bundle, and the PID will be another process's some day
+        return False
+    except (OSError, ValueError):  # it is being created
+        pass
+    return True
 
 
 def _remove_address(app: str) -> None:

@@ -57,7 +57,7 @@ def switch_primary(
     if state.leased:
         arguments = {"target": target, "avoid": list(avoid)}
         return str(cluster.call(state.primary, control.call_replica, app, "move", arguments))
-    cluster.say(f"waiting until the lease of {state.primary} has ended, for up to two minutes")
+    cluster.say(f"waiting until the lease of {state.primary} has ended, usually within a minute")
     cluster.call(state.standby, control.call_replica, app, "take_over", {})
     return state.standby
 
