@@ -64,6 +64,7 @@ nav:
       - explanation/architecture.md
       - explanation/supervisor.md
       - explanation/data.md
+      - explanation/failover.md
       - explanation/reliability.md
       - security.md
       - explanation/benchmarks.md

@@ -5,7 +5,7 @@ import time
 
 import pytest
 import replica_lab
-from replicated import await_protection, record
+from replicated import TIMING, await_protection, record
 
 from rpiomega_lab import diary, ingress
 from rpiomega_lab.diary import APP
@@ -139,3 +139,34 @@ def test_r15_the_disk_with_app_data_fails_and_returns(fault, cluster, client, tm
     plug_in()
     cluster.wait("the worker's app", 120, lambda: starts() == 2)
     cluster.wait("the pool", 120, lambda: "pool" not in cluster.findings())
+
+
+def test_r16_consul_is_down_on_the_primary(fault, cluster, client):
+    roles = record(cluster)
+    before = replica_lab.containers(cluster, roles.primary)
+    fault.begins("Consul is stopped on the primary; then `move`, and a restart of the replication daemon")
+    fault.stop_consul(roles.primary)
+    assert cluster.rpiomega("move", APP, "--to", roles.standby, "--yes", check=False).returncode
+    cluster.run(roles.primary, "systemctl restart rpiomega-replication")
+    cluster.stays("the containers", TIMING.lease + 5, lambda: replica_lab.containers(cluster, roles.primary) == before)
+    since = time.monotonic()
+    fault.recovers("a write", lambda: replica_lab.runs_on(client, roles.primary, since))
+
+
+def test_r17_the_daemon_hangs_on_the_primary(fault, cluster, client):
+    roles = record(cluster)
+    fault.begins("SIGSTOP for the replication daemon of the primary")
+    fault.hang(roles.primary, "replication")
+    fenced = time.monotonic() + TIMING.lease + 2
+    fault.recovers("the app on the same node", lambda: replica_lab.runs_on(client, roles.primary, fenced))
+    assert record(cluster).epoch == roles.epoch
+    assert client.missing() == []
+
+
+def test_r17_the_fence_and_the_daemon_hang_on_the_standby(fault, cluster, client):
+    roles = record(cluster)
+    fault.begins("a power cut of the primary, and SIGSTOP for the fence and the replication daemon of the standby")
+    since = replica_lab.cut(fault, cluster, roles.primary)
+    fault.hang(roles.standby, "fence")
+    fault.hang(roles.standby, "replication")
+    replica_lab.fail_over(fault, cluster, client, roles, since)

@@ -97,6 +97,20 @@ def test_the_app_returns_from_a_target_that_cannot_mount_it(cluster, a, b, monke
     assert a.data() == {"first", LAST_WRITE}
 
 
+def test_a_stopped_app_waits_for_no_request_without_a_timeout(a, monkeypatch):
+    timeouts = []
+
+    def call(*request, timeout=None, send=replicas.call, **arguments):
+        if a.folder.is_symlink() and not a.gate.exists():
+            timeouts.append(timeout)
+        return send(*request, **arguments)
+
+    monkeypatch.setattr(replicas, "call", call)
+    a.call("move")
+    assert timeouts
+    assert all(timeouts)
+
+
 def test_a_daemon_that_has_died_during_a_move_has_the_app_started_again(cluster, a, monkeypatch):
     monkeypatch.setattr(a.daemon.replica(APP).primary, "end_handover", lambda: None)
     cluster.after["read_token"] = lambda: cluster.after.update(receive=fail)

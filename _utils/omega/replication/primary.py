@@ -19,6 +19,7 @@ from omega.replication.volume import Volume
 
 MAX_NESTED_SHOWN = 3
 FLUSH_TIMEOUT = 30.0  # seconds for a running copy to end
+STOPPED_TIMEOUT = 120.0  # seconds for which a stopped app waits for a receiver that makes no progress
 log = logging.getLogger(__name__)
 
 
@@ -235,9 +236,9 @@ class Primary:
     def _stop_and_send(self, node: str) -> Snapshot:
         """Stop the app, and send a manager the snapshot with its last writes. The caller holds the app's lock."""
         self.volume.stop()
-        their_snapshots = replicas.call(node, "offer", self.app.name)
+        their_snapshots = replicas.call(node, "offer", self.app.name, timeout=STOPPED_TIMEOUT)
         snapshot = self._take_snapshot(their_snapshots)
-        self._send(node, snapshot)
+        self._send(node, snapshot, STOPPED_TIMEOUT)
         return snapshot
 
     def _take_snapshot(self, their_snapshots: Sequence[str]) -> Snapshot:
@@ -255,10 +256,10 @@ class Primary:
                 name = self.pool.begin_snapshot(self.pool.live, version)
         return Snapshot(name, parent, version, complete_at=now)
 
-    def _send(self, node: str, snapshot: Snapshot) -> str:
+    def _send(self, node: str, snapshot: Snapshot, timeout: float | None = None) -> str:
         """Make a snapshot the only one of this node and of a manager. Return the result of `Standby.receive`."""
         try:
-            problem = self._call_receive(node, snapshot)
+            problem = self._call_receive(node, snapshot, timeout)
         except Failure:
             self.pool.delete_unfinished()
             raise
@@ -266,17 +267,18 @@ class Primary:
             self.pool.commit(snapshot.name)
             # Only now may the receiver delete the parent. If it misses this call, the next copy tells it.
             with contextlib.suppress(ReplicationError):
-                self._call_receive(node, replace(snapshot, parent=snapshot.name))
+                self._call_receive(node, replace(snapshot, parent=snapshot.name), timeout)
         self.transfer.complete_at = snapshot.complete_at
         return problem
 
-    def _call_receive(self, node: str, snapshot: Snapshot) -> str:
+    def _call_receive(self, node: str, snapshot: Snapshot, timeout: float | None) -> str:
         change = self.pool.measure(snapshot.name, snapshot.parent) if snapshot.is_new else Change()
         with contextlib.closing(self.pool.send(snapshot.name, snapshot.parent)) as stream:
             problem: str = replicas.call(
                 node,
                 "receive",
                 self.app.name,
+                timeout=timeout,
                 stream=stream if snapshot.is_new else (),
                 name=snapshot.name,
                 parent=snapshot.parent,
