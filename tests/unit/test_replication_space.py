@@ -1,6 +1,8 @@
 """Full and busy pools on simulated managers. A file is 1.5% of a pool; a is the primary, and b the standby."""
 
 import dataclasses
+import errno
+import os
 
 import pytest
 import simulated_managers
@@ -98,6 +100,20 @@ def test_without_a_standby_only_a_full_primary_gives_up_deleted_files(cluster, a
     assert a.snapshots() == [{"second"} if is_freed else {"first"}]
     b.boot()
     cluster.seconds_until(lambda: b.snapshots() == [a.data()])
+
+
+def test_a_primary_without_room_for_a_snapshot_deletes_its_last_one(cluster, a, b, monkeypatch):
+    clone = DirectoryPool.clone
+
+    def clone_if_there_is_room(*arguments):
+        if {"first"} in a.snapshots():
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        clone(*arguments)
+
+    monkeypatch.setattr(DirectoryPool, "clone", clone_if_there_is_room)
+    a.free_bytes = 0
+    (a.folder / "first").rename(a.folder / "second")
+    assert cluster.seconds_until(lambda: b.snapshots() == [{"second"}]) > TIMING.reboot
 
 
 def test_a_busy_pool_is_not_synced(a, b, monkeypatch):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import os
 from collections.abc import Sequence
@@ -215,10 +216,14 @@ class Primary:
     def _send_while_running(self, node: str) -> str:
         """Bring a manager's copy up to date; return why that manager could not run the app, or ""."""
         their_snapshots = replicas.call(node, "offer", self.app.name)
-        # During a deployment, the data may already belong to a version that is not installed yet.
-        with self.app.locked(wait=False):
-            snapshot = self._take_snapshot(their_snapshots)
-        return self._send(node, snapshot)
+        try:
+            # During a deployment, the data may already belong to a version that is not installed yet.
+            with self.app.locked(wait=False):
+                snapshot = self._take_snapshot(their_snapshots)
+            return self._send(node, snapshot)
+        except OSError as error:
+            cause = f"{self.member.node} cannot write to its pool ({error.strerror})"
+            raise ReplicationError("pool", cause, "rpiomega status") from error
 
     def _confirm_flushed(self, standby: str) -> None:
         """
@@ -300,6 +305,15 @@ class Primary:
             return
         if space.spare_bytes() >= 0:
             return
+        try:
+            self._replace_pinning_snapshot()
+        except (ReplicationError, OSError) as error:
+            if os.strerror(errno.ENOSPC) not in str(error):
+                raise
+            # Many small files have used the metadata up. Then btrfs can only delete.
+            self.pool.keep_only([])
+
+    def _replace_pinning_snapshot(self) -> None:
         with self.app.locked(wait=False):
             snapshot = self._take_snapshot(self.pool.names())
         if not snapshot.is_new:

@@ -26,7 +26,7 @@ OVERDRAFT = 0.02  # by which each copy may grow into the reserve, so that a larg
 BALLAST = 0.05  # the part of the reserve that is in the ballast file
 
 EXHAUSTED = 8e6  # bytes: btrfs refuses writes before the available space is zero
-RECLAIM_TIMEOUT = 20.0  # seconds
+SYNC_TIMEOUT = 20.0  # seconds
 FULL_HINT = "delete files of an app or kept snapshots (`rpiomega kept ls`), or increase `replication.size`"
 log = logging.getLogger(__name__)
 
@@ -79,9 +79,9 @@ def reclaim() -> None:
     if not deleted.is_set() or used() < replicas.FULL:
         return
     deleted.clear()
-    # Wake the kernel's cleaner, wait for it, and commit its work.
-    for subject in ("filesystem", "subvolume", "filesystem"):
-        process.run(["btrfs", subject, "sync", layout.POOL], RECLAIM_TIMEOUT)
+    _commit()
+    process.run(["btrfs", "subvolume", "sync", layout.POOL], SYNC_TIMEOUT)  # waits for the cleaner
+    _commit()
 
 
 class Ballast:
@@ -103,6 +103,7 @@ class Ballast:
             if _ballast_bytes() < size and used() < replicas.FULL and not _expected:
                 with open(_ballast_path(), "ab") as file:
                     os.posix_fallocate(file.fileno(), 0, size)
+                _commit()
 
 
 class Budget:
@@ -158,6 +159,11 @@ class Budget:
             yield block
 
 
+def _commit() -> None:
+    """Bring `free_bytes` up to date, and wake the kernel's cleaner of deleted subvolumes."""
+    process.run(["btrfs", "filesystem", "sync", layout.POOL], SYNC_TIMEOUT)
+
+
 def _ballast_path() -> str:
     return f"{layout.POOL}/.ballast"
 
@@ -172,4 +178,4 @@ def _drop_ballast() -> None:
     if _ballast_bytes():
         log.warning("the pool is nearly full: releasing its last %s", units.size(_ballast_bytes()))
         files.remove(_ballast_path())
-        deleted.set()
+        _commit()
