@@ -19,7 +19,7 @@ BYTES_PER_SECOND = 10_000_000
 WRITES_PER_SECOND = 500
 CGROUPS = Path("/sys/fs/cgroup")
 BLKIO = CGROUPS / "blkio"  # exists only with cgroup v1
-# On a board, this script limits the pool's write-back cache. In a container, it finds /sys read-only.
+# On a board, this script limits the pool's queue and write-back cache. In a container, it finds /sys read-only.
 POOL_SCRIPT = "/usr/local/lib/rpiomega/pool.sh"
 LIMIT_CACHE = f"[ ! -e {POOL_SCRIPT} ] || unshare --mount sh -c 'mount -o remount,rw /sys && {POOL_SCRIPT}'"
 

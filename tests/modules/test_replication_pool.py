@@ -145,6 +145,27 @@ def test_a_copy_is_on_the_card_while_the_upload_of_another_app_is_not(primary, s
     assert (tmp_path / "standby" / standby.newest / "photo").read_bytes() == content
 
 
+def test_the_script_limits_what_waits_for_the_card():
+    script = f"""
+    mount -t tmpfs tmpfs /srv
+    mount -t tmpfs tmpfs /run
+    mkdir {layout.APP_DATA} {layout.POOL}
+    truncate --size 128M {layout.POOL_IMAGE}
+    mkfs.btrfs {layout.POOL_IMAGE} >&2
+    sh "$0"
+    device=$(basename "$(findmnt --noheadings --output SOURCE {layout.POOL})")
+    cd "$(dirname /sys/fs/btrfs/*/devices/$device)"
+    cat $device/queue/nr_requests $device/queue/max_sectors_kb
+    cat ../bdi/max_bytes || echo 0
+    """
+    if not os.access("/sys/block", os.W_OK):
+        pytest.skip("/sys is read-only")
+    mount_pool = pathlib.Path(__file__).parents[2] / "salt/replication/files/pool.sh"
+    output = pool.run("unshare", "--mount", "sh", "-ec", script, str(mount_pool))
+    requests, kilobytes, cached = map(int, output.split())
+    assert requests * kilobytes * 1024 + cached < 20e6
+
+
 def test_a_copy_that_the_card_failed_to_write_is_not_kept(primary, standby, monkeypatch):
     counters = iter([pool._write_errors(), ["write_errs 1", "flush_errs 0"]])
     monkeypatch.setattr(pool, "_write_errors", lambda: next(counters))

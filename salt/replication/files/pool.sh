@@ -13,6 +13,11 @@ refuse() {
     exit 1
 }
 
+# tune FILE VALUE: the pool also works without a setting that the kernel lacks or refuses.
+tune() {
+    (echo "$2" >"$1") 2>/dev/null || true
+}
+
 # Allocates all of the image: a sparse one on a full card turns read-only.
 allocate() {
     free=$(df --block-size=1 --output=avail "${image%/*}/" | tail -n 1)
@@ -45,17 +50,17 @@ if ! mountpoint --quiet $pool; then
     losetup --direct-io=on "$(findmnt --noheadings --output SOURCE $pool)" 2>/dev/null || true
 fi
 
-# A snapshot waits for the app's cached writes, which could take a card minutes. Linux before 6.2 has only the ratio,
-# and applies it only once the whole cache is half full (Documentation/ABI/testing/sysfs-class-bdi).
+# Each snapshot of any app waits several times for the device's queue, which one upload would fill with 160 MB.
+device=$(findmnt --noheadings --output SOURCE $pool)
+tune "/sys/block/${device##*/}/queue/nr_requests" 16
+tune "/sys/block/${device##*/}/queue/max_sectors_kb" 128
+# It also waits for its own app's cached writes. Since Linux 6.2 (Documentation/ABI/testing/sysfs-class-bdi):
 cache=/sys/fs/btrfs/$(blkid --probe --match-tag UUID --output value $image)/bdi
-if [ -w "$cache/strict_limit" ] && echo 32000000 >"$cache/max_bytes"; then
-    echo 1 >"$cache/strict_limit"
-elif [ -w "$cache/max_ratio" ]; then
-    echo 5 >"$cache/max_ratio"
-fi
+tune "$cache/max_bytes" 16000000
+tune "$cache/strict_limit" 1
 
 if [ $# = 1 ] && [ "$size" != "$current" ]; then
-    losetup --set-capacity "$(findmnt --noheadings --output SOURCE $pool)"
+    losetup --set-capacity "$device"
     btrfs --quiet filesystem resize max $pool >&2
     echo "changed=yes comment='The pool has $1'"
 fi
