@@ -36,8 +36,9 @@ def test_a_hung_probe_counts_after_its_grace_period(board, load, grace):
     check.probe_once()
     assert verdicts[0] == Verdict()
     assert verdicts[1].problem
+    board.now += grace - 1
     assert check.verdict() == Verdict()
-    board.now += prober.STEADY
+    board.now += 1
     assert check.verdict() == Verdict(is_steady=True)
 
 

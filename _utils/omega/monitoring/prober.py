@@ -25,7 +25,10 @@ INTERVAL = 5.0
 GRACE = 30.0  # for which a probe may fail: longer than an election in the swarm
 LONG_GRACE = 60.0  # for a card that writes its cache back, and for Swarm to start a task
 BUSY_GRACE = 90.0  # for any probe, while the node's CPU or storage is saturated
-STEADY = 15.0  # for which a probe must pass: after a shared fault, the managers do not recover at the same moment
+# A probe is steady once it has passed for as long as it had failed, within these limits. After a shared fault the
+# managers recover one by one: 15 s apart, after a network outage of 50 s.
+MIN_STEADY = 15.0
+MAX_STEADY = 90.0
 RANK_FILE = "/run/rpiomega-ingress-rank"  # salt/keepalived/files/keepalived.conf
 
 
@@ -44,7 +47,7 @@ class Check:
         self._lock = threading.Lock()
         self._failure = ""
         self._unconfirmed: Timer | None = None  # runs from the start of the first probe that has not passed
-        self._failed_at = lease.now()
+        self._steady_at = lease.now() + MIN_STEADY
         self._is_overdue = False
 
     def run(self) -> None:
@@ -55,16 +58,17 @@ class Check:
 
     def probe_once(self) -> None:
         """Run the probe, for as long as it takes."""
-        self._unconfirmed = self._unconfirmed or Timer(clock=lease.now)
+        timer = self._unconfirmed or Timer(clock=lease.now)
+        self._unconfirmed = timer
         try:
             failure = self._probe()
         except Exception as error:  # noqa: BLE001 - a defect of the probe says nothing about the node
             print(f"{self.name}: cannot be probed: {error!r}", flush=True)
             failure = ""
         with self._lock:
+            if self._failure or self._is_overdue:
+                self._steady_at = lease.now() + min(max(timer.elapsed(), MIN_STEADY), MAX_STEADY)
             self._failure = failure
-            if failure or self._is_overdue:
-                self._failed_at = lease.now()
             if not failure:
                 self._unconfirmed = None
                 self._is_overdue = False
@@ -79,7 +83,7 @@ class Check:
                 return Verdict(self._failure or f"the probe of its {self.name} hangs")
             if self._failure or (timer and timer.elapsed() > probes.TIMEOUT):
                 return Verdict()
-            return Verdict(is_steady=lease.now() - self._failed_at >= STEADY)
+            return Verdict(is_steady=lease.now() >= self._steady_at)
 
 
 class Prober:
