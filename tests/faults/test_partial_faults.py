@@ -36,12 +36,16 @@ def test_r11_dockerd_hangs_on_the_primary(fault, cluster, client, role):
 
 def test_r12_the_switch_is_off_for_50_seconds(fault, cluster, client):
     roles = record(cluster)
+    list_supervisors = f"docker ps --quiet --filter label=rpiomega.supervisor={APP}"
+    supervisor = cluster.run(roles.primary, list_supervisors).out
     fault.begins("no manager reaches another node for 50 s")
     for node in cluster.managers:
         fault.partition(node, [other for other in cluster.names if other != node], "in")
     cluster.wait("the end of the outage", 60, lambda: fault.since() > 50)
     assert fault.heal() == []
     back = time.monotonic()
+    cluster.wait("the app's containers", 60, lambda: replica_lab.containers(cluster, roles.primary))
+    assert cluster.run(roles.primary, list_supervisors).out == supervisor
     fault.recovers("HTTPS", lambda: replica_lab.runs_on(client, roles.primary, back) and replica_lab.answers(cluster))
     fault.measured["from the switch to HTTPS, s"] = round(time.monotonic() - back)
     cluster.wait_healthy(120)

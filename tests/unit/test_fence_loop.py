@@ -78,3 +78,12 @@ def test_the_fence_kills_an_app_without_a_lease_until_it_is_gone(killed, tmp_pat
         assert b"WATCHDOG=1" in systemd.recv(100, socket.MSG_DONTWAIT)
     assert killed == [OTHER_WEB, OTHER_SUPERVISOR]
     assert not lease.is_held("shop")
+
+
+def test_the_supervisor_outlasts_the_lease_but_not_the_subvolume(killed, monkeypatch):
+    signals = {}
+    monkeypatch.setattr(os, "kill", signals.__setitem__)
+    fence.fence("diary")
+    assert signals == {WEB: signal.SIGKILL, SUPERVISOR: signal.SIGUSR1}
+    fence.fence("diary", kill_supervisor=True)
+    assert signals == {WEB: signal.SIGKILL, SUPERVISOR: signal.SIGKILL}

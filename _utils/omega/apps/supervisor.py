@@ -81,7 +81,7 @@ def start(app: App) -> AppVersion:
 
 
 def _next_interval(error: Failure, interval: int) -> int:
-    if not isinstance(error, AppError) or error.kind == "unhealthy":
+    if not isinstance(error, AppError) or error.kind in ("unhealthy", "silent"):
         return POLL_INTERVAL
     return min(2 * interval, MAX_VOLUME_INTERVAL if error.kind == "volume" else MAX_RETRY_INTERVAL)
 
@@ -135,7 +135,9 @@ def _own_proxy_configuration(version: AppVersion) -> str:
     networks = container["NetworkSettings"]["Networks"]
     app = version.name.removeprefix(naming.TRY_PREFIX)
     ingress = networks.get(routes.APPS_NETWORK) or networks[routes.STACK_NETWORK_PREFIX + app]
-    node_address = runtime.engine("GET", "/info")["Swarm"]["NodeAddr"]
+    node_address = ""
+    if any(version.endpoint(forward.service)[1] == "host" for forward in version.forwards):
+        node_address = runtime.engine("GET", "/info")["Swarm"]["NodeAddr"]  # on a manager, this waits for the leader
     return proxy_configuration(version, f"{ingress['IPAddress']}/{ingress['IPPrefixLen']}", node_address)
 
 

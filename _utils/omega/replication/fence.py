@@ -62,7 +62,7 @@ def unmount(app: str) -> bool:
     return not ctypes.CDLL(None).umount2(os.fsencode(f"{layout.APP_DATA}/{app}"), _MNT_DETACH)
 
 
-def fence(app: str) -> bool:
+def fence(app: str, kill_supervisor: bool = False) -> bool:
     """Keep an app's containers from starting, and kill those that run. Return whether none was left."""
     gate = f"{layout.APP_RUNTIME}/{app}/gate"
     was_open = unmount(app) or os.path.isdir(gate)
@@ -82,6 +82,8 @@ def fence(app: str) -> bool:
         is_supervisor = config["process"]["args"][-2:] == ["/usr/local/lib/rpiomega/supervisor.sh", app]
         if is_own and _signal(bundle, signal.SIGKILL):
             is_done = False
+        elif is_supervisor and kill_supervisor:
+            _signal(bundle, signal.SIGKILL)
         elif is_supervisor and was_open:
             _signal(bundle, signal.SIGUSR1)
     _remove_address(app)

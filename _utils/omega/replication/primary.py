@@ -123,7 +123,7 @@ class Primary:
         if not os.path.exists(self._handover_file):
             return
         if fence.is_mounted(self.app.name):
-            self.volume.fence()  # a new supervisor starts the app when the lease is back
+            self.volume.fence()  # the supervisor starts the app when the lease is back
         files.remove(self._handover_file)
 
     def shut_down(self) -> None:

@@ -204,6 +204,7 @@ class Volume:
     def _retire(self, record: Record) -> None:
         """Remove the app from a former primary. Delete its data only if the new primary has started from all of it."""
         self.fence()
+        fence.fence(self.app.name, kill_supervisor=True)  # its mount would keep the subvolume's space in use
         self.app.remove(self.app.installed())
         if record.base and self.pool.is_current(record.base) and not self.pool.nested():
             self.pool.delete(os.path.basename(self.pool.live))

@@ -50,5 +50,5 @@ while true; do
     status=$?
     $again || exit $status
     kill $child 2>/dev/null && kill -CONT $child 2>/dev/null  # a stopped process ends only when it continues
-    wait $child
+    wait $child 2>/dev/null
 done
