@@ -72,6 +72,7 @@ def test_a_failed_upload_blocks_no_neighbour_and_both_pools_heal(site):
     wait("a new ballast", a.path(f"{layout.POOL}/.ballast").exists)
 
 
+@pytest.mark.cluster
 def test_two_pools_without_any_space_still_promote_and_heal(site):
     a, b, _ = site.managers
     (a.folder / "old").write_bytes(bytes(50 * MB))
