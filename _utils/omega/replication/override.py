@@ -14,6 +14,7 @@ from dataclasses import replace
 
 from omega.apps import naming, supervisor
 from omega.apps.replicas import ReplicationError
+from omega.apps.runtime import App, engine
 from omega.core import events
 from omega.core.polling import until
 from omega.replication import host, memory, peers
@@ -57,6 +58,7 @@ class Override:
             return self.app.is_leased()
 
         until(is_mounted, MOUNT_TIMEOUT, f"the data of {self.app.name}", pause=0.1)
+        _create_volumes(self.app)
 
     def supervise(self) -> None:
         """During an override, start the app and serve its routes. Afterwards, leave both to Swarm."""
@@ -68,6 +70,7 @@ class Override:
             return
         if not (self._has_started and os.path.isdir(naming.gate_of(self.app.name))):
             self._has_started = False
+            _create_volumes(self.app)
             supervisor.start_once(self.app)
             self._has_started = True
         self._routes.serve()
@@ -93,3 +96,18 @@ class Override:
         if last.standby == node and self.pool.newest:
             return self.reporter.annotated(replace(record, standby=last.primary, base=self.pool.newest))
         raise ReplicationError("refused", f"{node} has no copy of {self.app.name}", "switch another manager on")
+
+
+def _create_volumes(app: App) -> None:
+    """Create the volumes as Compose would. It first inspects each, and for a missing one dockerd asks the swarm."""
+    version = app.installed()
+    volumes = version.compose.get("volumes", {}) if version else {}
+    for key, volume in volumes.items():
+        labels = {"com.docker.compose.project": app.name, "com.docker.compose.volume": key}
+        request = {
+            "Name": volume["name"],
+            "Driver": volume.get("driver", "local"),
+            "DriverOpts": volume.get("driver_opts", {}),
+            "Labels": volume.get("labels", {}) | labels,
+        }
+        engine("POST", "/volumes/create", request)  # leaves an existing volume alone
