@@ -71,25 +71,29 @@ def test_a_cut_off_primary_is_killed_before_the_takeover_and_keeps_its_unsent_wr
     assert fake_app.entries(a.pool / a.call("snapshots")[-1]) == {"first", "sent", "later"}
     (kept,) = a.pool.glob("kept-*")
     assert (kept / "unsent").read_text() == "unsent"
+    assert b.state().loss
 
 
 def test_a_manual_app_fails_over_only_on_command(site):
-    a, b, _ = site.replicate(MANUAL)
+    a, b, c = site.replicate(MANUAL)
     a.cut_power()
     for _ in range(3):
         pass_time(site, b)
     assert b.state().primary == "a"
+    assert not c.state().forecast
     assert not b.is_mounted()
 
     with concurrent.futures.ThreadPoolExecutor() as executor:
         command = executor.submit(b.call, "take_over")
         pass_time_until_takeover(site, b)
     command.result()
+    wait("the third manager's forecast", lambda: c.state().forecast)
     assert b.data() == {"first"}
 
     assert a.spawn("umount", "--lazy", layout.POOL).wait() == 0
     a.boot()
     wait("a copy to the rebooted node, whose daemon mounts the pool", lambda: b.call("copy") == "a")
+    wait("the news that nothing is missing", lambda: not b.state().loss)
     assert not a.is_mounted()
 
 
