@@ -219,3 +219,15 @@ def test_a_disk_with_errors_left_is_not_mounted_and_mounts_success_is_checked(mo
     with pytest.raises(MountError):
         remount.mount("/mnt/absent")
     assert programs[-1] == last_program
+
+
+@pytest.mark.parametrize(
+    ("source", "kind"),
+    [("/srv/absent.img", "unplugged"), ("UUID=0a-1b", "unplugged"), ("//nas/films", "failed"), ("nas:/a", "failed")],
+)
+def test_mount_does_not_search_for_an_unplugged_disk(monkeypatch, tmp_path, source, kind):
+    monkeypatch.setattr(remount, "UDEV_LINKS", str(tmp_path))
+    monkeypatch.setattr(process, "run", lambda command, timeout: process.Result(0, f"{source} 0"))
+    with pytest.raises(MountError) as raised:
+        remount.mount("/mnt/absent")
+    assert raised.value.kind == kind

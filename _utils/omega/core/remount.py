@@ -54,7 +54,9 @@ def _is_unplugged(source: str) -> bool:
     tag = re.fullmatch(r'((?:PART)?(?:UUID|LABEL))="?([\w.-]+)"?', source)
     if tag and os.path.isdir(UDEV_LINKS):
         return not os.path.exists(f"{UDEV_LINKS}/by-{tag[1].lower()}/{tag[2]}")
-    return source.startswith("/dev/") and not os.path.exists(source)
+    # For a missing image, mount would take any loop device whose file has that name, even in another container.
+    is_file = re.fullmatch(r"/dev/.+|(/[\w.-]+)+", source)
+    return bool(is_file) and not os.path.exists(source)
 
 
 def _check(source: str) -> None:
