@@ -59,7 +59,7 @@ def test_a_cut_off_primary_is_killed_before_the_takeover_and_keeps_its_unsent_wr
     site.advance(TIMING.lease)
     assert container.wait(60) == -signal.SIGKILL
     assert not a.is_mounted()
-    pass_time(site, b)
+    b.await_decision()  # the claim, because the silence is shorter than the lease
     assert not b.is_mounted()
     pass_time_until_takeover(site, b)
     assert b.data() == {"first", "sent"}
