@@ -192,6 +192,7 @@ upgrades:
 watchdog:
   # The low number lets a drop-in of the owner or of the distribution win.
   config: /etc/systemd/system.conf.d/10-rpiomega-watchdog.conf
+  container_mark: /run/systemd/container    # by systemd; the grain `virtual` does not know every kind
   device: /sys/class/watchdog/watchdog0
   timeout: 60
 

@@ -5,7 +5,7 @@
 {#- A container sees the device of its host. Only one program can open it, so the owner's watchdog daemon keeps it. #}
 {% if omega.system.watchdog
     and salt['file.directory_exists'](watchdog.device)
-    and grains.get('virtual') != 'container'
+    and not salt['file.file_exists'](watchdog.container_mark)
     and not salt['file.file_exists']('/usr/sbin/watchdog') %}
 {#- A driver refuses more than its limit; 0 means none. If it is not known, assume that of a Raspberry Pi. #}
 {% set limit_file = watchdog.device ~ '/max_timeout' %}
@@ -18,7 +18,6 @@ watchdog.config:
         # Written by rpiomega from `system.watchdog` of the site file.
         [Manager]
         RuntimeWatchdogSec={{ limit if 0 < limit < watchdog.timeout else watchdog.timeout }}
-    - unless: systemd-detect-virt --container --quiet  # the grain does not know every kind
 
 watchdog.armed:
   module.run:

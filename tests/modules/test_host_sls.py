@@ -73,13 +73,14 @@ def test_the_admins_keys_are_managed_only_if_the_site_lists_some(minion, render)
 def test_the_watchdog_stays_within_the_limit_of_its_driver(render, tmp_path, limit, seconds):
     if limit is not None:
         (tmp_path / "max_timeout").write_text(f"{limit}\n")
-    config = render("watchdog", watchdog={"device": str(tmp_path)})["watchdog.config"]
+    watchdog = {"device": str(tmp_path), "container_mark": str(tmp_path / "absent")}
+    config = render("watchdog", watchdog=watchdog)["watchdog.config"]
     assert f"RuntimeWatchdogSec={seconds}" in config["contents"].splitlines()
 
 
 def test_no_watchdog_is_armed_from_a_container_or_against_the_site(render, tmp_path):
     watchdog = {"device": str(tmp_path), "config": str(tmp_path / "drop-in")}
-    assert render("watchdog", grains={"virtual": "container"}, watchdog=watchdog) == {}
+    assert render("watchdog", watchdog={**watchdog, "container_mark": __file__}) == {}
     (tmp_path / "drop-in").touch()
     assert list(render("watchdog", watchdog=watchdog, system={"watchdog": False})) == ["watchdog.clean.config"]
 
