@@ -93,6 +93,12 @@ def test_targets_follow_the_site_and_a_worker_cannot_report_for_the_cluster(comp
     }
     assert kept == {"worker": of_nodes, "manager": of_nodes | of_cluster}
 
+    # The tests of the alerts bypass the scrape, and would not miss a dropped label.
+    for job in jobs:
+        tables = "".join(reference) if job["job_name"] == "manager" else reference[0]
+        cells = re.findall(r"^\| `(?:node|rpiomega)_[^|]*\|([^|]*)\|", tables, re.MULTILINE)
+        assert set(re.findall(r"\w+", " ".join(cells))) <= set(job["metric_relabel_configs"][-1]["regex"].split("|"))
+
 
 def test_the_firewall_of_a_remote_node_admits_only_the_monitoring_node(compile_sls):
     _, text = compile_sls("firewall", "vps", monitoring={"node": "pi2"})

@@ -205,12 +205,13 @@ def test_only_the_leader_requests_the_urls_and_an_app_has_its_own_name(manager, 
 @pytest.mark.parametrize(("phase", "can_alert"), [("starting", False), ("resuming", True), ("", True)])
 def test_a_slow_new_version_starts_no_alert(collector, monkeypatch, tmp_path, phase, can_alert):
     app = AppState(services={"web": ServiceState(UNHEALTHY)}, phase=phase)
-    replica = SimpleNamespace(leased=True, standby="b", problem="", copy_age=900, failover_age=None, loss=None)
+    replica = collector.replicas.ReplicaState(2, "a", "b", leased=True, copy_age=900, failover_age=60)
     pool = SimpleNamespace(problem="", used=0.1, apps={"shop": replica})
     monkeypatch.setattr(collector.inspection, "states", lambda: {"shop": app})
     monkeypatch.setattr(collector.naming, "gate_of", lambda _: tmp_path)
     monkeypatch.setattr(collector.journal, "phase", lambda _: phase)
     monkeypatch.setattr(collector.replicas, "read_status", lambda: pool)
     collector.DOCKER_PID_FILE.touch()
-    names = {name for name, _, _ in (*collector.apps(None), *collector.replication(None))}
+    names = {name for name, _, _ in (*collector.apps(None), *collector.replication(SimpleNamespace(node="a")))}
+    assert "replication_failover_age_seconds" in names
     assert ("app_failing_services" in names) == ("replication_copy_age_seconds" in names) == can_alert

@@ -261,9 +261,11 @@ def replication(settings: MonitoringSettings) -> Iterator[Sample]:
     for name, app in pool.apps.items():
         if app.leased and journal.phase(name) != journal.STARTING:  # an update holds the copies back on purpose
             yield "replication_has_standby", {"service": name}, bool(app.standby and not app.problem)
-            for metric, age in (("copy", app.copy_age), ("failover", app.failover_age)):
-                if age is not None:
-                    yield f"replication_{metric}_age_seconds", {"service": name}, round(age)
+            if app.copy_age is not None:
+                yield "replication_copy_age_seconds", {"service": name}, round(app.copy_age)
+        # Also during an update or without the lease: after a gap, the alert would be sent again.
+        if app.primary == settings.node and app.failover_age is not None:
+            yield "replication_failover_age_seconds", {"service": name}, round(app.failover_age)
             if app.loss:
                 labels = {"service": name, "former_primary": app.loss.node, "description": app.loss.describe()}
                 yield "replication_loss_info", labels, 1
