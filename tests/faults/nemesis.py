@@ -30,7 +30,7 @@ import leaks  # noqa: E402
 import replicated  # noqa: E402
 import results  # noqa: E402
 import workload  # noqa: E402
-from cluster import Cluster, failures  # noqa: E402
+from cluster import SERVICE, Cluster, failures  # noqa: E402
 from inject import PROGRAMS, Injector  # noqa: E402
 from moves import Operator  # noqa: E402
 from nodes import TROUBLE  # noqa: E402
@@ -276,6 +276,7 @@ class Nemesis:
         try:
             self._settle(operator)
             self.cluster.wait_healthy(CONVERGE)
+            self.cluster.wait("the steady service", CONVERGE, self._has_all_tasks)
         except TROUBLE as error:
             self.note("converged", seconds=None, problems=[str(error)[:600]])
             return None
@@ -283,6 +284,11 @@ class Nemesis:
         self.note("converged", seconds=seconds)
         self._note_outages(began)
         return seconds
+
+    def _has_all_tasks(self) -> bool:
+        """A node that was listed as down is ready before the swarm has replaced its task."""
+        command = f"docker service ps {SERVICE} --filter desired-state=running --format '{{{{.CurrentState}}}}'"
+        return self.cluster.run(self.cluster.leading(), command).out.count("Running") >= len(self.cluster.names)
 
     def _note_outages(self, since: float, but=()) -> None:
         outages = self.apps.outages(since, but)
