@@ -153,16 +153,17 @@ def read() -> SwarmListing:
 
 def move_label(label: str, node_id: str) -> None:
     """Give the label of some data to the node with this NodeID only; "" removes it from all nodes. Raise Failure."""
+    swarm_conflicts.retry(lambda: relabel(engine("GET", "/nodes"), label, node_id))
 
-    def update_nodes() -> None:
-        # The new holder comes last, so that two nodes never have the label.
-        for node in sorted(engine("GET", "/nodes"), key=lambda node: node["ID"] == node_id):
-            current = node["Spec"].get("Labels") or {}
-            labels = {key: value for key, value in current.items() if key != label}
-            if node["ID"] == node_id:
-                labels[label] = service_data.HERE
-            if labels != current:
-                path = f"/nodes/{node['ID']}/update?version={node['Version']['Index']}"
-                engine("POST", path, {**node["Spec"], "Labels": labels})
 
-    swarm_conflicts.retry(update_nodes)
+def relabel(nodes: list[dict[str, Any]], label: str, node_id: str) -> None:
+    """Make one attempt at `move_label`. Raise AppError, also if one of the Engine API's `nodes` has changed since."""
+    # The new holder comes last, so that two nodes never have the label.
+    for node in sorted(nodes, key=lambda node: node["ID"] == node_id):
+        current = node["Spec"].get("Labels") or {}
+        labels = {key: value for key, value in current.items() if key != label}
+        if node["ID"] == node_id:
+            labels[label] = service_data.HERE
+        if labels != current:
+            path = f"/nodes/{node['ID']}/update?version={node['Version']['Index']}"
+            engine("POST", path, {**node["Spec"], "Labels": labels})

@@ -7,10 +7,10 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps import images, naming, needs, placement, preflight, replicas, runtime
+from omega.apps import images, lease, naming, needs, placement, preflight, replicas, runtime
 from omega.apps.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
-from omega.core import dockerd, layout
+from omega.core import dockerd, layout, swarm_conflicts
 from omega.core.service_data import HERE, within
 from omega.replication import fence, pool
 
@@ -79,7 +79,16 @@ def is_pinned_here(app: str) -> bool | None:
 
 def take_label(app: str) -> None:
     """Pin an app to this node, so that Swarm moves its supervisor here. Raise AppError."""
-    placement.move_label(naming.label_of(app), _own_node()["ID"])
+    node_id = _own_node()["ID"]
+
+    def attempt() -> None:
+        nodes = engine("GET", "/nodes")
+        # A dockerd that has hung may answer after a failover. The nodes' versions guard against a later delay.
+        if not lease.is_held(app):
+            raise AppError("engine", "the lease has ended before Docker has answered")
+        placement.relabel(nodes, naming.label_of(app), node_id)
+
+    swarm_conflicts.retry(attempt)
 
 
 def _own_node() -> Any:
