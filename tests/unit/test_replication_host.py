@@ -43,6 +43,7 @@ def specs(monkeypatch):
 
     monkeypatch.setattr(host, "engine", engine)
     monkeypatch.setattr(placement, "engine", engine)
+    monkeypatch.setattr(lease, "is_held", lambda _: True)
     monkeypatch.setattr(App, "pull", pull)
     monkeypatch.setattr(runtime, "image", lambda name: {"Architecture": name})
     monkeypatch.setattr(preflight, "port_conflicts", lambda _: [])
@@ -58,6 +59,21 @@ def test_the_label_leaves_the_former_node_first(specs, former):
     host.take_label(APP)
     assert host.is_pinned_here(APP) is True
     assert specs[former] == {"Availability": "active", "Labels": {"room": "attic"}}
+
+
+def test_a_docker_that_answers_after_the_failover_does_not_take_the_label_back(specs, monkeypatch):
+    engine = host.engine
+
+    def hang_until_the_failover(method, path, body=None):
+        if path == "/nodes":
+            monkeypatch.setattr(lease, "is_held", lambda _: False)
+            specs["c"]["Labels"][LABEL] = HERE
+        return engine(method, path, body)
+
+    monkeypatch.setattr(host, "engine", hang_until_the_failover)
+    with pytest.raises(AppError):
+        host.take_label(APP)
+    assert [name for name, spec in specs.items() if LABEL in spec["Labels"]] == ["c"]
 
 
 @pytest.mark.parametrize(("image", "can_run"), [("arm64", True), ("arm", True), ("amd64", False), ("missing", False)])
