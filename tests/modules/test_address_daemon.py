@@ -192,7 +192,7 @@ def test_a_worker_relays_https_only_for_its_own_network(nodes, worker, address):
         with program(node, code) as client:
             return client.wait() == 0
 
-    stranger = "203.0.113.9"
+    stranger = "198.51.100.9"
     nodes["pi2"].run("ip", "address", "add", stranger, "dev", "lo")
     worker.node.run("ip", "route", "add", stranger, "via", nodes["pi2"].address)
     with program(nodes["manager"], SERVER, "ingress", "", 443):
