@@ -6,6 +6,7 @@ The lease of a replicated app on this node: a file in memory with the time at wh
 
 from __future__ import annotations
 
+import glob
 import os
 import time
 
@@ -20,6 +21,11 @@ def now() -> float:
 def path(app: str) -> str:
     """Return the file of an app's lease. It exists from the first renewal until the app has left this node."""
     return f"{layout.APP_RUNTIME}/{app}/lease"
+
+
+def apps() -> list[str]:
+    """Return the apps that have a lease on this node, whether or not it has ended."""
+    return [file.split("/")[-2] for file in glob.glob(path("*"))]
 
 
 def is_held(app: str) -> bool:

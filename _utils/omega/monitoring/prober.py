@@ -8,7 +8,6 @@ all managers share, such as a lost quorum, stops nothing.
 from __future__ import annotations
 
 import functools
-import glob
 import socket
 import threading
 import time
@@ -115,8 +114,7 @@ class Prober:
             time.sleep(INTERVAL)
 
     def _follow_leases(self) -> None:
-        apps = {path.split("/")[-2] for path in glob.glob(lease.path("*"))}
-        leased = set(filter(lease.is_held, apps))
+        leased = set(filter(lease.is_held, lease.apps()))
         for app in self._supervisors.keys() - leased:
             self._supervisors.pop(app).ended.set()
         for app in leased - self._supervisors.keys():

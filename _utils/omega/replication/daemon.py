@@ -19,9 +19,9 @@ from typing import IO, Any
 
 from omega.apps import lease, needs, record_store, replicas, runtime
 from omega.apps.replicas import UPGRADE_HINT, PoolState, ReplicaState, ReplicationError
-from omega.core import files, layout, process
+from omega.core import files, layout, process, systemd
 from omega.core.errors import Failure
-from omega.replication import fence, host, memory, pool, records, space
+from omega.replication import host, memory, pool, records, space
 from omega.replication.protocol import Timing
 from omega.replication.replica import Replica
 
@@ -69,7 +69,7 @@ class Daemon:
     def start(self) -> None:
         """Start the loops, also for the apps that may have lost their record; see `Volume.follow`."""
         # The running apps come first, because the rest may wait for a busy card.
-        running = [self.replica(name) for name in fence.leased_apps()]
+        running = [self.replica(name) for name in lease.apps()]
         for replica in running:
             _attempt(replica.primary.end_handover)
         _attempt(self._report)
@@ -274,7 +274,7 @@ def main() -> None:
     threading.Thread(target=server.daemon.start, daemon=True).start()
     threading.Thread(target=server.serve_forever, args=[3600], daemon=True).start()
     while not stop.is_set():
-        fence.notify_systemd()
+        systemd.notify()
         stop.wait(WATCHDOG_INTERVAL)
     server.daemon.shut_down()
     needs.register(needs.REPLICATION, [])  # the owner may now unmount the pool's disk

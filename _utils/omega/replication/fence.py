@@ -13,13 +13,12 @@ import glob
 import json
 import os
 import signal
-import socket
 import sys
 import time
 
 from omega.apps import lease
 from omega.apps.address import interface
-from omega.core import layout
+from omega.core import layout, systemd
 
 INTERVAL = 0.5  # seconds
 LOCK = "/run/rpiomega-fence.lock"  # held while `main` runs
@@ -47,14 +46,6 @@ def is_running() -> bool:
 def is_mounted(app: str) -> bool:
     """Return whether an app's folder is a mount point."""
     return os.path.ismount(f"{layout.APP_DATA}/{app}")
-
-
-def notify_systemd() -> None:
-    """Tell systemd that this process is ready, and reset its watchdog (sd_notify(3))."""
-    if address := os.environ.get("NOTIFY_SOCKET"):
-        # Without waiting, because a hung systemd must not hold up the fence.
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd, contextlib.suppress(OSError):
-            systemd.sendto(b"READY=1\nWATCHDOG=1", socket.MSG_DONTWAIT, address.replace("@", "\0"))
 
 
 def unmount(app: str) -> bool:
@@ -114,14 +105,9 @@ def _is_open(app: str) -> bool:
     return os.path.isdir(f"{layout.APP_RUNTIME}/{app}/gate") or is_mounted(app)
 
 
-def leased_apps() -> list[str]:
-    """Return the apps that have a lease on this node, whether or not it has ended."""
-    return [path.split("/")[-2] for path in glob.glob(lease.path("*"))]
-
-
 def _stop(*_: object) -> None:
     """Fence all apps, because nobody would watch their leases any more."""
-    for app in leased_apps():
+    for app in lease.apps():
         lease.write(app, 0)
         fence(app)
     sys.exit()
@@ -139,12 +125,12 @@ def main() -> None:
     fcntl.flock(os.open(LOCK, os.O_CREAT | os.O_WRONLY, 0o600), fcntl.LOCK_EX)
     fenced = set[str]()
     while True:
-        expired = {app for app in leased_apps() if not lease.is_held(app)}
+        expired = {app for app in lease.apps() if not lease.is_held(app)}
         for app in filter(_is_open, expired):
             print(f"{app}: the lease has ended; killing its containers", flush=True)
             fenced.discard(app)
         fenced = {app for app in expired if app in fenced or fence(app)}
-        notify_systemd()
+        systemd.notify()
         time.sleep(INTERVAL)
 
 

@@ -7,11 +7,8 @@ restart of the daemon interrupts nothing. An address that the node has lost, eve
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import json
-import os
-import socket
 import time
 from pathlib import Path
 
@@ -20,7 +17,7 @@ from omega.apps.address import claims, conntrack, interface, rules
 from omega.apps.address.claims import Claim
 from omega.apps.address.interface import Interface
 from omega.apps.address.rules import NodeSettings
-from omega.core import arp
+from omega.core import arp, systemd
 
 # In seconds.
 INTERVAL = 0.5
@@ -136,13 +133,8 @@ def _run(holder: AddressHolder) -> None:
                 print(f"{app}: {claim.address}: {causes.get(app, 'this node holds it')}", flush=True)
         if not claimed:
             return
-        _notify_watchdog()
+        systemd.notify()
         time.sleep(INTERVAL)
-
-
-def _notify_watchdog() -> None:
-    with contextlib.suppress(KeyError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
-        systemd.sendto(b"WATCHDOG=1", os.environ["NOTIFY_SOCKET"].replace("@", "\0"))  # sd_notify(3)
 
 
 def main() -> None:
