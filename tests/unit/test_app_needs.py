@@ -191,7 +191,7 @@ def test_an_app_without_needs_keeps_no_watcher_running(share):
 
 def test_only_a_disk_that_was_used_is_read(tmp_path, monkeypatch):
     monkeypatch.setattr(mount_health, "block_device", lambda point: tmp_path)
-    monkeypatch.setattr(mount_health, "_read_first_block", lambda device: 0)
+    monkeypatch.setattr(mount_health, "read_uncached", lambda device: 0)
     device = mount_health.DeviceProbe("/mnt/usb")
     states = []
     for requests in "1122":

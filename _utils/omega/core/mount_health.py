@@ -128,15 +128,16 @@ class DeviceProbe:
         device = block_device(self._point)
         counters = device / "stat"
         was_used = self._counters not in ("", counters.read_text())
-        if was_used and not _read_first_block(f"/dev/{device.name}"):
+        if was_used and not read_uncached(f"/dev/{device.name}"):
             return FAILING
         self._counters = counters.read_text()
         return DAMAGED if is_damaged(self._point) else ""
 
 
-def _read_first_block(device: str) -> int:
+def read_uncached(path: str, offset: int = 0) -> int:
+    """Read a page of a file or device past the page cache (open(2), O_DIRECT). Return its length; raise OSError."""
     with contextlib.ExitStack() as stack:
-        descriptor = os.open(device, os.O_RDONLY | os.O_DIRECT)
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_NOATIME)
         stack.callback(os.close, descriptor)
         aligned_buffer = stack.enter_context(mmap.mmap(-1, mmap.PAGESIZE))
-        return os.readv(descriptor, [aligned_buffer])
+        return os.preadv(descriptor, [aligned_buffer], offset)

@@ -7,19 +7,16 @@ None writes to the card or starts a program. None asks an app: one that crashes 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import json
-import mmap
 import os
 import socket
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 from omega.apps import naming, needs
-from omega.core import dockerd, files, layout, local_api, routes
+from omega.core import dockerd, files, layout, local_api, mount_health, netns, routes
 
 TIMEOUT = 10.0  # seconds
 CONNECT_TIMEOUT = 2.0
@@ -31,7 +28,6 @@ MIN_FREE = 32 << 20  # bytes, including root's reserve; ext4 counts up to 16 MiB
 _SUPERBLOCK = 1 << 16  # the offset of btrfs's; an unwritten part of the pool would be read without the card
 _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"  # a server answers with its settings (RFC 9113, 3.4)
 _CLOSED_PORT = 9
-_CLONE_NEWNET = 0x40000000  # setns(2)
 
 
 class DockerProbes:
@@ -75,7 +71,8 @@ class DockerProbes:
             own = running.pop(self._node_id, None)
             if not own or len(running) < 2:  # of two nodes, either could be at fault
                 return ""
-            with _network_of(_pid(own["Status"]["ContainerStatus"]["ContainerID"])):
+            pid = _pid(own["Status"]["ContainerStatus"]["ContainerID"])
+            with netns.entered(netns.of_process(pid)):
                 if not any(_is_reachable(_overlay_address(task)) for task in running.values()):
                     return "it reaches no other manager on the overlay network (UDP 4789, and 7946)"
         return ""
@@ -125,11 +122,8 @@ def storage() -> str:
 
 
 def _card_problem() -> str:
-    """Read a block of the pool past the page cache, which needs an aligned buffer (open(2), O_DIRECT)."""
     try:
-        descriptor = os.open(layout.POOL_IMAGE, os.O_RDONLY | os.O_DIRECT | os.O_NOATIME)
-        with open(descriptor, "rb", buffering=0), mmap.mmap(-1, mmap.PAGESIZE) as buffer:
-            os.preadv(descriptor, [buffer], _SUPERBLOCK)
+        mount_health.read_uncached(layout.POOL_IMAGE, _SUPERBLOCK)
     except OSError as error:
         if error.errno == errno.EIO:  # otherwise there is no pool, or no direct I/O
             return f"it cannot read {layout.POOL_IMAGE} ({error.strerror})"
@@ -179,16 +173,3 @@ def _is_reachable(address: str) -> bool:
     with socket.socket() as channel:
         channel.settimeout(CONNECT_TIMEOUT)
         return channel.connect_ex((address, _CLOSED_PORT)) == errno.ECONNREFUSED
-
-
-@contextlib.contextmanager
-def _network_of(pid: int) -> Iterator[None]:
-    """Run the block, in this thread only, in the network namespace of a process."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    with open("/proc/thread-self/ns/net", "rb") as own, open(f"/proc/{pid}/ns/net", "rb") as other:
-        if libc.setns(other.fileno(), _CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), "setns has failed")
-        try:
-            yield
-        finally:
-            libc.setns(own.fileno(), _CLONE_NEWNET)

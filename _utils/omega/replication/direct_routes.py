@@ -9,18 +9,16 @@ stands in.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import json
 import os
 import socket
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from omega.apps import naming, replicas, runtime, saved_routes
 from omega.apps.runtime import App, engine
 from omega.apps.version import AppVersion
-from omega.core import files, routes
+from omega.core import files, netns, routes
 
 DIRECTORY = "/var/lib/rpiomega/ingress/dynamic"  # ingress.dynamic_dir in salt/rpiomega/defaults.yaml
 STAND_IN = "rpiomega-ingress-stand-in"
@@ -36,7 +34,6 @@ defaults
     timeout client 1d
     timeout server 1d
 """
-_CLONE_NEWNET = 0x40000000  # setns(2)
 
 
 class DirectRoutes:
@@ -78,9 +75,10 @@ class DirectRoutes:
         text = PROXY
         ports = {}
         descriptors = []
-        with contextlib.ExitStack() as sockets, ThreadPoolExecutor(1) as thread:
+        with contextlib.ExitStack() as sockets:
             for port, target in targets.items():
-                listener = sockets.enter_context(thread.submit(_listen_in, traefik_pid).result())
+                with netns.entered(netns.of_process(traefik_pid)):
+                    listener = sockets.enter_context(socket.create_server(("127.0.0.1", 0)))
                 text += f"listen port-{port}\n    bind fd@{listener.fileno()}\n    server app {target}\n"
                 ports[port] = listener.getsockname()[1]
                 descriptors.append(listener.fileno())
@@ -138,14 +136,6 @@ def _targets(version: AppVersion) -> dict[str, str]:
         if address:
             targets[str(port)] = f"{address}:{forward.port:d}"
     return targets
-
-
-def _listen_in(pid: int) -> socket.socket:
-    """Return a listening socket in the network namespace of a process. The calling thread stays in that namespace."""
-    with open(f"/proc/{pid}/ns/net", "rb") as namespace:
-        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), "cannot enter Traefik's network namespace")
-    return socket.create_server(("127.0.0.1", 0))
 
 
 def _ensure_traefik() -> int:

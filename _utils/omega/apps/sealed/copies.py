@@ -22,7 +22,7 @@ from omega.apps.sealed.definition import HOST
 from omega.apps.startup import Patience, Startup
 from omega.apps.state import DOWN, FINISHED, ServiceState
 from omega.apps.version import AppVersion
-from omega.core import files, job, layout, units
+from omega.core import files, job, layout, netns, units
 from omega.core.errors import Failure, Refused
 from omega.core.schema import Name, Timestamp
 
@@ -132,7 +132,7 @@ def start(original: AppVersion, version: AppVersion, timeout: float) -> None:
     finished = copy.finished(version)
     services = [name for name in version.services if name != HOST and name not in finished]
     try:
-        with network.entered(host["NetworkSettings"]["SandboxKey"]):
+        with netns.entered(host["NetworkSettings"]["SandboxKey"]):  # the node itself cannot reach a copy
             Startup(copy, version, Patience(timeout, while_working=True, fails_if_hung=True), services, pages).run()
     except Failure as error:
         if any(container["State"]["OOMKilled"] for container in readiness.inspect_containers(copy).values()):

@@ -9,10 +9,7 @@ The parent is a veth because not every kernel has the dummy driver.
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
 import os
-from collections.abc import Iterator
 
 from omega.apps.sealed.definition import interface_of
 from omega.core import process
@@ -20,7 +17,6 @@ from omega.core.errors import Refused
 
 TIMEOUT = 60  # seconds
 DEAD_END = "dead-end"  # the parent's peer
-_CLONE_NEWNET = 0x40000000  # setns(2)
 
 
 def create(name: str) -> None:
@@ -48,19 +44,3 @@ def _ip(*arguments: str) -> None:
     if result.returncode:
         hint = "the kernel needs the modules veth and macvlan; reboot if it was updated"
         raise Refused("not_sealable", f"cannot create a sealed network: {result.error}", hint)
-
-
-@contextlib.contextmanager
-def entered(namespace: str) -> Iterator[None]:
-    """Open this thread's sockets in the network namespace at a path: the node itself cannot reach a copy."""
-    with open("/proc/thread-self/ns/net", "rb") as own, open(namespace, "rb") as other:
-        _enter(other.fileno())
-        try:
-            yield
-        finally:
-            _enter(own.fileno())
-
-
-def _enter(descriptor: int) -> None:
-    if ctypes.CDLL(None, use_errno=True).setns(descriptor, _CLONE_NEWNET):  # os.setns needs Python 3.12
-        raise OSError(ctypes.get_errno(), "cannot enter a network namespace")
