@@ -174,3 +174,16 @@ def test_r17_the_fence_and_the_daemon_hang_on_the_standby(fault, cluster, client
     fault.hang(roles.standby, "fence")
     fault.hang(roles.standby, "replication")
     replica_lab.fail_over(fault, cluster, client, roles, since)
+
+
+def test_r18_docker_cannot_start_the_app_on_the_primary(fault, cluster, client):
+    roles = record(cluster)
+    take_port = f"import signal, socket; port = socket.socket(); port.bind(('', {diary.PORT})); signal.pause()"
+    fault.begins("another program takes the app's port on the primary, where the app then starts again")
+    fault.touched.add(roles.primary)
+    fault.undo_later("the port", lambda: cluster.run(roles.primary, "systemctl stop port-holder", check=False))
+    cluster.run(roles.primary, f"docker kill {APP}-api-1 && docker wait {APP}-api-1")
+    cluster.run(roles.primary, f'systemd-run --collect --unit port-holder python3 -c "{take_port}"')
+    cluster.run(roles.primary, f"docker kill $(docker ps --quiet --filter label=rpiomega.supervisor={APP})")
+    replica_lab.fail_over(fault, cluster, client, roles, time.monotonic())
+    assert client.missing() == []

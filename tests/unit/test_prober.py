@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.apps import lease, node_health
+from omega.apps import lease, naming, node_health
 from omega.apps.node_health import ENGINE, STORAGE, NodeHealth, Verdict
-from omega.core import dockerd, layout, timer
+from omega.core import dockerd, files, layout, timer
 from omega.monitoring import prober, probes
 
 
@@ -113,6 +113,27 @@ def test_a_supervisor_is_missed_only_if_the_swarm_should_run_one(monkeypatch, re
     if replicas is not None:
         responses["/services/shop_supervisor"] = {"Spec": {"Mode": {"Replicated": {"Replicas": replicas}}}}
     monkeypatch.setattr(probes, "_get", lambda path, *_: responses.get(path))
+    assert (probes.DockerProbes().supervisor("shop") == "") == passes
+
+
+@pytest.mark.parametrize(
+    ("cause", "is_stopped", "passes"),
+    [
+        ("Error response from daemon: failed to bind host port: address already in use", False, False),
+        ("Error response from daemon: failed to bind host port: address already in use", True, True),
+        ("cannot pull image nginx: Docker has ended the pull", False, False),
+        ("dependency failed to start: container shop-db-1 is unhealthy", False, True),
+        ("waits for the end of an update", False, True),
+    ],
+)
+def test_a_failed_start_counts_only_if_it_may_be_the_fault_of_the_node(
+    tmp_path, monkeypatch, cause, is_stopped, passes
+):
+    monkeypatch.setattr(layout, "APP_RUNTIME", str(tmp_path))
+    monkeypatch.setattr(probes, "_get", lambda *_: None)
+    files.write(naming.error_file_of("shop"), f"{cause}\na hint")
+    if not is_stopped:
+        os.mkdir(naming.gate_of("shop"))
     assert (probes.DockerProbes().supervisor("shop") == "") == passes
 
 

@@ -6,6 +6,7 @@ from simulated_managers import TIMING, Cluster
 
 from omega.apps.node_health import ENGINE, PROXY, Verdict, supervisor_probe
 from omega.apps.replicas import AUTO, MANUAL
+from omega.apps.runtime import App
 from omega.replication import host
 
 FAILOVER = TIMING.silence + TIMING.takeover + 5 * TIMING.tick
@@ -105,6 +106,25 @@ def test_a_supervisor_that_fails_everywhere_causes_no_ping_pong(cluster, a, b):
     cluster.run(TIMING.tick)
     a.verdicts[SUPERVISOR] = FAILED
     cluster.seconds_until(lambda: cluster.writer() is b)
+
+
+def test_a_start_that_takes_long_to_fail_causes_no_ping_pong(cluster, a, b):
+    def fail_slowly(manager):
+        with manager.active():
+            app = App(APP)
+        manager.verdicts[SUPERVISOR] = Verdict(is_steady=True)
+        with app.locked():
+            cluster.run(TIMING.tick)
+        manager.verdicts[SUPERVISOR] = FAILED
+
+    for primary, standby in ((a, b), (b, a)):
+        fail_slowly(primary)
+        cluster.seconds_until(lambda: not cluster.writer())
+        primary.verdicts.clear()
+        cluster.run(FAILOVER)
+        assert cluster.writer() is standby
+    fail_slowly(a)
+    assert_keeps_the_app(cluster, a)
 
 
 def test_an_unhealthy_standby_gets_copies_but_not_the_app(cluster, a, b):

@@ -58,6 +58,11 @@ def gate_of(app: str) -> str:
     return f"{layout.APP_RUNTIME}/{app}/gate"
 
 
+def error_file_of(app: str) -> str:
+    """Return the file that says why the supervisor's last start has failed, with a hint on its second line."""
+    return f"{layout.APP_RUNTIME}/{app}/error"
+
+
 def timezone_of(app: str) -> str:
     """Return the file that stands in for /etc/timezone, which Debian 13 no longer has."""
     return f"{layout.APP_RUNTIME}/{app}/timezone"

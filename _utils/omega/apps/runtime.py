@@ -155,7 +155,7 @@ class App:
         self.folder = naming.folder_of(name)
         self.runtime = f"{layout.APP_RUNTIME}/{name}"
         self.version_file = f"{layout.APP_VERSIONS}/{name}/compose.json"
-        self.error_file = f"{self.runtime}/error"  # why the supervisor's last start failed; on a second line, a hint
+        self.error_file = naming.error_file_of(name)
         # The Unix times at which containers were stopped, one on each line. The supervisor's script writes it too.
         self._stops_file = f"{layout.APP_VERSIONS}/{name}/stops"
         self.report = report
@@ -190,6 +190,10 @@ class App:
     def is_locked(self) -> bool:
         """Return whether a process holds the app's lock."""
         return files.locked(f"{self.runtime}/lock")
+
+    def is_starting(self) -> bool:
+        """Return whether a start or a command is in progress, or the supervisor waits to try its start again."""
+        return self.is_locked() or os.path.exists(self.error_file)
 
     def is_lock_wanted(self) -> bool:
         """Return whether a process waits for the app's lock."""

@@ -28,6 +28,9 @@ MIN_FREE = 32 << 20  # bytes, including root's reserve; ext4 counts up to 16 MiB
 _SUPERBLOCK = 1 << 16  # the offset of btrfs's; an unwritten part of the pool would be read without the card
 _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"  # a server answers with its settings (RFC 9113, 3.4)
 _CLOSED_PORT = 9
+# Failed starts that another node may not share, such as for a taken port or a damaged image. A job that fails, or a
+# dependency that is unhealthy, is not among them.
+_START_FAILURES_OF_A_NODE = ("Error response from daemon", "cannot pull ")
 
 
 class DockerProbes:
@@ -83,6 +86,8 @@ class DockerProbes:
             fault = needs.worst_fault(needs.current(app), needs.QUICK_TIMEOUT)
             if fault and fault.blocks_data:
                 return fault.message
+        elif problem := _start_problem(app):
+            return problem
         service_name = f"{app}_{naming.SUPERVISOR}"
         with contextlib.suppress(OSError):
             filters = {"label": [f"{dockerd.SERVICE_NAME}={service_name}"], "status": ["running"]}
@@ -119,6 +124,11 @@ def storage() -> str:
         if usage.f_bfree * usage.f_frsize < MIN_FREE or (usage.f_files and not usage.f_ffree):
             return f"the file system of {folder} is full"
     return _card_problem()
+
+
+def _start_problem(app: str) -> str:
+    cause = (files.read(naming.error_file_of(app)) or "").partition("\n")[0]
+    return f"Docker cannot start it ({cause})" if cause.startswith(_START_FAILURES_OF_A_NODE) else ""
 
 
 def _card_problem() -> str:

@@ -61,7 +61,7 @@ class Replica:
         self.transfer = TransferState(name)
         self.primary = Primary(self.volume, self.transfer)
         self.standby = Standby(self.volume, self.transfer)
-        self.resignation = Resignation(self.member)
+        self.resignation = Resignation(self.member, self.app)
         self.reporter = Reporter(self.standby)
         self.kept = KeptSnapshots(self.volume, self.transfer)
         self.override = Override(self.volume, self.reporter)

@@ -11,6 +11,7 @@ import math
 
 from omega.apps import lease, node_health, replicas
 from omega.apps.replicas import ReplicationError
+from omega.apps.runtime import App
 from omega.replication.member import Member
 
 log = logging.getLogger(__name__)
@@ -23,7 +24,8 @@ class Resignation:
     :ivar problem: why this node, as the primary, cannot serve the app, and what follows from that; or ""
     """
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, app: App) -> None:
+        self.app = app
         self.member = member
         self.problem = ""
         self._epoch = 0
@@ -64,8 +66,8 @@ class Resignation:
             return self._supervisor_problem
         health = node_health.read()
         supervisor = health.supervisor(self.member.app)
-        if supervisor.is_steady:
-            self._may_blame_supervisor = True
+        if supervisor.is_steady and not self._may_blame_supervisor:
+            self._may_blame_supervisor = not self.app.is_starting()  # a start can take minutes to fail
         self._supervisor_problem = "" if health.problem() else supervisor.problem
         return health.problem() or supervisor.problem
 
