@@ -58,9 +58,8 @@ def service(name, *on, order="start-first", template=None, mode=None, ports=(), 
 
 
 def view(nodes, *services):
-    raw = {one["ID"]: one for one in nodes}
-    known = {node_id: Node.of(one) for node_id, one in raw.items()}
-    return SwarmView(known, raw, {attrs["ID"]: Service(attrs, tasks, known) for attrs, tasks in services})
+    known = {one["ID"]: Node.of(one) for one in nodes}
+    return SwarmView(known, {attrs["ID"]: Service(attrs, tasks, known) for attrs, tasks in services})
 
 
 def constrained(*constraints):

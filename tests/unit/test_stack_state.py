@@ -108,6 +108,17 @@ def test_a_task_goes_on_where_only_the_placement_has_changed():
     assert Convergence(engine, "web", False).unfinished() == []
 
 
+@pytest.mark.parametrize("state", ["rejected", "failed"])
+@pytest.mark.parametrize(("role", "is_awaited"), [("manager", True), ("worker", False)])
+def test_a_global_service_does_not_wait_for_a_node_that_no_longer_fits(monkeypatch, state, role, is_awaited):
+    """After the demotion of a manager, its last Traefik made each apply fail."""
+    monkeypatch.setitem(NODE, "Spec", {"Role": role, "Availability": "active"})
+    on_managers = spec({"Constraints": ["node.role == manager"]}, {"Global": {}})
+    engine = Engine(on_managers, on_managers, state)
+    engine.task["DesiredState"] = "shutdown"
+    assert bool(Convergence(engine, "web", False).unfinished()) == is_awaited
+
+
 @pytest.mark.parametrize("mode", ["ReplicatedJob", "GlobalJob"])
 def test_a_job_that_was_just_deployed_counts_only_after_its_task_has_run_for_a_while(monkeypatch, mode):
     """A task that is about to fail is "running" for a moment, and one poll can fall into that moment."""

@@ -87,7 +87,7 @@ def _classify(
             plan.refused[name] = loss
         return
     for constraint in service.constraints:
-        if constraints.names(constraint, view.raw_nodes[node_id]):
+        if constraints.names(constraint, view.nodes[node_id].attrs):
             plan.waits[name] = f"the constraint {constraint} allows only this node"
             return
     if service.pinned or (only_here and any(item.kind != ANONYMOUS for item in service.data)):

@@ -17,19 +17,19 @@ from omega.swarm.api import Node
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm"}
 
 
-def rejection(service: Service, node: Node, raw_node: dict[str, Any], load: NodeLoad) -> str:
+def rejection(service: Service, node: Node, load: NodeLoad) -> str:
     """Return why a node cannot run another task of a service; "" if it can."""
     name = node.hostname or node.id
     for constraint in service.constraints:
-        if not meets(constraint, raw_node):
+        if not meets(constraint, node.attrs):
             return f"{name} does not meet the constraint {constraint}"
     if not node.ready:
         return f"{name} is {node.state}"
     if node.availability != "active":
         return f"{name} has availability {node.availability}"
-    if not _supports_platform(service, raw_node):
+    if not _supports_platform(service, node.attrs):
         return f"the image does not support the platform of {name}"
-    capacity = (raw_node.get("Description") or {}).get("Resources") or {}
+    capacity = (node.attrs.get("Description") or {}).get("Resources") or {}
     cpus, memory = service.reservations()
     if cpus and load.cpus + cpus > capacity.get("NanoCPUs", 0):
         return f"{name} has too few unreserved CPUs"
@@ -57,7 +57,7 @@ def schedule(service: Service, view: SwarmView, loads: dict[str, NodeLoad], excl
     for node_id, node in view.nodes.items():
         if node_id == exclude:
             continue
-        if reason := rejection(service, node, view.raw_nodes[node_id], loads[node_id]):
+        if reason := rejection(service, node, loads[node_id]):
             rejections.append(reason)
         else:
             suitable.append(node_id)

@@ -98,10 +98,9 @@ class NodeLoad:
 
 @dataclass
 class SwarmView:
-    """The swarm's nodes and services by ID. `raw_nodes` has the nodes as the Engine API returns them."""
+    """The swarm's nodes and services by ID."""
 
     nodes: dict[str, Node]
-    raw_nodes: dict[str, dict[str, Any]]
     services: dict[str, Service]
 
     def loads(self) -> dict[str, NodeLoad]:
@@ -120,10 +119,9 @@ class SwarmView:
 
 def read_view(engine: Engine) -> SwarmView:
     """Return the current view of a manager's engine."""
-    raw_nodes = {item["ID"]: item for item in engine.raw_nodes()}
-    nodes = {node_id: Node.of(item) for node_id, item in raw_nodes.items()}
+    nodes = {item["ID"]: Node.of(item) for item in engine.raw_nodes()}
     tasks: dict[str, list[dict[str, Any]]] = {}
     for task in engine.listed("tasks"):
         tasks.setdefault(task["ServiceID"], []).append(task)
     services = {item["ID"]: Service(item, tasks.get(item["ID"], []), nodes) for item in engine.services()}
-    return SwarmView(nodes, raw_nodes, services)
+    return SwarmView(nodes, services)

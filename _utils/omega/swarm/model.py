@@ -74,6 +74,7 @@ class Node:
     member: bool = False  # a Raft member: a manager, or a node whose demotion is incomplete
     labels: dict[str, str] = field(default_factory=dict)
     created: datetime.datetime | None = None  # by the leader's clock
+    attrs: dict[str, Any] = field(default_factory=dict, compare=False, repr=False)  # as the engine describes it
 
     @property
     def ready(self) -> bool:
@@ -113,6 +114,7 @@ class Node:
             member=bool(manager),
             labels=spec.get("Labels") or {},
             created=_parse_time(attrs.get("CreatedAt")),
+            attrs=attrs,
         )
 
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 
-from omega.core import dockerd, remote_placement, rfc3339, service_data
+from omega.core import constraints, dockerd, remote_placement, rfc3339, service_data
 from omega.core.dockerd import STACK_NAME
 from omega.core.timer import Timer
 from omega.swarm import maintenance
@@ -291,9 +291,11 @@ class Service:
             return False
         if any(map(_is_live, tasks)):
             return True
+        if not all(constraints.meets(rule, node.attrs) for rule in self.constraints):
+            return False  # its role or labels have changed, for which the engine rejects a running task
         last = max(tasks, key=_created)
         state = last["Status"]["State"]
-        # A paused node gets no new tasks. If a constraint excludes the node, its last task was shut down.
+        # A paused node gets no new tasks.
         same = _without(last["Spec"], "Runtime") == self._template
         return node.availability == "active" and same and (state in FAILED or state == "complete")
 
