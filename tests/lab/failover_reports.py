@@ -54,3 +54,8 @@ class FailoverReports:
         for text in (alert["message"], dashboard_data.tiles(page)[self.app], sections["events"], sections["findings"]):
             assert LOSS.search(text) and f"rpiomega kept ls {self.app}" in text, text
         assert loss[0] in sections["events"]
+
+    def check_kept(self):
+        """An app that was idle leaves no snapshot. Row R13 of tests/faults restores one."""
+        for snapshot in json.loads(self.cluster.must("kept", "ls", self.app, "--json")):
+            self.cluster.on(snapshot["node"], f"test -d {snapshot['path']}")

@@ -634,6 +634,7 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     cluster.wait_healthy()
     assert [message["title"] for message in phone.take_messages(1)] == [f"Resolved: {alert['title']}"]
     reports.check_loss(failover, later_page)
+    reports.check_kept()
 
 
 @needs_ca

@@ -34,7 +34,21 @@ def cluster_with_snapshot(holders, mode=AUTO, leased=True):
     cluster.history[old.version.id] = old
     snapshot = KeptSnapshot(APP, "kept-1", 1.0, old.version.id)
     cluster.kept_read_all = lambda node: [snapshot] if node.name in holders else []
+    cluster.replicas_primaries = lambda node: [APP] if node.name == "a" else []
     return cluster
+
+
+@pytest.mark.parametrize(("stage", "warnings"), [("off", 1), ("booting", 1), ("comparing", 1), ("done", 0)])
+def test_an_empty_list_comes_with_a_warning_until_the_former_primary_has_compared_its_data(stage, warnings):
+    cluster = cluster_with_snapshot("")
+    if stage == "off":
+        del cluster.replicas.pools["b"]
+    elif stage == "booting":
+        cluster.replicas.pools["b"] = PoolState("the pool is not mounted")
+    elif stage == "comparing":
+        cluster.replicas_primaries = lambda node: [APP] if node.name in "ab" else []
+    assert kept.list_kept(cluster, cluster.replicas, APP) == []
+    assert len(cluster.warnings) == warnings
 
 
 @pytest.mark.parametrize(("holder", "leased", "moves"), [("a", True, False), ("b", True, True), ("b", False, False)])

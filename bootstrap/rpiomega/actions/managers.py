@@ -87,6 +87,7 @@ def query_manager(session: Session, step: Step[Result], avoid: str = "") -> tupl
     problems = []
     hint = ""
     notes: list[str] = []
+    down = 0
     for name in names:
         try:
             # Do not wait for a node that is off while there are other candidates.
@@ -98,6 +99,12 @@ def query_manager(session: Session, step: Step[Result], avoid: str = "") -> tupl
             problems.append(f"{name}: {error.message}")
             hint = hint or error.hint
             notes += getattr(error, "__notes__", [])
+            if isinstance(error, SshError) and error.transient:
+                down += 1
+    if len(names) / 2 <= down < len(names):
+        notes = [f"{down} of {len(names)} managers are down, so the swarm has no quorum: see `rpiomega status`."]
+        if site.replication.size:
+            notes.append("If they stay off, a replicated app needs: rpiomega start APP --without-quorum")
     cause = f"no swarm manager is available: {'; '.join(problems)}"
     refusal = Refused("no_manager", cause, hint or "rpiomega status")
     refusal.__notes__ = notes

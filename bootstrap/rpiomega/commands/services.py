@@ -178,6 +178,7 @@ stop = _control(
 @click.option("--without-quorum", is_flag=True, help="Run a replicated app on the last manager that is on.")
 @options.timeout
 @options.connection(wait=WAIT)
+@options.dry_run
 @options.yes
 @options.pass_session
 def start(session: Session, app: str, names: tuple[str, ...], without_quorum: bool, timeout: int) -> None:
@@ -190,6 +191,8 @@ def start(session: Session, app: str, names: tuple[str, ...], without_quorum: bo
     if without_quorum:
         recover_replica.start_without_quorum(session, app, timeout)
         return
+    if session.dry_run:
+        raise BadInput("--dry-run is only for --without-quorum", f"`rpiomega ps {app}` shows what is stopped")
     services.control(session, "start", app, names, timeout)
     session.say(f"started {' '.join([app, *names])}")
 

@@ -12,7 +12,7 @@ from omega.apps.plans.facts import read_app_record
 from omega.apps.plans.move_replica import SwitchPrimary
 from omega.apps.plans.restore import StartRestoredVersion, prepare_record
 from omega.apps.record_store import DeploymentRecord
-from omega.apps.replicas import Replicas, ReplicaState
+from omega.apps.replicas import Replicas, ReplicaState, primaries
 from omega.core.errors import BadInput, Refused
 
 
@@ -27,14 +27,27 @@ class KeptRestoreFacts:
 
 
 def list_kept(cluster: Cluster, replicas: Replicas, app: str = "") -> list[KeptSnapshot]:
-    """Return the kept snapshots of an app, or of all, oldest first. Warn of the managers that do not respond."""
+    """Return the kept snapshots of an app, or of all, oldest first. Warn of the managers that may have others."""
     snapshots = []
     for node in cluster.site.managers:
+        if cluster.site.has_pools and (cause := _why_incomplete(cluster, replicas, node, app)):
+            cluster.warn(f"warning: {node} may have other writes, so keep its card and try again: {cause}")
         if node in replicas.pools:
             snapshots += [replace(item, node=node) for item in cluster.query(node, kept.read_all)]
-        elif cluster.site.has_pools:
-            cluster.warn(f"warning: {node} does not respond, and may have other kept snapshots")
     return sorted((item for item in snapshots if app in ("", item.app)), key=lambda item: (item.app, item.time))
+
+
+def _why_incomplete(cluster: Cluster, replicas: Replicas, node: str, app: str) -> str:
+    """Return why a manager may not list all its kept snapshots yet, as just after its boot; or ""."""
+    if node not in replicas.pools:
+        return "it does not respond"
+    if problem := replicas.pools[node].problem:
+        return problem
+    live = cluster.query(node, primaries)
+    for name, state in replicas.apps.items():
+        if app in ("", name) and name in live and state.primary != node:
+            return f"it has not yet set its data of {name} aside"
+    return ""
 
 
 def find(cluster: Cluster, replicas: Replicas, app: str, name: str) -> KeptSnapshot:

@@ -39,7 +39,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
         for app, name in [(app, name) for app, state in pool.apps.items() for name in state.kept]:
             path = f"{layout.POOL}/{app}/{name}"
             hint = f"see `rpiomega help replication kept-snapshots`; to delete them: rpiomega kept rm {app} {name}"
-            yield Finding(node, "replica-kept", "note", f"writes that {app} no longer has are kept in {path}", hint)
+            yield Finding(node, "replica-kept", "note", f"writes that {app} may lack are kept in {path}", hint)
     for app, state in replicas.newest(pools).items():
         if state.leased and state.override:
             message = f"{app} runs on {state.primary} without a quorum, and is not copied"
