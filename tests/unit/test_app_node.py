@@ -389,6 +389,23 @@ def test_only_the_running_supervisor_joins_the_network_of_an_app_until_it_is_rem
     assert list(node.networks_of("supervisor")) == ["bridge"]
 
 
+def test_an_app_is_removed_while_the_swarm_removes_its_supervisor(node, monkeypatch):
+    common = {"Labels": {naming.SUPERVISOR_LABEL: "shop"}, "HostConfig": {"NetworkMode": "default"}}
+    node.add_container("supervisor", State="running", Mounts=[{"Source": "/"}], **common)
+    activate(version_of(forwards=[Forward("web", 80)]))
+    engine = runtime.engine
+
+    def refuse_to_disconnect(method, path, body=None):
+        if path.endswith("/disconnect"):
+            del node.containers["supervisor"]
+            raise AppError("engine", "Container supervisor is marked for removal")
+        return engine(method, path, body)
+
+    monkeypatch.setattr(runtime, "engine", refuse_to_disconnect)
+    release.uninstall("shop")
+    assert node.containers == {}
+
+
 @pytest.mark.parametrize("error", ["denied", ""])
 def test_a_pull_that_brings_no_image_fails_before_any_container_changes(node, monkeypatch, error):
     monkeypatch.setattr(image_pull, "pull", lambda *arguments: error)

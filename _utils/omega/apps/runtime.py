@@ -412,7 +412,8 @@ class App:
         self.stop(version)
         for supervisor in supervisors(self.name):
             for network in self._forward_networks(version) & supervisor["NetworkSettings"]["Networks"].keys():
-                engine("POST", f"/networks/{network}/disconnect", {"Container": supervisor["Id"], "Force": True})
+                with contextlib.suppress(AppError):  # Swarm is removing the container
+                    engine("POST", f"/networks/{network}/disconnect", {"Container": supervisor["Id"], "Force": True})
         self.compose(version, "down", "--remove-orphans")
 
     def remove(self, version: AppVersion | None) -> None:
