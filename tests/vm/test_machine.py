@@ -132,7 +132,7 @@ def test_the_arm64_worker_runs_a_task(cluster, figures):
     folder = cluster.lab.folder
     (folder / "web.yml").write_text(yaml.safe_dump({"name": "web", "services": {"web": WEB}}))
     with figures.timed("deploy the stacks"):
-        cluster.deploy(MACHINE)
+        deploy_household(cluster)
         cluster.must("deploy", str(folder / "web.yml"))
     assert cluster.on(MACHINE, "docker exec household-notes-1 uname -m") == "aarch64"
 
@@ -211,6 +211,20 @@ def test_a_power_cut_loses_no_acknowledged_write(cluster, figures, container):
 def container(cluster):
     """The container in which the machine runs."""
     return pi.find(engine.connect(), cluster.lab, MACHINE)
+
+
+def deploy_household(cluster):
+    """Run the household on the machine, with SQLite in place of PostgreSQL, of which the lab has no arm64 image."""
+    (app,), front = household.prepare(cluster.lab)
+    project = yaml.safe_load(Path(app).read_text())
+    services = project["services"]
+    del services["db"]
+    del project["secrets"]
+    services["orders"] = services["notes"] | {"volumes": ["db:/data"]}
+    Path(app).write_text(yaml.safe_dump(project))
+    cluster.must("deploy", app, "--node", MACHINE)
+    cluster.must("deploy", *front)
+    household.check(cluster.lab)
 
 
 def fetch(url):
