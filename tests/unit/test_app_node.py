@@ -463,7 +463,14 @@ def test_an_error_of_the_engine_is_not_taken_for_an_absent_volume(node, monkeypa
         storage.plain_volumes(version_of())
 
 
-@pytest.mark.parametrize(("output", "kind"), [("container db is unhealthy", "unhealthy"), ("no such file", "compose")])
+@pytest.mark.parametrize(
+    ("output", "kind"),
+    [
+        ("container db is unhealthy", "unhealthy"),
+        ("Error response from daemon: failed to bind host port: address already in use", "engine"),
+        ("no such file", "compose"),
+    ],
+)
 def test_a_failure_of_compose_is_classified(node, monkeypatch, output, kind):
     monkeypatch.setattr(App, "run", lambda *arguments: (1, output))
     with pytest.raises(AppError) as failure:

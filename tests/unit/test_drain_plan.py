@@ -218,7 +218,7 @@ class Removing:
     """A manager's engine with one service, which is removed after a given number of service listings."""
 
     local = staticmethod(lambda: SimpleNamespace(control=True, leaderless=False))
-    raw_nodes = staticmethod(lambda: [node("a"), node("b")])
+    nodes = staticmethod(lambda: [Node.of(node("a")), Node.of(node("b"))])
     close = staticmethod(lambda: None)
 
     def __init__(self, looks):

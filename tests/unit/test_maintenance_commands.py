@@ -97,6 +97,14 @@ def test_without_a_manager_nothing_is_called(call):
     assert (done.exit_code, done.exception.__cause__.kind, calls) == (1, "no_manager", [])
 
 
+@pytest.mark.parametrize(("off", "is_offered"), [(["m", "a"], True), (["m"], False), (["m", "a", "b"], False)])
+def test_the_override_is_offered_only_to_a_survivor_without_a_quorum(call, tmp_path, off, is_offered):
+    third_manager = "    b: {address: 192.168.1.13, roles: [manager]}\n"
+    (tmp_path / "site.sls").write_text(SITE + third_manager + "  replication: {size: 1G}\n")
+    done, _ = call("rebalance", off=off, is_manager=False)
+    assert (done.exit_code, "--without-quorum" in done.output) == (1, is_offered)
+
+
 def test_json_is_the_only_output(call):
     done, (rebalance,) = call("rebalance", "--dry-run", "--json", **{"swarm.rebalance": REBALANCED})
     assert (json.loads(done.stdout), done.stderr) == (REBALANCED, "")

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.apps import lease, naming, node_health
+from omega.apps import lease, naming, node_health, start_failure
 from omega.apps.node_health import ENGINE, STORAGE, NodeHealth, Verdict
-from omega.core import dockerd, files, layout, timer
+from omega.apps.runtime import AppError
+from omega.core import dockerd, layout, timer
 from omega.monitoring import prober, probes
 
 
@@ -117,21 +118,19 @@ def test_a_supervisor_is_missed_only_if_the_swarm_should_run_one(monkeypatch, re
 
 
 @pytest.mark.parametrize(
-    ("cause", "is_stopped", "passes"),
+    ("kind", "is_stopped", "passes"),
     [
-        ("Error response from daemon: failed to bind host port: address already in use", False, False),
-        ("Error response from daemon: failed to bind host port: address already in use", True, True),
-        ("cannot pull image nginx: Docker has ended the pull", False, False),
-        ("dependency failed to start: container shop-db-1 is unhealthy", False, True),
-        ("waits for the end of an update", False, True),
+        ("engine", False, False),
+        ("engine", True, True),
+        ("pull", False, False),
+        ("unhealthy", False, True),
+        ("compose", False, True),
     ],
 )
-def test_a_failed_start_counts_only_if_it_may_be_the_fault_of_the_node(
-    tmp_path, monkeypatch, cause, is_stopped, passes
-):
+def test_a_failed_start_counts_only_if_it_may_be_the_fault_of_the_node(tmp_path, monkeypatch, kind, is_stopped, passes):
     monkeypatch.setattr(layout, "APP_RUNTIME", str(tmp_path))
     monkeypatch.setattr(probes, "_get", lambda *_: None)
-    files.write(naming.error_file_of("shop"), f"{cause}\na hint")
+    start_failure.write("shop", AppError(kind, "a cause", "a hint"))
     if not is_stopped:
         os.mkdir(naming.gate_of("shop"))
     assert (probes.DockerProbes().supervisor("shop") == "") == passes

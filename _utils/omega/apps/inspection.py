@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 from typing import Any
 
-from omega.apps import image_versions, journal, needs, runtime, sightings, sockets
+from omega.apps import image_versions, journal, needs, runtime, sightings, sockets, start_failure
 from omega.apps.address import claims
 from omega.apps.naming import SERVICE_LABEL
 from omega.apps.runtime import App
@@ -64,10 +64,9 @@ def _full_state(app: App, version: AppVersion) -> AppState:
         return replace(result, services=result.services | unreachable, problem=unassigned.message, hint=unassigned.hint)
     if not any(state.state == DOWN for state in result.services.values()):
         return result
-    if missing := app.missing_requirement(version):
-        return replace(result, problem=missing.message, hint=missing.hint)
-    problem, _, hint = (files.read(app.error_file) or "").partition("\n")
-    return replace(result, problem=problem, hint=hint)
+    if failure := app.missing_requirement(version) or start_failure.read(app.name):
+        return replace(result, problem=failure.message, hint=failure.hint)
+    return result
 
 
 def _release(version: AppVersion) -> str:

@@ -59,7 +59,7 @@ def gate_of(app: str) -> str:
 
 
 def error_file_of(app: str) -> str:
-    """Return the file that says why the supervisor's last start has failed, with a hint on its second line."""
+    """Return the file of `omega.apps.start_failure`."""
     return f"{layout.APP_RUNTIME}/{app}/error"
 
 

@@ -475,6 +475,8 @@ class App:
             cause = process.last_line(output).replace(file.name, "the Compose file")
             if failure := needs.volume_failure(cause):
                 raise AppError("volume", failure.message, failure.hint)
+            if cause.startswith("Error response from daemon"):
+                raise AppError("engine", cause)
             raise AppError("unhealthy" if cause.endswith("is unhealthy") else "compose", cause)
 
     def run(self, command: Sequence[str], description: str) -> tuple[int, str]:

@@ -12,7 +12,7 @@ import signal
 import sys
 import time
 
-from omega.apps import journal, naming, needs, runtime, validation
+from omega.apps import journal, naming, needs, runtime, start_failure, validation
 from omega.apps.address import claims
 from omega.apps.runtime import App, AppError
 from omega.apps.sealed import copies
@@ -72,7 +72,7 @@ def start(app: App) -> AppVersion:
             if str(error) != reported or not os.path.exists(app.error_file):
                 reported = str(error)
                 log(reported)
-                files.write(app.error_file, f"{error.message}\n{error.hint}", 0o600)
+                start_failure.write(app.name, error)
             interval = _next_interval(error, interval)
         # A deployment that repairs the app deletes the file.
         deadline = time.monotonic() + interval

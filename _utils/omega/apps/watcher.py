@@ -16,7 +16,7 @@ import time
 from dataclasses import replace
 
 from omega.apps import mounts as app_mounts
-from omega.apps import naming, needs, runtime
+from omega.apps import naming, needs, runtime, start_failure
 from omega.apps.needs import DEVICE, DISK, Fault, Need
 from omega.apps.runtime import App
 from omega.core import dockerd, events, files, layout, mount_health, mounts, remount
@@ -174,12 +174,12 @@ class Watch:
         """Docker mounts a volume only while a container uses it, and gives up a restart at which that fails."""
         fault = None
         for app in apps:
-            problem, _, hint = (files.read(app.error_file) or "").partition("\n")
-            if problem.startswith(needs.VOLUME_FAILURE):  # its supervisor keeps trying
-                fault = Fault(need.kind, ABSENT, problem, hint)
+            failure = start_failure.read(app.name)
+            if failure and failure.kind == "volume":  # its supervisor keeps trying
+                fault = Fault(need.kind, ABSENT, failure.message, failure.hint)
             elif self._fault and (app.is_locked() or not os.path.isdir(naming.gate_of(app.name))):
                 fault = fault or Fault.of(need, ABSENT)  # until its next start has shown otherwise
-            elif not problem and _has_lost_a_volume(app):
+            elif not failure and _has_lost_a_volume(app):
                 interrupt(app)
             restart_if_interrupted(app)
         self._report(need, fault)

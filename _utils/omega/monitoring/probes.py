@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import naming, needs
+from omega.apps import naming, needs, start_failure
 from omega.core import dockerd, files, layout, local_api, mount_health, netns, routes
 
 TIMEOUT = 10.0  # seconds
@@ -28,9 +28,9 @@ MIN_FREE = 32 << 20  # bytes, including root's reserve; ext4 counts up to 16 MiB
 _SUPERBLOCK = 1 << 16  # the offset of btrfs's; an unwritten part of the pool would be read without the card
 _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"  # a server answers with its settings (RFC 9113, 3.4)
 _CLOSED_PORT = 9
-# Failed starts that another node may not share, such as for a taken port or a damaged image. A job that fails, or a
-# dependency that is unhealthy, is not among them.
-_START_FAILURES_OF_A_NODE = ("Error response from daemon", "cannot pull ")
+# The kinds of failed starts that another node may not share, such as for a taken port or a damaged image. A job that
+# fails, or a dependency that is unhealthy, is not among them.
+_START_FAILURES_OF_A_NODE = ("engine", "pull")
 
 
 class DockerProbes:
@@ -127,8 +127,10 @@ def storage() -> str:
 
 
 def _start_problem(app: str) -> str:
-    cause = (files.read(naming.error_file_of(app)) or "").partition("\n")[0]
-    return f"Docker cannot start it ({cause})" if cause.startswith(_START_FAILURES_OF_A_NODE) else ""
+    failure = start_failure.read(app)
+    if failure and failure.kind in _START_FAILURES_OF_A_NODE:
+        return f"Docker cannot start it ({failure.message})"
+    return ""
 
 
 def _card_problem() -> str:

@@ -119,7 +119,7 @@ class SwarmView:
 
 def read_view(engine: Engine) -> SwarmView:
     """Return the current view of a manager's engine."""
-    nodes = {item["ID"]: Node.of(item) for item in engine.raw_nodes()}
+    nodes = {node.id: node for node in engine.nodes()}
     tasks: dict[str, list[dict[str, Any]]] = {}
     for task in engine.listed("tasks"):
         tasks.setdefault(task["ServiceID"], []).append(task)
