@@ -302,6 +302,7 @@ def running(name, image, config_dir, volume, timeout=300):
         ],
         restart="always",
     )
+    spec["cpu_shares"] = containers.MAX_CPU_SHARES  # busy apps must not cause an election
     # For `docker exec ... consul`, which would otherwise send its token to whoever listens on 127.0.0.1:8500.
     spec["environment"] = {"CONSUL_HTTP_ADDR": consul_agent.URL}
     try:

@@ -57,7 +57,7 @@ apps.addresses:
             Restart=on-failure
             RestartSec=1
             OOMScoreAdjust=-1000
-            Nice=-10
+            CPUWeight=10000
             NoNewPrivileges=yes
       - /etc/systemd/system/rpiomega-addresses.path:
         - contents: |

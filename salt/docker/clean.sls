@@ -16,6 +16,7 @@ docker.clean.drop_ins:
     - names:
       - /etc/systemd/system/docker.service.d/rpiomega-clock.conf
       - /etc/systemd/system/docker.service.d/rpiomega-disks.conf
+      - /etc/systemd/system/docker.service.d/rpiomega-priority.conf
 
 {% if salt['file.file_exists'](installed_record) %}
 docker.clean.holds:

@@ -21,6 +21,18 @@ docker.disks:
     - require:
       - file: docker.clock
 
+{#- By default dockerd gets as much CPU time as any one container. On a busy node it then misses its heartbeats, and
+    the swarm takes the node for down. #}
+docker.priority:
+  file.managed:
+    - name: /etc/systemd/system/docker.service.d/rpiomega-priority.conf
+    - contents: |
+        # Written by rpiomega.
+        [Service]
+        CPUWeight=10000
+    - require:
+      - file: docker.clock
+
 docker.service:
   service.running:
     - name: docker

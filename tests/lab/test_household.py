@@ -213,7 +213,7 @@ def test_an_update_is_shown_until_it_is_installed(cluster):
 def test_the_page_and_one_alert_outlast_the_monitoring_node(cluster, tmp_path):
     cluster.wait("no errors", lambda: not cluster.errors())
     cluster.phone.take_messages()
-    count_restarts = "grep -c 'has restarted' /run/rpiomega/replication.json || true"
+    count_restarts = "grep -c 'has rebooted' /run/rpiomega/replication.json || true"
     cluster.wait("a copy since the standby's reboot", lambda: cluster.on(SECOND, count_restarts) == "0")
     with cluster.powered_off(MASTER):
         cut = time.time()

@@ -21,6 +21,17 @@ from tests.lab.lab_cluster import Cluster
 NAME, OTHER, MACHINE = "vmfailover", "rpiomega-2", "rpiomega-3"
 POOL, LARGE = f"{layout.POOL}/{APP}", f"{layout.APP_DATA}/{APP}/large"
 TIMEOUT = 900  # seconds; the machine may be emulated
+# For 130 s, longer than any grace period: 30 busy cgroups, as of containers, and a busy login session.
+OVERLOAD = """
+spin='sleep 3; while [ $SECONDS -lt 130 ]; do :; done'
+for number in $(seq 30); do
+    mkdir -p /sys/fs/cgroup/system.slice/busy-$number
+    bash -c "echo 0 > /sys/fs/cgroup/system.slice/busy-$number/cgroup.procs && $spin" &
+done
+bash -c "$spin"
+wait
+rmdir /sys/fs/cgroup/system.slice/busy-*
+"""
 
 
 @pytest.fixture(scope="module")
@@ -109,8 +120,18 @@ def test_r6_power_of_the_standby_during_a_send(cluster, client):
     cluster.on(OTHER, f"rm {LARGE}")
 
 
-def test_r6_power_of_the_primary_during_a_send(cluster, client):
+def test_an_overloaded_primary_keeps_its_app(cluster, client):
     arrange(cluster, MACHINE, OTHER)
+    start_time = f"docker inspect --format '{{{{.State.StartedAt}}}}' {APP}-api-1"
+    before = cluster.on(MACHINE, start_time)
+    cluster.on(MACHINE, OVERLOAD, TIMEOUT)
+    assert client.await_write(TIMEOUT).node == MACHINE
+    assert cluster.on(MACHINE, start_time) == before
+    assert client.missing() == []
+
+
+def test_r6_power_of_the_primary_during_a_send(cluster, client):
+    await_copy(cluster, OTHER)
     send_half(cluster, MACHINE, OTHER)
     with cluster.powered_off(MACHINE):
         cluster.on(OTHER, "nft delete table inet faults")

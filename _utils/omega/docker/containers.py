@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from docker.models.images import Image, ImageCollection
 
 LABEL = "rpiomega.spec"
+MAX_CPU_SHARES = 262144  # runc converts it to the cgroup's highest cpu.weight, 10000
 _PAST = {"create": "created", "replace": "replaced", "start": "started"}
 Around = Callable[[Callable[[], Optional[str]]], tuple[Optional[str], str]]  # see `running`
 
