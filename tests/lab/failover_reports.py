@@ -55,7 +55,11 @@ class FailoverReports:
             assert LOSS.search(text) and f"rpiomega kept ls {self.app}" in text, text
         assert loss[0] in sections["events"]
 
-    def check_kept(self):
-        """An app that was idle leaves no snapshot. Row R13 of tests/faults restores one."""
-        for snapshot in json.loads(self.cluster.must("kept", "ls", self.app, "--json")):
-            self.cluster.on(snapshot["node"], f"test -d {snapshot['path']}")
+    def check_kept(self, missing_text):
+        """The old board has the write that the failover lacks. Row R13 of tests/faults restores it."""
+
+        def snapshots():
+            return json.loads(self.cluster.must("kept", "ls", self.app, "--json"))
+
+        (snapshot,) = self.cluster.wait("the kept snapshot", snapshots)
+        self.cluster.on(self.node, f"grep -rqF '{missing_text}' {snapshot['path']}")

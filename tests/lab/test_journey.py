@@ -61,6 +61,7 @@ needs_apps_on_the_victim = pytest.mark.needs("test_an_app_moves_with_its_data")
 
 APP_HOST = 229  # of Miniflux's own address, in the lab's network
 MASTER, MONITOR, VICTIM = "rpiomega-master", "rpiomega-2", "rpiomega-3"
+LAST_WRITE = "Just before the power cut"
 LOST_KEY = public_key("owner@lost-laptop")
 # An execution module that says what its job got from the memory of the minion.
 PROBE = "import sys\\n\\ndef seen(): return sorted(name for name in sys.modules if name.startswith('omega'))\\n"
@@ -338,12 +339,16 @@ def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
     """The scan also sends a VXLAN packet to each UDP port, 4789 included."""
     web = f"{household.PORT}/tcp"
     with_web = cluster.running("web") if "ipvs" in cluster.lab.limits else cluster.names
-    for node in cluster.names:
+
+    def scan(node):
         ipv4, *ipv6 = port_scan.addresses(cluster, node)
         always = {"22/tcp", "80/tcp", "443/tcp", *["8081/tcp"] * (node == MONITOR)}  # the app's port, on its node
         assert port_scan.open_ports(cluster, node, ipv4) == (always | {web} if node in with_web else always)
         for address in ipv6:
             assert {"22/tcp"} <= port_scan.open_ports(cluster, node, address) <= always | {web}
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(scan, cluster.names))
 
 
 def test_a_container_reaches_no_port_of_the_cluster(cluster):
@@ -602,6 +607,7 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     cluster.must("backup", "now", VICTIM)
     phone, others = Ntfy(cluster.lab), cluster.others(VICTIM)
     reports = FailoverReports(cluster, "miniflux", VICTIM)
+    miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": LAST_WRITE}))
     with cluster.powered_off(VICTIM):
         reports.await_forecast()
         cluster.wait(
@@ -612,7 +618,8 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
         page = ingress.dashboard(cluster.lab, password(cluster))
         sections = dashboard_data.sections(page)
         reports.check_during(status, page, plain_host="household-api.local")
-        assert {"Boards", "Moved"} <= categories(cluster, timeout=180)
+        copied = categories(cluster, timeout=180)
+        assert {"Boards", "Moved"} <= copied
         reports.check_backup()
         later_page = ingress.dashboard(cluster.lab, password(cluster))
         failover, alert = sorted(phone.take_messages(2), key=lambda message: "miniflux" not in message["title"])
@@ -634,7 +641,8 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     cluster.wait_healthy()
     assert [message["title"] for message in phone.take_messages(1)] == [f"Resolved: {alert['title']}"]
     reports.check_loss(failover, later_page)
-    reports.check_kept()
+    if LAST_WRITE not in copied:
+        reports.check_kept(LAST_WRITE)
 
 
 @needs_ca
