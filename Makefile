@@ -147,7 +147,7 @@ kitchen:
 
 # uv's other settings are in pyproject.toml.
 locks = salt/rpiomega/locks
-compile = .venv-lock/bin/uv pip compile --quiet --upgrade
+compile = .venv/bin/uv pip compile --quiet --upgrade
 lock:
 	@sh bootstrap/workstation.sh lock
 	for input in $(filter-out %/onedir.in,$(wildcard $(locks)/*.in)); do \

@@ -6,7 +6,7 @@
 #   sh bootstrap/workstation.sh vm           as `test`, and an emulator that builds images of another architecture
 #   sh bootstrap/workstation.sh bench        what `lab` installs, and .venv-bench with Ansible and Matplotlib
 #   sh bootstrap/workstation.sh screenshots  what `lab` installs, Chromium, and .venv-screenshots with termtosvg
-#   sh bootstrap/workstation.sh lock         .venv-lock with uv
+#   sh bootstrap/workstation.sh lock         only .venv, which has uv
 #   sh bootstrap/workstation.sh stop         stops the Docker daemon, if it was this script that started it
 set -eu
 cd "$(dirname "$0")/.."
@@ -192,7 +192,17 @@ check_owner() {
     }
 }
 
-# make_venv FOLDER EXTRA [REQUIREMENT]
+# install_extra FOLDER EXTRA: with uv, because pip needs minutes to resolve the packages of the tests.
+install_extra() {
+    "$1/bin/pip" install --disable-pip-version-check --no-input 'uv >= 0.13, < 0.14' || return
+    # uv does not read pip's settings.
+    index=${PIP_INDEX_URL:-$("$1/bin/pip" config get global.index-url 2>/dev/null)}
+    [ -z "$index" ] || export UV_DEFAULT_INDEX="$index"
+    export UV_COMPILE_BYTECODE="${UV_COMPILE_BYTECODE:-true}"
+    "$1/bin/uv" pip install --python "$1/bin/python" --editable ".[$2]"
+}
+
+# make_venv FOLDER EXTRA
 make_venv() {
     python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { say "Python 3.11 or newer is needed"; exit 1; }
     stamp=$1/.rpiomega-$2
@@ -200,8 +210,7 @@ make_venv() {
     # A venv that is incomplete, moved or copied from another checkout fails, or runs that one's code.
     "$1/bin/pip" --version 2>/dev/null | grep -qF " from $(pwd -P)/$1/" || python3 -m venv --clear "$1"
     [ "$(cat "$stamp" 2>/dev/null)" = "$want" ] && return 0
-    quietly "installing the Python packages for \`$2\` in $1" \
-        "$1/bin/pip" install --disable-pip-version-check --no-input --editable ".[$2]"
+    quietly "installing the Python packages for \`$2\` in $1" install_extra "$1" "$2"
     echo "$want" > "$stamp"
 }
 
@@ -274,7 +283,7 @@ case ${1:-} in
     bench)
         sh bootstrap/workstation.sh lab
         # Compiling all of Ansible's collections takes minutes, and the playbook uses one of them.
-        export PIP_COMPILE=false
+        export UV_COMPILE_BYTECODE=false
         make_venv .venv-bench bench
         unpack_compose .venv-bench
         ;;
@@ -285,7 +294,7 @@ case ${1:-} in
         ;;
     lock)
         install_packages lock
-        make_venv .venv-lock lock
+        make_venv .venv lab
         ;;
     stop) stop_docker ;;
     *) sed -n '2,/^set /{/^#/p;}' "$0"; exit 2 ;;
