@@ -39,6 +39,7 @@ def serve(app):
     del app.main["healthcheck"]
 
 
+@pytest.mark.long
 def test_the_address_follows_the_app(site, app):
     nodes = [host.daemon for host in site.hosts.values()]
     address = host_address(site, 53)

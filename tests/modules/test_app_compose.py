@@ -18,6 +18,7 @@ def site(tmp_path_factory):
         yield site
 
 
+@pytest.mark.long
 def test_what_swarm_lacks_works(app):
     app.main.update(devices=["/dev/zero:/dev/ttyUSB0"], group_add=["4711"])
     app.main["environment"]["TEMPLATE"] = "{{ x }} $$HOME"
