@@ -129,11 +129,8 @@ def test_the_arm64_worker_joins(cluster, figures):
 
 
 def test_the_arm64_worker_runs_a_task(cluster, figures):
-    folder = cluster.lab.folder
-    (folder / "web.yml").write_text(yaml.safe_dump({"name": "web", "services": {"web": WEB}}))
-    with figures.timed("deploy the stacks"):
+    with figures.timed("deploy the household"):
         deploy_household(cluster)
-        cluster.must("deploy", str(folder / "web.yml"))
     assert cluster.on(MACHINE, "docker exec household-notes-1 uname -m") == "aarch64"
 
 
@@ -144,6 +141,11 @@ def test_the_mesh_answers_during_maintenance_and_rebalance(cluster, figures):
     def wait_served_by(*nodes):
         cluster.wait(f"answers from {nodes}", lambda: {fetch(url) for _ in range(4)} == set(nodes))
 
+    stack = cluster.lab.folder / "web.yml"
+    stack.write_text(yaml.safe_dump({"name": "web", "services": {"web": WEB}}))
+    done = cluster.rpiomega("deploy", str(stack))
+    if "ipvs" not in cluster.lab.limits:  # otherwise the port does not answer on the master, where `deploy` checks it
+        assert done.returncode == 0, done.stderr
     wait_served_by(MASTER, WORKER)
     for name, arguments, nodes in [
         ("maintenance", ("maintenance", WORKER), [MASTER]),
