@@ -7,7 +7,7 @@ import time
 import dashboard_data
 
 from omega.core import rfc3339
-from rpiomega_lab import ingress
+from rpiomega_lab import ingress, remote
 
 FORECAST = "back in about a minute"
 LOSS = re.compile(r"changes from .+? to .+? are missing")
@@ -58,8 +58,9 @@ class FailoverReports:
     def check_kept(self, missing_text):
         """The old board has the write that the failover lacks. Row R13 of tests/faults restores it."""
 
-        def snapshots():
-            return json.loads(self.cluster.must("kept", "ls", self.app, "--json"))
+        def paths():
+            snapshots = json.loads(self.cluster.must("kept", "ls", self.app, "--json"))
+            return [snapshot["path"] for snapshot in snapshots if snapshot["node"] == self.node]
 
-        (snapshot,) = self.cluster.wait("the kept snapshot", snapshots)
-        self.cluster.on(self.node, f"grep -rqF '{missing_text}' {snapshot['path']}")
+        kept = self.cluster.wait("the kept snapshot", paths)
+        self.cluster.on(self.node, remote.quote("grep", "-rqF", missing_text, *kept))
