@@ -10,6 +10,7 @@ from simulated_managers import TIMING, Cluster
 
 from omega.apps import lease, supervisor
 from omega.apps.replicas import AUTO, MANUAL, ReplicationError
+from omega.apps.runtime import App
 from omega.core import polling
 from omega.replication import kept
 
@@ -175,6 +176,19 @@ def test_a_restore_keeps_the_present_data_and_installs_the_version(cluster, a, b
     assert a.app.installed() == OLD_VERSION
     assert a.kept() == [{"first", "unsent"}, {"first", "later", LAST_WRITE}]
     assert b.kept() == []
+
+
+def test_a_renewal_during_a_restore_does_not_delay_the_start(cluster, a, b, name, monkeypatch):
+    def remove_and_renew(app, version):
+        fake_app.remove(app, version)
+        a.call("read_token")
+
+    b.call("move", target="a")
+    monkeypatch.setattr(App, "remove", remove_and_renew)
+    started = cluster.now
+    a.call("restore_kept", name=name, version=OLD_VERSION.to_text())
+    a.call("await_primary")
+    assert cluster.now == started
 
 
 def test_a_restore_outwaits_a_cut_off_primary_and_keeps_the_copy(cluster, a, b, name):

@@ -35,9 +35,14 @@ def is_held(app: str) -> bool:
 
 def remaining(app: str) -> float:
     """Return the seconds that are left of an app's lease; 0 if it has none."""
+    return max(0.0, read(app) - now())
+
+
+def read(app: str) -> float:
+    """Return the end of an app's lease, as a value of `now`; 0 if it has none."""
     try:
         with open(path(app), encoding="ascii") as file:
-            return max(0.0, float(file.read()) - now())
+            return float(file.read())
     except (OSError, ValueError):
         return 0.0
 

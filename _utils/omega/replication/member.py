@@ -45,7 +45,6 @@ class Member:
         self.changed = threading.Event()
         self.is_shutting_down = False
         self._lock = threading.Lock()
-        self._deadline = 0.0
 
     @property
     def record(self) -> Record:
@@ -136,7 +135,6 @@ class Member:
     def revoke(self) -> None:
         """End the lease now. Call it as `before` of a write, or after another node has become the primary."""
         with self._lock:
-            self._deadline = 0.0
             lease.write(self.app, 0)
 
     def ping(self) -> None:
@@ -204,11 +202,11 @@ class Member:
             if is_serving and self.view.claims:
                 self._set_view(replace(self.view, claims=0))
             deadline = protocol.renewal(self.view, token, asked, self.timing)
-            if deadline and deadline > self._deadline:
+            former_deadline = lease.read(self.app)
+            if deadline and deadline > former_deadline:
                 lease.write(self.app, deadline)
-                if self._deadline < lease.now():
+                if former_deadline < lease.now():
                     self.changed.set()
-                self._deadline = deadline
 
     def _set_view(self, view: View) -> None:
         # The file comes first: an older view would take back a promise after a restart.
