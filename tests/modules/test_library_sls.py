@@ -104,6 +104,12 @@ def test_new_code_changes_a_unit_that_the_daemons_state_watches(manager, templat
     assert {"file": unit_state} in manager.chunk(__id__=state)["watch"]
 
 
+@pytest.mark.parametrize("name", ["fence", "replication"])
+def test_busy_apps_cannot_starve_the_daemons_of_the_lease(manager, name):
+    """`Nice=` has no effect between cgroups. tests/vm/test_failover.py overloads a primary."""
+    assert "CPUWeight=10000" in manager.unit(f"replication/files/{name}.service").splitlines()
+
+
 def test_new_code_reloads_the_fence_because_its_end_would_kill_the_apps(manager, tmp_path):
     assert manager.chunk(__id__="replication.fence")["reload"]
     command, folder = manager.command("replication/files/fence.service")
