@@ -3,7 +3,7 @@
 # make cloud-demo  the same with two cloud nodes, at stand-ins for AWS and Google Cloud; `make demo-down` removes it
 # make test        lint, unit tests, the basics with real daemons     make lint        only the linters
 # make test-cluster  the tests marked `cluster`, then the journey on virtual Pis; CI runs this and `make test`
-#                  STORY=all|none|cloud|upgrade|eviction|restore: the journey's rare stories; by default one is chosen
+#                  STORY=all|none|faults|cloud|upgrade|eviction|restore: the journey's rare stories; by default one
 #                  CPUS=0.2: the journey, or the demo, on nodes as slow as a Raspberry Pi 3
 # make test-long   the tests marked `long`                            TESTS=FILES      only these, of any of the three
 # make test-stale  the long files, fault rows and stories whose last green run is oldest, for MINUTES=20

@@ -4,6 +4,13 @@ from tests import last_green
 
 # Story -> its code, as git pathspecs, in which `*` also matches `/`. Code that the daily steps cover is not listed.
 CODE = {
+    "faults": [
+        "_utils/omega/apps/needs.py",
+        "_utils/omega/apps/watcher.py",
+        "_utils/omega/core/remount.py",
+        "_utils/omega/monitoring/probe*",
+        "_utils/omega/replication/resignation.py",
+    ],
     "cloud": [
         "bootstrap/*/cloud/*",
         "bootstrap/*/cloud.py",

@@ -20,6 +20,7 @@ jobs:
         include:
           - {target: test}
           - {target: test-cluster, tests: tests/modules tests/unit}
+          - {target: test-cluster, tests: tests/lab/test_journey.py, story: faults}
           - {target: test-cluster, tests: tests/lab/test_journey.py, story: cloud}
           - {target: test-cluster, tests: tests/lab/test_journey.py, story: upgrade}
           - {target: test-cluster, tests: tests/lab/test_journey.py, story: eviction}

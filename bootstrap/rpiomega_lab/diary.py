@@ -12,7 +12,7 @@ from pathlib import Path
 
 from omega.apps import replicas
 from omega.core.polling import until
-from rpiomega_lab import household, ingress
+from rpiomega_lab import household, ingress, usb_disk
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
@@ -25,9 +25,8 @@ ADD_CARD = f"""set -e; ! grep -q {CARD} /etc/fstab || exit 0
 command -v mkfs.ext4 || {{ apt-get update -qq && apt-get install -qqy --no-install-recommends e2fsprogs; }}
 truncate -s 4G /var/lib/card.img && mkfs.ext4 -q -E lazy_itable_init=0 /var/lib/card.img
 echo '/var/lib/card.img {CARD} ext4 loop,noatime 0 0' >> /etc/fstab && mount --mkdir {CARD}"""
-# EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH: what has not reached the device is lost.
-SHUT_DOWN_CARD = f"""mountpoint -q {CARD} && python3 -c "import fcntl, os, struct
-fcntl.ioctl(os.open('{CARD}', os.O_RDONLY), 0x8004587D, struct.pack('I', 2))" """
+# What has not reached the device is lost.
+SHUT_DOWN_CARD = usb_disk.failure_script(CARD)
 # The same until the next boot: nothing mounts the card again.
 BREAK_CARD = f"systemctl stop rpiomega-needs.path rpiomega-needs.service; {SHUT_DOWN_CARD}"
 # Drops what follows the first 50 MB of a snapshot, so that a power cut finds it half sent.

@@ -8,6 +8,8 @@ from rpiomega_lab.state import Lab
 MOUNT_POINT = "/mnt/usb"
 IMAGE = f"{pi.USB_PORT}/disk.img"
 SIZE = "6G"  # sparse
+EXT4_IOC_SHUTDOWN = 0x8004587D  # include/uapi/linux/ext4.h
+EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
 
 def attach(lab: Lab, node: str) -> None:
@@ -33,3 +35,10 @@ def detach(lab: Lab, node: str) -> None:
         ! mountpoint -q {MOUNT_POINT} || umount --lazy {MOUNT_POINT}
     """
     engine.run(pi.find(engine.connect(), lab, node), script)
+
+
+def failure_script(mount_point: str) -> str:
+    """Return a shell script after which an ext4 file system fails each access, as if its disk had been unplugged."""
+    flags = f"struct.pack('I', {EXT4_GOING_FLAGS_NOLOGFLUSH})"
+    call = f"fcntl.ioctl(os.open('{mount_point}', os.O_RDONLY), {EXT4_IOC_SHUTDOWN}, {flags})"
+    return f'mountpoint -q {mount_point} && python3 -c "import fcntl, os, struct; {call}"'

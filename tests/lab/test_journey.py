@@ -18,6 +18,7 @@ import os
 import re
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import browser
@@ -35,6 +36,7 @@ from ntfy import TOPIC, Ntfy
 from public_keys import public_key
 
 from omega.core import urls
+from omega.replication.protocol import Timing
 from rpiomega import site as sites
 from rpiomega.site.ingress import Ingress
 from rpiomega_lab import (
@@ -123,6 +125,20 @@ services:
     volumes: [data:/data]
     deploy: {endpoint_mode: dnsrr, placement: {constraints: [node.hostname == rpiomega-3]}}
 volumes: {data: {}}
+"""
+# An app that counts its starts on a disk.
+ALBUM = """\
+services:
+  main:
+    image: python:3-slim
+    command: sh -c "echo start >> /photos/log && sync /photos/log && exec sleep infinity"
+    init: true
+    volumes: [/mnt/photos:/photos]
+"""
+ADD_PHOTO_DISK = """
+mkfs.ext4 -q /var/lib/photos.img 64M
+echo '/var/lib/photos.img /mnt/photos ext4 loop,nofail 0 2' >> /etc/fstab
+mount --mkdir /mnt/photos
 """
 
 
@@ -663,6 +679,53 @@ def test_the_masters_archive_has_its_secrets(cluster, tmp_path):
     phrase.write_text("correct horse battery staple")
     cluster.must("backup", "master", archive, "--passphrase-file", str(phrase))
     cluster.must("backup", "master", archive, "--check", "--passphrase-file", str(phrase))
+
+
+@pytest.mark.story("faults")
+@needs_programs
+def test_a_replicated_app_leaves_a_node_whose_docker_hangs(cluster):
+    """tests/faults/test_partial_faults.py hangs the other daemons."""
+    miniflux(cluster, "POST", "/v1/categories", json.dumps({"title": "Before the hang"}))
+    written = time.monotonic()
+
+    def is_copied():
+        elapsed = time.monotonic() - written - Timing().tick  # the status may be one tick old
+        (app,) = commands.parsed(cluster.rpiomega("ps", "miniflux", "--json"))
+        age = app["replica"]["copy_age"]
+        return age is not None and age < elapsed
+
+    cluster.wait("a copy", is_copied, timeout=180)
+    node = node_of_app(cluster, "miniflux")
+    list_containers = "docker ps -q --filter name=miniflux-app"
+    cluster.on(node, "pkill -STOP -x dockerd")
+    try:
+        others = cluster.others(node)
+        cluster.wait("the failover", lambda: any(cluster.on(other, list_containers) for other in others), timeout=240)
+        assert "Before the hang" in categories(cluster)
+        assert cluster.on(node, "pgrep -x miniflux", check=False) == ""
+    finally:
+        cluster.on(node, "pkill -CONT -x dockerd")
+    cluster.wait_healthy()
+    household.check(cluster.lab)
+
+
+@pytest.mark.story("faults")
+def test_an_app_waits_for_its_disk_and_returns_with_it(cluster):
+    def is_reported():
+        findings = json.loads(cluster.rpiomega("status", "--json").stdout)["findings"]
+        return any("/mnt/photos" in finding["message"] for finding in findings)
+
+    cluster.on(MASTER, ADD_PHOTO_DISK)
+    cluster.must("deploy", project(cluster, "album", {"compose.yaml": ALBUM}), "--node", MASTER, "--allow=all")
+    cluster.on(MASTER, f"mv /var/lib/photos.img /var/lib/unplugged.img && {usb_disk.failure_script('/mnt/photos')}")
+    cluster.wait("status to name the disk", is_reported)
+    cluster.wait("the app to stop", lambda: not cluster.on(MASTER, "docker ps -q --filter name=album-main"))
+
+    cluster.on(MASTER, "mv /var/lib/unplugged.img /var/lib/photos.img")
+    read_log = "docker exec album-main-1 cat /photos/log"
+    cluster.wait("the second start", lambda: cluster.on(MASTER, read_log).split() == ["start", "start"])
+    cluster.wait_healthy()
+    cluster.must("rm", "album", "--volumes", "--yes")
 
 
 @pytest.mark.story("cloud")

@@ -136,17 +136,17 @@ def green_stories(head, order):
 
 
 def test_stories_rotate_from_the_oldest_although_nobody_records_them(checkout):
-    order = ["eviction", "cloud", "restore", "upgrade"]
+    order = ["eviction", "cloud", "restore", "upgrade", "faults"]
     runs = green_stories(commit(day=3), order)
     chosen = []
-    for day in (3, 4, 8, 12):
+    for day in (3, 4, 8, 12, 13):
         commit(day)
         chosen.append(stories.choose(runs)[0])
     assert chosen == order
 
 
 def test_a_touched_story_comes_first_until_it_has_passed_or_the_change_is_old(checkout):
-    runs = green_stories(commit(day=3), ["eviction", "cloud", "restore", "upgrade"])
+    runs = green_stories(commit(day=3), ["eviction", "cloud", "restore", "upgrade", "faults"])
     commit(day=3, path="_utils/omega/upgrade/run.py")
     head = commit(day=3)
     assert stories.choose(runs)[0] == "upgrade"
