@@ -18,6 +18,8 @@ from tests.bench import report
 from tests.bench.meter import Meter
 from tests.bench.sections import SECTIONS, Section
 
+ON_ANY_LAB = ("apps", "computing", "compose", "update", "monitoring", "idle")  # the others need blank nodes
+
 
 @click.command()
 @click.option("--only", default=",".join(SECTIONS), show_default=True, help="The sections to run.")
@@ -30,8 +32,8 @@ def main(only: str, nodes: int | None, output: Path | None) -> None:
         raise click.UsageError(f"unknown section {', '.join(unknown)}: choose from {', '.join(SECTIONS)}")
     if nodes and not output:
         raise click.UsageError("--nodes needs --output, so that a trial does not replace the published results")
-    if os.environ.get("RPIOMEGA_LAB") and not set(names) <= {"apps", "computing", "compose", "update", "monitoring"}:
-        raise click.UsageError("RPIOMEGA_LAB needs --only apps, computing, compose, update or monitoring")
+    if os.environ.get("RPIOMEGA_LAB") and not set(names) <= set(ON_ANY_LAB):
+        raise click.UsageError(f"RPIOMEGA_LAB needs --only, with some of {', '.join(ON_ANY_LAB)}")
     results_file, page = report.RESULTS, report.PAGE
     if output:
         output.mkdir(parents=True, exist_ok=True)
@@ -60,7 +62,7 @@ def run_section(name: str, nodes: int | None) -> dict:
             f"bench{name}",
             nodes=nodes or default_nodes,
             salt=state.Lab.salt if name == "disk" else "pip",
-            ingress=name in ("apps", "compose", "replication"),
+            ingress=name in ("apps", "compose", "replication", "idle"),
             registry=name == "update",
         )
     section = Section(

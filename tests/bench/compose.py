@@ -91,7 +91,8 @@ def _set_up(meter: Meter) -> None:
         meter.rpiomega("up")
 
 
-def _deploy(meter: Meter, name: str, files: dict[str, str], *options: str) -> None:
+def deploy(meter: Meter, name: str, files: dict[str, str], *options: str) -> None:
+    """Write a project to the lab's folder, and deploy it. `files`: name -> text."""
     folder = meter.lab.folder / name
     folder.mkdir(exist_ok=True)
     for file, text in files.items():
@@ -105,7 +106,7 @@ def _redeploy(meter: Meter) -> dict[str, float]:
 
     def app() -> None:
         files = {"compose.yaml": BUILT.format(port=8201), "Dockerfile": DOCKERFILE, "code": next(versions)}
-        _deploy(meter, "built", files, "--node", meter.master)
+        deploy(meter, "built", files, "--node", meter.master)
 
     def plain() -> None:
         write = f"echo '{BUILT.format(port=8202)}' > compose.yaml; echo '{DOCKERFILE}' > Dockerfile"
@@ -140,9 +141,9 @@ def _watched(action: Callable[[], None], url: str) -> tuple[float, float]:
 def _throughput(meter: Meter) -> dict[str, float]:
     """Return the responses per second of the same server on the same node, as an app and as a stack."""
     node, values = meter.lab.node_names()[-1], {}
-    _deploy(meter, "app", {"compose.yaml": SERVER.format(name="app", placement="{}")}, "--node", node)
+    deploy(meter, "app", {"compose.yaml": SERVER.format(name="app", placement="{}")}, "--node", node)
     placement = f"{{constraints: [node.hostname == {node}]}}"
-    _deploy(meter, "stack", {"compose.yaml": SERVER.format(name="stack", placement=placement)})
+    deploy(meter, "stack", {"compose.yaml": SERVER.format(name="stack", placement=placement)})
     for path in ("small", "large"):
         rates = [[_rate(meter, f"{name}.local", f"/{path}") for name in ("app", "stack")] for _ in range(RUNS)]
         values |= {f"{name} {path}": round(median(own), 1) for name, own in zip(("app", "stack"), zip(*rates))}
@@ -176,11 +177,11 @@ def _power_cut(meter: Meter) -> dict[str, float]:
     """Cut the power of all nodes; return how many of APPS apps answer again, and after how many seconds."""
     lab, waiting = meter.lab, {f"app{number}" for number in range(APPS)}
 
-    def deploy(name: str, node: str) -> None:
-        _deploy(meter, name, {"compose.yaml": SERVER.format(name=name, placement="{}")}, "--node", node)
+    def deploy_server(name: str, node: str) -> None:
+        deploy(meter, name, {"compose.yaml": SERVER.format(name=name, placement="{}")}, "--node", node)
 
     with ThreadPoolExecutor(lab.nodes) as pool:
-        list(pool.map(deploy, sorted(waiting), itertools.cycle(lab.node_names())))
+        list(pool.map(deploy_server, sorted(waiting), itertools.cycle(lab.node_names())))
     boards = [pi.find(engine.connect(), lab, node) for node in lab.node_names()]
     for board in boards:
         pi.kill(board)

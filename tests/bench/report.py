@@ -86,6 +86,7 @@ DASHBOARD = {
     "`rpiomega dashboard --export`": "dashboard",
     "Loading the served page": "page",
 }
+IDLE = {"CPU, % of a core": "cpu", "Writes, MB per day": "written"}
 REQUESTS = {"sent": "Sent", "failed": "Failed", "slowest": "Slowest, s"}
 RUN = {"date": "Date", "commit": "Commit", "host": "Host", "version": "ansible-core"}
 COLUMNS = {
@@ -305,10 +306,17 @@ def markdown(results: dict) -> str:
             times(of("monitoring", DASHBOARD)),
             _columns("Memory, MB", results.get("monitoring", {}).get("memory", {})),
         ],
+        "An idle manager": [_idle(results)],
         "Runs": [_runs(results)],
     }
     blocks = [[f"## {heading}", *filter(None, content)] for heading, content in parts.items() if any(content)]
     return "\n\n".join(text for block in blocks for text in block)
+
+
+def _idle(results: dict) -> str:
+    data = results.get("idle", {})
+    columns = {heading: data[key] for heading, key in IDLE.items() if key in data}
+    return _columns("", {heading: rows | {"Total": sum(rows.values())} for heading, rows in columns.items()})
 
 
 def _runs(results: dict) -> str:

@@ -27,6 +27,7 @@ from tests.bench.apps import apps
 from tests.bench.backup_disk import disk
 from tests.bench.cloud import cloud
 from tests.bench.compose import compose, computing
+from tests.bench.idle import idle
 from tests.bench.meter import Meter
 from tests.bench.monitoring import monitoring
 from tests.bench.replication import replication
@@ -156,6 +157,7 @@ SECTIONS = {
     "update": (update, 3),
     "monitoring": (monitoring, 3),
     "replication": (replication, 3),
+    "idle": (idle, 3),
 }
 
 
