@@ -3,6 +3,10 @@ site_name: rpiomega
 site_description: Turns a handful of Raspberry Pis into one cluster
 site_dir: build/docs
 theme: readthedocs
+hooks: [docs/code_links.py]
+exclude_docs: |
+  *.py
+  __pycache__/
 
 # With --strict, each warning fails the build.
 validation:
@@ -20,6 +24,14 @@ nav:
   - Home: index.md
   - Tutorial: tutorial.md
   - Computing tutorial: computing.md
+  - Lessons:
+      - learn/lessons.md
+      - learn/salt-state.md
+      - learn/election.md
+      - learn/quorum.md
+      - learn/partition.md
+      - learn/scaling.md
+      - learn/salt-function.md
   - How-to guides:
       - how-to/boards.md
       - how-to/network.md

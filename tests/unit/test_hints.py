@@ -167,6 +167,8 @@ def test_salts_commands(loaded):
             at = next(
                 (i for i, word in enumerate(words) if re.fullmatch(r"[a-z_0-9]+\.[a-z_]+", word.strip(",.)"))), None
             )
+            if path.startswith("docs/learn/"):  # they add functions and states; tests/lab/test_lessons.py runs them
+                continue
             # `salt '*' ...`: the function is the first word behind target and options.
             if at is None or at > 6 or (program == "salt" and at == 0):
                 continue

@@ -15,7 +15,13 @@ from rpiomega import manual
 
 MAX_WIDTH = 120  # columns
 # Folder in docs/ -> its heading in the list of topics
-GROUPS = {"docs": "General", "how-to": "How-to guides", "reference": "Reference", "explanation": "Explanation"}
+GROUPS = {
+    "docs": "General",
+    "learn": "Lessons",
+    "how-to": "How-to guides",
+    "reference": "Reference",
+    "explanation": "Explanation",
+}
 
 
 class _FoldedTable(TableElement):
