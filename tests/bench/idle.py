@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import itertools
 import json
 import re
 import shlex
@@ -12,14 +11,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rpiomega_lab import diary, household, sitefile
+from rpiomega_lab import sitefile
 from tests.bench.compose import SERVER, deploy
 from tests.bench.meter import Meter
 
 if TYPE_CHECKING:
     from tests.bench.sections import Section
 
-SMALL_APPS = 8  # beside the household and its replicated twin
+APPS = 10
+REPLICATED_APPS = 2  # of these. The household would not do: it never stops writing
 SETTLE = 60  # seconds after the last deployment
 WINDOW = 300  # seconds: the interval of the managers' most frequent Salt job
 DAY = 86400
@@ -92,16 +92,13 @@ def _set_up(meter: Meter) -> None:
     sitefile.update(lab, {"monitoring": {}, "replication": {"size": "1G"}})
     meter.rpiomega("apply" if meter.on(meter.master, "command -v salt || true") else "up")
     deployed = meter.on(meter.master, "docker stack ls --format '{{.Name}}'").split()
-    if household.APP not in deployed:
-        for arguments in household.prepare(lab):
-            meter.rpiomega("deploy", *arguments)
-    if diary.APP not in deployed:
-        meter.rpiomega("deploy", diary.prepare(lab))
 
-    def deploy_server(name: str, node: str) -> None:
+    def deploy_server(number: int) -> None:
+        name = f"idle{number}"
+        mode = "auto" if number >= APPS - REPLICATED_APPS else "off"
+        options = ["--node", lab.node_names()[number % lab.nodes], "--replicate", mode]
         if name not in deployed:
-            deploy(meter, name, {"compose.yaml": SERVER.format(name=name, placement="{}")}, "--node", node)
+            deploy(meter, name, {"compose.yaml": SERVER.format(name=name, placement="{}")}, *options)
 
-    names = [f"idle{number}" for number in range(SMALL_APPS)]
     with ThreadPoolExecutor(lab.nodes) as pool:
-        list(pool.map(deploy_server, names, itertools.cycle(lab.node_names())))
+        list(pool.map(deploy_server, range(APPS)))
