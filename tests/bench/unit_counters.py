@@ -20,7 +20,8 @@ def bytes_written(cgroup):
     for members in cgroup.rglob("cgroup.procs"):
         for pid in members.read_text().split():
             with contextlib.suppress(OSError):  # it has ended
-                total += int(re.search(r"^write_bytes: (\d+)", Path(f"/proc/{pid}/io").read_text(), re.MULTILINE)[1])
+                counters = dict(map(str.split, Path(f"/proc/{pid}/io").read_text().splitlines()))
+                total += int(counters["write_bytes:"]) - int(counters["cancelled_write_bytes:"])
     return total
 
 
