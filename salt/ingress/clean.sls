@@ -14,5 +14,6 @@ ingress.clean.proxy:
       - /var/lib/rpiomega/ingress/services.json
       - /etc/systemd/system/rpiomega-docker-proxy.service
       - {{ omega.ingress.proxy_config }}
+      - {{ omega.ingress.proxy_script }}
     - require:
       - service: ingress.clean.proxy

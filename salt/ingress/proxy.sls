@@ -62,12 +62,18 @@ ingress.middlewares:
     - require:
       - file: ingress.directories
 
+ingress.proxy.script:
+  file.managed:
+    - name: {{ ingress.proxy_script }}
+    - source: salt://ingress/files/await-change.lua
+    - makedirs: True
+
 ingress.proxy.config:
   file.managed:
     - name: {{ ingress.proxy_config }}
     - source: salt://ingress/files/docker-proxy.cfg
     - template: jinja
-    - context: {socket: {{ ingress.api_dir }}/docker.sock}
+    - context: {socket: {{ ingress.api_dir }}/docker.sock, script: {{ ingress.proxy_script }}}
     - makedirs: True
 
 ingress.proxy.unit:
@@ -86,5 +92,6 @@ ingress.proxy:
       - pkg: apps.haproxy
       - file: ingress.directories
     - watch:
+      - file: ingress.proxy.script
       - file: ingress.proxy.config
       - file: ingress.proxy.unit

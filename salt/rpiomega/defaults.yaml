@@ -98,6 +98,7 @@ consul:
 ingress:
   stack: rpiomega-ingress
   proxy_config: /etc/rpiomega/docker-proxy.cfg
+  proxy_script: /etc/rpiomega/docker-proxy.lua
   api_dir: /var/lib/rpiomega/ingress/api
   dynamic_dir: /var/lib/rpiomega/ingress/dynamic
   # Ports on the loopback interface of Traefik's container. omega.core.routes has the same names.

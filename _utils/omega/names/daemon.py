@@ -1,7 +1,7 @@
 """
 Publish the .local names of the swarm's services by mDNS, and keep a certificate for each name in Traefik's directory.
 Also tell the resolver of the apps these names, and Traefik what to answer while a service has no task.
-Remove the route to a sealed copy when it expires.
+Remove the route to a sealed copy when it expires. Tell Traefik's proxy to Docker when a service is being updated.
 
 Every manager runs this program, without coordination: identical records of several hosts are no conflict (RFC 6762,
 section 9), and each manager has its own keys. Avahi and OpenSSL do the work. Standard library only.
@@ -128,6 +128,16 @@ def remove_expired(services: list[dict[str, Any]], now: float) -> None:
             local_api.request(DOCKER_SOCKET, "DELETE", f"/services/{service['ID']}", TIMEOUT)
 
 
+def mark_updates(services: list[dict[str, Any]]) -> None:
+    """Keep the file for salt/ingress/files/await-change.lua, which exists while Swarm replaces a service's tasks."""
+    states = {(service.get("UpdateStatus") or {}).get("State") for service in services}
+    marker = RESOLVER_DIRECTORY / "updating"
+    if states & {"updating", "rollback_started"}:
+        write(marker, "", 0o644)
+    else:
+        marker.unlink(missing_ok=True)
+
+
 def routes_of(services: list[dict[str, Any]]) -> SwarmRoutes:
     """Return the routes of services."""
     return SwarmRoutes(
@@ -166,6 +176,7 @@ class NamesDaemon:
             if not self._applied and (saved := saved_routes.read()):
                 self._apply(routes_of([{"Spec": spec} for spec in saved.values()]), now)
             raise
+        mark_updates(services)
         remove_expired(services, now)
         self._apply(routes_of(services), now)
         saved_routes.save(services)
