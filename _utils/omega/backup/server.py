@@ -24,8 +24,6 @@ from omega.backup import confinement
 from omega.core import backup_disk
 from omega.core.errors import Failure
 
-# The same on every node, so that the disk can move. Neither adduser nor systemd assigns it (systemd.io/UIDS-GIDS).
-USER_ID = 60917
 POLL_INTERVAL = 10  # seconds; a change of the mount table is noticed at once
 HANG_TIMEOUT = 120  # seconds
 
@@ -63,7 +61,7 @@ def open_storage(settings: ServerSettings) -> Storage:
         os.mkdir(path, 0o700)
         # exFAT, NTFS, CIFS and NFS with root_squash choose the owner themselves. The servers then run as that user.
         with contextlib.suppress(OSError):
-            os.lchown(path, USER_ID, USER_ID)
+            os.lchown(path, backup_disk.SERVER_USER_ID, backup_disk.SERVER_USER_ID)
     status = os.lstat(path)
     if not stat.S_ISDIR(status.st_mode):
         raise Failure(f"{path} is not a directory", "move it away")

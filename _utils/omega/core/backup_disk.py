@@ -19,8 +19,10 @@ UNIT = "rpiomega-rest-server.service"
 # rest_server in salt/rpiomega/defaults.yaml has the same ports.
 PORT = 5497  # for the nodes: append-only
 MAINTENANCE_PORT = 5498  # for the master, which also deletes
+# The same on every node, so that the disk can move. Neither adduser nor systemd assigns it (systemd.io/UIDS-GIDS).
+SERVER_USER_ID = 60917
 SECRETS = "disk"  # in the master's backup secrets: the server's CA and certificate, and logins/NODE
-SETUP_HINT = "mount a disk, and run `rpiomega backup init --disk NODE:PATH`; see `rpiomega help backup`"
+SETUP_HINT = "plug in a USB disk, and run `rpiomega backup init --usb`; see `rpiomega help backup`"
 MOUNT_HINT = "mount the disk, with an entry in /etc/fstab: see `rpiomega help backup`"
 HOST = r"\w[\w.-]*"
 LOCATION = re.compile(

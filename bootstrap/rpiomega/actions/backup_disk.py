@@ -1,19 +1,73 @@
-"""`rpiomega backup init --disk`: makes a mounted disk a target of the backups."""
+"""`rpiomega backup init --usb` and `--disk`: make a disk a target of the backups."""
 
 from __future__ import annotations
 
+import shlex
 import time
 
+from omega.core import units
 from omega.core.backup_disk import DiskLocation
 from rpiomega.actions import states
 from rpiomega.actions.apply import Apply
 from rpiomega.backup import site_files
 from rpiomega.backup.discovery import list_disk
-from rpiomega.errors import BadInput
+from rpiomega.errors import BadInput, Refused, about_node
+from rpiomega.node.steps import usb_disk
+from rpiomega.node.steps.usb_disk import ListUsbDisks, MountUsbDisk, UsbDisk
+from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
 from rpiomega.site import SiteError
 from rpiomega.site.load import parse
+
+
+def mount_usb_disk(session: Session) -> DiskLocation | None:
+    """Find the one unused USB disk of the nodes at home, ask, and mount it. Its files stay.
+
+    :return: where it is mounted; None after a dry run, or if the user has declined
+    :raises Refused: ``no_disk``, ``several_disks``, or ``file_system``
+    :raises NodeError: it cannot be mounted; NodesFailed if a node cannot be asked
+    """
+    session.require_confirmable()
+    node, disk = choose_disk(_list_usb_disks(session))
+    session.say(f"Back up to {_describe(node, disk)}, mounted at {usb_disk.MOUNT_POINT}. Its files stay.")
+    if not session.confirm():
+        return None
+    with about_node(node):
+        session.node(node).step(MountUsbDisk(disk.uuid, disk.file_system))
+    return DiskLocation(usb_disk.MOUNT_POINT, node)
+
+
+def _list_usb_disks(session: Session) -> dict[str, list[UsbDisk]]:
+    disks = {}
+
+    def query(row: Row) -> None:
+        disks[row.name] = session.node(row.name, row).step(ListUsbDisks(), dry_run=True)
+
+    session.run(session.site.home_nodes, query, quiet=True).check()
+    return disks
+
+
+def choose_disk(disks: dict[str, list[UsbDisk]]) -> tuple[str, UsbDisk]:
+    """Return the only disk in {node: its disks}, with its node. Raise Refused unless there is one that can be used."""
+    candidates = [(node, disk) for node in sorted(disks) for disk in disks[node]]
+    if not candidates:
+        hint = "plug one in; for a disk that is mounted already, use --disk NODE:PATH"
+        raise Refused("no_disk", "no node has an unused USB disk", hint)
+    if len(candidates) > 1:
+        listed = "; ".join(_describe(node, disk) for node, disk in candidates)
+        hint = f"unplug all but one, or {usb_disk.MANUAL_HINT}"
+        raise Refused("several_disks", f"there are several USB disks: {listed}", hint)
+    node, disk = candidates[0]
+    if disk.file_system not in usb_disk.FILE_SYSTEMS:
+        cause = f"{_describe(node, disk)} has none of the file systems {', '.join(usb_disk.FILE_SYSTEMS)}"
+        raise Refused("file_system", cause, f"to ERASE it, run on {node}: sudo mkfs.ext4 {shlex.quote(disk.device)}")
+    return node, disk
+
+
+def _describe(node: str, disk: UsbDisk) -> str:
+    details = filter(None, [disk.model, units.size(disk.size), disk.file_system])
+    return f"{disk.device} of {node} ({', '.join(details)})"
 
 
 def set_up(session: Session, location: DiskLocation) -> bool:

@@ -182,23 +182,34 @@ def _require_admin_key(admin_key: Callable[..., AdminKey]) -> AdminKey:
 @backup.command()
 @options.connection()
 @options.dry_run
+@options.yes
 @options.admin_key
+@click.option("--usb", is_flag=True, help="Find the USB disk on the nodes, mount it, and back up to it.")
 @click.option("--disk", metavar="[NODE:]PATH", callback=options.parse_disk, help="Back up to the disk mounted here.")
 @click.option("--rotate", is_flag=True, help="Replace all keys; the recovery phrase stays the same.")
 @click.option("--rotate-all", is_flag=True, help="Replace all keys and the recovery phrase; start new repositories.")
 @click.option("--change-bucket", is_flag=True, help="Apply the site file's settings to the cluster's existing bucket.")
 @options.pass_session
-def init(session: Session, admin_key: Callable[..., AdminKey], disk: DiskLocation | None, **flags: bool) -> None:
+def init(
+    session: Session, admin_key: Callable[..., AdminKey], usb: bool, disk: DiskLocation | None, **flags: bool
+) -> None:
     """Set up backups to a disk at home, or to the site file's bucket at Backblaze B2.
 
     --disk writes the disk to the site file, applies that, and makes the first backup. It also moves or replaces a disk.
+    --usb first mounts the one USB disk that no node uses; it asks, and erases nothing.
 
     Otherwise the command creates the bucket and its keys, and copies the keys to the master. It revokes the keys of
     removed nodes, and those that a replaced board or a former manager knows. Run it again after an interruption, and
     after adding a node to a site with a bucket.
     """
-    if disk and any(flags.values()):
-        raise click.UsageError("--disk cannot be combined with --rotate, --rotate-all or --change-bucket")
+    if usb and disk:
+        raise click.UsageError("--usb and --disk are mutually exclusive")
+    if (usb or disk) and any(flags.values()):
+        raise click.UsageError("--usb and --disk cannot be combined with --rotate, --rotate-all or --change-bucket")
+    if usb:
+        if mounted := backup_disk.mount_usb_disk(session):
+            _init_disk(session, mounted)
+        return
     if disk:
         _init_disk(session, disk)
         return

@@ -122,7 +122,7 @@ class Session:
         """Raise BadInput unless the site has a backup disk or bucket."""
         if not self.site.backup.enabled:
             cause = f"{self.site_file} has no backups: backup.disk and backup.bucket are empty"
-            raise BadInput(cause, "run `rpiomega backup init --disk NODE:PATH`, or see `rpiomega help backup`")
+            raise BadInput(cause, "run `rpiomega backup init --usb`, or see `rpiomega help backup`")
 
     def require_swarm(self) -> None:
         """Raise BadInput unless the site runs a swarm."""

@@ -34,7 +34,7 @@ rpiomega:
   # An unused address, outside your router's DHCP range, at which your apps are https://NAME.local.
   {ingress}
 
-  # Backups: mount a disk or a NAS on a node, and run `rpiomega backup init --disk NODE:PATH`.
+  # Backups: plug a USB disk into a node, and run `rpiomega backup init --usb`.
 """
 _STATIC = "The bootstrap configures static addresses. They must be outside your router's DHCP range."
 _DHCP = "The boards keep their DHCP addresses. Reserve them in your router, so that they never change."

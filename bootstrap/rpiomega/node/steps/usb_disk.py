@@ -1,0 +1,119 @@
+"""Finds a USB disk that the board does not use, and mounts it for the backups. No step formats a disk."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from dataclasses import dataclass
+from typing import Any
+
+from omega.core import backup_disk
+from rpiomega.node.errors import StepError
+from rpiomega.node.files import File
+from rpiomega.node.step import Diff, Step
+
+MOUNT_POINT = "/mnt/usb"
+FSTAB = "/etc/fstab"
+MANUAL_HINT = "mount it yourself, and use --disk: `rpiomega help backup mount-a-disk`"
+_OPTIONS = "nofail,nodev,nosuid,x-systemd.automount"
+_OWNER = f"uid={backup_disk.SERVER_USER_ID},gid={backup_disk.SERVER_USER_ID}"  # for file systems without owners
+# File system -> the last fields of its entry in fstab(5).
+FILE_SYSTEMS = {
+    "ext4": f"{_OPTIONS} 0 2",
+    "btrfs": f"{_OPTIONS} 0 0",
+    "xfs": f"{_OPTIONS} 0 0",
+    "exfat": f"{_OPTIONS},{_OWNER} 0 0",
+    "ntfs": f"{_OPTIONS},{_OWNER} 0 0",
+}
+
+
+@dataclass(frozen=True)
+class UsbDisk:
+    """The largest partition of a USB disk, or the whole disk if it has none.
+
+    :param size: in bytes
+    :param file_system: as blkid(8) names it; "" if there is none
+    """
+
+    device: str
+    model: str
+    size: int
+    file_system: str
+    uuid: str
+
+
+def unused_disks(devices: list[dict[str, Any]]) -> list[UsbDisk]:
+    """Return the USB disks among lsblk's `devices`, except those that are mounted elsewhere than at MOUNT_POINT."""
+    disks = []
+    for disk in devices:
+        if disk["tran"] != "usb" or not disk["size"] or _is_in_use(disk):  # an empty card reader has no size
+            continue
+        largest = max(disk.get("children") or [disk], key=lambda partition: partition["size"])
+        model = (disk["model"] or "").strip()
+        disks.append(UsbDisk(largest["name"], model, largest["size"], largest["fstype"] or "", largest["uuid"] or ""))
+    return disks
+
+
+def _is_in_use(device: dict[str, Any]) -> bool:
+    return device["mountpoint"] not in (None, MOUNT_POINT) or any(map(_is_in_use, device.get("children", [])))
+
+
+@dataclass
+class ListUsbDisks(Step[list[UsbDisk]]):
+    """Returns the board's `unused_disks`."""
+
+    step_name = "usb_disks"
+
+    def result(self) -> list[UsbDisk]:
+        columns = "NAME,TRAN,SIZE,MODEL,FSTYPE,UUID,MOUNTPOINT"
+        listed = self.board.shell.must(["lsblk", "--json", "--bytes", "--paths", "--output", columns], MANUAL_HINT)
+        return unused_disks(json.loads(listed.output)["blockdevices"])
+
+
+@dataclass
+class MountUsbDisk(Step[None]):
+    """Mounts a file system at MOUNT_POINT, now and after each boot. If that fails, /etc/fstab is unchanged.
+
+    :param file_system: a key of FILE_SYSTEMS
+    """
+
+    step_name = "usb_disk"
+
+    uuid: str
+    file_system: str
+
+    def check(self) -> Diff:
+        diff = self._fstab().diff(self.board)
+        if diff and self.board.glob(f"{MOUNT_POINT}/*") + self.board.glob(f"{MOUNT_POINT}/.*"):
+            hint = f"if that is the disk, add it to {FSTAB} and use --disk; otherwise unmount it, or move the files"
+            raise StepError(f"{MOUNT_POINT} is not empty", hint)
+        if backup_disk.mount_problem(self.board.path(MOUNT_POINT)):
+            diff.add(f"mount {MOUNT_POINT}")
+        return diff
+
+    def apply(self) -> None:
+        former = File(FSTAB, self.board.read(FSTAB))
+        self._fstab().apply(self.board)
+        os.makedirs(self.board.path(MOUNT_POINT), exist_ok=True)
+        mounted = self.board.shell.run(["mount", MOUNT_POINT], timeout=120, finish=True)
+        if problem := backup_disk.mount_problem(self.board.path(MOUNT_POINT)):  # `nofail` hides a missing device
+            former.apply(self.board)
+            cause = mounted.output.strip().partition("\n")[0] or problem
+            raise StepError(f"the disk cannot be mounted: {cause}", "see `dmesg` on the node")
+        self.board.shell.must(["systemctl", "daemon-reload"], "see this node's log", timeout=120)
+
+    def _fstab(self) -> File:
+        """Return /etc/fstab with the disk's entry. Raise StepError if another entry has the disk, or its place."""
+        if not re.fullmatch(r"[\w-]+", self.uuid):
+            raise StepError("the disk's file system has no UUID", MANUAL_HINT)
+        lines = (self.board.read(FSTAB) or "").splitlines()
+        entry = [f"UUID={self.uuid}", MOUNT_POINT]
+        for line in lines:
+            fields = line.split()[:2]
+            if fields == entry:
+                return File(FSTAB, self.board.read(FSTAB))
+            if set(fields) & set(entry) and not fields[0].startswith("#"):
+                raise StepError(f"{FSTAB} has the entry `{' '.join(fields)}`", f"remove that line, or {MANUAL_HINT}")
+        lines.append(" ".join([*entry, self.file_system, FILE_SYSTEMS[self.file_system]]))
+        return File(FSTAB, "\n".join(lines) + "\n")

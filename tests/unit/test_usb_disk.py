@@ -1,0 +1,99 @@
+"""`backup init --usb` takes no disk that is in use, and damages neither /etc/fstab nor the files below /mnt/usb."""
+
+import pytest
+
+from rpiomega.actions.backup_disk import choose_disk
+from rpiomega.errors import Refused
+from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
+from rpiomega.node.shell import Result
+from rpiomega.node.steps.usb_disk import MountUsbDisk, UsbDisk, unused_disks
+
+GB = 10**9
+FSTAB = "# /mnt/usb was my old disk\nPARTUUID=01 / ext4 defaults 0 1"
+PASSPORT = UsbDisk("/dev/sda2", "My Passport", 999 * GB, "exfat", "64A5-F009")
+
+
+def device(name, size, *children, **columns):
+    """Return an entry of `lsblk --json`."""
+    entry = dict.fromkeys(["tran", "model", "fstype", "uuid", "mountpoint"]) | {"name": f"/dev/{name}", "size": size}
+    return entry | columns | ({"children": list(children)} if children else {})
+
+
+def passport(**columns):
+    efi = device("sda1", GB, fstype="vfat", uuid="67E3-17ED")
+    data = device("sda2", 999 * GB, fstype="exfat", uuid="64A5-F009", **columns)
+    return device("sda", 1000 * GB, efi, data, tran="usb", model="My Passport  ")
+
+
+def test_only_the_largest_partition_of_an_unused_usb_disk_is_offered():
+    boot = device("sdb1", GB, fstype="vfat", mountpoint="/boot/firmware")
+    encrypted = device("sdc1", GB, device("mapper/photos", GB, mountpoint="/srv/photos"), fstype="crypto_LUKS")
+    others = [
+        device("nvme0n1", GB, tran="nvme", fstype="ext4"),
+        device("sdb", 500 * GB, boot, device("sdb2", 499 * GB, fstype="ext4"), tran="usb"),
+        device("sdc", GB, encrypted, tran="usb"),
+        device("sdd", GB, tran="usb", fstype="swap", mountpoint="[SWAP]"),
+        device("sde", 0, tran="usb"),
+    ]
+    assert unused_disks([*others, passport()]) == [PASSPORT]
+
+
+def test_a_repeated_command_finds_the_disk_that_it_has_mounted():
+    assert unused_disks([passport(mountpoint="/mnt/usb")]) == [PASSPORT]
+    assert choose_disk({"a": [], "b": [PASSPORT]}) == ("b", PASSPORT)
+
+
+@pytest.mark.parametrize(
+    ("disks", "kind"),
+    [
+        ({"a": []}, "no_disk"),
+        ({"a": [PASSPORT], "b": [PASSPORT]}, "several_disks"),
+        ({"a": [UsbDisk("/dev/sda", "", GB, "", "")]}, "file_system"),
+    ],
+)
+def test_no_disk_is_guessed(disks, kind):
+    with pytest.raises(Refused) as refusal:
+        choose_disk(disks)
+    assert refusal.value.kind == kind
+
+
+@pytest.fixture
+def fstab(tmp_path):
+    (tmp_path / "etc").mkdir()
+    (tmp_path / "etc/fstab").write_text(FSTAB)
+    return tmp_path / "etc/fstab"
+
+
+@pytest.fixture
+def step(tmp_path, fstab):
+    return MountUsbDisk("64A5-F009", "exfat").on(Board(str(tmp_path)))
+
+
+@pytest.mark.parametrize("entry", ["UUID=other /mnt/usb ext4 defaults", "UUID=64A5-F009 /srv/media exfat noauto"])
+def test_another_entry_for_the_disk_or_its_place_is_refused(step, fstab, entry):
+    fstab.write_text(f"{FSTAB}\n{entry}\n")
+    with pytest.raises(StepError):
+        step.check()
+
+
+def test_no_file_is_hidden_under_the_mount(step, tmp_path):
+    assert step.check()
+    (tmp_path / "mnt/usb/photos").mkdir(parents=True)
+    with pytest.raises(StepError):
+        step.check()
+
+
+def test_a_failed_mount_leaves_fstab_as_it_was(step, fstab, monkeypatch):
+    seen = []
+
+    def mount_without_effect(*_, **__):
+        seen.extend(fstab.read_text().splitlines())
+        return Result(0, "")
+
+    monkeypatch.setattr(step.board.shell, "run", mount_without_effect)
+    with pytest.raises(StepError):
+        step.apply()
+    assert seen[:-1] == FSTAB.splitlines()
+    assert seen[-1].split()[:3] == ["UUID=64A5-F009", "/mnt/usb", "exfat"]
+    assert fstab.read_text() == FSTAB
