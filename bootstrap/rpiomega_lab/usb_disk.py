@@ -27,6 +27,27 @@ def attach(lab: Lab, node: str) -> None:
     engine.run(pi.find(engine.connect(), lab, node), script)
 
 
+def plug_in(lab: Lab, node: str) -> None:
+    """Give a node the disk without mounting it, until its next boot. Raise LabError.
+
+    A loop device has no bus, so a wrapper of lsblk shows this one as a USB disk, and hides the host's disks.
+    """
+    script = f"""
+        set -e
+        [ -e {IMAGE} ] || mkfs.ext4 -q -m 0 {IMAGE} {SIZE}
+        device=$(losetup --find --show {IMAGE})
+        # The kernel frees a detached device once nobody has it open: here, when the node ends.
+        systemd-run --quiet --service-type=exec --property=StandardInput=file:$device sleep infinity
+        losetup --detach $device
+        cat > /usr/local/bin/lsblk <<END
+#!/bin/sh
+/usr/bin/lsblk "\\$@" $device | sed 's/"tran": *null/"tran": "usb"/'
+END
+        chmod +x /usr/local/bin/lsblk
+    """
+    engine.run(pi.find(engine.connect(), lab, node), script)
+
+
 def detach(lab: Lab, node: str) -> None:
     """Take the disk from a node, even while it is in use. Its empty mount point stays. Raise LabError."""
     script = f"""

@@ -1,0 +1,107 @@
+"""Runs the commands of docs/tutorial.md on blank boards, and prints their times. For slow boards:
+
+    RPIOMEGA_CPUS=0.2 .venv/bin/python -m pytest -s tests/lab/test_first_evening.py
+
+Options stand in for the answers that an owner types. The site file also gets the addresses of the lab's stand-ins.
+"""
+
+import re
+import shlex
+import time
+from pathlib import Path
+
+import pebble
+import pytest
+import yaml
+from lab_cluster import Cluster
+
+from rpiomega_lab import ingress, usb_disk
+
+pytestmark = pytest.mark.long
+TUTORIAL = Path(__file__).parents[2] / "docs/tutorial.md"
+DOMAIN = "evening.test"
+# The tutorial's file, with an image that the lab has.
+COMPOSE_FILE = """\
+services:
+  nginx:
+    image: python:3-slim
+    command: sh -c "echo welcome > /html/index.html && exec python -m http.server -d /html 80"
+    init: true
+    volumes: ["html:/html"]
+    ports: ["8080:80"]
+volumes:
+  html:
+"""
+
+
+class Evening:
+    """Runs the tutorial's commands in their order."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        blocks = re.findall(r"^```sh\n(.*?)^```", TUTORIAL.read_text(), re.MULTILINE | re.DOTALL)
+        self.remaining = [shlex.split(line) for block in blocks for line in block.splitlines()]
+        self.seconds = {}
+
+    def run_next(self, *answers):
+        """Run the next command, which must succeed; return its output."""
+        program, *arguments = self.remaining.pop(0)
+        assert program == "rpiomega"
+        started = time.monotonic()
+        output = self.cluster.must(*arguments, *answers, timeout=3000)
+        self.seconds[shlex.join(arguments)] = time.monotonic() - started
+        return output
+
+
+def init(evening):
+    lab = evening.cluster.lab
+    stand_ins = yaml.safe_load(lab.site_file.read_text())["rpiomega"]
+    lab.site_file.unlink()
+    answers = [f"--host={lab.leased_address(name)}" for name in lab.node_names()]
+    answers += [f"--cluster={lab.name}", f"--first-address={lab.node_address(evening.cluster.master)}"]
+    answers += [f"--ingress={lab.address(ingress.HOST)}", f"--domain={DOMAIN}", f"--key={lab.key}.pub"]
+    evening.run_next(*answers)
+    for key in ("cluster", "nodes", "ingress"):
+        del stand_ins[key]
+    evening.cluster.edit_site(**stand_ins, ingress={"acme": pebble.SETTINGS})
+
+
+def get_certificate(evening, folder):
+    """Return the file with the root of the stand-in for Let's Encrypt, which stands for those that a phone has."""
+    cluster = evening.cluster
+    cluster.on(cluster.master, f"{pebble.INSTALL}\napt-get install -qqy lego\n{pebble.WRAP_LEGO}", timeout=600)
+    token_file = pebble.token_file(folder, "right-token")
+    evening.run_next("--provider=exec", "--email=me@example.org", f"--token-file={token_file}")
+    root = folder / "root.pem"
+    root.write_text(cluster.on(cluster.master, pebble.PRINT_ROOT))
+    return root
+
+
+@pytest.mark.usefixtures("restic")
+def test_eight_commands_give_an_app_that_a_phone_opens_and_a_passed_drill(make_lab, tmp_path, monkeypatch):
+    cluster = Cluster(make_lab("evening", 3, ingress=True))
+    usb_disk.plug_in(cluster.lab, "rpiomega-2")
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "web").mkdir()
+    (tmp_path / "web/compose.yaml").write_text(COMPOSE_FILE)
+    evening = Evening(cluster)
+    assert len(evening.remaining) <= 8
+    assert evening.remaining.pop(0) == ["uv", "tool", "install", "."]  # the journey installs the wheel
+
+    init(evening)
+    evening.run_next()  # up
+    root = get_certificate(evening, tmp_path)
+    assert f"https://web.{DOMAIN}" in evening.run_next()  # deploy
+    assert ingress.get(cluster.lab.address(ingress.HOST), f"web.{DOMAIN}", root) == b"welcome\n"
+    evening.run_next("--yes")  # backup init
+    assert "web started from" in evening.run_next()  # backup drill
+    evening.run_next()  # backup kit
+    assert evening.remaining == []
+
+    for command, seconds in evening.seconds.items():
+        print(f"{seconds:5.0f} s  rpiomega {command}")
+    print(f"{sum(evening.seconds.values()) / 60:5.1f} minutes")
+    cluster.must("backup", "kit", "--check", f"rpiomega-kit-{cluster.lab.name}.txt")
+    assert usb_disk.MOUNT_POINT in cluster.on("rpiomega-2", "findmnt --fstab")
+    assert "updates: auto" in cluster.must("ps", "web")
+    cluster.must("status")
