@@ -299,6 +299,7 @@ def running(name, image, config_dir, volume, timeout=300):
             f"{volume}:{agent.DATA_DIR}",
             # /run is empty after a boot. Docker creates the directory, owned by root, whenever it starts the container.
             f"{consul_agent.SOCKET_DIR}:{consul_agent.SOCKET_DIR}",
+            f"{consul_agent.CHECK_STATE_DIR}:{agent.DATA_DIR}/checks/state",
         ],
         restart="always",
     )

@@ -7,6 +7,7 @@ base:
     - packages.proxy
     - time
     - journal
+    - minion
     - swap
     - watchdog
     - upgrades

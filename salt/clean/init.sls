@@ -28,5 +28,6 @@ include:
   - upgrades.clean
   - watchdog.clean
   - swap.clean
+  - minion.clean
   - journal.clean
   - time.clean

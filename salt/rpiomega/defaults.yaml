@@ -190,6 +190,10 @@ upgrades:
   # the boot loader in place, and a power cut would leave the board unbootable.
   held: [docker*, containerd*, runc, salt-*, linux-u-boot-*]
 
+minion:
+  queues: /var/cache/salt/minion/queues
+  queues_config: /etc/tmpfiles.d/rpiomega-salt.conf
+
 watchdog:
   # The low number lets a drop-in of the owner or of the distribution win.
   config: /etc/systemd/system.conf.d/10-rpiomega-watchdog.conf

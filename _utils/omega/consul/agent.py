@@ -71,6 +71,8 @@ def build(
         "leave_on_terminate": False,
         "skip_leave_on_interrupt": True,
         "disable_update_check": True,
+        # The servers would write the estimated round-trip times to their cards every few seconds.
+        "disable_coordinates": True,
         "log_level": "INFO",
         "checks": [_check(unit, secrets["token"]) for unit in checked_units],
     }

@@ -15,6 +15,8 @@ CONFIG = "/etc/rpiomega/consul/consul.json"
 SOCKET_DIR = "/run/rpiomega/consul"  # the same path in the agent's container
 SOCKET = f"{SOCKET_DIR}/http.sock"
 URL = f"unix://{SOCKET}"
+# Consul syncs each report of a TTL check to a file in this directory. It is outdated after 30 s, so it stays in memory.
+CHECK_STATE_DIR = "/run/rpiomega/consul-checks"
 
 
 def own_token(path: str = CONFIG) -> str:

@@ -37,6 +37,7 @@ COMPONENTS = {
     "ingress": "HTTPS for apps",
     "journal": "System log",
     "keepalived": "Shared address",
+    "minion": "Salt minion",
     "monitoring": "Monitoring",
     "names": ".local names",
     "packages": "Packages",
