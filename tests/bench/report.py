@@ -125,7 +125,7 @@ def goals(results: dict) -> list[tuple[str, float | None, str, str, float]]:
     memory = sum(_master_memory(results).values()) or MISSING
     first_drill = value(results, "disk", "first drill") / 60
     return [
-        ("Blank nodes to a swarm, against Ansible", setup, "times as long", "at most", 1),
+        ("Blank nodes to a swarm, against Ansible", setup, "times as long", "at most", 0.9),
         ("`salt '*' state.apply` without changes, against Ansible", salt_apply, "times as fast", "at least", 5),
         ("`rpiomega apply` without changes, against Ansible", apply, "times as fast", "at least", 5),
         ("`rpiomega status`, against `ssh MANAGER docker node ls`", status, "times as long", "at most", 3),
@@ -156,7 +156,7 @@ def _compose_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
     return [
         ("An app's redeployment, against plain Compose", longer["redeploy"], "s longer", "at most", 5),
         ("Its downtime, against plain Compose", longer["downtime"], "s longer", "at most", 2),
-        ("An app's throughput against a stack's, small responses", ratio["small"], "times", "at least", 0.8),
+        ("An app's throughput against a stack's, small responses", ratio["small"], "times", "at least", 0.9),
         ("An app's throughput against a stack's, large responses", ratio["large"], "times", "at least", 0.8),
         ("Memory of an app's supervisor", values["supervisor"], "MB", "at most", 15),
         ("Apps that return after a power cut, of twenty", values["returned"], "apps", "at least", 20),
@@ -218,6 +218,7 @@ def _app_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         ("Requests through the ingress during a redeploy", failed.get("redeploy", MISSING), "failed", "at most", 0),
         ("Requests during the maintenance of its node", failed.get("maintenance", MISSING), "failed", "at most", 0),
         ("The ingress address moves after a power cut", apps.get("failover", MISSING), "s", "at most", 5),
+        ("Memory of the ingress", sum(apps.get("memory", {}).values()) or MISSING, "MiB", "at most", 90),
     ]
 
 

@@ -60,7 +60,8 @@ def commands(program):
     """Return (file, words) of every command of a program in the texts."""
     found = []
     for path, text in all_texts():
-        if program not in text:
+        # The lessons add functions and states of their own. tests/lab/test_lessons.py runs their commands.
+        if program not in text or path.parent.name == "learn":
             continue
         for match in re.finditer(rf"(?<![\w/.$-]){program} ([a-zA-Z'\"*-][^`;\n]*?){END}", text):
             found.append((str(path), match[1].split()))
@@ -167,8 +168,6 @@ def test_salts_commands(loaded):
             at = next(
                 (i for i, word in enumerate(words) if re.fullmatch(r"[a-z_0-9]+\.[a-z_]+", word.strip(",.)"))), None
             )
-            if path.startswith("docs/learn/"):  # they add functions and states; tests/lab/test_lessons.py runs them
-                continue
             # `salt '*' ...`: the function is the first word behind target and options.
             if at is None or at > 6 or (program == "salt" and at == 0):
                 continue
