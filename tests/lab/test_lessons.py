@@ -1,7 +1,7 @@
 """Runs the commands of each lesson in docs/learn, and compares their output.
 
-The lessons commit, so they run in a clone, to which the lab is `.lab/demo`. RPIOMEGA_LAB may name the lab of
-`make demo`.
+The lessons commit, so they run in a clone of the checkout. Their lab must be called `demo`: after `make demo`, set
+RPIOMEGA_LAB=demo.
 """
 
 import os
@@ -14,7 +14,7 @@ import transcript
 from lab_cluster import Cluster
 
 from omega.core import polling
-from rpiomega_lab import remote, state
+from rpiomega_lab import lifecycle, remote, state
 
 pytestmark = pytest.mark.long
 ROOT = Path(__file__).parents[2]
@@ -25,12 +25,12 @@ SESSION = "/tmp/rpiomega-lesson-{}.sh"
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
+def cluster(make_lab, docker):
     if name := os.environ.get("RPIOMEGA_LAB"):
         return Cluster(state.existing(name))
-    if (state.Lab("demo").folder).exists():
+    if lifecycle.leftovers(docker, "demo"):
         pytest.fail("the lessons need the name of the running demo: set RPIOMEGA_LAB=demo, or run `make demo-down`")
-    return Cluster(make_lab("demo", 3)).set_up()
+    return Cluster(make_lab("demo", 3, ingress=True)).set_up()
 
 
 @pytest.fixture(scope="module")
