@@ -16,31 +16,31 @@ PASSPORT = UsbDisk("/dev/sda2", "My Passport", 999 * GB, "exfat", "64A5-F009")
 
 def device(name, size, *children, **columns):
     """Return an entry of `lsblk --json`."""
-    entry = dict.fromkeys(["tran", "model", "fstype", "uuid", "mountpoint"]) | {"name": f"/dev/{name}", "size": size}
+    entry = dict.fromkeys(["tran", "model", "mountpoint"]) | {"name": f"/dev/{name}", "size": size}
     return entry | columns | ({"children": list(children)} if children else {})
 
 
 def passport(**columns):
-    efi = device("sda1", GB, fstype="vfat", uuid="67E3-17ED")
-    data = device("sda2", 999 * GB, fstype="exfat", uuid="64A5-F009", **columns)
+    efi = device("sda1", GB)
+    data = device("sda2", 999 * GB, **columns)
     return device("sda", 1000 * GB, efi, data, tran="usb", model="My Passport  ")
 
 
 def test_only_the_largest_partition_of_an_unused_usb_disk_is_offered():
-    boot = device("sdb1", GB, fstype="vfat", mountpoint="/boot/firmware")
-    encrypted = device("sdc1", GB, device("mapper/photos", GB, mountpoint="/srv/photos"), fstype="crypto_LUKS")
+    boot = device("sdb1", GB, mountpoint="/boot/firmware")
+    encrypted = device("sdc1", GB, device("mapper/photos", GB, mountpoint="/srv/photos"))
     others = [
-        device("nvme0n1", GB, tran="nvme", fstype="ext4"),
-        device("sdb", 500 * GB, boot, device("sdb2", 499 * GB, fstype="ext4"), tran="usb"),
+        device("nvme0n1", GB, tran="nvme"),
+        device("sdb", 500 * GB, boot, device("sdb2", 499 * GB), tran="usb"),
         device("sdc", GB, encrypted, tran="usb"),
-        device("sdd", GB, tran="usb", fstype="swap", mountpoint="[SWAP]"),
+        device("sdd", GB, tran="usb", mountpoint="[SWAP]"),
         device("sde", 0, tran="usb"),
     ]
-    assert unused_disks([*others, passport()]) == [PASSPORT]
+    assert [disk.device for disk in unused_disks([*others, passport()])] == ["/dev/sda2"]
 
 
 def test_a_repeated_command_finds_the_disk_that_it_has_mounted():
-    assert unused_disks([passport(mountpoint="/mnt/usb")]) == [PASSPORT]
+    assert unused_disks([passport(mountpoint="/mnt/usb")]) == [UsbDisk("/dev/sda2", "My Passport", 999 * GB)]
     assert choose_disk({"a": [], "b": [PASSPORT]}) == ("b", PASSPORT)
 
 
@@ -49,7 +49,7 @@ def test_a_repeated_command_finds_the_disk_that_it_has_mounted():
     [
         ({"a": []}, "no_disk"),
         ({"a": [PASSPORT], "b": [PASSPORT]}, "several_disks"),
-        ({"a": [UsbDisk("/dev/sda", "", GB, "", "")]}, "file_system"),
+        ({"a": [UsbDisk("/dev/sda", "", GB)]}, "file_system"),
     ],
 )
 def test_no_disk_is_guessed(disks, kind):

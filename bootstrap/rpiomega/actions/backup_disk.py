@@ -30,7 +30,7 @@ def mount_usb_disk(session: Session) -> DiskLocation | None:
     """
     session.require_confirmable()
     node, disk = choose_disk(_list_usb_disks(session))
-    session.say(f"Back up to {_describe(node, disk)}, mounted at {usb_disk.MOUNT_POINT}. Its files stay.")
+    session.say(f"To mount at {usb_disk.MOUNT_POINT} for the backups: {_describe(node, disk)}. Its files stay.")
     if not session.confirm():
         return None
     with about_node(node):
@@ -61,7 +61,8 @@ def choose_disk(disks: dict[str, list[UsbDisk]]) -> tuple[str, UsbDisk]:
     node, disk = candidates[0]
     if disk.file_system not in usb_disk.FILE_SYSTEMS:
         cause = f"{_describe(node, disk)} has none of the file systems {', '.join(usb_disk.FILE_SYSTEMS)}"
-        raise Refused("file_system", cause, f"to ERASE it, run on {node}: sudo mkfs.ext4 {shlex.quote(disk.device)}")
+        hint = f"use another disk, or ERASE all on this one, on {node}: sudo mkfs.ext4 {shlex.quote(disk.device)}"
+        raise Refused("file_system", cause, hint)
     return node, disk
 
 

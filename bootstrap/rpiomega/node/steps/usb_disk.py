@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.core import backup_disk
@@ -39,8 +39,8 @@ class UsbDisk:
     device: str
     model: str
     size: int
-    file_system: str
-    uuid: str
+    file_system: str = ""
+    uuid: str = ""
 
 
 def unused_disks(devices: list[dict[str, Any]]) -> list[UsbDisk]:
@@ -50,8 +50,7 @@ def unused_disks(devices: list[dict[str, Any]]) -> list[UsbDisk]:
         if disk["tran"] != "usb" or not disk["size"] or _is_in_use(disk):  # an empty card reader has no size
             continue
         largest = max(disk.get("children") or [disk], key=lambda partition: partition["size"])
-        model = (disk["model"] or "").strip()
-        disks.append(UsbDisk(largest["name"], model, largest["size"], largest["fstype"] or "", largest["uuid"] or ""))
+        disks.append(UsbDisk(largest["name"], (disk["model"] or "").strip(), largest["size"]))
     return disks
 
 
@@ -61,14 +60,19 @@ def _is_in_use(device: dict[str, Any]) -> bool:
 
 @dataclass
 class ListUsbDisks(Step[list[UsbDisk]]):
-    """Returns the board's `unused_disks`."""
+    """Returns the board's `unused_disks`, with their file systems."""
 
     step_name = "usb_disks"
 
     def result(self) -> list[UsbDisk]:
-        columns = "NAME,TRAN,SIZE,MODEL,FSTYPE,UUID,MOUNTPOINT"
+        columns = "NAME,TRAN,SIZE,MODEL,MOUNTPOINT"
         listed = self.board.shell.must(["lsblk", "--json", "--bytes", "--paths", "--output", columns], MANUAL_HINT)
-        return unused_disks(json.loads(listed.output)["blockdevices"])
+        return [self._probe(disk) for disk in unused_disks(json.loads(listed.output)["blockdevices"])]
+
+    def _probe(self, disk: UsbDisk) -> UsbDisk:
+        """Read the disk itself. lsblk asks udev, and calls a disk blank that udev has not read yet."""
+        found = self.board.shell.run(["blkid", "--probe", "--output", "export", disk.device]).values
+        return replace(disk, file_system=found.get("TYPE", ""), uuid=found.get("UUID", ""))
 
 
 @dataclass
