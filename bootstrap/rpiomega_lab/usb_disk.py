@@ -8,6 +8,7 @@ from rpiomega_lab.state import Lab
 MOUNT_POINT = "/mnt/usb"
 IMAGE = f"{pi.USB_PORT}/disk.img"
 SIZE = "6G"  # sparse
+FORMAT_ONCE = f"[ -e {IMAGE} ] || mkfs.ext4 -q -m 0 {IMAGE} {SIZE}"
 EXT4_IOC_SHUTDOWN = 0x8004587D  # include/uapi/linux/ext4.h
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
@@ -19,7 +20,7 @@ def attach(lab: Lab, node: str) -> None:
     """
     script = f"""
         set -e
-        [ -e {IMAGE} ] || mkfs.ext4 -q -m 0 {IMAGE} {SIZE}
+        {FORMAT_ONCE}
         grep -qs {IMAGE} /etc/fstab || echo '{IMAGE} {MOUNT_POINT} ext4 loop,noatime,nofail 0 0' >> /etc/fstab
         mkdir -p {MOUNT_POINT}
         mountpoint -q {MOUNT_POINT} || mount {MOUNT_POINT}
@@ -34,7 +35,7 @@ def plug_in(lab: Lab, node: str) -> None:
     """
     script = f"""
         set -e
-        [ -e {IMAGE} ] || mkfs.ext4 -q -m 0 {IMAGE} {SIZE}
+        {FORMAT_ONCE}
         device=$(losetup --find --show {IMAGE})
         # The kernel frees a detached device once nobody has it open: here, when the node ends.
         systemd-run --quiet --service-type=exec --property=StandardInput=file:$device sleep infinity

@@ -61,7 +61,7 @@ def commands(program):
     found = []
     for path, text in all_texts():
         # The lessons add functions and states of their own. tests/lab/test_lessons.py runs their commands.
-        if program not in text or path.parent.name == "learn":
+        if program not in text or (path.parent.name == "learn" and program != "rpiomega"):
             continue
         for match in re.finditer(rf"(?<![\w/.$-]){program} ([a-zA-Z'\"*-][^`;\n]*?){END}", text):
             found.append((str(path), match[1].split()))

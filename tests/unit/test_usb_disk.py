@@ -1,13 +1,16 @@
 """`backup init --usb` takes no disk that is in use, and damages neither /etc/fstab nor the files below /mnt/usb."""
 
+import json
+
 import pytest
 
+from omega.core import remount
 from rpiomega.actions.backup_disk import choose_disk
 from rpiomega.errors import Refused
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.shell import Result
-from rpiomega.node.steps.usb_disk import MountUsbDisk, UsbDisk, unused_disks
+from rpiomega.node.steps.usb_disk import ListUsbDisks, MountUsbDisk, UsbDisk, unused_disks
 
 GB = 10**9
 FSTAB = "# /mnt/usb was my old disk\nPARTUUID=01 / ext4 defaults 0 1"
@@ -58,6 +61,27 @@ def test_no_disk_is_guessed(disks, kind):
     assert refusal.value.kind == kind
 
 
+def list_passport(root, blkid_code):
+    """Run `ListUsbDisks` on a board whose blkid prints nothing."""
+    results = {"lsblk": Result(0, json.dumps({"blockdevices": [passport()]})), "blkid": Result(blkid_code, "")}
+    board = Board(str(root))
+    board.shell.run = lambda argv, **_: results[argv[0]]
+    return ListUsbDisks().on(board).result()
+
+
+def test_only_a_disk_that_was_read_counts_as_blank(tmp_path):
+    """The owner is told how to erase a blank disk."""
+    nothing_found = 2
+    two_signatures = 8
+    with pytest.raises(StepError):
+        list_passport(tmp_path, nothing_found)
+    (tmp_path / "dev").mkdir()
+    (tmp_path / "dev/sda2").touch()
+    with pytest.raises(StepError):
+        list_passport(tmp_path, two_signatures)
+    assert [disk.file_system for disk in list_passport(tmp_path, nothing_found)] == [""]
+
+
 @pytest.fixture
 def fstab(tmp_path):
     (tmp_path / "etc").mkdir()
@@ -87,11 +111,11 @@ def test_no_file_is_hidden_under_the_mount(step, tmp_path):
 def test_a_failed_mount_leaves_fstab_as_it_was(step, fstab, monkeypatch):
     seen = []
 
-    def mount_without_effect(*_, **__):
+    def fail(_point):
         seen.extend(fstab.read_text().splitlines())
-        return Result(0, "")
+        raise remount.MountError("failed", "wrong fs type")
 
-    monkeypatch.setattr(step.board.shell, "run", mount_without_effect)
+    monkeypatch.setattr(remount, "mount", fail)
     with pytest.raises(StepError):
         step.apply()
     assert seen[:-1] == FSTAB.splitlines()

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.core import backup_disk
+from omega.core import backup_disk, remount
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.step import Diff, Step
@@ -26,6 +25,8 @@ FILE_SYSTEMS = {
     "exfat": f"{_OPTIONS},{_OWNER} 0 0",
     "ntfs": f"{_OPTIONS},{_OWNER} 0 0",
 }
+_NOTHING_FOUND = 2  # the exit code of blkid(8), also if it cannot read the device
+_SIGNATURE_BYTES = 1 << 20  # the superblocks of FILE_SYSTEMS are within these
 
 
 @dataclass(frozen=True)
@@ -71,8 +72,16 @@ class ListUsbDisks(Step[list[UsbDisk]]):
 
     def _probe(self, disk: UsbDisk) -> UsbDisk:
         """Read the disk itself. lsblk asks udev, and calls a disk blank that udev has not read yet."""
-        found = self.board.shell.run(["blkid", "--probe", "--output", "export", disk.device]).values
-        return replace(disk, file_system=found.get("TYPE", ""), uuid=found.get("UUID", ""))
+        hint = "see `dmesg` on the node, and check the disk's cable and power"
+        try:
+            with open(self.board.path(disk.device), "rb") as device:
+                device.read(_SIGNATURE_BYTES)
+        except OSError as error:
+            raise StepError(f"{disk.device} cannot be read: {error.strerror}", hint) from None
+        probe = self.board.shell.run(["blkid", "--probe", "--output", "export", disk.device])
+        if probe.code not in (0, _NOTHING_FOUND):
+            raise StepError(f"the file system of {disk.device} cannot be identified: {probe.last}", MANUAL_HINT)
+        return replace(disk, file_system=probe.values.get("TYPE", ""), uuid=probe.values.get("UUID", ""))
 
 
 @dataclass
@@ -99,12 +108,11 @@ class MountUsbDisk(Step[None]):
     def apply(self) -> None:
         former = File(FSTAB, self.board.read(FSTAB))
         self._fstab().apply(self.board)
-        os.makedirs(self.board.path(MOUNT_POINT), exist_ok=True)
-        mounted = self.board.shell.run(["mount", MOUNT_POINT], timeout=120, finish=True)
-        if problem := backup_disk.mount_problem(self.board.path(MOUNT_POINT)):  # `nofail` hides a missing device
+        try:
+            remount.mount(MOUNT_POINT)
+        except remount.MountError as error:
             former.apply(self.board)
-            cause = mounted.output.strip().partition("\n")[0] or problem
-            raise StepError(f"the disk cannot be mounted: {cause}", "see `dmesg` on the node")
+            raise StepError(f"the disk cannot be mounted: {error.message}", "see `dmesg` on the node") from None
         self.board.shell.must(["systemctl", "daemon-reload"], "see this node's log", timeout=120)
 
     def _fstab(self) -> File:
