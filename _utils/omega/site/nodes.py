@@ -18,7 +18,11 @@ def nodes(site: dict[str, Any]) -> dict[str, dict[str, Any]]:
     A remote node counts only while it is connected to the tunnel: only then does the ext_pillar add its address.
     """
     entries = site.get("nodes") or {}
-    return {name: entry for name, entry in entries.items() if not is_remote(entry) or entry.get("address")}
+    return {name: entry for name, entry in entries.items() if _is_member(entry)}
+
+
+def _is_member(entry: dict[str, Any]) -> bool:
+    return not is_remote(entry) or bool(entry.get("address"))
 
 
 def is_remote(entry: dict[str, Any] | None) -> bool:
@@ -57,8 +61,10 @@ def tunnel_mtu(site: dict[str, Any]) -> int:
 
 def roles(site: dict[str, Any], name: str) -> list[str]:
     """Return the roles of node ``name``, or [] for an unknown node."""
-    entry = nodes(site).get(name)
-    return [] if entry is None else list(entry.get("roles", DEFAULT_ROLES))
+    entry = (site.get("nodes") or {}).get(name)
+    if entry is None or not _is_member(entry):
+        return []
+    return list(entry.get("roles", DEFAULT_ROLES))
 
 
 def with_role(site: dict[str, Any], role: str) -> list[str]:
@@ -96,4 +102,4 @@ def consul_servers(site: dict[str, Any]) -> list[str]:
 
 def address(site: dict[str, Any], name: str) -> str:
     """Return the address of node ``name`` as a string."""
-    return str(nodes(site)[name]["address"])
+    return str(site["nodes"][name]["address"])

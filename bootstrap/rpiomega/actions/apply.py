@@ -19,6 +19,7 @@ from rpiomega.provision.preflight import Preflight, require_not_evicted, warn_ab
 from rpiomega.remote.bulk import Log, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase, run_phases
+from rpiomega.remote.report import node_list
 from rpiomega.remote.session import Session
 from rpiomega.site.document import TOP, flatten, settings, shared_settings
 
@@ -127,7 +128,7 @@ def require_bootstrapped(session: Session, names: Sequence[str], master: Members
     require_not_evicted(session.site, names, master)
     new_nodes = [name for name in names if name not in master.accepted]
     if new_nodes:
-        cause = f"not in the cluster yet: {', '.join(new_nodes)}"
+        cause = f"not in the cluster yet: {node_list(new_nodes)}"
         raise Refused("needs_bootstrap", cause, up_hint(session.site, new_nodes) + session.site_option)
     served = settings(master.site)
     # An unreadable site file on the master must not block its own replacement.
@@ -216,7 +217,7 @@ class Apply:
 
     def _warn_about_revocations(self) -> None:
         """Name the nodes that this run leaves out. After a lost key, only Salt reaches them."""
-        others = ", ".join(name for name in self.site.nodes if name not in self.names)
+        others = node_list(name for name in self.site.nodes if name not in self.names)
         if not others:
             return
         hint = f"on {self.site.master.name}: sudo salt '*' state.apply admins"

@@ -167,7 +167,7 @@ def lines(runs: dict[str, StateRun], dry_run: bool = False, changes: bool = True
     """Return the lines that list the `changes`, warnings and failures, each once."""
 
     def heading(label: str, entry: Entry, names: list[str]) -> str:
-        return f"{label} {entry.state} ({'all nodes' if len(names) == len(runs) > 1 else ', '.join(names)})"
+        return f"{label} {entry.state} ({report.node_list(names, among=runs)})"
 
     output = []
     for entry, names in group(runs, lambda run: run.changes if changes else []).items():

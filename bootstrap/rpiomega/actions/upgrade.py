@@ -6,9 +6,10 @@ connection the upgrade stops before its next step. The same command resumes it.
 
 from __future__ import annotations
 
+import itertools
 import time
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from rpiomega.errors import BadInput, ChecksFailed, Stopped, about_node
@@ -19,6 +20,7 @@ from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
 from rpiomega.remote.phases import Phase, run_phases
+from rpiomega.remote.report import MAX_LISTED_NODES, node_list
 from rpiomega.remote.session import Session
 from rpiomega.site.load import unknown_node
 
@@ -161,11 +163,35 @@ def format_plan(steps: list[PlannedStep], names: Iterable[str] = ()) -> list[str
     outdated = {step.node for step in steps}
     up_to_date = [name for name in names if name not in outdated]
     width = max(len(name) for name in [*outdated, *up_to_date])
+    if len(outdated) + len(up_to_date) > MAX_LISTED_NODES:
+        rows = _summarized_rows(steps, up_to_date)
+    else:
+        rows = _step_rows(steps) + [("", name, "nothing to do") for name in up_to_date]
+    return [f"{action:<9} {node:<{width}}  {text}".rstrip() for action, node, text in rows]
+
+
+def _step_rows(steps: Iterable[PlannedStep]) -> list[tuple[str, str, str]]:
     rows = []
     for step in steps:
         rows.append((step.action, step.node, step.reason))
-        rows += [
-            ("", "", f"service {service} stops on this node: {reason}") for service, reason in step.downtime.items()
-        ]
-    rows += [("", name, "nothing to do") for name in up_to_date]
-    return [f"{action:<9} {node:<{width}}  {text}".rstrip() for action, node, text in rows]
+        for service, reason in step.downtime.items():
+            rows.append(("", "", f"service {service} stops on this node: {reason}"))
+    return rows
+
+
+def _summarized_rows(steps: list[PlannedStep], up_to_date: list[str]) -> list[tuple[str, str, str]]:
+    """Return the rows of a large cluster, in which consecutive nodes with the same steps are listed once."""
+
+    def without_node(own_steps: list[PlannedStep]) -> list[PlannedStep]:
+        return [replace(step, node="") for step in own_steps]
+
+    by_node = [list(own_steps) for _, own_steps in itertools.groupby(steps, lambda step: step.node)]
+    rows = []
+    for _, alike in itertools.groupby(by_node, without_node):
+        first, *others = alike
+        rows += _step_rows(first)
+        if others:
+            rows.append(("", "", f"then the same for {node_list(own_steps[0].node for own_steps in others)}"))
+    if up_to_date:
+        rows.append(("", "", f"nothing to do for {node_list(up_to_date)}"))
+    return rows

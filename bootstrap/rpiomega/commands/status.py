@@ -29,6 +29,8 @@ def status(session: Session, nodes: tuple[str, ...], watch: bool) -> None:
 
     Changes nothing, and works without a quorum, without Salt and with nodes offline. Exits with 1 if it finds an error;
     warnings do not change the exit code.
+
+    Above 12 nodes, the workers that are alike and have no problem share one row. For all rows: rpiomega status '*'
     """
     if watch:
         session.warn(f"querying {report.count(len(session.select(nodes)), 'node')}...")
@@ -48,5 +50,5 @@ def _show(session: Session, patterns: tuple[str, ...], watch: bool) -> list[Find
     if watch:
         session.console.clear()
         session.say(time.strftime("%H:%M:%S"))
-    render.text(session.console, cluster, findings)
+    render.text(session.console, cluster, findings, named=session.select(patterns) if patterns else ())
     return findings

@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING
 
+from rpiomega.remote.report import node_list
+
 if TYPE_CHECKING:
     from rpiomega.health.site_outline import AnySite
 
@@ -52,19 +54,22 @@ def grouped(findings: Iterable[Finding]) -> list[tuple[Finding, list[str]]]:
     Findings that differ only in their node become one, whose `node` lists all of them.
     """
     findings = list(findings)
+    consequences = dict[str, list[str]]()
+    for finding in findings:
+        if finding.cause:
+            consequences.setdefault(finding.cause, []).append(_as_consequence(finding))
     groups = dict[Finding, list[Finding]]()
     for finding in [finding for finding in findings if not finding.cause]:
         hint = re.sub(rf"(?<![\w-]){re.escape(finding.node)}(?![\w-])", "NODE", finding.hint)
-        is_cause = any(other.cause == finding.node for other in findings)
+        is_cause = finding.node in consequences
         groups.setdefault(finding if is_cause else replace(finding, node="", hint=hint), []).append(finding)
     result = []
     for template, (first, *others) in groups.items():
-        lines = [_as_consequence(finding) for finding in findings if finding.cause == first.node]
-        findings = [finding for finding in findings if finding.cause != first.node]
+        lines = consequences.pop(first.node, [])
         names = [first.node, *(finding.node for finding in others if finding.node != first.node)]
         if len(names) > 1:
             hint = _NODE_LIST.sub(r"\1 NODES", template.hint).replace("NODES", " ".join(names))
-            first = replace(first, node=", ".join(names), hint=hint)
+            first = replace(first, node=node_list(names), hint=hint)
         result.append((first, list(dict.fromkeys(lines))))
     return result
 

@@ -6,6 +6,7 @@ rejects a setting that the outline lacks. The names are those of `Site`.
 
 import json
 from dataclasses import dataclass
+from functools import cached_property
 from typing import TYPE_CHECKING, Optional, Union
 
 from omega.core import schema
@@ -83,12 +84,12 @@ class SiteOutline(Roles[NodeOutline]):
     monitoring_deputy: str
     swarm: SwarmOutline
 
-    @property
+    @cached_property
     def all_nodes(self) -> dict[str, NodeOutline]:
         """Return all entries of the site file, in its order."""
         return {node.name: node for node in self.entries}
 
-    @property
+    @cached_property
     def nodes(self) -> dict[str, NodeOutline]:
         """Return the nodes at home, and the remote nodes that are connected."""
         return {node.name: node for node in self.entries if node.address}

@@ -50,6 +50,7 @@ class Preflight:
         self.new_master = new_master
         self.renew = renew
         self.memberships: dict[str, Membership] = {}
+        self._conflicts: dict[str, Conflict] | None = None  # of `memberships`, computed once for all nodes
         self._remotes: dict[str, Remote] = {}
         self._errors: dict[str, BaseException] = {}
         self._expected: set[str] = set()
@@ -79,6 +80,7 @@ class Preflight:
             return
         with self._changed:
             self.memberships[name] = data
+            self._conflicts = None
             self._remotes[name] = remote
             self._changed.notify_all()
 
@@ -95,7 +97,9 @@ class Preflight:
             self._until(lambda: master not in self._expected or master in self._known(), None)
             left = max(self._began + PROBE_TIMEOUT - time.monotonic(), 0.0)
             self._until(lambda: self._expected <= self._known(), left)
-            found = refusals(self.site, self.memberships, self.new_master, self.renew)
+            if self._conflicts is None:
+                self._conflicts = refusals(self.site, self.memberships, self.new_master, self.renew)
+            found = self._conflicts
         if name in found:
             raise found[name].error
         for node, conflict in found.items():

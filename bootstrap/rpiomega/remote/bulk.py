@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 import traceback
+from collections import Counter
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
@@ -21,7 +22,7 @@ from rich.text import Text
 
 from rpiomega.errors import NodeError, NodesFailed, Stopped
 from rpiomega.remote import titles
-from rpiomega.remote.report import escaped
+from rpiomega.remote.report import MAX_LISTED_NODES, escaped, node_list
 
 MAX_LOG_SIZE = 5_000_000  # bytes; a larger log is rotated to NAME.log.1
 HEARTBEAT_INTERVAL = 30  # seconds between progress lines when there is no live table
@@ -191,9 +192,11 @@ class Bulk:
     def __init__(self, names: Iterable[str], log_folder: Path, jobs: int, console: Console):
         self.console = console
         self.live = console.is_terminal
-        self.print_lines = not self.live  # one for each step that changed something, and one when a node ends
         self.on_event: Callable[[dict[str, Any]], None] | None = None
         self.rows = {name: Row(name, log_folder / f"{name}.log", self._line, self._emit) for name in names}
+        self._is_summarized = len(self.rows) > MAX_LISTED_NODES
+        # One for each step that changed something, and one when a node ends.
+        self.print_lines = not self.live and not self._is_summarized
         self.log_folder = log_folder
         self.jobs = jobs
         self.interrupted = False
@@ -236,7 +239,7 @@ class Bulk:
         for row in self.rows.values():
             for note in row.notes:
                 nodes_by_note.setdefault(note, []).append(row.name)
-        return [f"note: {note} ({', '.join(names)})" for note, names in nodes_by_note.items()]
+        return [f"note: {note} ({node_list(names)})" for note, names in nodes_by_note.items()]
 
     def diffs(self) -> list[str]:
         """Return the lines of the unified diffs of all nodes."""
@@ -267,15 +270,32 @@ class Bulk:
         for future in (*futures, self._output_closed):
             future.add_done_callback(ended.put)
         pending = set(futures)
+        summary_due = time.monotonic() + HEARTBEAT_INTERVAL
         while pending:
             # With a timeout: a signal that arrives just before this thread blocks does not wake it.
             with contextlib.suppress(Empty):
                 pending.discard(ended.get(timeout=1))
             if self._output_closed.done():
                 raise KeyboardInterrupt
-            if not self.live:
+            if self.live:
+                continue
+            if not self._is_summarized:
                 for row in self.rows.values():
                     self._print_activity(row)
+            elif time.monotonic() >= summary_due:
+                summary_due = time.monotonic() + HEARTBEAT_INTERVAL
+                self._print_summary()
+
+    def _print_summary(self) -> None:
+        """Print the totals, and what most of the running nodes are doing."""
+        titles_in_progress = Counter(row.title for row in self.rows.values() if row.state == "running")
+        commonest = [f"{title} ({number})" for title, number in titles_in_progress.most_common(3)]
+        self._print(joined(self._totals(), ", ".join(commonest)))
+
+    def _totals(self) -> str:
+        """Return a text such as ``20 done, 3 running, 1 failed``."""
+        states = Counter(row.state for row in self.rows.values())
+        return ", ".join(f"{number} {state}" for state, number in states.most_common())
 
     def _print_activity(self, row: Row) -> None:
         """Print what a running node is doing, if its next line is due."""
@@ -358,7 +378,11 @@ class Bulk:
 
     def _table(self) -> Table:
         table = Table("node", "state", "s", "step", "changed", box=None)  # the columns whose width varies come last
-        for row in self.rows.values():
+        rows = list(self.rows.values())
+        if self._is_summarized:
+            table.caption = self._totals()
+            rows = [row for state in ("failed", "running") for row in rows if row.state == state][:MAX_LISTED_NODES]
+        for row in rows:
             state = Text(row.state, STYLES.get(row.state, ""))
             table.add_row(row.name, state, f"{row.seconds:.0f}", row.activity, " ".join(row.changed))
         return table

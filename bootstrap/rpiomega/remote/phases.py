@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 
 from rpiomega.remote.bulk import Log, Row
+from rpiomega.remote.report import node_list
 from rpiomega.remote.session import Session
 
 LOG_FILE = "_phases.log"  # beside the nodes' logs; a node's name cannot begin with an underscore
@@ -94,7 +95,7 @@ def _is_done(phase: AnyPhase) -> bool:
 def _describe(phase: AnyPhase) -> str:
     if isinstance(phase, Phase):
         return phase.title
-    return f"{phase.title} ({', '.join(_pending_nodes(phase) or phase.nodes)})"
+    return f"{phase.title} ({node_list(_pending_nodes(phase) or phase.nodes)})"
 
 
 def _run(session: Session, phase: AnyPhase, heading: str) -> None:

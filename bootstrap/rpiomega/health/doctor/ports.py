@@ -25,6 +25,7 @@ PURPOSES = {
     8301: "Consul gossip",
     8302: "Consul WAN gossip",
 }
+MAX_PEERS = 11  # of a node, in a probe between all nodes: every pair up to 12 nodes, and linear growth beyond
 
 
 @dataclass(frozen=True)
@@ -38,26 +39,38 @@ class Connection:
 
 
 def required_connections(site: Site) -> list[Connection]:
-    """Return every connection between two nodes that their roles require."""
+    """Return the connections between two nodes that their roles require; see MAX_PEERS."""
     names = list(site.nodes)
     servers = site.consul_servers
     managers = [node.name for node in site.managers]
-    # Sources, targets, protocols, port.
+    to_master = [(name, site.master.name) for name in names]
+    # Pairs of source and target, protocols, port.
     rules = [
-        (names, [site.master.name], ["tcp"], 4505),
-        (names, [site.master.name], ["tcp"], 4506),
-        (names, servers, ["tcp"], 8300),
-        (names, names, ["tcp", "udp"], 8301),
-        (servers, servers, ["tcp", "udp"], 8302),
+        (to_master, ["tcp"], 4505),
+        (to_master, ["tcp"], 4506),
+        (list(itertools.product(names, servers)), ["tcp"], 8300),
+        (_peers(names), ["tcp", "udp"], 8301),
+        (_peers(servers), ["tcp", "udp"], 8302),
     ]
     if site.swarm.enabled:
-        rules += [(names, managers, ["tcp"], 2377), (names, names, ["tcp", "udp"], 7946), (names, names, ["udp"], 4789)]
+        rules.append((list(itertools.product(names, managers)), ["tcp"], 2377))
+        rules.append((_peers(names), ["tcp", "udp"], 7946))
+        rules.append((_peers(names), ["udp"], 4789))
     return [
         Connection(source, target, protocol, port)
-        for sources, targets, protocols, port in rules
-        for source, target, protocol in itertools.product(sources, targets, protocols)
+        for pairs, protocols, port in rules
+        for (source, target), protocol in itertools.product(pairs, protocols)
         if source != target
     ]
+
+
+def _peers(names: list[str]) -> list[tuple[str, str]]:
+    """Pair each node with the MAX_PEERS that follow it in a ring."""
+    pairs = []
+    for position, source in enumerate(names):
+        following = names[position + 1 :] + names[:position]
+        pairs += [(source, target) for target in following[:MAX_PEERS]]
+    return pairs
 
 
 def plan(site: Site, facts: dict[str, BoardFacts]) -> dict[str, ProbePorts]:

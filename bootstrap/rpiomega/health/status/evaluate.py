@@ -16,6 +16,7 @@ from rpiomega.health.status.service_state import waits_for_maintenance
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.alerts import NO_SAMPLES_HINT, MonitoringHealth
 from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
+from rpiomega.remote.report import node_list
 
 # Checks that are expected to fail on a node that is switched off or rebooting.
 OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master", "monitoring", "pool")
@@ -178,7 +179,7 @@ def _not_bootstrapped(cluster: ClusterView) -> Iterator[Finding]:
             new.append(name)
     if new:
         hint = "rpiomega up" if len(new) == len(cluster.site.nodes) else up_hint(cluster.site, new)
-        yield Finding(new[0], "bootstrap", "error", f"not bootstrapped yet: {', '.join(new)}", hint)
+        yield Finding(new[0], "bootstrap", "error", f"not bootstrapped yet: {node_list(new)}", hint)
 
 
 def _awaits_first_apply(facts: ClusterStatus) -> bool:
@@ -192,7 +193,7 @@ def _not_applied(cluster: ClusterView) -> Iterator[Finding]:
     if names:
         apply = apply_hint() if len(names) == len(cluster.site.nodes) else apply_hint(*names)
         hint = f"rpiomega accept, then {apply}; if an apply is running, wait for it"
-        yield Finding(names[0], "states", "error", f"states not applied yet: {', '.join(names)}", hint)
+        yield Finding(names[0], "states", "error", f"states not applied yet: {node_list(names)}", hint)
 
 
 def _site_file(cluster: ClusterView) -> Iterator[Finding]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Collection
 from typing import Any
 
 from rich.console import Console
@@ -16,14 +17,20 @@ from rpiomega.health.status.view import ClusterView, Quorum
 from rpiomega.health.terminal import print_findings
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.services import Service
-from rpiomega.remote.report import count
+from rpiomega.remote.report import MAX_LISTED_NODES, count, node_list
 
 COLUMNS = ("node", "address", "roles", "swarm", "consul", "docker", "b2", "containers", "backup", "proven")
+STATE_COLUMNS = ("roles", "swarm", "consul", "docker", "b2")  # equal for the workers of a healthy cluster
 
 
-def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
-    """Print the node table, the two quorums, the backups' targets, the service table, and the findings by cause."""
+def text(out: Console, cluster: ClusterView, findings: list[Finding], named: Collection[str] = ()) -> None:
+    """Print the node table, the two quorums, the backups' targets, the service table, and the findings by cause.
+
+    :param named: the nodes that get a row of their own even in a large cluster
+    """
     node_rows = [{**row, "node": row["name"], "roles": ",".join(row["roles"])} for row in rows(cluster)]
+    if len(node_rows) > MAX_LISTED_NODES:
+        node_rows = _summarize_workers(node_rows, {*named, *(finding.node for finding in findings)})
     columns = [column for column in COLUMNS if any(row.get(column) for row in node_rows)]
     table = Table(*map(str.upper, columns), box=None, pad_edge=False, header_style="bold")
     for row in node_rows:
@@ -38,10 +45,26 @@ def text(out: Console, cluster: ClusterView, findings: list[Finding]) -> None:
     print_findings(out, findings)
 
 
+def _summarize_workers(node_rows: list[dict[str, Any]], exceptions: Collection[str]) -> list[dict[str, Any]]:
+    """Replace the largest group of workers that are alike by one row. The `exceptions` keep theirs."""
+    groups: dict[tuple[str, ...], list[dict[str, Any]]] = {}
+    for row in node_rows:
+        if row["roles"] == "worker" and row["name"] not in exceptions:
+            groups.setdefault(tuple(row[column] for column in STATE_COLUMNS), []).append(row)
+    alike = max(groups.values(), key=len, default=[])
+    if len(alike) < 2:
+        return node_rows
+    summary = dict.fromkeys(COLUMNS, "") | {column: alike[0][column] for column in STATE_COLUMNS}
+    summary["node"] = f"{len(alike)} others"
+    summary["containers"] = str(sum(row["containers"] for row in alike))
+    summarized = {row["name"] for row in alike}
+    return [*(row for row in node_rows if row["name"] not in summarized), summary]
+
+
 def _service_table(cluster: ClusterView) -> Table:
     table = Table("SERVICE", "RUNNING", "NODES", box=None, pad_edge=False, header_style="bold")
     for row in service_rows(cluster):
-        table.add_row(row["name"], f"{row['running']}/{row['desired']}", ", ".join(row["nodes"]))
+        table.add_row(row["name"], f"{row['running']}/{row['desired']}", node_list(row["nodes"]))
     return table
 
 

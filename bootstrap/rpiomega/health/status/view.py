@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from omega.apps.state import AppState
@@ -195,13 +195,26 @@ def compose(
     cluster = ClusterView(site, facts, unreachable, backups or {})
     servers = {site.master.name, *(node.name for node in site.managers)}
     agents = {name: status.consul for name, status in facts.items() if status.consul.members or status.consul.record}
-    _add_consul(cluster, [consul for name, consul in agents.items() if name in servers] or list(agents.values()))
+    _add_consul(cluster, [consul for name, consul in agents.items() if name in servers] or _with_each_other(agents))
     managers = {name: status for name, status in facts.items() if status.swarm.manager}
     cluster.managers = {name: status for name, status in managers.items() if name in servers}
     if not cluster.managers and servers <= facts.keys():  # the site file has new roles that were not applied yet
         cluster.managers = managers
     _add_swarm(cluster)
     return cluster
+
+
+def _with_each_other(workers: dict[str, Consul]) -> list[Consul]:
+    """Return the view of the worker that sees the most servers, with what the other workers say about themselves."""
+    if not workers:
+        return []
+    best = max(workers.values(), key=_count_alive)
+    members = {name: consul.members[name] for name, consul in workers.items() if name in consul.members}
+    return [replace(best, members=members | best.members), *workers.values()]
+
+
+def _count_alive(consul: Consul) -> int:
+    return sum(member.state == "alive" for member in consul.members.values())
 
 
 def _add_swarm(cluster: ClusterView) -> None:
@@ -260,7 +273,7 @@ def _add_consul(cluster: ClusterView, agents: list[Consul]) -> None:
     leaders = Counter(consul.leader for consul in agents if consul.leader)
     address = leaders.most_common(1)[0][0] if leaders else ""
     # The node that sees the most members alive has the best view.
-    best = max(agents, key=lambda consul: sum(member.state == "alive" for member in consul.members.values()))
+    best = max(agents, key=_count_alive)
     cluster.members = best.members
     names = {member.address: name for name, member in cluster.members.items()}
     cluster.consul_leader = names.get(address, address)

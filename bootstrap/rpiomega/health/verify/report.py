@@ -9,14 +9,19 @@ from dataclasses import asdict
 from rich.console import Console
 
 from rpiomega.health.verify.checks import Check, NodeResult
+from rpiomega.remote.report import MAX_LISTED_NODES, node_list
 
 
 def text(out: Console, results: dict[str, NodeResult], verbose: bool = False) -> None:
-    """Print a line per node, followed by each failed check with its cause and hint."""
+    """Print a line per node, followed by each failed check with its cause and hint. Many healthy nodes share a line."""
 
     def line(content: str, style: str | None = None) -> None:
         out.print(content, style=style, highlight=False, soft_wrap=True)
 
+    healthy = [name for name, node in results.items() if node.ok]
+    if len(healthy) > MAX_LISTED_NODES and not verbose:
+        line(f"{node_list(healthy, among=results)}: ok", "green")
+        results = {name: node for name, node in results.items() if not node.ok}
     for name, node in results.items():
         out.print(f"{name}: ", style="bold", end="", highlight=False)
         if node.error:

@@ -88,7 +88,11 @@ class Published:
 
 @dataclass(frozen=True)
 class Consul:
-    """`leader`, `peers`: addresses; `record`: that of the swarm; `maintenance`: node -> record of its maintenance."""
+    """`leader`, `peers`: addresses; `record`: that of the swarm; `maintenance`: node -> record of its maintenance.
+
+    A worker's `members` and `published` have only the servers and itself: the full lists of all nodes would grow with
+    the square of their number.
+    """
 
     error: str = ""
     members: dict[str, Member] = field(default_factory=dict)
@@ -173,12 +177,14 @@ class ReadClusterStatus(Step[ClusterStatus]):
                 deployed = services.read(self.board, nodes, self._ingress_to_probe(swarm, nodes))
         folders = [info["DockerRootDir"]] if (info or {}).get("DockerRootDir") else []
         version = formula_tree.version(self.board)
+        name = mark.of_board(self.board).node
+        consul = self._consul()
         return ClusterStatus(
-            blank=not mark.of_board(self.board).node,
+            blank=not name,
             swarm=swarm,
             nodes=[_node(node) for node in nodes or []],
             deployed=deployed or {},
-            consul=self._consul(),
+            consul=consul if swarm.manager else as_seen_by(name, consul),
             services={unit: self._active(unit) for unit in ("salt-minion", "salt-master")},
             b2=_b2(self.board.path(B2)),
             saved=saved.state(self.board),
@@ -231,6 +237,19 @@ class ReadClusterStatus(Step[ClusterStatus]):
         """Return whether a unit runs or is starting, which takes Salt minutes on a slow board."""
         state = self.board.shell.run(["systemctl", "show", "--property=SubState", unit]).values.get("SubState")
         return state in ("start", "running")
+
+
+def as_seen_by(name: str, consul: Consul) -> Consul:
+    """Return what a node that is no manager reports: everything if it is a server, else the servers and itself."""
+    servers = {other for other, member in consul.members.items() if member.server}
+    if name in servers:
+        return consul
+    reported = servers | {name}
+    return dataclasses.replace(
+        consul,
+        members={other: member for other, member in consul.members.items() if other in reported},
+        published={other: ids for other, ids in consul.published.items() if other in reported},
+    )
 
 
 def _swarm(info: dict[str, Any], error: str) -> Swarm:

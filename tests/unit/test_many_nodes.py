@@ -1,0 +1,106 @@
+"""With many nodes, the output is a summary that keeps every exception, and no node's work grows with all pairs."""
+
+import io
+import threading
+
+import pytest
+from rich.console import Console
+
+from omega.core.polling import until
+from rpiomega.actions.upgrade import PlannedStep, format_plan
+from rpiomega.errors import NodeError
+from rpiomega.health.doctor import ports
+from rpiomega.health.status import evaluate, render, view
+from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Swarm, SwarmNode, as_seen_by
+from rpiomega.remote import bulk as bulks
+from rpiomega.remote import report
+from rpiomega.site.schema import Site
+
+NAMES = [f"pi{number:03}" for number in range(200)]
+MANAGERS = NAMES[:3]
+
+
+def site_of(names):
+    nodes = {name: {"name": name, "address": f"10.0.1.{host}"} for host, name in enumerate(names, 1)}
+    for name in MANAGERS:
+        nodes[name]["roles"] = ["manager"]
+    nodes[names[0]]["roles"].append("master")
+    return Site.model_validate({"cluster": "omega", "nodes": nodes})
+
+
+SITE = site_of(NAMES)
+MEMBERS = {name: Member("alive", name in MANAGERS, node.address) for name, node in SITE.nodes.items()}
+SWARM_NODES = [SwarmNode(name, name, "ready", name in MANAGERS, True, name == NAMES[0]) for name in NAMES]
+
+
+def healthy_facts(name, version="29.0"):
+    consul = Consul(members=MEMBERS, leader=MEMBERS[NAMES[0]].address)
+    return ClusterStatus(
+        swarm=Swarm("", "active", name in MANAGERS, name, SITE.nodes[name].address, "swarm1", version, 1),
+        nodes=SWARM_NODES if name in MANAGERS else [],
+        consul=as_seen_by(name, consul),
+        services={"salt-minion": True, "salt-master": True},
+        b2="5.0.0",
+    )
+
+
+@pytest.fixture
+def facts():
+    return {name: healthy_facts(name) for name in NAMES}
+
+
+def names_in(text):
+    return [name for name in NAMES if name in text]
+
+
+def test_a_list_of_nodes_names_the_shorter_side():
+    assert names_in(report.node_list(NAMES[:12], among=NAMES)) == NAMES[:12]
+    assert names_in(report.node_list(NAMES[2:], among=NAMES)) == NAMES[:2]
+    assert names_in(report.node_list(NAMES[:100], among=NAMES)) == NAMES[:3]
+
+
+def test_status_lists_the_managers_and_the_workers_that_stand_out(facts):
+    facts["pi050"] = healthy_facts("pi050", version="28.0")
+    facts["pi060"].services["salt-minion"] = False
+    del facts["pi070"]
+    cluster = view.compose(SITE, facts, {"pi070": NodeError("no answer")})
+    output = io.StringIO()
+    render.text(Console(file=output, width=200), cluster, evaluate.evaluate(cluster), named=["pi080"])
+    table = output.getvalue().partition("swarm swarm1")[0]
+    assert names_in(table) == [*MANAGERS, "pi050", "pi060", "pi070", "pi080"]
+    assert table.splitlines()[-1].split()[0] == "193"
+
+
+def test_workers_report_only_the_servers_and_themselves_and_still_find_each_other(facts):
+    assert list(facts["pi100"].consul.members) == [*MANAGERS, "pi100"]
+    workers = {name: facts[name] for name in NAMES[3:]}
+    cluster = view.compose(SITE, workers, {name: NodeError("no answer") for name in MANAGERS})
+    assert sorted(cluster.members) == NAMES
+
+
+def test_an_upgrade_plan_shows_equal_steps_once_and_each_stopped_service():
+    steps = []
+    for name in NAMES[:100]:
+        downtime = {"db": "local volume"} if name == "pi050" else {}
+        steps += [PlannedStep("drain", name, "", downtime), PlannedStep("install", name, "docker-ce", {})]
+    lines = format_plan(steps, NAMES)
+    assert [line.split()[1] for line in lines if line.startswith("drain")] == ["pi000", "pi050", "pi051"]
+    assert sum("service db" in line for line in lines) == 1
+
+
+def test_progress_is_one_line_for_all_nodes(tmp_path, monkeypatch):
+    monkeypatch.setattr(bulks, "HEARTBEAT_INTERVAL", 0)
+    output = io.StringIO()
+    bulk = bulks.Bulk(NAMES, tmp_path, 4, Console(file=output))
+    assert bulk.run(lambda row: until(output.getvalue, 30, pause=0.01), threading.Event().set)
+    assert names_in(output.getvalue()) == []
+    assert "196 waiting" in output.getvalue()
+
+
+def test_doctor_probes_each_node_from_a_limited_number_of_peers():
+    def pairs(names):
+        return [(each.source, each.target) for each in ports.required_connections(site_of(names)) if each.port == 4789]
+
+    assert len(set(pairs(NAMES[:12]))) == 12 * 11
+    assert len(pairs(NAMES)) == 200 * ports.MAX_PEERS
+    assert {target for _, target in pairs(NAMES)} == set(NAMES)
