@@ -65,19 +65,5 @@ apps.addresses:
             [Path]
             DirectoryNotEmpty=/run/rpiomega/addresses
             MakeDirectory=yes
-
-            [Install]
-            WantedBy=paths.target
     - require:
       - rpiomega_library: rpiomega.library
-  cmd.run:
-    - name: systemctl daemon-reload && systemctl try-restart rpiomega-addresses.service
-    - shell: /bin/sh
-    - onchanges:
-      - file: apps.addresses
-      - file: apps.addresses.settings
-  service.running:
-    - name: rpiomega-addresses.path
-    - enable: True
-    - require:
-      - cmd: apps.addresses

@@ -1,10 +1,18 @@
 {#- Removes the supervisor's files and the apps' versions. The apps' data and the packages are kept. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 
+apps.clean.target:
+  service.dead:
+    - name: rpiomega-apps.target
+    - enable: False
+  file.absent:
+    - name: /etc/systemd/system/rpiomega-apps.target
+    - require:
+      - service: apps.clean.target
+
 apps.clean.sealed:
   service.dead:
     - names: [rpiomega-sealed.path, rpiomega-sealed.service]
-    - enable: False
   file.absent:
     - require:
       - service: apps.clean.sealed
@@ -17,7 +25,6 @@ apps.clean.sealed:
 apps.clean.addresses:
   service.dead:
     - name: rpiomega-addresses.path
-    - enable: False
   file.absent:
     - require:
       - service: apps.clean.addresses
@@ -30,7 +37,6 @@ apps.clean.addresses:
 apps.clean.needs:
   service.dead:
     - names: [rpiomega-needs.path, rpiomega-needs.service]
-    - enable: False
   file.absent:
     - require:
       - service: apps.clean.needs
@@ -47,7 +53,6 @@ apps.clean:
       - rpiomega-supervisor-image.timer
       - rpiomega-checkpoint-expiry.timer
       - rpiomega-releases.path
-    - enable: False
   file.absent:
     - require:
       - service: apps.clean

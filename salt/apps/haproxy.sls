@@ -4,14 +4,17 @@ include:
 
 apps.haproxy:
   pkg.installed:
-    - name: haproxy
+    - pkgs: [haproxy]
     - install_recommends: False
     - cache_valid_time: 900
+    - aggregate: True
 
 {#- The package starts an idle instance. An instance that the owner installed earlier is left alone. #}
+{% if not salt['file.file_exists']('/usr/sbin/haproxy') %}
 apps.haproxy.default_instance:
   service.dead:
     - name: haproxy
     - enable: False
-    - onchanges:
+    - require:
       - pkg: apps.haproxy
+{% endif %}

@@ -45,13 +45,3 @@ apps.image.timer:
             OnActiveSec=50s
             OnUnitInactiveSec=50s
             AccuracySec=1s
-
-            [Install]
-            WantedBy=timers.target
-  service.running:
-    - name: rpiomega-supervisor-image.timer
-    - enable: True
-    - require:
-      - file: apps.image
-    - watch:
-      - file: apps.image.timer

@@ -17,8 +17,10 @@ include:
 {% if not has_compose and (docker.source == 'vendor' or grains['oscodename'] != 'bookworm') %}
 apps.compose:
   pkg.installed:
-    - name: {{ apps.compose.get(docker.source) or apps.compose.get(grains['os'], apps.compose.Debian) }}
+    - pkgs: [{{ apps.compose.get(docker.source) or apps.compose.get(grains['os'], apps.compose.Debian) }}]
     - install_recommends: False
+    - cache_valid_time: 900
+    - aggregate: True
     - require:
       - docker_engine: docker.install
 {% endif %}
@@ -52,16 +54,6 @@ apps.{{ job }}:
             [Timer]
             OnStartupSec={{ after_boot }}
             {{ 'OnUnitActiveSec=' ~ interval if interval }}
-
-            [Install]
-            WantedBy=timers.target
-  service.running:
-    - name: rpiomega-{{ job }}.timer
-    - enable: True
-    - require:
-      - rpiomega_library: rpiomega.library
-    - watch:
-      - file: apps.{{ job }}
 {% endfor %}
 
 {#- The path is omega.core.layout.SEALED_COPIES. #}
@@ -88,15 +80,61 @@ apps.sealed:
             DirectoryNotEmpty=/var/lib/rpiomega/sealed
             MakeDirectory=yes
 
-            [Install]
-            WantedBy=paths.target
+{#- One target for all timers and paths: systemd reloads for each unit that is enabled, which takes a board seconds.
+    The target stops with any of them, so the next apply starts that one again. #}
+{% set triggers = [
+    'addresses.path', 'needs.path', 'releases.path', 'sealed.path',
+    'boot-event.timer', 'checkpoint-expiry.timer', 'supervisor-image.timer', 'update-check.timer'] %}
+apps.target:
+  file.managed:
+    - name: /etc/systemd/system/rpiomega-apps.target
+    - contents: |
+        # Managed by Salt, salt/apps/init.sls.
+        [Unit]
+        Description=The timers and paths that look after apps
+        {%- for unit in triggers %}
+        BindsTo=rpiomega-{{ unit }}
+        After=rpiomega-{{ unit }}
+        {%- endfor %}
+
+        [Install]
+        WantedBy=multi-user.target
+  module.run:
+    - service.systemctl_reload: []
+    - onchanges:
+      - file: apps.target
+      - file: apps.addresses
+      - file: apps.needs
+      - file: apps.releases
+      - file: apps.sealed
+      - file: apps.boot-event
+      - file: apps.checkpoint-expiry
+      - file: apps.image.timer
+      - file: apps.update-check
   service.running:
-    - name: rpiomega-sealed.path
+    - name: rpiomega-apps.target
     - enable: True
     - require:
       - rpiomega_library: rpiomega.library
-    - watch:
-      - file: apps.sealed
+      - file: apps.image
+      - module: apps.target
+
+apps.addresses.restart:
+  cmd.run:
+    - name: systemctl try-restart rpiomega-addresses.service
+    - onchanges:
+      - file: apps.addresses
+      - file: apps.addresses.settings
+    - require:
+      - module: apps.target
+
+apps.needs.restart:
+  cmd.run:
+    - name: systemctl try-restart --no-block rpiomega-needs.service
+    - onchanges:
+      - file: apps.needs
+    - require:
+      - module: apps.target
 
 {% if node.get('app_data') and not (salt['file.is_link'](apps.data) and salt['file.readlink'](apps.data) == node.app_data) %}
 apps.data:

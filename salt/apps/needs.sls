@@ -33,18 +33,5 @@ apps.needs:
             [Path]
             DirectoryNotEmpty=/var/lib/rpiomega/needs
             MakeDirectory=true
-
-            [Install]
-            WantedBy=multi-user.target
     - require:
       - rpiomega_library: rpiomega.library
-  service.running:
-    - name: rpiomega-needs.path
-    - enable: True
-    - watch:
-      - file: apps.needs
-  cmd.run:
-    - name: systemctl daemon-reload && systemctl try-restart --no-block rpiomega-needs.service
-    - shell: /bin/sh
-    - onchanges:
-      - file: apps.needs

@@ -26,13 +26,3 @@ apps.releases:
             # Hidden files do not count.
             DirectoryNotEmpty=/var/lib/rpiomega/releases
             MakeDirectory=true
-
-            [Install]
-            WantedBy=multi-user.target
-  service.running:
-    - name: rpiomega-releases.path
-    - enable: True
-    - require:
-      - rpiomega_library: rpiomega.library
-    - watch:
-      - file: apps.releases

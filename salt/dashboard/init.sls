@@ -91,6 +91,7 @@ dashboard.packages:
     - pkgs: [python3-flask, python3-packaging, python3-waitress]
     - install_recommends: False
     - cache_valid_time: 900
+    - aggregate: True
 
 dashboard.secrets:
   file.managed:

@@ -9,6 +9,7 @@ keepalived.clean.files:
     - names:
       - /etc/systemd/system/rpiomega-keepalived.service
       - /etc/rpiomega/keepalived.conf
+      - /etc/rpiomega/ingress-responds
     - require:
       - service: keepalived.clean.service
   module.run:

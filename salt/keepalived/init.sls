@@ -3,6 +3,7 @@
 {% from 'rpiomega/map.jinja' import omega, node, roles with context %}
 {% set address = omega.ingress.address %}
 {% set config = '/etc/rpiomega/keepalived.conf' %}
+{% set probe = '/etc/rpiomega/ingress-responds' %}
 
 {% if address and 'manager' in roles %}
 {#- The tunnel has the node's address, too. Grains would be outdated if the minion started before the network. #}
@@ -27,11 +28,20 @@ keepalived.address:
     - interface: {{ interface | json }}
     - config: {{ config }}
 
+{#- curl is for `rpiomega verify`. #}
 keepalived.packages:
   pkg.installed:
     - pkgs: [keepalived, curl]
     - install_recommends: False
     - cache_valid_time: 900
+    - aggregate: True
+
+keepalived.probe:
+  file.managed:
+    - name: {{ probe }}
+    - source: salt://keepalived/files/ingress-responds
+    - makedirs: True
+    - mode: '0755'
 
 keepalived.config:
   file.managed:
@@ -44,10 +54,12 @@ keepalived.config:
         source_address: {{ node.address }}
         peers: {{ peers | json }}
         priority: {{ priority }}
+        probe: {{ probe }}
     - makedirs: True
     - mode: '0644'
     - require:
       - ingress_address: keepalived.address
+      - file: keepalived.probe
 
 keepalived.unit:
   file.managed:

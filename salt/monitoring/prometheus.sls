@@ -32,9 +32,10 @@ monitoring.prometheus.config:
 
 monitoring.prometheus.rsync:
   pkg.installed:
-    - name: rsync
+    - pkgs: [rsync]
     - install_recommends: False
     - cache_valid_time: 900
+    - aggregate: True
 
 monitoring.prometheus.units:
   file.managed:

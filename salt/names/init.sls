@@ -14,6 +14,7 @@ names.packages:
     - pkgs: [avahi-daemon, avahi-utils, openssl]
     - install_recommends: False
     - cache_valid_time: 900
+    - aggregate: True
 
 names.avahi:
   service.running:

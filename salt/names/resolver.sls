@@ -17,6 +17,7 @@ names.resolver.package:
     - pkgs: [ca-certificates, dnsmasq-base]
     - install_recommends: False
     - cache_valid_time: 900
+    - aggregate: True
 
 names.resolver.config:
   file.managed:

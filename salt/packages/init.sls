@@ -7,7 +7,10 @@ include:
   {% endif %}
   - packages.proxy
 
-{#- Two states, because a recovery defers the first. Services may need the site's packages, such as nfs-common. #}
+{#- Two states, because a recovery defers the first. Services may need the site's packages, such as nfs-common.
+
+    All states of a run that have `aggregate` share one run of apt, at the place of the first. Each needs `pkgs`: Salt
+    would drop the first one's `name`. The site's packages are apart, so that a wrong name fails only their state. #}
 {% for state, names in [('development', omega.packages.development), ('extra', packages)] if names %}
 packages.{{ state }}:
   pkg.installed:
@@ -15,6 +18,7 @@ packages.{{ state }}:
     - install_recommends: False
     {#- Seconds. On a new node, the state docker has just updated the package lists. #}
     - cache_valid_time: 900
+    - aggregate: {{ state == 'development' }}
     - require:
       - file: packages.proxy
 {% endfor %}

@@ -18,6 +18,7 @@ replication.packages:
     - pkgs: [btrfs-progs, rsync]
     - install_recommends: False
     - cache_valid_time: 900
+    - aggregate: True
 
 replication.units:
   file.managed:

@@ -229,7 +229,7 @@ BREAKS = {
     "a pruned image that nothing rebuilds": Break(
         ["the_supervisors_image_exists_and_is_rebuilt_after_a_prune"],
         f"systemctl stop {IMAGE_UNITS} && docker image rm --force {SUPERVISOR_IMAGE}",
-        f"systemctl start {IMAGE_UNITS}",
+        f"systemctl start {IMAGE_UNITS} rpiomega-apps.target",
     ),
     "another window for updates": Break(
         ["unattended_updates_begin_with_their_window"], site={"updates": {"window": "11:11-12:00"}}, seen=FIRST

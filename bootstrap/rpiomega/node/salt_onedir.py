@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from omega.core import apt_sources, openpgp
-from rpiomega.node import apt, files, salt_pip
+from rpiomega.node import apt, files, salt_pip, service
 from rpiomega.node.board import Board, read_file
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
@@ -126,7 +126,9 @@ class Onedir:
         current = installed(self.board)
         if current and not self._matches(current):
             apt.change(self.board, self.packages)
-        apt.install(self.board, self.packages)
+        # Without our settings the daemons would only start up, and then take 5 to 10 s to stop.
+        with service.held_back(self.board, [f"{name}.service" for name in apt.missing(self.board, self.packages)]):
+            apt.install(self.board, self.packages)
         # A point release may bring a new Python, and lose the libraries installed for the old one (salt#70513).
         if missing_libraries(self.board, self.lock):
             salt_pip.install_locked(self.board, "salt-pip", self.lock, ["--only-binary=:all:", "--upgrade"], {})

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
+from collections.abc import Iterator
 
 from rpiomega.node import files
 from rpiomega.node.board import Board
@@ -17,6 +19,7 @@ PROGRAMS = {"pip": "/opt/rpiomega/salt/bin/{}", "onedir": "/usr/bin/{}"}
 # One marker file per unit, on disk so that a pending restart survives an interruption or power loss.
 PENDING = "/var/lib/rpiomega/restart-{}"
 DROP_IN = "/etc/systemd/system/{}.d/rpiomega-restart.conf"
+HOLD = "/run/systemd/system/{}.d/rpiomega-hold.conf"
 START_TIMEOUT = 600  # seconds; while a slow board boots, importing Salt takes longer than systemd's default of 90
 # Salt's own units never restart, and a minion that has given up on its master exits with 0 (salt/cli/daemons.py).
 RESTART_SETTINGS = f"[Service]\nRestart=always\nRestartSec=10\nTimeoutStartSec={START_TIMEOUT}\n"
@@ -45,6 +48,19 @@ def check(board: Board, unit: str) -> Diff:
 def restart_later(board: Board, unit: str) -> None:
     """Record that a unit must be restarted. Call this before changing its program or configuration."""
     files.write(board.path(PENDING.format(unit)), "")
+
+
+@contextlib.contextmanager
+def held_back(board: Board, units: list[str]) -> Iterator[None]:
+    """Keep the scripts of new packages from starting these units during the block."""
+    paths = [HOLD.format(unit) for unit in units]
+    for path in paths:
+        File(path, f"{MARK}[Unit]\nConditionPathExists=!{path}\n").apply(board)
+    try:
+        yield
+    finally:
+        for path in paths:
+            File(path, None).apply(board)
 
 
 def ensure(board: Board, unit: str) -> None:

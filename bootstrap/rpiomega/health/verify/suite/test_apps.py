@@ -12,4 +12,5 @@ def test_the_supervisors_image_exists_and_is_rebuilt_after_a_prune(host, site):
     assert image.rc == 0, f"no app can start on this node: {image.stderr.strip()}"
     timer = host.service("rpiomega-supervisor-image.timer")
     assert timer.is_running, f"{timer.name} is not running"
-    assert timer.is_enabled, f"{timer.name} is not enabled"
+    target = host.service("rpiomega-apps.target")
+    assert target.is_enabled, f"{target.name}, which starts the timer after a boot, is not enabled"
