@@ -23,7 +23,9 @@ import os
 import sys
 
 # Take precedence over the local minion's synced, possibly older copy, which salt.config.insert_system_path adds.
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "_utils"))
+# Salt runs this file again for each pillar.
+if sys.path[0] != (_UTILS := os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "_utils")):
+    sys.path.insert(0, _UTILS)
 
 from salt.exceptions import SaltRenderError
 

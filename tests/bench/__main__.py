@@ -13,9 +13,9 @@ from pathlib import Path
 
 import click
 
-from rpiomega_lab import engine, lifecycle, state
+from rpiomega_lab import state
 from tests.bench import report
-from tests.bench.meter import Meter
+from tests.bench.meter import Meter, temporary_lab
 from tests.bench.sections import SECTIONS, Section
 
 ON_ANY_LAB = ("apps", "computing", "compose", "update", "monitoring", "idle")  # the others need blank nodes
@@ -72,19 +72,14 @@ def run_section(name: str, nodes: int | None) -> dict:
         nodes=lab.nodes,
     )
     click.echo(f"{time.strftime('%H:%M:%S')} {name}: {function.__doc__} Logs: {lab.results}")
-    if existing:
-        with section.attempt("setup"):
+    with section.attempt("setup"):
+        if existing:
             function(Meter(lab), section)
-        return section.data
-    client = engine.connect()
-    shutil.rmtree(lab.results, ignore_errors=True)
-    try:
-        with section.attempt("setup"):
-            lifecycle.down(client, lab.name)
-            function(Meter(lifecycle.up(client, lab, lambda line: None)), section)
-    finally:
-        with section.attempt("removal of the lab"):
-            lifecycle.down(client, lab.name)
+        elif not default_nodes:
+            function(section)
+        else:
+            with temporary_lab(lab) as meter:
+                function(meter, section)
     return section.data
 
 

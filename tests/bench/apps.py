@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import click
 
 from omega.core.polling import until
+from rpiomega.site.ingress import Ingress
 from rpiomega_lab import engine, ingress, pi
 from rpiomega_lab.engine import LabError
 from tests.bench.meter import PROCESSES, Meter
@@ -71,17 +72,18 @@ def apps(meter: Meter, section: Section) -> None:
 
     for node in meter.lab.node_names():
         meter.on(node, "docker pull --quiet python:3-slim")
-    section.time(meter, "stack deploy", bare_deploy, RUNS)
+    section.alternate({"stack deploy": (meter, bare_deploy), "deploy": (meter, deploy)}, RUNS)
     meter.ssh("docker stack rm bare")
-    section.time(meter, "deploy", deploy, RUNS)
-    section.time(meter, "service ls", lambda: meter.ssh("docker service ls"), RUNS + 2)
-    section.time(meter, "ps", lambda: meter.rpiomega("ps"), RUNS + 2)
+    lists = {"service ls": (meter, lambda: meter.ssh("docker service ls")), "ps": (meter, lambda: meter.rpiomega("ps"))}
+    section.alternate(lists, RUNS + 2)
 
     section.data["requests"] = requests = {}
     with section.attempt("redeploy"):
         requests["redeploy"] = _count_requests(meter, deploy)
     holder = _holder(meter)
     section.data["memory"] = _memory(meter, holder)
+    with section.attempt("Traefik's memory"):
+        section.data["values"] = _traefik_memory(meter, holder)
     with section.attempt("maintenance"):
         if not meter.on(holder, "docker ps --quiet --filter name=bench_web"):
             raise LabError(f"{holder} has the ingress address, but no replica")
@@ -160,3 +162,20 @@ def _memory(meter: Meter, node: str) -> dict[str, int]:
         name: round(sum(map(int, re.findall(rf"^(\d+) kB .*{pattern}", processes, re.MULTILINE))) / 1024)
         for name, pattern in COMPONENTS.items()
     }
+
+
+def _traefik_memory(meter: Meter, node: str) -> dict[str, int]:
+    """Return the resident MiB of the ingress's Traefik, and of one without providers, routes or requests."""
+    options = "--entryPoints.web.address=:80 --ping --global.checkNewVersion=false"
+    meter.on(node, f"docker run -d --rm --name bare --network none --entrypoint traefik {Ingress().image} {options}")
+    try:
+        until(lambda: meter.on(node, "docker exec bare traefik healthcheck --ping"), 60, "Traefik", LabError)
+        values = {}
+        for name, container in (("ours", "rpiomega-ingress_traefik"), ("bare", "^bare$")):
+            pid = f"$(docker inspect --format '{{{{.State.Pid}}}}' $(docker ps --quiet --filter 'name={container}'))"
+            sizes = dict(re.findall(r"^(\w+):\s+(\d+) kB", meter.on(node, f"cat /proc/{pid}/status"), re.MULTILINE))
+            values[name] = round(int(sizes["VmRSS"]) / 1024)
+            values[f"{name} anonymous"] = round(int(sizes["RssAnon"]) / 1024)
+        return values
+    finally:
+        meter.on(node, "docker rm --force bare")

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import http.client
 import itertools
 import re
+import shlex
 import socket
 import ssl
 import time
@@ -17,14 +19,18 @@ from statistics import median
 from typing import TYPE_CHECKING
 
 from omega.core.polling import until
-from rpiomega_lab import cache, engine, ingress, lifecycle, pi
+from rpiomega_lab import cache, ingress, lifecycle
 from rpiomega_lab.engine import LabError
 from tests.bench.meter import PROCESSES, Meter
 
 if TYPE_CHECKING:
     from tests.bench.sections import Section
 
-RUNS, APPS, CLIENTS, LOAD_TIME = 3, 20, 4, 4  # the last in seconds
+RUNS = 3
+SMALL_RUNS = 9  # their rates scatter by a fifth
+APPS = 20
+CLIENTS = 4
+LOAD_TIME = 2  # seconds
 DASK, DASK_CPUS = Path(__file__).parents[2] / "examples/dask/compose.yaml", 0.5
 DOCKERFILE = "FROM python:3-slim\nCOPY code /www/\n"
 BUILT = """\
@@ -47,6 +53,14 @@ services:
     x-ingress: {{name: {name}, port: 8000}}
     deploy: {{endpoint_mode: dnsrr, placement: {placement}}}
 """
+# The floor of an app's throughput: in its supervisor, a proxy that only copies bytes to a fixed address. On SIGTTOU
+# HAProxy stops listening, and on SIGTTIN it resumes (its management guide, "Stopping and restarting").
+START_BARE_PROXY = """\
+printf 'listen bare\\nbind :10000\\nserver app app-web-1.app_default:8000\\n' > /bare.cfg
+pkill -TTOU haproxy
+haproxy -q -D -p /bare.pid -f /bare.cfg
+"""
+STOP_BARE_PROXY = "pkill -TTIN --oldest haproxy; kill $(cat /bare.pid)"
 
 
 def compose(meter: Meter, section: Section) -> None:
@@ -140,15 +154,23 @@ def _watched(action: Callable[[], None], url: str) -> tuple[float, float]:
 
 def _throughput(meter: Meter) -> dict[str, float]:
     """Return the responses per second of the same server on the same node, as an app and as a stack."""
-    node, values = meter.lab.node_names()[-1], {}
+    node = meter.lab.node_names()[-1]
     deploy(meter, "app", {"compose.yaml": SERVER.format(name="app", placement="{}")}, "--node", node)
     placement = f"{{constraints: [node.hostname == {node}]}}"
     deploy(meter, "stack", {"compose.yaml": SERVER.format(name="stack", placement=placement)})
-    for path in ("small", "large"):
-        rates = [[_rate(meter, f"{name}.local", f"/{path}") for name in ("app", "stack")] for _ in range(RUNS)]
-        values |= {f"{name} {path}": round(median(own), 1) for name, own in zip(("app", "stack"), zip(*rates))}
     container = meter.on(node, "docker ps -q --filter label=rpiomega.supervisor=app")
+    rates = collections.defaultdict(list)
+    for _ in range(RUNS):
+        for name in ("app", "stack"):
+            rates[f"{name} large"].append(_rate(meter, f"{name}.local", "/large"))
     sizes = re.findall(rf"^(\d+) kB \S*{container}", meter.on(node, PROCESSES), re.MULTILINE)
+    for _ in range(SMALL_RUNS):
+        for name in ("app", "stack"):
+            rates[f"{name} small"].append(_rate(meter, f"{name}.local", "/small"))
+        meter.on(node, f"docker exec {container} sh -c {shlex.quote(START_BARE_PROXY)}")
+        rates["bare small"].append(_rate(meter, "app.local", "/small"))
+        meter.on(node, f"docker exec {container} sh -c {shlex.quote(STOP_BARE_PROXY)}")
+    values = {name: round(median(own), 1) for name, own in rates.items()}
     for name in ("app", "stack"):
         meter.rpiomega("rm", name, "--volumes", "--yes")
     return values | {"supervisor": round(sum(map(int, sizes)) * 1024 / 1e6, 1)}
@@ -182,12 +204,8 @@ def _power_cut(meter: Meter) -> dict[str, float]:
 
     with ThreadPoolExecutor(lab.nodes) as pool:
         list(pool.map(deploy_server, sorted(waiting), itertools.cycle(lab.node_names())))
-    boards = [pi.find(engine.connect(), lab, node) for node in lab.node_names()]
-    for board in boards:
-        pi.kill(board)
+    meter.cut_power()
     started = time.monotonic()
-    for board in boards:
-        board.start()
 
     def all_answer() -> bool:
         for name in sorted(waiting):

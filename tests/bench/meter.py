@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
+import shutil
 import statistics
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from rpiomega_lab import engine, pi
+from rpiomega_lab import engine, lifecycle, pi, sitefile
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
-TIMEOUT = 1800  # seconds for one command
+TIMEOUT = 3600  # seconds for one command
 # One line for each process: proportional set size in kB (proc_pid_smaps(5)), cgroup, command line.
 PROCESSES = r"""cd /proc; for pid in [0-9]*; do
     echo $(sed -n 's/^Pss: *//p' $pid/smaps_rollup) $(grep ^0:: $pid/cgroup) "$(tr '\0\n' '  ' <$pid/cmdline)"
@@ -32,7 +34,10 @@ class Meter:
     program = (sys.executable, "-m", "rpiomega")
 
     def __init__(self, lab: Lab) -> None:
-        self.lab, self.master = lab, lab.node_names()[0]
+        names = lab.node_names()
+        self.lab = lab
+        self.master = names[0]
+        self.managers = [name for place, name in enumerate(names) if "manager" in sitefile.roles(place, len(names))]
         client = engine.connect()
         self._containers = {node: pi.find(client, lab, node) for node in lab.node_names()}
         lab.results.mkdir(parents=True, exist_ok=True)
@@ -67,14 +72,26 @@ class Meter:
         options = ["--site", str(self.lab.site_file), "--log-dir", str(self.lab.results)]
         return self.run([*self.program, *arguments, *options], **environment)
 
-    def ssh(self, command: str) -> None:
-        """Run a command on the bootstrapped master over a new connection, without the lab's slower ProxyCommand."""
+    def ssh(self, command: str, node: str = "") -> None:
+        """Run a command on a bootstrapped node, by default the master, without the lab's slower ProxyCommand."""
         options = ["-F", "none", "-i", str(self.lab.key), "-o", f'UserKnownHostsFile="{self.lab.known_hosts}"']
-        self.run(["ssh", *options, "-o", "BatchMode=yes", f"pi@{self.lab.node_address(self.master)}", command])
+        self.run(["ssh", *options, "-o", "BatchMode=yes", f"pi@{self.lab.node_address(node or self.master)}", command])
+
+    def ssh_all(self, command: str) -> None:
+        """Run a command on all nodes at once, like `ssh`."""
+        with ThreadPoolExecutor(self.lab.nodes) as pool:
+            list(pool.map(lambda node: self.ssh(command, node), self.lab.node_names()))
+
+    def cut_power(self) -> None:
+        """Switch all nodes off, and then on. Do not wait for their boot."""
+        for container in self._containers.values():
+            pi.kill(container)
+        for container in self._containers.values():
+            container.start()
 
     def on(self, node: str, script: str) -> str:
         """Run a shell script on a node as root, without SSH; return its output."""
-        return engine.run(self._containers[node], script)
+        return engine.run(self._containers[node], script, idle_timeout=TIMEOUT)
 
     def measure(self, action: Callable[[], object], runs: int = 1, pause: float = 0) -> dict[str, float]:
         """Call `action` `runs` times, each after `pause` seconds; return the median of each of these values, and
@@ -87,8 +104,7 @@ class Meter:
         for _ in range(runs):
             time.sleep(pause)
             samples.append(self._sample(action))
-        medians = {key: round(statistics.median(sample[key] for sample in samples), 3) for key in samples[0]}
-        return medians | {"runs": runs}
+        return medians(samples)
 
     def memory(self, node: str) -> dict[str, int]:
         """Return the proportional set size in MiB of each of DAEMONS on a node."""
@@ -117,6 +133,24 @@ class Meter:
         with ThreadPoolExecutor(self.lab.nodes) as pool:
             texts = pool.map(lambda node: self.on(node, "cat /sys/fs/cgroup/cpu.stat"), self.lab.node_names())
             return [int(re.search(r"usage_usec (\d+)", text)[1]) / 1e6 for text in texts]
+
+
+@contextlib.contextmanager
+def temporary_lab(lab: Lab) -> Iterator[Meter]:
+    """Start a lab of blank nodes, and remove it after the block. Its results stay."""
+    client = engine.connect()
+    shutil.rmtree(lab.results, ignore_errors=True)
+    lifecycle.down(client, lab.name)
+    try:
+        yield Meter(lifecycle.up(client, lab, lambda line: None))
+    finally:
+        lifecycle.down(client, lab.name)
+
+
+def medians(samples: list[dict[str, float]]) -> dict[str, float]:
+    """Return the median of each value of some measurements, and their number as `runs`."""
+    result = {key: round(statistics.median(sample[key] for sample in samples), 3) for key in samples[0]}
+    return result | {"runs": len(samples)}
 
 
 def _host_cpu() -> float:

@@ -6,7 +6,6 @@ import contextlib
 import json
 import re
 import shutil
-import sys
 import tempfile
 import time
 import traceback
@@ -17,23 +16,25 @@ from pathlib import Path
 import click
 
 from omega.core.polling import until
-from rpiomega import site
 from rpiomega.node.steps.keys import ReadFingerprint
 from rpiomega.provision import salt_builds
 from rpiomega.remote.session import Session
-from rpiomega_lab import lifecycle, sitefile
+from rpiomega_lab import lifecycle, state
 from rpiomega_lab.engine import LabError
 from tests.bench.apps import apps
 from tests.bench.backup_disk import disk
 from tests.bench.cloud import cloud
 from tests.bench.compose import compose, computing
+from tests.bench.evening import evening
 from tests.bench.idle import idle
-from tests.bench.meter import Meter
+from tests.bench.meter import Meter, medians, temporary_lab
+from tests.bench.minions import minions
 from tests.bench.monitoring import monitoring
+from tests.bench.playbook import Playbook
 from tests.bench.replication import replication
+from tests.bench.scale import operate
 from tests.bench.update import update
 
-ANSIBLE = Path(__file__).with_name("ansible")
 RUNS = 3
 CHECK_TIMEOUT = 30  # seconds; on a busy host, a node can miss a heartbeat
 SLOW_CPUS = 0.2
@@ -71,6 +72,16 @@ class Section:
         with self.attempt(name):
             self.record(name, meter.measure(action, runs))
 
+    def alternate(self, sides: dict[str, tuple[Meter, Callable[[], object]]], runs: int = RUNS) -> None:
+        """Measure the sides of a ratio in turns, because the machine's speed drifts. `sides`: name -> meter, action."""
+        samples = {name: [] for name in sides}
+        with self.attempt(" and ".join(sides)):
+            for _ in range(runs):
+                for name, (meter, action) in sides.items():
+                    samples[name].append(meter.measure(action))
+            for name in sides:
+                self.record(name, medians(samples[name]))
+
     def record(self, name: str, measurement: dict[str, float]) -> None:
         """Store and print a result of `Meter.measure`."""
         self.data["times"][name] = measurement
@@ -86,34 +97,15 @@ def cold(meter: Meter, section: Section) -> None:
     meter.on(meter.master, "apt-get install -qy --download-only --no-install-recommends python3-apt python3-docker")
 
 
-def ansible(meter: Meter, section: Section) -> None:
-    """Set up the cluster with the playbook, then run the playbook again."""
-    section.data["version"] = metadata.version("ansible-core")
-    inventory = meter.lab.folder / "inventory.json"
-    inventory.write_text(json.dumps(_inventory(meter)))
-    command = [str(Path(sys.executable).with_name("ansible-playbook")), "-i", str(inventory), str(ANSIBLE / "site.yml")]
-    with tempfile.TemporaryDirectory() as folder:
-        environment = {
-            "ANSIBLE_CONFIG": str(ANSIBLE / "ansible.cfg"),
-            "ANSIBLE_CACHE_PLUGIN_CONNECTION": f"{folder}/facts",
-            "ANSIBLE_SSH_CONTROL_PATH_DIR": folder,
-            "LC_ALL": "C.UTF-8",
-        }
-
-        def apply_without_changes() -> None:
-            if any(re.search(r"changed=[1-9]", line) for _, line in meter.run(command, **environment)):
-                raise LabError("the playbook is not idempotent", f"see {meter.log}")
-
-        meter.run([*command, "--syntax-check"], **environment)  # compiles Ansible's bytecode
-        measurement = meter.measure(lambda: meter.run(command, **environment))
-        until(lambda: _check_cluster(meter), CHECK_TIMEOUT, "a complete cluster", LabError)
-        section.record("setup", measurement)
-        section.time(meter, "apply", apply_without_changes)
-
-
 def cluster(meter: Meter, section: Section) -> None:
-    """Set up the cluster, then measure everyday commands, their building blocks, and Salt by itself."""
-    _set_up(meter, section)
+    """Set up one lab with the playbook and one with rpiomega; then everyday commands, and Salt by itself."""
+    section.data["version"] = metadata.version("ansible-core")
+    with temporary_lab(state.Lab("benchansible", nodes=meter.lab.nodes, salt=meter.lab.salt)) as other:
+        playbook = Playbook(other)
+        section.record("ansible setup", other.measure(playbook.run))
+        until(lambda: _check_cluster(other), CHECK_TIMEOUT, "a complete cluster", LabError)
+        _set_up(meter, section)
+        section.alternate({"ansible apply": (other, playbook.run_without_changes), **_applies(meter)})
     _time_commands(meter, section, RUNS)
     section.time(meter, "salt ping", lambda: meter.ssh("sudo salt '*' test.ping"))
     section.time(meter, "salt nop", lambda: meter.ssh("sudo salt '*' state.single test.nop name=nop"))
@@ -129,26 +121,28 @@ def cluster(meter: Meter, section: Section) -> None:
 
 
 def scale(meter: Meter, section: Section) -> None:
-    """Set up a large cluster, and apply the states again."""
+    """Set up a large cluster; then `status`, `deploy`, `upgrade --dry-run`, and a power cut of all nodes."""
     _set_up(meter, section)
-    section.time(meter, "salt apply", lambda: meter.ssh("sudo salt '*' state.apply"), runs=1)
+    operate(meter, section)
 
 
 def slow(meter: Meter, section: Section) -> None:
     """Set up the cluster with a CPU quota, and run each everyday command once."""
     lifecycle.bring_up(lambda line: None, meter.lab.name, None, None, cpus=SLOW_CPUS)  # the boot is not measured
     _set_up(meter, section)
+    section.alternate(_applies(meter), runs=1)
     _time_commands(meter, section, runs=1)
     _time_module_sync(meter, section)
 
 
-# name -> function, number of nodes; in the order in which they run
+# name -> function, number of nodes (0: it brings its own lab); in the order in which they run
 SECTIONS = {
     "cold": (cold, 1),
-    "ansible": (ansible, 3),
     "cluster": (cluster, 3),
-    "scale": (scale, 12),
+    "scale": (scale, 24),
+    "minions": (minions, 1),
     "slow": (slow, 3),
+    "evening": (evening, 0),
     "cloud": (cloud, 3),
     "apps": (apps, 3),
     "computing": (computing, 3),
@@ -179,12 +173,23 @@ def _set_up(meter: Meter, section: Section, **environment: str) -> None:
         section.data["states"] = {state["__id__"]: round(state["duration"] / 1000, 1) for state in slowest}
 
 
+def _applies(meter: Meter) -> dict[str, tuple[Meter, Callable[[], object]]]:
+    """Return the ways to apply without changes. `salt-call` on all nodes at once is the floor of `rpiomega apply`."""
+    return {
+        "apply": (meter, lambda: meter.rpiomega("apply")),
+        "salt apply": (meter, lambda: meter.ssh("sudo salt '*' state.apply")),
+        "salt-call apply": (meter, lambda: meter.ssh_all("sudo salt-call state.apply >/dev/null")),
+    }
+
+
 def _time_commands(meter: Meter, section: Section, runs: int) -> None:
     node = meter.lab.node_names()[-1]
-    section.time(meter, "apply", lambda: meter.rpiomega("apply"), runs)
-    section.time(meter, "salt apply", lambda: meter.ssh("sudo salt '*' state.apply"), runs)
-    section.time(meter, "status", lambda: meter.rpiomega("status"), runs + 2)
-    section.time(meter, "node ls", lambda: meter.ssh("docker node ls"), runs + 2)
+    views = {
+        "status": (meter, lambda: meter.rpiomega("status")),
+        "node ls": (meter, lambda: meter.ssh("docker node ls")),
+        "all node ls": (meter, lambda: meter.ssh_all("docker node ls")),
+    }
+    section.alternate(views, runs + 2)
     section.time(meter, "maintenance", lambda: meter.rpiomega("maintenance", node), runs=1)
     section.time(meter, "maintenance end", lambda: meter.rpiomega("maintenance", node, "--end"), runs=1)
 
@@ -197,7 +202,8 @@ def _time_module_sync(meter: Meter, section: Section) -> None:
 
 def _check_cluster(meter: Meter) -> bool:
     """Return True if all nodes are in the swarm, have b2, and see Consul's servers. Otherwise raise LabError."""
-    names, managers = meter.lab.node_names(), _managers(meter)
+    names = meter.lab.node_names()
+    managers = meter.managers
     expected = {f"{name} Ready {'Reachable' if name in managers else ''}".strip() for name in names}
     listed = meter.on(meter.master, "docker node ls --format '{{.Hostname}} {{.Status}} {{.ManagerStatus}}'")
     if {line.replace("Leader", "Reachable").strip() for line in listed.splitlines()} != expected:
@@ -207,25 +213,6 @@ def _check_cluster(meter: Meter) -> bool:
         if len(peers) != len(managers):
             raise LabError(f"{name} sees {len(peers)} of {len(managers)} Consul servers", f"see {meter.log}")
     return True
-
-
-def _managers(meter: Meter) -> list[str]:
-    names = meter.lab.node_names()
-    return [name for position, name in enumerate(names) if "manager" in sitefile.roles(position, len(names))]
-
-
-def _inventory(meter: Meter) -> dict:
-    """Return Ansible's inventory. Its variables come from the site file, so that both sides use the same sources."""
-    lab = meter.lab
-    variables = {
-        "ansible_user": "pi",
-        "ansible_ssh_private_key_file": str(lab.key),
-        "ansible_ssh_common_args": f"-o 'UserKnownHostsFile=\"{lab.known_hosts}\"'",
-        "site": site.load(lab.site_file).model_dump(mode="json", include={"sources", "docker", "b2", "consul"}),
-        "consul_archive": str(next(lab.folder.glob("*consul*.tar.gz"))),
-    }
-    hosts = {name: {"ansible_host": lab.leased_address(name)} for name in lab.node_names()}
-    return {"all": {"hosts": hosts, "vars": variables}, "managers": {"hosts": dict.fromkeys(_managers(meter))}}
 
 
 def _copy_if_missing(source: str, target: str) -> None:

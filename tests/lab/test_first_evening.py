@@ -1,10 +1,9 @@
-"""Runs the commands of docs/tutorial.md on blank boards, and prints their times. For slow boards:
-
-    RPIOMEGA_CPUS=0.2 .venv/bin/python -m pytest -s tests/lab/test_first_evening.py
+"""Runs the commands of docs/tutorial.md on blank boards. `make bench ONLY=evening` times them on slow ones.
 
 Options stand in for the answers that an owner types. The site file also gets the addresses of the lab's stand-ins.
 """
 
+import json
 import re
 import shlex
 import time
@@ -49,7 +48,7 @@ class Evening:
         assert program == "rpiomega"
         started = time.monotonic()
         output = self.cluster.must(*arguments, *answers, timeout=3000)
-        self.seconds[shlex.join(arguments)] = time.monotonic() - started
+        self.seconds[shlex.join(arguments)] = round(time.monotonic() - started, 1)
         return output
 
 
@@ -98,9 +97,8 @@ def test_eight_commands_give_an_app_that_a_phone_opens_and_a_passed_drill(make_l
     evening.run_next()  # backup kit
     assert evening.remaining == []
 
-    for command, seconds in evening.seconds.items():
-        print(f"{seconds:5.0f} s  rpiomega {command}")
-    print(f"{sum(evening.seconds.values()) / 60:5.1f} minutes")
+    cluster.lab.results.mkdir(exist_ok=True)
+    (cluster.lab.results / "seconds.json").write_text(json.dumps(evening.seconds))
     cluster.must("backup", "kit", "--check", f"rpiomega-kit-{cluster.lab.name}.txt")
     assert usb_disk.MOUNT_POINT in cluster.on("rpiomega-2", "findmnt --fstab")
     assert "updates: auto" in cluster.must("ps", "web")

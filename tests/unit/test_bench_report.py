@@ -16,8 +16,7 @@ def verdicts(results):
 
 def test_goals_are_met_missed_or_not_measured():
     results = {
-        "ansible": section(setup=100, apply=10),
-        "cluster": section(setup=101, apply=2.1, **{"salt apply": 2}),
+        "cluster": section(setup=101, apply=2.1, **{"salt apply": 2, "ansible setup": 100, "ansible apply": 10}),
         "slow": section(setup=899),
     }
     assert verdicts(results)[:5] == ["no", "yes", "no", "", "yes"]

@@ -3,8 +3,8 @@ Manage Consul's ACL policies and tokens (the ACL system of Consul 1.4 and later)
 
 A SecretID appears only in request bodies and headers, never in a return value or an error.
 
-Consul answers 403 "ACL not found" (measured on 1.8.7) or 404 (later releases) for a missing token. SecretID and
-AccessorID can be chosen when a token is created and are immutable (Consul's HTTP API, "Create a Token").
+Consul answers 403 "ACL not found" (measured on 1.8.7) or 404 (later releases) for a missing token or policy. SecretID
+and AccessorID can be chosen when a token is created and are immutable (Consul's HTTP API, "Create a Token").
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Mapping
 from typing import Any
+from urllib.parse import quote
 
 from omega.consul.client import Client, ConsulError
 from omega.core import files
@@ -22,11 +23,7 @@ NOT_FOUND_CODES = (403, 404)
 
 def read_policy(client: Client, name: str) -> dict[str, Any] | None:
     """Return the policy `name` (ID, Name, Description, Rules, ...), or None if it does not exist."""
-    matches = [policy for policy in list_policies(client) if policy["Name"] == name]
-    if not matches:
-        return None
-    path = f"/v1/acl/policy/{matches[0]['ID']}"
-    return client.request("get", path, CONSISTENT, action=f"reading policy {name}")[1]
+    return _read(client, f"/v1/acl/policy/name/{quote(name, safe='')}", f"reading policy {name}")
 
 
 def list_policies(client: Client) -> list[dict[str, Any]]:
@@ -177,10 +174,14 @@ def _token_path(accessor: str) -> str:
 
 
 def _by_accessor(client: Client, accessor: str) -> dict[str, Any] | None:
-    """Return a token with its secret, or None if it does not exist. A missing permission is an error."""
-    action = f"reading token {accessor}"
+    """Return a token with its secret, or None if it does not exist."""
+    return _read(client, _token_path(accessor), f"reading token {accessor}")
+
+
+def _read(client: Client, path: str, action: str) -> dict[str, Any] | None:
+    """Return a token or policy, or None if it does not exist. A missing permission is an error."""
     accept = (200, *NOT_FOUND_CODES)
-    code, response = client.request("get", _token_path(accessor), CONSISTENT, action=action, accept=accept)
+    code, response = client.request("get", path, CONSISTENT, action=action, accept=accept)
     if code == 200:
         return response
     if code == 404:

@@ -57,10 +57,12 @@ def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
         f'key_prefix "{PREFIX}" {{ policy = "read" }}',
         f'key "{SWARM}nodes/{name}" {{ policy = "write" }}',
     ]
-    if name not in site_nodes.nodes(site):
+    roles = site_nodes.roles(site, name)
+    if not roles:
         lines.append(f'key "{WORKER_TOKEN}" {{ policy = "deny" }}')
-    manager = "manager" in site_nodes.roles(site, name)
-    server = peer or name in site_nodes.consul_servers(site)
+    manager = "manager" in roles
+    is_candidate = manager or "master" in roles  # spares a search of all nodes for each worker
+    server = peer or (is_candidate and name in site_nodes.consul_servers(site))
     if manager:
         lines += [f'key_prefix "{prefix}" {{ policy = "write" }}' for prefix in (SWARM, REPLICAS)]
     if server:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+import functools
 import os
 from typing import Any
 
@@ -33,7 +35,7 @@ def read(folder: str) -> Any:
     path = os.path.join(folder, NAME)
     try:
         with open(path, encoding="utf-8") as file:
-            data = parse(file.read())
+            data = copy.deepcopy(_parse_once(file.read()))
     except FileNotFoundError:
         raise ValueError(f"{path}: no such site file; {UPLOAD_HINT}, or `rpiomega init` without a master") from None
     except OSError as error:
@@ -46,6 +48,12 @@ def read(folder: str) -> Any:
     if not isinstance(data, dict) or TOP not in data:
         raise ValueError(f"{path}: the top-level key `{TOP}` is missing; {UPLOAD_HINT}")
     return data[TOP]
+
+
+@functools.lru_cache(maxsize=1)
+def _parse_once(text: str) -> Any:
+    """The master reads the file for the pillar of each node, and the file grows with their number."""
+    return parse(text)
 
 
 def parse(text: str) -> Any:
