@@ -22,7 +22,7 @@ services:
     command: sh -c "cd /data && date +%s >> starts && exec httpd -f -p 8000"
     init: true
     volumes: ["data:/data"]
-    ports: ["8301:8000"]
+    ports: ["8401:8000"]
 volumes:
   data:
 """
@@ -46,7 +46,7 @@ def operate(meter: Meter, section: Section) -> None:
 
     def has_returned() -> bool:
         browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with browser.open(f"http://{meter.lab.node_address(last)}:8301/starts", timeout=5) as response:
+        with browser.open(f"http://{meter.lab.node_address(last)}:8401/starts", timeout=5) as response:
             if len(response.readlines()) < 2:
                 raise LabError("the app has lost its data")
         return bool(meter.rpiomega("status"))

@@ -97,6 +97,14 @@ def test_progress_is_one_line_for_all_nodes(tmp_path, monkeypatch):
     assert "196 waiting" in output.getvalue()
 
 
+def test_notes_that_differ_only_in_an_address_are_printed_once(tmp_path):
+    bulk = bulks.Bulk(NAMES, tmp_path, 1, Console())
+    for name, node in SITE.nodes.items():
+        bulk.rows[name].notes.append(f"moved to {node.address}")
+    bulk.rows["pi050"].notes.append("reboot needed")
+    assert [names_in(line) for line in bulk.notes()] == [["pi000"], ["pi050"]]
+
+
 def test_doctor_probes_each_node_from_a_limited_number_of_peers():
     def pairs(names):
         return [(each.source, each.target) for each in ports.required_connections(site_of(names)) if each.port == 4789]

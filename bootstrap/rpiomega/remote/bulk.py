@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import sys
 import threading
 import time
@@ -234,12 +235,18 @@ class Bulk:
         return [row for row in self.rows.values() if row.state != "done"]
 
     def notes(self) -> list[str]:
-        """Return one line for each distinct note, with the nodes that it applies to."""
+        """Return one line for each distinct note, with its nodes. Of many that differ only in numbers, the first."""
         nodes_by_note: dict[str, list[str]] = {}
         for row in self.rows.values():
             for note in row.notes:
                 nodes_by_note.setdefault(note, []).append(row.name)
-        return [f"note: {note} ({node_list(names)})" for note, names in nodes_by_note.items()]
+        similar: dict[str, list[str]] = {}
+        for note, names in nodes_by_note.items():
+            similar.setdefault(re.sub(r"\d+", "", note), []).append(f"note: {note} ({node_list(names)})")
+        lines = []
+        for group in similar.values():
+            lines += [f"{group[0]}, and {len(group) - 1} similar"] if len(group) > MAX_LISTED_NODES else group
+        return lines
 
     def diffs(self) -> list[str]:
         """Return the lines of the unified diffs of all nodes."""
