@@ -39,6 +39,7 @@ services:
 def operate(meter: Meter, section: Section) -> None:
     """Measure everyday commands, and how long the cluster needs to be healthy after a power cut."""
     last = meter.lab.node_names()[-1]
+    meter.ssh_all("docker pull --quiet python:3-slim")
     section.time(meter, "status", lambda: meter.rpiomega("status"))
     section.time(meter, "deploy", lambda: deploy(meter, "app", {"compose.yaml": APP}, "--node", last), runs=1)
     section.time(meter, "deploy global", lambda: deploy(meter, "everywhere", {"compose.yaml": STACK}), runs=1)
