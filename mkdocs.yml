@@ -80,3 +80,4 @@ nav:
       - explanation/reliability.md
       - security.md
       - explanation/benchmarks.md
+      - explanation/limits.md

@@ -13,6 +13,7 @@ minion.queues:
         L+ {{ omega.minion.queues }} - - - - /run/rpiomega-salt-queues
   cmd.run:
     - name: systemd-tmpfiles --create {{ omega.minion.queues_config }}
-    - onchanges:
+    - unless: test -L {{ omega.minion.queues }} -a -d {{ omega.minion.queues }}
+    - require:
       - file: minion.queues
 {% endif %}

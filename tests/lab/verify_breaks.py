@@ -94,6 +94,11 @@ BREAKS = {
         ["the_minion_is_running_and_enabled"], "systemctl disable salt-minion", "systemctl enable salt-minion"
     ),
     "minion of anybody": Break(["the_minion_pins_the_master_key"], **gone("/etc/salt/minion.d/rpiomega.conf")),
+    "queues on the card": Break(
+        ["the_job_queues_are_in_memory"],
+        "rm /var/cache/salt/minion/queues; mkdir -p /var/cache/salt/minion/queues",
+        "systemd-tmpfiles --create /etc/tmpfiles.d/rpiomega-salt.conf",
+    ),
     "master stopped": Break(
         ["salt_master_runs_only_on_the_master"],
         "systemctl stop salt-master",
