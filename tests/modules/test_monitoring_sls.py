@@ -49,7 +49,8 @@ def compile_sls(tmp_path, machine_grains):
 
 
 def names(chunks, function):
-    return sorted(chunk["name"] for chunk in chunks if f"{chunk['state']}.{chunk['fun']}" == function)
+    matching = [chunk for chunk in chunks if f"{chunk['state']}.{chunk['fun']}" == function]
+    return sorted(name for chunk in matching for name in chunk.get("pkgs", [chunk["name"]]))
 
 
 def test_a_site_that_never_had_monitoring_has_no_states(compile_sls):
