@@ -154,7 +154,9 @@ def goals(results: dict) -> list[tuple[str, float | None, str, str, float]]:
     tunnel = results.get("cloud", {}).get("tunnel", {})
     throughput = tunnel.get("overlay", MISSING) / tunnel.get("bare", MISSING)
     memory = sum(_master_memory(results).values()) or MISSING
-    evening = sum(results.get("evening", {}).get("values", {}).values()) / 60 or MISSING
+    commands = results.get("evening", {}).get("values", {})
+    evening = sum(commands.values()) / 60 or MISSING
+    evening_up = commands.get("up --reboot", MISSING) / 60
     first_drill = value(results, "disk", "first drill") / 60
     return [
         ("Blank nodes to a swarm, against Ansible", setup, "times as long", "at most", 0.9),
@@ -169,6 +171,7 @@ def goals(results: dict) -> list[tuple[str, float | None, str, str, float]]:
         ("A remote task answers after its link has returned", tunnel.get("recovery", MISSING), "s", "at most", 30),
         ("From a mounted disk to a passed drill, in two commands", first_drill, "minutes", "at most", 5),
         ("The first evening at `--cpus 0.2`", evening, "minutes", "at most", 20),
+        ("Its `up`, with Salt's packages and the ingress", evening_up, "minutes", "under", 15),
         *_monitoring_goals(results),
         *_app_goals(results),
         *_compose_goals(results),
