@@ -10,7 +10,8 @@ include:
 {#- Two states, because a recovery defers the first. Services may need the site's packages, such as nfs-common.
 
     All states of a run that have `aggregate` share one run of apt, at the place of the first. Each needs `pkgs`: Salt
-    would drop the first one's `name`. The site's packages are apart, so that a wrong name fails only their state. #}
+    would drop the first one's `name`. Salt ignores their requisites, so a package that needs a file first stays out. So
+    do the site's packages, so that a wrong name fails only their state. #}
 {% for state, names in [('development', omega.packages.development), ('extra', packages)] if names %}
 packages.{{ state }}:
   pkg.installed:

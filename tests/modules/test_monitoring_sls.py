@@ -64,6 +64,12 @@ def test_prometheus_runs_on_the_master_unless_the_site_names_a_node(compile_sls)
     assert names(chunks, "pkg.purged") == ["prometheus"]
 
 
+def test_no_package_is_installed_before_the_drop_in_that_keeps_it_off_the_network(compile_sls):
+    chunks, _ = compile_sls("monitoring", "pi1", monitoring={})
+    installed_early = [chunk for chunk in chunks if chunk.get("aggregate")]
+    assert not set(PACKAGES) & set(names(installed_early, "pkg.installed"))
+
+
 def test_only_packages_that_rpiomega_installed_are_disabled_and_removed(compile_sls):
     assert set(DROP_INS) <= set(names(compile_sls("monitoring", "pi1", monitoring={})[0], "file.managed"))
     assert not set(DROP_INS) & set(names(compile_sls("monitoring", "pi1", PROGRAMS, monitoring={})[0], "file.managed"))
