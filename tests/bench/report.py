@@ -273,7 +273,7 @@ def goals_table(results: dict) -> str:
 
 
 def floors(results: dict) -> list[tuple[str, str, float]]:
-    """Return the floors of goals that may be out of reach: what is measured, its floor, and cost / cost of the floor."""
+    """Return the floors of goals that may be out of reach: what is measured, its floor, and the ratio of the costs."""
 
     def times(name: str, floor: str) -> float:
         return value(results, "cluster", name) / value(results, "cluster", floor)
