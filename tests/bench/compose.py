@@ -60,7 +60,12 @@ printf 'listen bare\\nbind :10000\\nserver app app-web-1.app_default:8000\\n' > 
 pkill -TTOU haproxy
 haproxy -q -D -p /bare.pid -f /bare.cfg
 """
-STOP_BARE_PROXY = "pkill -TTIN --oldest haproxy; kill $(cat /bare.pid)"
+# The supervisor's HAProxy can resume only when nothing listens on its port, which is 2710 in hexadecimal.
+STOP_BARE_PROXY = """\
+kill $(cat /bare.pid)
+while grep -q ":2710 00000000:0000 0A" /proc/net/tcp; do sleep 0.1; done
+pkill -TTIN haproxy
+"""
 
 
 def compose(meter: Meter, section: Section) -> None:
