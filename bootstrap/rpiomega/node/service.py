@@ -30,19 +30,21 @@ _SUMMARY = re.compile(r"^(Starting|Failed to start) |\.service: (Main process ex
 def check(board: Board, unit: str) -> Diff:
     """Return what a unit still needs: to be enabled, started, or restarted because its files have changed."""
     diff = Diff()
-    enabled = False
-    active = False
-    if board.has("systemctl"):
-        values = board.shell.run(["systemctl", "show", "-p", "UnitFileState,ActiveState", unit]).values
-        enabled = values.get("UnitFileState") == "enabled"
-        active = values.get("ActiveState") in ("active", "activating", "reloading")
-    if not enabled:
+    state = _state(board, unit)
+    if state.get("UnitFileState") != "enabled":
         diff.add(f"enable {unit}")
-    if not active:
+    if state.get("ActiveState") not in ("active", "activating", "reloading"):
         diff.add(f"start {unit}")
     elif board.exists(PENDING.format(unit)):
         diff.add(f"restart {unit}")
     return diff
+
+
+def _state(board: Board, unit: str) -> dict[str, str]:
+    """Return a unit's UnitFileState and ActiveState; {} on a board without systemd."""
+    if not board.has("systemctl"):
+        return {}
+    return board.shell.run(["systemctl", "show", "-p", "UnitFileState,ActiveState", unit]).values
 
 
 def restart_later(board: Board, unit: str) -> None:
@@ -67,7 +69,7 @@ def ensure(board: Board, unit: str) -> None:
     """Enable a unit, start or restart it. Raise StepError with the cause from its journal."""
     pending = board.path(PENDING.format(unit))
     board.shell.must(["systemctl", "daemon-reload"], "see this node's log")
-    if board.shell.run(["systemctl", "is-enabled", unit]).last != "enabled":  # `enable` would reload systemd again
+    if _state(board, unit).get("UnitFileState") != "enabled":  # `enable` would reload systemd again
         board.shell.must(["systemctl", "enable", "--quiet", unit], "see this node's log")
     action = "restart" if os.path.exists(pending) else "start"
     result = board.shell.run(["systemctl", action, unit], timeout=START_TIMEOUT)
