@@ -209,8 +209,7 @@ def _power_cut(meter: Meter) -> dict[str, float]:
 
     with ThreadPoolExecutor(lab.nodes) as pool:
         list(pool.map(deploy_server, sorted(waiting), itertools.cycle(lab.node_names())))
-    meter.cut_power()
-    started = time.monotonic()
+    started = meter.cut_power()
 
     def all_answer() -> bool:
         for name in sorted(waiting):

@@ -20,6 +20,7 @@ from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
 TIMEOUT = 3600  # seconds for one command
+SLOW_CPUS = 0.2  # the quota of a node that is as slow as a Pi 3
 # One line for each process: proportional set size in kB (proc_pid_smaps(5)), cgroup, command line.
 PROCESSES = r"""cd /proc; for pid in [0-9]*; do
     echo $(sed -n 's/^Pss: *//p' $pid/smaps_rollup) $(grep ^0:: $pid/cgroup) "$(tr '\0\n' '  ' <$pid/cmdline)"
@@ -82,12 +83,14 @@ class Meter:
         with ThreadPoolExecutor(self.lab.nodes) as pool:
             list(pool.map(lambda node: self.ssh(command, node), self.lab.node_names()))
 
-    def cut_power(self) -> None:
-        """Switch all nodes off, and then on. Do not wait for their boot."""
+    def cut_power(self) -> float:
+        """Switch all nodes off, and then on; return the monotonic time in between. Do not wait for their boot."""
         for container in self._containers.values():
             pi.kill(container)
+        all_off = time.monotonic()
         for container in self._containers.values():
             container.start()
+        return all_off
 
     def on(self, node: str, script: str) -> str:
         """Run a shell script on a node as root, without SSH; return its output."""

@@ -56,7 +56,7 @@ def _serve_site(meter: Meter, workers: dict[str, dict]) -> None:
 
 
 def _salt(meter: Meter, names: list[str]) -> dict[str, float]:
-    """Accept all keys anew, and let the minions work. Return the master's CPU seconds, and the size of a pillar."""
+    """Accept all keys again, and let the minions work. Return the master's CPU seconds, and the size of a pillar."""
 
     def light_minions(action: str) -> dict:
         command = shlex.join([SALT_PYTHON, "-c", LIGHT_MINIONS.read_text(), action, *names])

@@ -53,7 +53,6 @@ def operate(meter: Meter, section: Section) -> None:
         return bool(meter.rpiomega("status"))
 
     with section.attempt("power cut"):
-        meter.cut_power()
-        started = time.monotonic()
+        started = meter.cut_power()
         until(has_returned, RETURN_TIMEOUT, "the app, and a healthy cluster", (LabError, OSError), pause=10)
         section.data["times"]["power cut"] = {"seconds": round(time.monotonic() - started, 1)}

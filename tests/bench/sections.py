@@ -27,7 +27,7 @@ from tests.bench.cloud import cloud
 from tests.bench.compose import compose, computing
 from tests.bench.evening import evening
 from tests.bench.idle import idle
-from tests.bench.meter import Meter, medians, temporary_lab
+from tests.bench.meter import SLOW_CPUS, Meter, medians, temporary_lab
 from tests.bench.minions import minions
 from tests.bench.monitoring import monitoring
 from tests.bench.playbook import Playbook
@@ -37,7 +37,6 @@ from tests.bench.update import update
 
 RUNS = 3
 CHECK_TIMEOUT = 30  # seconds; on a busy host, a node can miss a heartbeat
-SLOW_CPUS = 0.2
 SLOWEST_STATES = 6
 # The agent of the Ansible playbook has Consul's usual port instead of the socket.
 CONSUL_PEERS = """
