@@ -3,6 +3,7 @@
 {% from 'rpiomega/map.jinja' import omega with context %}
 
 {% if opts.file_client != 'local' %}
+{%- set linked = salt['file.is_link'](omega.minion.queues) and salt['file.directory_exists'](omega.minion.queues) %}
 minion.queues:
   file.managed:
     - name: {{ omega.minion.queues_config }}
@@ -13,7 +14,6 @@ minion.queues:
         L+ {{ omega.minion.queues }} - - - - /run/rpiomega-salt-queues
   cmd.run:
     - name: systemd-tmpfiles --create {{ omega.minion.queues_config }}
-    - unless: test -L {{ omega.minion.queues }} -a -d {{ omega.minion.queues }}
-    - require:
+    - {{ 'onchanges' if linked else 'require' }}:
       - file: minion.queues
 {% endif %}
