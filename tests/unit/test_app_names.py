@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 from simulated_apps import SimulatedCluster, record_of, version_of
 
-from omega.apps.version import WebPort
+from omega.apps.plans.deploy import DeployFacts, plan_deploy
+from omega.apps.preflight import NodeReport
+from omega.apps.version import Forward, WebPort
 from rpiomega.actions.deploy.name_search import PortSearch
 from rpiomega.apps import names
 from rpiomega.apps.compose import Project
@@ -80,6 +82,30 @@ def test_a_name_alone_does_not_open_a_private_port_beside_a_published_one(search
 def test_the_option_names_a_published_port_or_that_of_a_container(option, port):
     result = plan(publishing("80:3000", "81:9090"), option, remembered=PAGE)
     assert [candidate.port for candidate in result.candidates] == [port]
+
+
+@pytest.mark.parametrize(
+    ("service", "is_slow", "deployments"),
+    [
+        (publishing("3000:3000"), False, 1),
+        (publishing("3000:3000"), True, 2),
+        (publishing("3000:3000", "9090:9090"), False, 2),
+        ({"network_mode": "host"}, False, 2),
+    ],
+)
+def test_a_new_app_has_its_supervisor_before_any_wait_and_otherwise_gets_it_once(service, is_slow, deployments):
+    cluster = SimulatedCluster()
+    named = record_of(replace(version_of(), forwards=[Forward("web", 3000)]), route="my-shop")
+
+    def find(_node, _version, _targets, timeout):
+        assert cluster.supervisor or not timeout
+        return [] if is_slow and not timeout else [PAGE]
+
+    cluster.web_ports_find = find
+    facts = DeployFacts(cluster.site, cluster.placement, record_of(version_of()), None, NodeReport())
+    plan_deploy(replace(facts, name_search=PortSearch(plan(service), lambda *_: named, yes=True))).run(cluster)
+    assert [call.function for call in cluster.calls].count("deploy_supervisor") == deployments
+    assert (cluster.record, cluster.supervisor, cluster.nodes["a"].installed) == (named, named.compose, named.version)
 
 
 def test_a_node_cannot_choose_another_port(search):

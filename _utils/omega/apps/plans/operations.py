@@ -32,6 +32,9 @@ class NameSearch(Protocol):
     def run(self, cluster: Cluster, record: DeploymentRecord, wait: bool) -> DeploymentRecord:
         """Return the record with the new route, if any. `wait`: the app may still be starting."""
 
+    def run_at_once(self, cluster: Cluster, record: DeploymentRecord) -> DeploymentRecord | None:
+        """Return the result of `run` if that needs neither waiting nor a question; otherwise None."""
+
 
 @dataclass
 class Release(Operation):
@@ -129,7 +132,11 @@ class Release(Operation):
             kind = ROLLED_BACK if result.has_run else NOT_CHANGED
             raise not_deployed(cluster, result.error, result.outcome, result.logs, kind)
         self._activation = result
-        self.commit(cluster, record, wait=not result.error)
+        # A new app that gets its name now needs one deployment of its supervisor, instead of two.
+        is_new = not self.deployed and not self.fallback and not result.error
+        if is_new and self.name_search and (named := self.name_search.run_at_once(cluster, record)):
+            self._use_name(cluster, named)
+        self.commit(cluster, self.record, wait=not result.error)
         return result
 
     def _update_standby(self, cluster: Cluster) -> None:
@@ -150,13 +157,17 @@ class Release(Operation):
         if not self.name_search:
             return
         is_new = not self.fallback or self.fallback.version != self.record.version
-        named = self.name_search.run(cluster, self.record, wait=is_new)
+        self._use_name(cluster, self.name_search.run(cluster, self.record, wait=is_new))
+        self.commit(cluster, self.record, wait=not result.error)
+
+    def _use_name(self, cluster: Cluster, named: DeploymentRecord) -> None:
+        """End the search with its result, and tell the node the routes."""
         needs_routes = named.version != self.record.version
         self.record = named
+        self.name_search = None
         if needs_routes:
             self.outcome = "was deployed"  # also if all else is up to date
             cluster.call(named.node, release.set_routes, named.app_version)
-        self.commit(cluster, named, wait=not result.error)
 
     def _show_what_works(self, cluster: Cluster, result: release.Activation) -> None:
         """Print the URLs of a first version that has failed: its page may have what the failing service lacks."""

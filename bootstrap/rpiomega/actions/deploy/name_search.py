@@ -80,6 +80,14 @@ class PortSearch:
 
         return self._choose(cluster, record, choices)
 
+    def run_at_once(self, cluster: Cluster, record: DeploymentRecord) -> DeploymentRecord | None:
+        """Return the record with the name if the file publishes just one candidate, which already speaks HTTP."""
+        candidate, *others = self.plan.candidates
+        if others or candidate.is_private or candidate.port == web_ports.ANY_PORT:
+            return None
+        choices = self._probe(cluster, record, timeout=0)
+        return self._choose(cluster, record, choices) if choices else None
+
     def _choose(self, cluster: Cluster, record: DeploymentRecord, choices: list[_Choice]) -> DeploymentRecord:
         plan = self.plan
         chosen = next((choice for choice in choices if not choice.candidate.is_private), None)
