@@ -10,7 +10,9 @@ import sys
 import commands
 import pytest
 
+from rpiomega.actions.certificate import ACME_STATES
 from rpiomega.actions.recovery import TOOLS
+from rpiomega.site.document import with_values
 
 pytestmark = pytest.mark.cluster
 
@@ -63,6 +65,19 @@ def test_the_sites_packages_are_installed_once_apt_knows_dockers_repository(call
     site.write_text(site.read_text().replace("extra: []", "extra: [docker-compose-plugin]"))
     low = [chunk["__id__"] for chunk in answer(call("rpiomega-master", "state.show_lowstate"))]
     assert low.index("packages.proxy") < low.index("docker.repository") < low.index("packages.extra")
+
+
+def test_only_the_states_that_the_certificate_applies_depend_on_its_settings(call):
+    def highstate(ingress):
+        site = call.tree / "pillar/site.sls"
+        site.write_text(with_values(site.read_text(), {f"ingress.{key}": value for key, value in ingress.items()}))
+        return [chunk | {"order": 0} for chunk in answer(call("rpiomega-master", "state.show_lowstate"))]
+
+    before = highstate({"address": "192.168.1.9", "domain": "example.org"})
+    after = highstate({"acme.provider": "desec", "acme.email": "me@example.org"})
+    changed = {chunk["__sls__"] for chunk in after if chunk not in before}
+    assert changed
+    assert changed <= set(ACME_STATES)
 
 
 @pytest.mark.parametrize("minion_id", ["rpiomega-master", "rpiomega-4"])

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from test_apply import Cluster
+from test_apply import Cluster, site_text
 
 from omega.core import files, lego_release
 from omega.core.acme import CertificateRecord
@@ -18,6 +18,7 @@ from rpiomega.health.status.gather import gather
 from rpiomega.node.steps.certificate import AwaitCertificate, ReadCertificate, RequestCertificate
 from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
 from rpiomega.node.steps.formula import Formula
+from rpiomega.provision import upload
 from rpiomega.site import load
 from rpiomega.site.dns_providers import parse_credentials
 
@@ -61,6 +62,17 @@ def test_the_dns_record_is_printed_until_it_resolves(cluster, monkeypatch, addre
     result = run(cluster, *OPTIONS)
     assert result.exit_code == 0, result.output
     assert (f"*.example.org  A  {ADDRESS}" in result.output) == is_printed
+
+
+@pytest.mark.parametrize("news", ["", "domain", "edit", "formula"])
+def test_the_highstate_runs_only_if_more_than_the_certificate_is_new(cluster, monkeypatch, news):
+    cluster.served = site_text(ingress={"address": ADDRESS, "domain": "" if news == "domain" else "example.org"})
+    if news == "edit":
+        cluster.edit(ingress={"address": ADDRESS}, swarm={"spec": {"task_history": 3}})
+    if news == "formula":
+        monkeypatch.setattr(upload, "formula_step", lambda *_: Formula("main", "", commit="d" * 40))
+    assert run(cluster, *OPTIONS, "--token-file", "-", stdin="token\n").exit_code == 0
+    assert [bool(call.get("mods")) for call in cluster.calls()] == [not news]
 
 
 def test_a_failed_request_changes_neither_the_site_file_nor_the_cluster(cluster):

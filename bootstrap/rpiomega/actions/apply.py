@@ -117,7 +117,11 @@ def changed_keys(old: dict[str, Any], new: dict[str, Any], patterns: Sequence[st
     before = shared_settings({**old, "nodes": remaining})
     after = shared_settings(new)
     changed = [key for key in after | before if before.get(key) != after.get(key)]
-    return [key for key in changed if any(fnmatch.fnmatchcase(key, pattern) for pattern in patterns)]
+    return [key for key in changed if _matches(key, patterns)]
+
+
+def _matches(key: str, patterns: Sequence[str]) -> bool:
+    return any(fnmatch.fnmatchcase(key, pattern) for pattern in patterns)
 
 
 def require_bootstrapped(session: Session, names: Sequence[str], master: Membership) -> None:
@@ -154,7 +158,7 @@ class Apply:
         self._preflight = Preflight(self.site, session.pool, session.wait)
         self._served: dict[str, Any] = {}  # the master's site file before this run
         self._revocations: list[str] = []  # the labels of the keys that this run revokes
-        self._unsent_formula = False
+        self._has_new_formula = False
 
     def phases(self) -> list[Phase]:
         """Return the phases. All of them also run in a dry run, where they only compare."""
@@ -201,9 +205,8 @@ class Apply:
         inventory = master.step(upload.inventory_step(session), dry_run=True)
         formula = upload.formula_step(session, master.remote, row, inventory)
         outcomes = master.steps([formula, *upload.master_steps(self.site, inventory)], session.dry_run)
-        if session.dry_run:
-            self._unsent_formula = formula.commit not in ("", inventory.formula)
-        elif outcomes[Master].status == "changed":
+        self._has_new_formula = formula.commit not in ("", inventory.formula)
+        if not session.dry_run and outcomes[Master].status == "changed":
             # The master has restarted. The managers' peer calls need the minions' connections.
             row.start("waiting for the minions to reconnect")
             reachable = [name for name in self.names if name in self._preflight.memberships]
@@ -214,6 +217,20 @@ class Apply:
         """Apply the highstate, and set `results`. Call `check` first."""
         self.results = states.apply_highstate(self.session, self.names, self._connect)
         self._warn_about_revocations()
+
+    def apply_edit(self, keys: Sequence[str], sls: Sequence[str]) -> None:
+        """Like `apply`; but if the master has received nothing new besides `keys`, apply only their states `sls`.
+
+        :param keys: patterns for the dotted keys of the site file
+        """
+        old = shared_settings(self._served)
+        new = shared_settings(_local_settings(self.session))
+        edits = [key for key in old | new if old.get(key) != new.get(key)]
+        if self._has_new_formula or not all(_matches(key, keys) for key in edits):
+            self.apply()
+            return
+        mods = ",".join([states.SYNC_MODULES, *sls])
+        self.results = states.apply_highstate(self.session, self.names, self._connect, mods=mods)
 
     def _warn_about_revocations(self) -> None:
         """Name the nodes that this run leaves out. After a lost key, only Salt reaches them."""
@@ -233,7 +250,7 @@ class Apply:
             # Salt's pillar override can add and change keys, but cannot remove them.
             "removed keys": [key for key in shared_settings(self._served) if key not in edited_keys],
             "new secrets for": changed_keys(self._served, edited, SECRET_KEYS),
-            "the new revision of": ["the formula"] if self._unsent_formula else [],
+            "the new revision of": ["the formula"] if self._has_new_formula else [],
         }
         for what, items in omitted.items():
             if items:

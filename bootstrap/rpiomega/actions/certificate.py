@@ -19,6 +19,10 @@ from rpiomega.remote.session import Session
 from rpiomega.site import SiteError, document
 from rpiomega.site.load import parse
 
+# All that changes if `init` has already asked for the domain.
+ACME_KEYS = ("ingress.acme.*",)
+ACME_STATES = ("acme", "ingress.certificate")
+
 
 class CertificateSetup:
     """One run of the command. The request comes first, so a wrong token changes neither the site file nor the cluster.
@@ -86,7 +90,7 @@ class CertificateSetup:
 
     def _apply(self, apply: Apply) -> None:
         started = time.monotonic()
-        apply.apply()
+        apply.apply_edit(ACME_KEYS, ACME_STATES)
         states.print_result(self._session, apply.results, started)
 
     def _check_served(self) -> None:

@@ -122,7 +122,7 @@ def apply_highstate(
     An error on one node, such as a failed SSH connection, is a failure in that node's result.
 
     :param connect: returns the connection for a row, in place of `Session.node`
-    :param arguments: for `state.apply`, such as ``test=True``
+    :param arguments: for `state.apply`, such as ``test=True``, or `mods` for only these states
     :raises Stopped: the user interrupted the run
     """
     runs: dict[str, StateRun] = {}
