@@ -1,6 +1,7 @@
 """With many nodes, the output is a summary that keeps every exception, and no node's work grows with all pairs."""
 
 import io
+import re
 import threading
 
 import pytest
@@ -8,9 +9,14 @@ from rich.console import Console
 
 from omega.core.polling import until
 from rpiomega.actions.upgrade import PlannedStep, format_plan
+from rpiomega.backup.render import print_status
 from rpiomega.errors import NodeError
+from rpiomega.health.dashboard import page
+from rpiomega.health.dashboard.snapshot import Snapshot
 from rpiomega.health.doctor import ports
+from rpiomega.health.finding import Finding
 from rpiomega.health.status import evaluate, render, view
+from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Swarm, SwarmNode, as_seen_by
 from rpiomega.remote import bulk as bulks
 from rpiomega.remote import report
@@ -69,6 +75,33 @@ def test_status_lists_the_managers_and_the_workers_that_stand_out(facts):
     table = output.getvalue().partition("swarm swarm1")[0]
     assert names_in(table) == [*MANAGERS, "pi050", "pi060", "pi070", "pi080"]
     assert table.splitlines()[-1].split()[0] == "193"
+
+
+def test_the_page_folds_away_the_workers_without_a_problem(facts):
+    facts["pi060"].services["salt-minion"] = False
+    del facts["pi070"]
+    site = SITE.model_copy(update={"backup": SITE.backup.model_copy(update={"bucket": "omega-backup"})})
+    html = page.render(Snapshot(view.compose(site, facts, {"pi070": NodeError("no answer")})), live=False)
+    for section in ("nodes", "backups"):
+        shown, folded = re.search(f'<section id="{section}"(.*?)<details>(.*?)</section>', html, re.DOTALL).groups()
+        assert names_in(shown) == [*MANAGERS, "pi060", "pi070"]
+        assert sorted(names_in(shown) + names_in(folded)) == NAMES
+
+
+def test_backup_status_lists_each_node_whose_backup_may_be_incomplete():
+    def saved(**last):
+        return BackupState(now=100, state={"success": 90, "last": {"ok": True, "groups": [], **last}})
+
+    states = {name: saved() for name in NAMES}
+    states["pi010"] = saved(ok=False)
+    states["pi020"] = saved(skipped=[{"name": "volume:db", "why": "on NFS", "hint": "label it"}])
+    states["pi030"] = BackupState()
+    del states["pi040"]
+    output = io.StringIO()
+    findings = [Finding("pi050", "backup", "warning", "too old", "")]
+    print_status(Console(file=output, width=200), NAMES, states, findings, named=["pi060"])
+    assert names_in(output.getvalue()) == ["pi010", "pi020", "pi030", "pi040", "pi050", "pi060"]
+    assert "194" in output.getvalue()
 
 
 def test_workers_report_only_the_servers_and_themselves_and_still_find_each_other(facts):

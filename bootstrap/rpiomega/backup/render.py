@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Collection
 from dataclasses import asdict
 from typing import Any
 
@@ -16,7 +17,7 @@ from rpiomega.health.finding import Finding
 from rpiomega.health.status.cells import backup_cells
 from rpiomega.health.terminal import print_findings
 from rpiomega.node.backup import BackupState
-from rpiomega.remote.report import age, count, size
+from rpiomega.remote.report import MAX_LISTED_NODES, age, count, size
 
 BACKUP_TIMER = "rpiomega-backup.timer"
 States = dict[str, BackupState]  # by node name; an unreachable node is missing
@@ -28,10 +29,19 @@ def status_json(names: list[str], states: States, findings: list[Finding]) -> st
     return json.dumps({"nodes": nodes, "findings": [finding.as_dict() for finding in findings]}, indent=2)
 
 
-def print_status(console: Console, names: list[str], states: States, findings: list[Finding]) -> None:
-    """Print a row for each node, the groups of its last backup, and the findings."""
+def print_status(
+    console: Console, names: list[str], states: States, findings: list[Finding], named: Collection[str] = ()
+) -> None:
+    """Print a row for each node, the groups of its last backup, and the findings.
+
+    :param named: the nodes that get a row of their own even in a large cluster, like those with a problem
+    """
+    exceptions = {*named, *(finding.node for finding in findings)}
+    others = [name for name in names if name not in exceptions and _is_complete(states.get(name))]
+    if len(names) <= MAX_LISTED_NODES:
+        others = []
     table = _table("NODE", "BACKUP", "PROVEN", "NEXT", "ADDED", "TOTAL", "GROUPS", "STORED")
-    nodes = {name: _node_status(states.get(name)) for name in names}
+    nodes = {name: _node_status(states.get(name)) for name in names if name not in others}
     for name, node in nodes.items():
         groups = (node.get("last") or {}).get("groups") or []
         next_run = time.strftime("%Y-%m-%d %H:%M", time.localtime(node["next"])) if node.get("next") else ""
@@ -40,12 +50,37 @@ def print_status(console: Console, names: list[str], states: States, findings: l
             totals = [size(node["bytes_added"]), size(node["bytes_total"]), f"{_count_ok(groups)}/{len(groups)}"]
         stored = size(node["stored"]) if node.get("stored") else ""
         table.add_row(name, *backup_cells(states.get(name)), next_run, *totals, stored)
+    if others:
+        table.add_row(*_summary_row([states[name] for name in others]))
     console.print(table)
     for name, node in nodes.items():
         lines = [*_target_lines(states.get(name)), *group_lines(node.get("last") or {})]
         for line in lines + drill_lines(node.get("drill") or {}):
             console.print(f"{name}: {line}", highlight=False, soft_wrap=True)
     print_findings(console, findings)
+
+
+def _is_complete(backup: BackupState | None) -> bool:
+    """Return whether a node's last backup has succeeded without a warning."""
+    last = (backup.state.get("last") or {}) if backup else {}
+    return bool(last.get("ok")) and not group_lines(last, brief=True)
+
+
+def _summary_row(backups: list[BackupState]) -> list[str]:
+    """Return one row of the status for several nodes: their oldest backup and drill, and the sums."""
+    last_saved = min(backups, key=lambda backup: backup.state.get("success") or 0)
+    last_proven = min(backups, key=lambda backup: backup.state.get("proven") or 0)
+    groups = [group for backup in backups for group in backup.state["last"].get("groups") or []]
+    return [
+        count(len(backups), "other"),
+        backup_cells(last_saved)[0],
+        backup_cells(last_proven)[1],
+        "",
+        size(_total(groups, "bytes_added")),
+        size(_total(groups, "bytes_total")),
+        f"{_count_ok(groups)}/{len(groups)}",
+        size(_total([backup.state for backup in backups], "stored")),
+    ]
 
 
 def print_snapshots(console: Console, by_node: dict[str, list[dict[str, Any]]]) -> None:

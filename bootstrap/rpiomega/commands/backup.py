@@ -92,6 +92,8 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
     """Show each node's last backup and drill, what is and is not backed up, and the size of its repository.
 
     Needs neither B2 nor Salt. Exits with 1 if it finds an error; warnings do not change the exit code.
+
+    Above 12 nodes, those without a problem share one row. For all rows: rpiomega backup status '*'
     """
     names = session.select_backed_up(nodes)
     facts, findings = backups.status(session, names)
@@ -99,7 +101,7 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
         click.echo(render.status_json(names, facts, findings))
     else:
         session.say(f"backups: {backup_targets.summary(session.site, facts)}")
-        render.print_status(session.console, names, facts, findings)
+        render.print_status(session.console, names, facts, findings, named=names if nodes else ())
     if any(finding.severity == "error" for finding in findings):
         raise ChecksFailed
 

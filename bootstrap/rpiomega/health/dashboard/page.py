@@ -127,6 +127,7 @@ def render(snapshot: Snapshot, live: bool, host: str = "") -> str:
         event_days=timeline.DAYS,
         metrics={name: metric for name, metric in gauges.METRICS.items() if name in measured},
         nodes=nodes,
+        folded=_folded_nodes(cluster, nodes, findings),
         backup_targets=backup_targets.summary(cluster.site, cluster.backups),
         backup_days=BACKUP_DAYS,
         backups={
@@ -188,6 +189,17 @@ def _margin(cluster: ClusterView) -> str:
     if not tolerance:
         return f"The cluster does not survive the loss of {'another' if cluster.offline_manager else 'a'} manager."
     return f"The cluster itself survives the loss of {'one node' if tolerance == 1 else f'{tolerance} nodes'}."
+
+
+def _folded_nodes(cluster: ClusterView, nodes: list[NodeRow], findings: list[Finding]) -> set[str]:
+    """Return the nodes whose rows show only on request: in a large cluster, the workers without a problem."""
+    if len(nodes) <= report.MAX_LISTED_NODES:
+        return set()
+    exceptions = {finding.node for finding in findings} | {node.name for node in cluster.site.managers}
+    for node in nodes:
+        if node.severity != "ok" or any(gauge.is_high for gauge in node.current.values()):
+            exceptions.add(node.name)
+    return {node.name for node in nodes} - exceptions
 
 
 def _node_row(snapshot: Snapshot, name: str) -> NodeRow:
