@@ -7,6 +7,7 @@ import itertools
 import re
 import shlex
 import socket
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 RUNS = 3
 RATE = 50  # requests per second
+CLIENTS = 10  # without a limit, a busy host collapses under the requests that it has not answered yet
 SETTLE = 3  # seconds of requests after a command has returned
 NAME = "bench.local"
 COMPOSE = """\
@@ -97,36 +99,40 @@ def apps(meter: Meter, section: Section) -> None:
 
 
 def _count_requests(meter: Meter, action: Callable[[], object]) -> dict[str, float]:
-    """Send RATE requests per second during an action, each on a new connection and without a retry.
+    """Send up to RATE requests per second during an action, each on a new connection and without a retry.
 
     :return: `sent`, `failed`, and `slowest` in seconds
     """
     address = meter.lab.address(ingress.HOST)
+    results: list[tuple[float, str]] = []  # seconds, and the error if any
+    done = threading.Event()
 
-    def request() -> tuple[float, str]:
-        started, problem = time.monotonic(), ""
-        try:
-            ingress.get(address, NAME, meter.lab.ca_file)
-        except LabError as error:
-            problem = f"{time.strftime('%H:%M:%S')} {error}"
-        return time.monotonic() - started, problem
-
-    def act() -> None:
-        action()
-        time.sleep(SETTLE)
+    def client(number: int) -> None:
+        pause = number / RATE
+        while not done.wait(pause):
+            started, problem = time.monotonic(), ""
+            try:
+                ingress.get(address, NAME, meter.lab.ca_file)
+            except LabError as error:
+                problem = f"{time.strftime('%H:%M:%S')} {error}"
+            duration = time.monotonic() - started
+            results.append((duration, problem))
+            pause = max(0, CLIENTS / RATE - duration)
 
     until(lambda: ingress.get(address, NAME, meter.lab.ca_file), 60, NAME, LabError)
-    with ThreadPoolExecutor(10 * RATE) as pool:
-        running, started, sent = pool.submit(act), time.monotonic(), []
-        while not running.done():
-            sent.append(pool.submit(request))
-            time.sleep(max(0, started + len(sent) / RATE - time.monotonic()))
-    running.result()
-    durations, problems = zip(*(future.result() for future in sent))
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        clients = pool.map(client, range(CLIENTS))
+        try:
+            action()
+            time.sleep(SETTLE)
+        finally:
+            done.set()
+        list(clients)
+    durations, problems = zip(*results)
     failures = collections.Counter(filter(None, problems))
     for problem, count in failures.items():
         click.echo(f"  {count} times: {problem}")
-    return {"sent": len(sent), "failed": failures.total(), "slowest": round(max(durations), 2)}
+    return {"sent": len(results), "failed": failures.total(), "slowest": round(max(durations), 2)}
 
 
 def _failover(meter: Meter) -> float:
