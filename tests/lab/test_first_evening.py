@@ -103,3 +103,4 @@ def test_eight_commands_give_an_app_that_a_phone_opens_and_a_passed_drill(make_l
     assert usb_disk.MOUNT_POINT in cluster.on("rpiomega-2", "findmnt --fstab")
     assert "updates: auto" in cluster.must("ps", "web")
     cluster.must("status")
+    cluster.must("verify")

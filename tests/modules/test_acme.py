@@ -128,7 +128,7 @@ def test_a_certificate_is_requested_once_and_a_wrong_token_changes_nothing(secre
     assert names.get_values_for_type(x509.DNSName) == [f"*.{DOMAIN}"]
     assert record.expires == leaf(secrets).not_valid_after_utc.timestamp()
     before = stored(secrets)
-    assert {files.mode_of(path) for path in before} == {0o600}
+    assert {files.mode_of(path) for path in secrets.rglob("*") if path.is_file()} == {0o600}
 
     with pytest.raises(AcmeError, match="error 9109") as caught:
         acme.ensure(secrets, SETTINGS, login("mistyped/token"))

@@ -105,18 +105,18 @@ class CertificateSetup:
         domain = self._ingress.domain
         address = self._ingress.address
         day = time.strftime("%Y-%m-%d", time.localtime(self._record.expires))
-        page = f"https://{session.site.cluster}.{domain}"
+        urls = f"https://APP.{domain}, and the home screen at https://{session.site.cluster}.{domain}"
         session.say("", f"The certificate for *.{domain} is valid until {day}. The master renews it.")
         addresses = _resolve_wildcard(domain)
         if addresses == [address]:
-            session.say(f"*.{domain} resolves to {address}. Your apps are at {page}")
+            session.say(f"*.{domain} resolves to {address}. Your apps are at {urls}")
             return
         session.say(
             f"On this computer, *.{domain} resolves to {', '.join(addresses) or 'nothing'}.",
             "Next: create this record at your DNS provider, without its proxy:",
             f"  *.{domain}  A  {address}",
             f"If the record exists, exempt {domain} from your router's DNS rebind protection.",
-            f"Your apps are then at {page}",
+            f"Your apps are then at {urls}",
         )
 
 
