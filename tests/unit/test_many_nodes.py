@@ -10,6 +10,7 @@ from rich.console import Console
 from omega.core.polling import until
 from rpiomega.actions.upgrade import PlannedStep, format_plan
 from rpiomega.backup.render import print_status
+from rpiomega.commands import services
 from rpiomega.errors import NodeError
 from rpiomega.health.dashboard import page
 from rpiomega.health.dashboard.snapshot import Snapshot
@@ -102,6 +103,13 @@ def test_backup_status_lists_each_node_whose_backup_may_be_incomplete():
     print_status(Console(file=output, width=200), NAMES, states, findings, named=["pi060"])
     assert names_in(output.getvalue()) == ["pi010", "pi020", "pi030", "pi040", "pi050", "pi060"]
     assert "194" in output.getvalue()
+
+
+def test_ps_has_one_line_for_each_port_of_a_service_on_all_nodes():
+    ports = [f"{node.address}:{port}" for port in (53, 9100) for node in SITE.nodes.values()]
+    row = {"name": "agent", "running": 200, "desired": 200, "nodes": NAMES, "ports": ports, "status": ""}
+    _heading, *lines = services._table([row | {"urls": [], "public": [], "data": []}])
+    assert [line.split()[-1] for line in lines] == ["10.0.1.1:53", "10.0.1.1:9100"]
 
 
 def test_workers_report_only_the_servers_and_themselves_and_still_find_each_other(facts):

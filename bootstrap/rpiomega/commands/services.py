@@ -44,13 +44,17 @@ def _table(rows: list[dict[str, Any]]) -> list[str]:
     lines: list[tuple[str, ...]] = [("NAME", "RUNNING", "NODES", "URL", "DATA", "STATUS")]
     for row in rows:
         nodes, status = _with_replica(row) if "replica" in row else (row["nodes"], row["status"])
+        ports = _port_cells(row)
+        if len(nodes) > report.MAX_LISTED_NODES:
+            nodes = [report.count(len(nodes), "node")]
+            ports = _first_address_of_each(ports)
         if row.get("auto_update"):
             status = f"{status}; updates: auto" if status else "updates: auto"
         lines += itertools.zip_longest(
             [row["name"]],
             [f"{row['running']}/{row['desired']}"],
             nodes,
-            _url_cells(row) + _port_cells(row),
+            _url_cells(row) + ports,
             [_data_cell(data, row["nodes"]) for data in row["data"]],
             [status[:MAX_ERROR]],
             fillvalue="",
@@ -73,6 +77,14 @@ def _port_cells(row: dict[str, Any]) -> list[str]:
     return list(row["ports"])
 
 
+def _first_address_of_each(ports: list[str]) -> list[str]:
+    """Return one ADDRESS:PORT for each port: one in host mode is open on every node with a task."""
+    first: dict[str, str] = {}
+    for port in ports:
+        first.setdefault(port.rpartition(":")[2], port)
+    return list(first.values())
+
+
 def _with_replica(row: dict[str, Any]) -> tuple[list[str], str]:
     """Return the cells NODES and STATUS of a replicated app."""
     standby, age, problem = (row["replica"][key] for key in ("standby", "copy_age", "problem"))
@@ -86,7 +98,7 @@ def _data_cell(data: dict[str, Any], task_nodes: list[str]) -> str:
     """Return a mount's name, with its nodes unless they are those of the service's tasks."""
     text = data["source"] or f"{data['target']} (anonymous)"
     if data["nodes"] and data["nodes"] != task_nodes:
-        text += f" on {', '.join(data['nodes'])}"
+        text += f" on {report.node_list(data['nodes'])}"
     return f"{text} (missing)" if data["missing"] else text
 
 

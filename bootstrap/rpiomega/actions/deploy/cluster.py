@@ -40,6 +40,7 @@ from rpiomega.node.steps.apps import ChangeApps, QueryApps, ReadPool
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.relay import Peer, relay
+from rpiomega.remote.report import node_list
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import shell
 
@@ -238,7 +239,7 @@ class SshCluster(Cluster):
         states = {}
         for key, service in result["services"].items():
             if service["nodes"]:
-                states[key] = f"on {', '.join(service['nodes'])}"
+                states[key] = f"on {node_list(service['nodes'])}"
                 self._add_endpoints(endpoints, key, service)
             else:
                 states[key] = "no running task"
