@@ -46,7 +46,7 @@ SCALE = {
     "`rpiomega deploy` of an app": "deploy",
     "`rpiomega deploy` of a service for every node": "deploy global",
     "`rpiomega upgrade --dry-run`": "upgrade plan",
-    "From a power cut of all nodes to a healthy `status`": "power cut",
+    "From a power cut of all nodes to the app's answer, and a `status` without errors": "power cut",
 }
 GROWTH = {
     "`salt-key -A`, s": "accept",

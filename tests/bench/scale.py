@@ -37,7 +37,7 @@ services:
 
 
 def operate(meter: Meter, section: Section) -> None:
-    """Measure everyday commands, and how long the cluster needs to be healthy after a power cut."""
+    """Measure everyday commands, and how long the cluster has errors after a power cut."""
     last = meter.lab.node_names()[-1]
     meter.ssh_all("docker pull --quiet python:3-slim")
     section.time(meter, "status", lambda: meter.rpiomega("status"))
@@ -54,5 +54,5 @@ def operate(meter: Meter, section: Section) -> None:
 
     with section.attempt("power cut"):
         started = meter.cut_power()
-        until(has_returned, RETURN_TIMEOUT, "the app, and a healthy cluster", (LabError, OSError), pause=10)
+        until(has_returned, RETURN_TIMEOUT, "the app, and no error in status", (LabError, OSError), pause=10)
         section.data["times"]["power cut"] = {"seconds": round(time.monotonic() - started, 1)}
