@@ -114,10 +114,13 @@ def accept_phase(session: Session, names: Sequence[str]) -> Phase:
 def changed_keys(old: dict[str, Any], new: dict[str, Any], patterns: Sequence[str]) -> list[str]:
     """Return the dotted keys that match a pattern and were added, changed or removed; not those of removed nodes."""
     remaining = {name: node for name, node in (old.get("nodes") or {}).items() if name in new["nodes"]}
-    before = shared_settings({**old, "nodes": remaining})
+    return [key for key in _edited_keys({**old, "nodes": remaining}, new) if _matches(key, patterns)]
+
+
+def _edited_keys(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
+    before = shared_settings(old)
     after = shared_settings(new)
-    changed = [key for key in after | before if before.get(key) != after.get(key)]
-    return [key for key in changed if _matches(key, patterns)]
+    return [key for key in after | before if before.get(key) != after.get(key)]
 
 
 def _matches(key: str, patterns: Sequence[str]) -> bool:
@@ -223,9 +226,7 @@ class Apply:
 
         :param keys: patterns for the dotted keys of the site file
         """
-        old = shared_settings(self._served)
-        new = shared_settings(_local_settings(self.session))
-        edits = [key for key in old | new if old.get(key) != new.get(key)]
+        edits = _edited_keys(self._served, _local_settings(self.session))
         if self._has_new_formula or not all(_matches(key, keys) for key in edits):
             self.apply()
             return
