@@ -11,6 +11,7 @@ import time
 from typing import IO, TYPE_CHECKING, Any
 
 from omega.backup.errors import ResticError
+from omega.core.files import private
 from omega.docker.engine import api_errors
 
 if TYPE_CHECKING:
@@ -99,7 +100,7 @@ def _write(client: DockerClient, container: Container, command: str, path: str, 
     with api_errors(f"cannot run the dump command of container {container.name}", "see `docker ps`"):
         execution = client.api.exec_create(container.id, dump_argv(command), stdout=True, stderr=True)
         stream = client.api.exec_start(execution["Id"], stream=True, demux=True)
-        with open(path, "wb", opener=_open_private) as file:
+        with open(path, "wb", opener=private) as file:
             for out, err in stream:
                 output = (output + (err or b""))[-_STDERR_TAIL:]
                 if out:
@@ -149,7 +150,3 @@ def _no_space(path: str, name: str) -> ResticError:
     folder = os.path.dirname(path)
     cause = f"not enough space in {folder} for the dump of container {name} ({_RESERVE >> 20} MiB must stay free)"
     return ResticError("no_space", cause, f"see `df -h {folder}`")
-
-
-def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)

@@ -68,9 +68,7 @@ def ensure(secrets: Path, settings: AcmeSettings, credentials: Credentials) -> C
     """
     accounts = secrets / "lego"
     accounts.mkdir(mode=0o700, exist_ok=True)
-    lock_file = accounts / ".lock"
-    lock_file.touch(mode=0o600)
-    with lock_file.open("wb") as lock:
+    with open(accounts / ".lock", "wb", opener=files.private) as lock:
         if not files.try_lock(lock):
             raise AcmeError("busy", "another request for a certificate is running", "try again in a few minutes")
         credentials_file = secrets / "acme" / settings.provider

@@ -134,6 +134,11 @@ def free_name(path: str, end: str = "", exists: Callable[[str], bool] = os.path.
     return name
 
 
+def private(path: str, flags: int) -> int:
+    """An `opener` for `open` that creates a file with mode 0600. Whoever can read a lock file can hold its lock."""
+    return os.open(path, flags, 0o600)
+
+
 def lock(
     file: IO[Any], timeout: float, failure: Failure | Callable[[TimedOut], BaseException | None] | None = None
 ) -> None:

@@ -22,6 +22,7 @@ import zlib
 from pathlib import Path
 
 from omega.core import package
+from omega.core.files import private
 
 PYTHON = "/usr/bin/python3"  # of the units; Salt may have another
 COMPILE_TIMEOUT = 600  # seconds
@@ -59,7 +60,7 @@ def install(files: package.Files, folder: str) -> None:
     for path in (root, versions):
         path.mkdir(parents=True, exist_ok=True)
         path.chmod(0o755)
-    with open(versions / ".lock", "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as lock:
+    with open(versions / ".lock", "wb", opener=private) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         # First, so that repeated failures cannot fill the card.
         _remove_versions(versions, keep=(root / "current").resolve())

@@ -23,7 +23,6 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import functools
 import hashlib
 import hmac
 import json
@@ -68,7 +67,7 @@ class Store:
         _make_directory(self.root)
         os.chmod(self.root, 0o700)
         path = self.root / ".lock"
-        with open(path, "w", encoding="utf-8", opener=functools.partial(os.open, mode=0o600)) as lock:
+        with open(path, "w", encoding="utf-8", opener=core_files.private) as lock:
             core_files.inherit_owner(lock.fileno(), self.root)
             core_files.lock(lock, LOCK_TIMEOUT, _lock_timeout)
             yield

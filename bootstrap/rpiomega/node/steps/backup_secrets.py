@@ -117,7 +117,7 @@ class BackupSecrets(Step[BackupSecretsResult]):
         if not phrase:
             raise StepError(f"{FOLDER}/recovery is missing", backup_kit.INIT)
         # The Salt master updates the record under the same lock (omega.secrets.store).
-        with open(os.open(f"{secrets}/.lock", os.O_WRONLY | os.O_CREAT, 0o600), "w", encoding="utf-8") as lock:
+        with open(f"{secrets}/.lock", "wb", opener=core_files.private) as lock:
             core_files.inherit_owner(lock.fileno(), secrets)
             core_files.lock(lock, LOCK_TIMEOUT, StepError(f"{layout.SECRETS} is locked", "see `lslocks`"))
             record = self._record()
