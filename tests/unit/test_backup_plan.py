@@ -69,7 +69,7 @@ def test_opt_out_applies_only_if_no_other_container_opts_in():
 def test_the_consul_volume_belongs_to_the_consul_group_unless_configured():
     agent = Container("c" * 8, "rpiomega-consul", "running", labels={"rpiomega.spec": "1"}, volumes=("kv",))
     here = facts([volume("kv")], [agent])
-    assert "`consul`" in named(plan(here, BackupSettings("pi1")))["volume:kv"].why
+    assert "volume:kv" not in named(plan(here, BackupSettings("pi1")))
     assert named(plan(here, BackupSettings("pi1", volumes={"kv": "hot"})))["volume:kv"].mode == "hot"
     shared = facts([volume("kv")], [agent, container("b", "kv")])
     assert named(plan(shared, BackupSettings("pi1")))["volume:kv"].mode == "pause"

@@ -37,8 +37,6 @@ def opt_out_reason(volume: Volume, mode: str, users: tuple[Container, ...], sett
         return ""
     if users and all(volume.name in item.exempt for item in users):
         return f"{users[0].exempt[volume.name]} (label {service_data.LABEL})"
-    if managed_by_rpiomega(users):
-        return "data of the Consul agent, which must not be paused; backed up as the group `consul`"
     absolute_patterns = [pattern for pattern in settings.exclude if pattern.lstrip("!").startswith("/")]
     if is_bind(volume.name) and manifest.exclude_matcher(absolute_patterns)(volume.name):
         return "in `backup.exclude`"

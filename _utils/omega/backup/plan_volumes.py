@@ -65,6 +65,8 @@ def plan_volumes(draft: PlanDraft) -> None:
         if is_bind(volume.name) and not _is_service_data(volume, containers, facts, draft):
             draft.binds.pop(volume.name, None)
             continue
+        if managed_by_rpiomega(containers) and volume.name not in settings.volumes:
+            continue  # Consul must not be paused; the master saves its snapshot as the group `consul`
         mode, warnings = mode_of(volume, containers, facts, settings)
         if reason := opt_out_reason(volume, mode, containers, settings):
             draft.skipped.append(SkippedItem(_group_name(volume.name), reason))
