@@ -84,7 +84,7 @@ def read(board: Board) -> BackupState:
     if wrong:
         state = {}
         problem = problem or f"{STATE} is damaged: `{wrong[0]}` has another type"
-    units = {f"{unit}.{kind}": show(board, f"{unit}.{kind}") for unit in UNITS.values() for kind in KINDS}
+    units = show(board, *(f"{unit}.{kind}" for unit in UNITS.values() for kind in KINDS))
     keys = document(board, f"{backup_kit.FOLDER}/{generations.FILE}")[0].get("keys") or {}
     return BackupState(
         now=time.time(),
@@ -121,13 +121,9 @@ def document(board: Board, path: str) -> tuple[dict[str, Any], str]:
     return (found, "") if isinstance(found, dict) else ({}, f"{path} is damaged: it is not an object")
 
 
-def show(board: Board, name: str) -> dict[str, Any]:
-    """Return a unit's state (see `unit`), or {} without systemd."""
-    if not board.has("systemctl"):
-        return {}
-    # Times are printed in the caller's time zone, and --timestamp=unix needs systemd 251.
-    argv = ["systemctl", "show", "-p", ",".join(PROPERTIES), name]
-    return unit(board.shell.run(argv, env={"TZ": "UTC"}).values)
+def show(board: Board, *names: str) -> dict[str, dict[str, Any]]:
+    """Return {name: its state} for these units; see `unit`. Without systemd, each state is {}."""
+    return {name: unit(values) if values else {} for name, values in board.units(names, PROPERTIES).items()}
 
 
 def unit(values: dict[str, str]) -> dict[str, Any]:

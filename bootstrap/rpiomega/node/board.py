@@ -7,14 +7,14 @@ import os
 import shutil
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from omega.core import dropin
 from omega.core.files import free_bytes
 from omega.core.polling import TimedOut, until, with_status
 from rpiomega.node.errors import Cancelled, StepError
-from rpiomega.node.shell import Shell
+from rpiomega.node.shell import Result, Shell
 
 
 def read_file(path: str) -> str | None:
@@ -72,6 +72,17 @@ class Board:
     def has(self, command: str) -> bool:
         """Return whether a command is installed."""
         return self.live and shutil.which(command, path="/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin") is not None
+
+    def units(self, names: Sequence[str], properties: Sequence[str]) -> dict[str, dict[str, str]]:
+        """Return {unit: {property: value}} from one `systemctl show`, with times in UTC; without systemd no values."""
+        output = ""
+        if self.has("systemctl"):
+            # Times are printed in the caller's time zone, and --timestamp=unix needs systemd 251.
+            argv = ["systemctl", "show", "-p", ",".join(properties), *names]
+            output = self.shell.run(argv, env={"TZ": "UTC"}).output
+        # An empty line separates the units, which are in the order of the arguments.
+        blocks = dict(zip(names, output.split("\n\n")))
+        return {name: Result(0, blocks.get(name, "")).values for name in names}
 
     def ask(self, argv: list[str], env: dict[str, str]) -> tuple[int, str]:
         """Run a read-only command; return its exit code and output, as `omega.core.dropin` expects."""

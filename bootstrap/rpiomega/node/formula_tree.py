@@ -1,4 +1,4 @@
-"""The formula on the master: its bare repository, and the version and content of its checkout."""
+"""The formula on the master: its bare repository, the version and content of its checkout, and its site file."""
 
 from __future__ import annotations
 
@@ -32,6 +32,11 @@ def version(board: Board) -> str:
     """Return the version of rpiomega that the board's formula belongs to, "" if it has no formula."""
     found = re.search(rf'(?m)^__version__ = "({VERSION})"', board.read(f"{layout.FORMULA}/{VERSION_FILE}") or "")
     return found[1] if found else ""
+
+
+def served_site(board: Board) -> str:
+    """Return the text of the site file that a board serves as a Salt master, "" if it is none."""
+    return (board.read(layout.SITE_FILE) or "") if board.exists(layout.MASTER_CONFIG) else ""
 
 
 def digest(blobs: dict[str, str]) -> str:

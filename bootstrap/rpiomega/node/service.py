@@ -42,9 +42,7 @@ def check(board: Board, unit: str) -> Diff:
 
 def _state(board: Board, unit: str) -> dict[str, str]:
     """Return a unit's UnitFileState and ActiveState; {} on a board without systemd."""
-    if not board.has("systemctl"):
-        return {}
-    return board.shell.run(["systemctl", "show", "-p", "UnitFileState,ActiveState", unit]).values
+    return board.units([unit], ["UnitFileState", "ActiveState"])[unit]
 
 
 def restart_later(board: Board, unit: str) -> None:
@@ -88,9 +86,7 @@ def check_program(board: Board, unit: str, program: str) -> None:
     A unit in /etc/systemd/system takes precedence over the packaged one, and a drop-in can replace ExecStart
     (systemd.unit(5)).
     """
-    if not board.has("systemctl"):
-        return
-    values = board.shell.run(["systemctl", "show", "-p", "FragmentPath,DropInPaths,ExecStart,LoadState", unit]).values
+    values = board.units([unit], ["FragmentPath", "DropInPaths", "ExecStart"])[unit]
     found = re.search(r"path=(\S+) ;", values.get("ExecStart", ""))
     if not found or found[1] == program:
         return

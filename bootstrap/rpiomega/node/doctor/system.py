@@ -112,8 +112,7 @@ def has_ipvs(board: Board) -> bool:
 def stopped_units(board: Board) -> dict[str, str]:
     """Return unit -> state for those of UNITS that are installed, but neither running nor starting."""
     stopped = {}
-    for unit in UNITS:
-        values = board.shell.run(["systemctl", "show", "-p", "LoadState,ActiveState", unit]).values
+    for unit, values in board.units(UNITS, ["LoadState", "ActiveState"]).items():
         if values.get("LoadState") == "loaded" and values["ActiveState"] not in ("active", "activating"):
             stopped[unit] = values["ActiveState"]
     return stopped

@@ -93,7 +93,7 @@ class BackupStart(Step[BackupStartResult]):
         """Start the unit without waiting; systemd keeps it running if this connection is lost."""
         unit = f"{backup.UNITS[self.what]}.service"
         # Starting a unit in auto-restart waits for the scheduled restart (systemd, service_start: EAGAIN).
-        again = backup.show(self.board, unit).get("sub", "").startswith("auto-restart")
+        again = backup.show(self.board, unit)[unit].get("sub", "").startswith("auto-restart")
         self.board.shell.run(["systemctl", "reset-failed", unit])  # also resets the count of StartLimitBurst=
         command = ["systemctl", "restart" if again else "start", "--no-block", unit]
         self.board.shell.must(command, f"on the node: systemctl status {unit}")
@@ -130,7 +130,7 @@ class BackupFollow(Step[BackupFollowResult]):
         return BackupFollowResult(
             result=last_result(what, state) if new else None,
             journal="" if new else backup.journal(self.board, unit),
-            unit=backup.show(self.board, unit),
+            unit=backup.show(self.board, unit)[unit],
         )
 
     def _wait(self, unit: str) -> None:
@@ -141,7 +141,7 @@ class BackupFollow(Step[BackupFollowResult]):
         def poll() -> tuple[bool, str]:
             nonlocal shown
             progress, _ = backup.document(unlogged, backup.PROGRESS)
-            if backup.running(unlogged, {unit: backup.show(unlogged, unit)}, progress) != self.what:
+            if backup.running(unlogged, backup.show(unlogged, unit), progress) != self.what:
                 return True, ""
             now = {key: progress[key] for key in PROGRESS_KEYS if key in progress}
             now["group"] = ascii(now.get("group", ""))[1:-1]  # a path may have bytes that are no text

@@ -24,7 +24,6 @@ from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
 from rpiomega.node.step import Step
 from rpiomega.node.steps import services
-from rpiomega.node.steps.membership import served_site
 from rpiomega.node.steps.services import Service
 from rpiomega.node.usage import Usage
 
@@ -185,10 +184,10 @@ class ReadClusterStatus(Step[ClusterStatus]):
             nodes=[_node(node) for node in nodes or []],
             deployed=deployed or {},
             consul=consul if swarm.manager else as_seen_by(name, consul),
-            services={unit: self._active(unit) for unit in ("salt-minion", "salt-master")},
+            services=self._salt_units(),
             b2=_b2(self.board.path(B2)),
             saved=saved.state(self.board),
-            site=served_site(self.board),
+            site=formula_tree.served_site(self.board),
             formula_version=version,
             formula_digest=formula_tree.committed_digest(self.board.path(layout.FORMULA)) if version else "",
             file_systems=storage.file_systems(self.board, folders),
@@ -233,10 +232,10 @@ class ReadClusterStatus(Step[ClusterStatus]):
         is_leader = any(node.leader and node.id == swarm.node_id for node in map(_node, nodes))
         return self.ingress if is_leader else ""
 
-    def _active(self, unit: str) -> bool:
-        """Return whether a unit runs or is starting, which takes Salt minutes on a slow board."""
-        state = self.board.shell.run(["systemctl", "show", "--property=SubState", unit]).values.get("SubState")
-        return state in ("start", "running")
+    def _salt_units(self) -> dict[str, bool]:
+        """Return whether each unit runs or is starting, which takes Salt minutes on a slow board."""
+        units = self.board.units(["salt-minion", "salt-master"], ["SubState"])
+        return {name: values.get("SubState") in ("start", "running") for name, values in units.items()}
 
 
 def as_seen_by(name: str, consul: Consul) -> Consul:

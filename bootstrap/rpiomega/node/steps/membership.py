@@ -55,11 +55,6 @@ class Membership:
     secrets: list[str] = field(default_factory=list)
 
 
-def served_site(board: Board) -> str:
-    """Return the text of the site file that a board serves as a Salt master, "" if it is none."""
-    return (board.read(layout.SITE_FILE) or "") if board.exists(layout.MASTER_CONFIG) else ""
-
-
 def provided_secrets(board: Board) -> list[str]:
     """Return the paths of the PROVIDED_SECRETS that have content, and that only their owner can access."""
     folder = Path(board.path(layout.SECRETS))
@@ -94,7 +89,7 @@ class ReadMembership(Step[Membership]):
             swarm=in_swarm(self.board),
             cached_master=saltkeys.fingerprint(self.board.read(saltkeys.CACHED_MASTER)),
             master_finger=saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)),
-            site=served_site(self.board),
+            site=formula_tree.served_site(self.board),
             accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
             formula_version=formula_tree.version(self.board),
             evicted=[
