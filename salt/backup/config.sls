@@ -25,7 +25,8 @@ backup.files:
 backup.repositories:
   backup.repositories_present:
     - name: /etc/rpiomega/backup
-    - server_timeout: {{ 10 if omega.backup.node == grains['id'] else 90 }}
+    {#- Another node may still be installing the server. #}
+    - server_timeout: {{ 10 if omega.backup.node == grains['id'] else 180 }}
     - require:
       - backup: backup.files
 {% endif %}

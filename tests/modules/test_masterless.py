@@ -10,8 +10,11 @@ import sys
 import commands
 import pytest
 
+from omega.core import files
+from rpiomega.actions.backup_disk import DISK_STATES
 from rpiomega.actions.certificate import ACME_STATES
 from rpiomega.actions.recovery import TOOLS
+from rpiomega.backup import phrase
 from rpiomega.site.document import with_values
 
 pytestmark = pytest.mark.cluster
@@ -67,17 +70,30 @@ def test_the_sites_packages_are_installed_once_apt_knows_dockers_repository(call
     assert low.index("packages.proxy") < low.index("docker.repository") < low.index("packages.extra")
 
 
-def test_only_the_states_that_the_certificate_applies_depend_on_its_settings(call):
-    def highstate(ingress):
+@pytest.mark.parametrize(
+    ("edit", "states"),
+    [
+        ({"ingress.acme.provider": "desec", "ingress.acme.email": "me@example.org"}, ACME_STATES),
+        ({"backup.disk": "/mnt/usb", "backup.node": "rpiomega-master"}, DISK_STATES),
+    ],
+    ids=["certificate", "backup init"],
+)
+def test_a_command_applies_all_states_that_depend_on_its_edit(call, tmp_path, edit, states):
+    def write(values):
         site = call.tree / "pillar/site.sls"
-        site.write_text(with_values(site.read_text(), {f"ingress.{key}": value for key, value in ingress.items()}))
-        return [chunk | {"order": 0} for chunk in answer(call("rpiomega-master", "state.show_lowstate"))]
+        site.write_text(with_values(site.read_text(), values))
 
-    before = highstate({"address": "192.168.1.9", "domain": "example.org"})
-    after = highstate({"acme.provider": "desec", "acme.email": "me@example.org"})
-    changed = {chunk["__sls__"] for chunk in after if chunk not in before}
+    def chunks(*arguments):
+        return [chunk | {"order": 0} for chunk in answer(call("rpiomega-master", *arguments))]
+
+    for name, text in {"backup/recovery": phrase.generate(), "monitoring/ping": "https://example.org/ping"}.items():
+        files.write(f"{tmp_path}/secrets/{name}", text, 0o600)
+    write({"ingress.address": "192.168.1.9", "ingress.domain": "example.org", "monitoring.heartbeat": "ping"})
+    before = chunks("state.show_lowstate")
+    write(edit)
+    changed = {chunk["__id__"] for chunk in chunks("state.show_lowstate") if chunk not in before}
     assert changed
-    assert changed <= set(ACME_STATES)
+    assert changed <= {chunk["__id__"] for chunk in chunks("state.show_low_sls", ",".join(states))}
 
 
 @pytest.mark.parametrize("minion_id", ["rpiomega-master", "rpiomega-4"])

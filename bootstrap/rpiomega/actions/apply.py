@@ -230,8 +230,7 @@ class Apply:
         if self._has_new_formula or not all(_matches(key, keys) for key in edits):
             self.apply()
             return
-        mods = ",".join([states.SYNC_MODULES, *sls])
-        self.results = states.apply_highstate(self.session, self.names, self._connect, mods=mods)
+        self.results = states.apply_highstate(self.session, self.names, self._connect, mods=states.mods(sls))
 
     def _warn_about_revocations(self) -> None:
         """Name the nodes that this run leaves out. After a lost key, only Salt reaches them."""

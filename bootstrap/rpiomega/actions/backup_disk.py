@@ -20,6 +20,10 @@ from rpiomega.remote.session import Session
 from rpiomega.site import SiteError
 from rpiomega.site.load import parse
 
+# What `set_up` changes in the site file, and the states that depend on it.
+DISK_KEYS = ("backup.disk", "backup.node")
+DISK_STATES = ("backup", "dashboard", "monitoring", "alerts")
+
 
 def mount_usb_disk(session: Session) -> DiskLocation | None:
     """Find the one unused USB disk of the nodes at home, ask, and mount it. Its files stay.
@@ -31,6 +35,8 @@ def mount_usb_disk(session: Session) -> DiskLocation | None:
     session.require_confirmable()
     node, disk = choose_disk(_list_usb_disks(session))
     session.say(f"To mount at {usb_disk.MOUNT_POINT} for the backups: {_describe(node, disk)}. Its files stay.")
+    if session.site.backup.disk:
+        session.say(f"Until now, the backups go to {session.site.backup_node}:{session.site.backup.disk}.")
     if not session.confirm():
         return None
     with about_node(node):
@@ -90,7 +96,7 @@ def set_up(session: Session, location: DiskLocation) -> bool:
 
     def apply_states() -> None:
         started = time.monotonic()
-        apply.apply()
+        apply.apply_edit(DISK_KEYS, DISK_STATES)
         states.print_result(session, apply.results, started)
 
     phases = [

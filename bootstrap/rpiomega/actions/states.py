@@ -94,9 +94,14 @@ def _call(node: Node, **arguments: Any) -> StateRun:
     return parse(returned)
 
 
+def mods(names: Sequence[str]) -> str | None:
+    """Return the argument `mods` of `state.apply` for these SLS names; None, which is the highstate, for none."""
+    return ",".join([SYNC_MODULES, *names]) if names else None
+
+
 def apply_states(node: Node, names: Sequence[str] = (), **arguments: Any) -> StateRun:
     """Apply the named states on one node, by default the highstate. Raise NodeError if a state fails."""
-    run = _call(node, mods=",".join([SYNC_MODULES, *names]) if names else None, **arguments)
+    run = _call(node, mods=mods(names), **arguments)
     if failures := run.failures:
         first = failures[0]
         more = f" (and {len(failures) - 1} more)" if len(failures) > 1 else ""
@@ -198,13 +203,14 @@ def summary(runs: dict[str, StateRun], dry_run: bool = False) -> str:
     return f"{report.count(len(runs), 'node')}, {total}: {', '.join(counts)}"
 
 
-def print_result(session: Session, runs: dict[str, StateRun], started: float) -> None:
+def print_result(session: Session, runs: dict[str, StateRun], started: float, changes: bool = True) -> None:
     """Print the `lines` and the `summary` of a run that began at the monotonic time `started`.
 
+    :param changes: list them, and do not only count them
     :raises ChecksFailed: a node has a failure
     """
     totals = f"{summary(runs, session.dry_run)} in {time.monotonic() - started:.0f} s"
-    session.say(*lines(runs, session.dry_run), f"{totals}; logs: {session.log_folder}")
+    session.say(*lines(runs, session.dry_run, changes), f"{totals}; logs: {session.log_folder}")
     if failed_nodes(runs):
         raise ChecksFailed
 
