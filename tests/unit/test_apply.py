@@ -178,6 +178,18 @@ def test_up_includes_the_master(cluster, monkeypatch):
     assert boards == [["pi1", "pi3"]] * 2
 
 
+@pytest.mark.parametrize(("domain", "command"), [("", "deploy"), ("example.org", "certificate")])
+def test_up_ends_with_its_warnings_and_the_next_command(cluster, monkeypatch, domain, command):
+    for phase in ("bootstrap_phase", "accept_phase"):
+        monkeypatch.setattr(apply, phase, lambda *_, **__: Phase("", lambda: None))
+    cluster.edit(ingress={"address": "10.0.0.9", "domain": domain})
+    cluster.node.answers["state.apply"] = state("routine", changes={"new": 1}) | state("clock", warnings=["is late"])
+    done = CliRunner().invoke(cli.main, ["up", "--site", str(cluster.site_file), "--log-dir", str(cluster.folder)])
+    assert "is late" in done.stdout
+    assert "routine" not in done.stdout
+    assert f"rpiomega {command}" in done.stdout.splitlines()[-1]
+
+
 def test_the_same_failure_on_several_nodes_is_one_entry_without_its_dependents(cluster):
     def fail(node, _arguments):
         if node.remote.name == "pi3":

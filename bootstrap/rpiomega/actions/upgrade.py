@@ -110,8 +110,7 @@ class ClusterUpgrade:
     def _print_plan(self) -> None:
         session = self._session
         site = session.site.model_dump(mode="json", include=VERSION_SECTIONS) if self._send_site_file() else None
-        with about_node(self._master):
-            result = self._call(self._node, test=True, site=site, read_only=True)
+        result = self._plan(site)
         session.say(*format_plan(result.steps, [name for name in session.site.nodes if name not in self._options.skip]))
         for warning in result.warnings:
             session.warn(f"warning: {warning}")
@@ -119,6 +118,16 @@ class ClusterUpgrade:
             session.warn(f"cannot start: {problem.message}", f"  next: {problem.hint}")
         if result.problems:
             raise ChecksFailed
+
+    def _plan(self, site: dict[str, Any] | None) -> UpgradeResult:
+        """Return the master's plan. That can take minutes, so a progress row shows that it still runs."""
+        results = []
+
+        def plan(row: Row) -> None:
+            results.append(self._call(Node(self._node.remote, row.event), test=True, site=site, read_only=True))
+
+        self._session.run([self._master], plan, quiet=True).check()
+        return results[0]
 
     def _upgrade(self) -> None:
         # In a worker, so that the master's last lines are still printed after Ctrl-C.

@@ -43,4 +43,15 @@ def up(session: Session, nodes: tuple[str, ...], reboot: bool) -> None:
     """
     started = time.monotonic()
     inventory.refresh(session)
-    states.print_result(session, action.up(session, session.select(nodes), reboot), started)
+    # A new board has over a hundred changes, which would hide the warnings. The logs list them.
+    states.print_result(session, action.up(session, session.select(nodes), reboot), started, changes=False)
+    if not nodes:
+        _print_next_step(session)
+
+
+def _print_next_step(session: Session) -> None:
+    ingress = session.site.ingress
+    if ingress.domain and not ingress.acme.provider:
+        session.say(f"next: rpiomega certificate{session.site_option}")
+    elif session.site.swarm.enabled:
+        session.say(f"to run an app: rpiomega deploy compose.yaml{session.site_option}")

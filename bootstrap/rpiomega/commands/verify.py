@@ -17,7 +17,7 @@ from rpiomega.remote.session import Session
 @options.connection(wait=15)
 @options.as_json
 @click.option("--only", default="", metavar="WORDS", help="Run only the checks that match, as with pytest's -k.")
-@click.option("--verbose", "-v", is_flag=True, help="Also list the checks that passed.")
+@click.option("--verbose", "-v", is_flag=True, help="List all checks, and why some do not apply.")
 @click.option("--list", "as_list", is_flag=True, help="Only print the table of all checks.")
 @options.pass_session
 def verify(session: Session, nodes: tuple[str, ...], only: str, verbose: bool, as_list: bool) -> None:

@@ -29,7 +29,7 @@ def text(out: Console, results: dict[str, NodeResult], verbose: bool = False) ->
             line(f"  hint: {node.error.hint}")
             continue
         counts = Counter(check.result for check in node.checks)
-        numbers = f"{counts['ok']} checks passed, {counts['failed']} failed, {counts['skipped']} skipped"
+        numbers = f"{counts['ok']} checks passed, {counts['failed']} failed, {counts['skipped']} not applicable"
         line(f"{'ok' if node.ok else 'FAILED'}: {numbers}", "green" if node.ok else "red")
         for check in node.failed:
             line(f"  failed: {check.state}: {check.description}")
