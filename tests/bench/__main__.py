@@ -18,7 +18,8 @@ from tests.bench import report
 from tests.bench.meter import Meter, temporary_lab
 from tests.bench.sections import SECTIONS, Section
 
-ON_ANY_LAB = ("apps", "computing", "compose", "update", "monitoring", "idle")  # the others need blank nodes
+# The other sections need blank nodes.
+ON_ANY_LAB = ("apps", "computing", "compose", "throughput", "update", "monitoring", "idle")
 
 
 @click.command()
@@ -62,7 +63,7 @@ def run_section(name: str, nodes: int | None) -> dict:
             f"bench{name}",
             nodes=nodes or default_nodes,
             salt=state.Lab.salt if name == "disk" else "pip",
-            ingress=name in ("apps", "compose", "replication", "idle"),
+            ingress=name in ("apps", "compose", "throughput", "replication", "idle"),
             registry=name == "update",
         )
     section = Section(

@@ -1,4 +1,4 @@
-"""The sections `compose` and `computing` of `make bench`: an app against plain Compose and a stack, and Dask."""
+"""The sections `compose`, `throughput` and `computing`: an app against plain Compose and a stack, and Dask."""
 
 from __future__ import annotations
 
@@ -69,16 +69,21 @@ pkill -TTIN haproxy
 
 
 def compose(meter: Meter, section: Section) -> None:
-    """Measure an app's redeployment, its throughput and its supervisor, and twenty apps after a power cut."""
+    """Measure an app's redeployment, and twenty apps after a power cut."""
     _set_up(meter)
     meter.rpiomega("ca", "--out", str(meter.lab.ca_file))
     section.data["values"] = values = {}
     with section.attempt("redeploy"):
         values |= _redeploy(meter)
-    with section.attempt("throughput"):
-        values |= _throughput(meter)
     with section.attempt("power cut"):
         values |= _power_cut(meter)
+
+
+def throughput(meter: Meter, section: Section) -> None:
+    """Measure an app's responses against those of a stack, and the memory of its supervisor."""
+    _set_up(meter)
+    meter.rpiomega("ca", "--out", str(meter.lab.ca_file))
+    section.data["values"] = _throughput(meter)
 
 
 def computing(meter: Meter, section: Section) -> None:

@@ -87,13 +87,15 @@ COMPOSE = {
     "With `docker compose up --build --wait` on the node, s": "plain redeploy",
     "Downtime with `rpiomega deploy`, s": "app downtime",
     "Downtime with plain Compose, s": "plain downtime",
+    "Twenty apps answer after a power cut of all nodes, s": "return",
+}
+THROUGHPUT = {
     "Small responses per second from an app": "app small",
     "The same through a bare TCP proxy in place of its supervisor's": "bare small",
     "Small responses per second from a stack": "stack small",
     "Responses of 20 MiB per second from an app": "app large",
     "Responses of 20 MiB per second from a stack": "stack large",
     "Memory of a supervisor with a route, MB": "supervisor",
-    "Twenty apps answer after a power cut of all nodes, s": "return",
 }
 UPDATE = {
     "Downtime with `docker compose up`, s": "plain",
@@ -187,6 +189,7 @@ def _values(results: dict, section: str, rows: dict[str, str]) -> str:
 
 def _compose_goals(results: dict) -> list[tuple[str, float, str, str, float]]:
     values = collections.defaultdict(lambda: MISSING, results.get("compose", {}).get("values", {}))
+    values.update(results.get("throughput", {}).get("values", {}))
     longer = {key: values[f"app {key}"] - values[f"plain {key}"] for key in ("redeploy", "downtime")}
     ratio = {key: values[f"app {key}"] / values[f"stack {key}"] for key in ("small", "large")}
     return [
@@ -285,7 +288,7 @@ def floors(results: dict) -> list[tuple[str, str, float]]:
     return [
         ("`rpiomega apply`", "`salt-call state.apply` over SSH, on all nodes", times("apply", "salt-call apply")),
         ("`rpiomega status`", "`docker node ls` over SSH, on all nodes", times("status", "all node ls")),
-        ("A small response of an app", "A TCP proxy that only copies", sizes("compose", "bare small", "app small")),
+        ("A small response of an app", "A TCP proxy that only copies", sizes("throughput", "bare small", "app small")),
         ("Memory of Traefik", "A Traefik without providers or requests", sizes("apps", "ours", "bare")),
     ]
 
@@ -360,7 +363,7 @@ def markdown(results: dict) -> str:
         "Light minions": [images.get("growth"), _growth(results)],
         "Memory": [images.get("memory"), _columns("MiB", memory)],
         "A cloud node": [times(CLOUD, WALL), _columns("", tunnel)],
-        "Apps under Compose": [_values(results, "compose", COMPOSE)],
+        "Apps under Compose": [_values(results, "compose", COMPOSE), _values(results, "throughput", THROUGHPUT)],
         "An update": [_values(results, "update", UPDATE)],
         "A replicated app": [_values(results, "replication", REPLICATION)],
         "Computing": [_values(results, "computing", COMPUTING)],

@@ -24,7 +24,7 @@ from rpiomega_lab.engine import LabError
 from tests.bench.apps import apps
 from tests.bench.backup_disk import disk
 from tests.bench.cloud import cloud
-from tests.bench.compose import compose, computing
+from tests.bench.compose import compose, computing, throughput
 from tests.bench.evening import evening
 from tests.bench.idle import idle
 from tests.bench.meter import SLOW_CPUS, Meter, medians, temporary_lab
@@ -146,6 +146,7 @@ SECTIONS = {
     "apps": (apps, 3),
     "computing": (computing, 3),
     "compose": (compose, 3),
+    "throughput": (throughput, 3),
     "disk": (disk, 3),
     "update": (update, 3),
     "monitoring": (monitoring, 3),
