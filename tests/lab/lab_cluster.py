@@ -254,3 +254,21 @@ def poll(what, timeout, probe):
         assert time.monotonic() < deadline, f"waited {timeout} s in vain for {what}; last seen: {seen!r}"
         time.sleep(0.5)
     return seen
+
+
+class InstalledCluster(Cluster):
+    """A cluster whose commands run `program` without --site: they find the site that `init` has registered."""
+
+    def __init__(self, lab, program):
+        super().__init__(lab)
+        self.program = str(program)
+
+    def command(self, *arguments):
+        return [self.program, *arguments]
+
+    @property
+    def environment(self):
+        inherited = {name: value for name, value in super().environment.items() if name != "RPIOMEGA_SITE"}
+        # An owner has installed Compose. `make test` may have only the one beside this Python, as on Debian 12.
+        path = os.pathsep.join([inherited["PATH"], os.path.dirname(sys.executable)])
+        return inherited | {"XDG_CONFIG_HOME": str(self.lab.folder / "config"), "PATH": path}

@@ -3,16 +3,18 @@
 Options stand in for the answers that an owner types. The site file also gets the addresses of the lab's stand-ins.
 """
 
+import contextlib
 import json
 import re
 import shlex
 import time
 from pathlib import Path
 
+import installed
 import pebble
 import pytest
 import yaml
-from lab_cluster import Cluster
+from lab_cluster import InstalledCluster
 
 from rpiomega_lab import ingress, usb_disk
 
@@ -59,7 +61,8 @@ def init(evening):
     answers = [f"--host={lab.leased_address(name)}" for name in lab.node_names()]
     answers += [f"--cluster={lab.name}", f"--first-address={lab.node_address(evening.cluster.master)}"]
     answers += [f"--ingress={lab.address(ingress.HOST)}", f"--domain={DOMAIN}", f"--key={lab.key}.pub"]
-    evening.run_next(*answers)
+    with contextlib.chdir(lab.folder):
+        evening.run_next(*answers)
     for key in ("cluster", "nodes", "ingress"):
         del stand_ins[key]
     evening.cluster.edit_site(**stand_ins, ingress={"acme": pebble.SETTINGS})
@@ -78,14 +81,14 @@ def get_certificate(evening, folder):
 
 @pytest.mark.usefixtures("restic")
 def test_eight_commands_give_an_app_that_a_phone_opens_and_a_passed_drill(make_lab, tmp_path, monkeypatch):
-    cluster = Cluster(make_lab("evening", 3, ingress=True))
+    cluster = InstalledCluster(make_lab("evening", 3, ingress=True), installed.install(tmp_path / "installed"))
     usb_disk.plug_in(cluster.lab, "rpiomega-2")
     monkeypatch.chdir(tmp_path)
     (tmp_path / "web").mkdir()
     (tmp_path / "web/compose.yaml").write_text(COMPOSE_FILE)
     evening = Evening(cluster)
     assert len(evening.remaining) <= 8
-    assert evening.remaining.pop(0) == ["uv", "tool", "install", "."]  # the journey installs the wheel
+    assert evening.remaining.pop(0) == ["uv", "tool", "install", "."]  # `installed` has done the same
 
     init(evening)
     evening.run_next()  # up

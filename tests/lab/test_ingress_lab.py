@@ -1,6 +1,6 @@
 """The ingress, its address and its names on three managers. The tests are steps, in their order.
 
-RPIOMEGA_LAB may name a cluster of `lab up --ingress`. The last step leaves it as it was.
+RPIOMEGA_LAB may name a cluster of `lab up --ingress` without apps. The last step leaves it as it was.
 """
 
 import json

@@ -17,7 +17,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -31,7 +30,7 @@ import pytest
 import thief
 import yaml
 from failover_reports import FailoverReports
-from lab_cluster import BUCKET, NEWER, OLDER, Cluster, run
+from lab_cluster import BUCKET, NEWER, OLDER, InstalledCluster, run
 from ntfy import TOPIC, Ntfy
 from public_keys import public_key
 
@@ -140,24 +139,6 @@ mkfs.ext4 -q /var/lib/photos.img 64M
 echo '/var/lib/photos.img /mnt/photos ext4 loop,nofail 0 2' >> /etc/fstab
 mount --mkdir /mnt/photos
 """
-
-
-class InstalledCluster(Cluster):
-    """A cluster whose commands run `program` without --site: they find the site that `init` has registered."""
-
-    def __init__(self, lab, program):
-        super().__init__(lab)
-        self.program = str(program)
-
-    def command(self, *arguments):
-        return [self.program, *arguments]
-
-    @property
-    def environment(self):
-        inherited = {name: value for name, value in super().environment.items() if name != "RPIOMEGA_SITE"}
-        # An owner has installed Compose. `make test` may have only the one beside this Python, as on Debian 12.
-        path = os.pathsep.join([inherited["PATH"], os.path.dirname(sys.executable)])
-        return inherited | {"XDG_CONFIG_HOME": str(self.lab.folder / "config"), "PATH": path}
 
 
 @pytest.fixture(scope="module")
