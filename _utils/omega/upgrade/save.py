@@ -10,6 +10,7 @@ import time
 from omega.consul import snapshot
 from omega.consul.client import Client
 from omega.core.errors import Failure
+from omega.core.files import private
 from omega.swarm.api import Engine
 
 FOLDER = "/var/lib/rpiomega/upgrade"
@@ -43,7 +44,7 @@ def swarm(engine: Engine, folder: str = FOLDER) -> str:
     source = os.path.join(engine.local().data_root, "swarm")
     path = _path(folder, "swarm", "tar.gz")
     try:
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        with open(path, "wb", opener=private) as file:
             with tarfile.open(fileobj=file, mode="w:gz", compresslevel=1) as archive:
                 archive.add(source, "swarm", filter=_without_sockets)
             file.flush()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import sys
 import threading
@@ -21,6 +20,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from omega.core.files import private
 from rpiomega.errors import NodeError, NodesFailed, Stopped
 from rpiomega.remote import titles
 from rpiomega.remote.report import MAX_LISTED_NODES, escaped, node_list
@@ -49,8 +49,7 @@ class Log:
                 self.path.replace(f"{self.path}.1")
         entry = "\n  ".join(map(escaped, text[:MAX_LOG_SIZE].split("\n")))
         try:
-            handle = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-            with open(handle, "a", encoding="utf-8") as file:
+            with open(self.path, "a", encoding="utf-8", opener=private) as file:
                 file.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {entry}\n")
         except OSError as error:
             self.error = error.strerror or str(error)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Union
 
 from omega.apps import record_store
 from omega.core import compose_file
+from omega.core.files import private
 from omega.swarm.api import SwarmError
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ class Files:
     def _prepare(self, item: str | dict[str, Any], number: int) -> str:
         if isinstance(item, dict):
             path = os.path.join(self.root, f".compose-{number}.yml")
-            with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as file:
+            with open(path, "x", encoding="utf-8", opener=private) as file:
                 # JSON keeps `1e3`, `on` and `22:22` as strings in every parser.
                 file.write(compose_file.dumps(_plain(item)))
             return path
