@@ -9,7 +9,6 @@ from rpiomega.actions.backup import read_states
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import RestoreRequest
 from rpiomega.errors import BadInput, on_interrupt
-from rpiomega.remote.bulk import Row
 from rpiomega.remote.session import Session
 
 
@@ -45,10 +44,4 @@ def restore(session: Session, node: str, request: RestoreRequest) -> dict[str, A
 
 def run(session: Session, node: str, request: RestoreRequest) -> dict[str, Any]:
     """Run or preview a restore without a question, and return its report. Raise NodesFailed."""
-    result: dict[str, Any] = {}
-
-    def work(row: Row) -> None:
-        result.update(restores.run(session, row, request))
-
-    session.run([node], work, quiet=True).check()
-    return result
+    return session.run_one(node, lambda row: restores.run(session, row, request))

@@ -121,17 +121,15 @@ class ClusterUpgrade:
 
     def _plan(self, site: dict[str, Any] | None) -> UpgradeResult:
         """Return the master's plan. That can take minutes, so a progress row shows that it still runs."""
-        results = []
 
-        def plan(row: Row) -> None:
-            results.append(self._call(Node(self._node.remote, row.event), test=True, site=site, read_only=True))
+        def plan(row: Row) -> UpgradeResult:
+            return self._call(Node(self._node.remote, row.event), test=True, site=site, read_only=True)
 
-        self._session.run([self._master], plan, quiet=True).check()
-        return results[0]
+        return self._session.run_one(self._master, plan)
 
     def _upgrade(self) -> None:
         # In a worker, so that the master's last lines are still printed after Ctrl-C.
-        self._session.run([self._master], self._run_to_completion, quiet=True).check()
+        self._session.run_one(self._master, self._run_to_completion)
         self._session.say("upgrade complete")
 
     def _run_to_completion(self, row: Row) -> None:

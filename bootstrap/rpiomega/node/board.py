@@ -14,7 +14,7 @@ from omega.core import dropin
 from omega.core.files import free_bytes
 from omega.core.polling import TimedOut, until, with_status
 from rpiomega.node.errors import Cancelled, StepError
-from rpiomega.node.shell import Result, Shell
+from rpiomega.node.shell import Shell, parse_values
 
 
 def read_file(path: str) -> str | None:
@@ -82,7 +82,7 @@ class Board:
             output = self.shell.run(argv, env={"TZ": "UTC"}).output
         # An empty line separates the units, which are in the order of the arguments.
         blocks = dict(zip(names, output.split("\n\n")))
-        return {name: Result(0, blocks.get(name, "")).values for name in names}
+        return {name: parse_values(blocks.get(name, "")) for name in names}
 
     def ask(self, argv: list[str], env: dict[str, str]) -> tuple[int, str]:
         """Run a read-only command; return its exit code and output, as `omega.core.dropin` expects."""

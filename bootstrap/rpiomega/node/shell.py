@@ -35,8 +35,13 @@ class Result:
 
     @property
     def values(self) -> dict[str, str]:
-        """Return the lines KEY=VALUE, as `systemctl show` and `timedatectl show` print them."""
-        return dict(line.split("=", 1) for line in self.output.splitlines() if "=" in line)
+        """Return `parse_values` of the output."""
+        return parse_values(self.output)
+
+
+def parse_values(text: str) -> dict[str, str]:
+    """Return the lines KEY=VALUE, as `systemctl show` and `timedatectl show` print them."""
+    return dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
 
 
 class Shell:

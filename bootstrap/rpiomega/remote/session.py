@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Collection, Iterable
 from functools import cached_property
 from pathlib import Path
+from typing import TypeVar
 
 from rich.console import Console
 
@@ -22,6 +23,8 @@ from rpiomega.remote.ssh import Pool, Settings, SshError
 from rpiomega.site import Site, instances, load, selection
 from rpiomega.site.board import Users
 from rpiomega.site.load import unknown_node
+
+Result = TypeVar("Result")
 
 
 @dataclasses.dataclass
@@ -179,6 +182,12 @@ class Session:
         if not bulk.run(work, self.pool.cancel):
             bulk.check()
         return bulk
+
+    def run_one(self, name: str, work: Callable[[Row], Result]) -> Result:
+        """Return `work(row)` for one node, with progress as for a query. Raise NodesFailed or Stopped."""
+        results = []
+        self.run([name], lambda row: results.append(work(row)), quiet=True).check()
+        return results[0]
 
     def bulk(self, names: Iterable[str], *, quiet: bool = False, all_at_once: bool = False) -> Bulk:
         """Return a Bulk that has not run yet, for callers that need more control than `run` gives.

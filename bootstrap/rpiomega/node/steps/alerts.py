@@ -17,6 +17,7 @@ from rpiomega.node.step import Action, Step
 
 UNIT, PROMETHEUS_UNIT = "rpiomega-alertmanager", "rpiomega-prometheus"
 LOG_HINT = f"on the monitoring node: sudo journalctl -u {UNIT}"
+STARTED = "ActiveEnterTimestampMonotonic"  # a unit's property, in microseconds
 REQUEST_TIMEOUT = 10.0  # seconds
 DELIVERY_TIMEOUT = 60.0  # seconds; Alertmanager abandons a notification after its group_interval, 30 s
 ERROR_WINDOW = 75.0  # seconds; Alertmanager logs an undelivered notification again in each group_interval
@@ -59,20 +60,14 @@ class ReadMonitoringHealth(Step[MonitoringHealth]):
             units.append(PROMETHEUS_UNIT)
         if self.has_alertmanager:
             units.append(UNIT)
-        states = self.board.shell.run(["systemctl", "is-active", *units]).output.split()
-        stopped = [unit for unit, state in zip(units, states) if state not in ("active", "reloading")]
+        states = self.board.units(units, ["ActiveState", STARTED])
+        stopped = [unit for unit in units if states[unit].get("ActiveState") not in ("active", "reloading")]
+        is_recording = self.has_prometheus and PROMETHEUS_UNIT not in stopped
         return MonitoringHealth(
             stopped=stopped,
             errors=_logged_errors(self.board, time.time() - ERROR_WINDOW) if self.has_alertmanager else {},
-            stale=self._stale() if self.has_prometheus and PROMETHEUS_UNIT not in stopped else "",
+            stale=_stale(int(states[PROMETHEUS_UNIT][STARTED]) / 1e6) if is_recording else "",
         )
-
-    def _stale(self) -> str:
-        problem, grace = _sample_problem()
-        if not problem:
-            return ""
-        started = self.board.shell.run(["systemctl", "show", "-P", "ActiveEnterTimestampMonotonic", PROMETHEUS_UNIT])
-        return problem if time.monotonic() - int(started.output) / 1e6 > grace else ""
 
 
 @dataclass
@@ -100,6 +95,12 @@ class SilenceAlerts(Action[None]):
 
     def run(self) -> None:
         self.board.shell.must(["sh", "-c", silence.command(self.names)], "rpiomega apply")
+
+
+def _stale(started: float) -> str:
+    """Return the `_sample_problem`, unless it is normal so soon after the monotonic time `started`."""
+    problem, grace = _sample_problem()
+    return problem if time.monotonic() - started > grace else ""
 
 
 def _sample_problem() -> tuple[str, float]:

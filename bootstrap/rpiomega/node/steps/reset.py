@@ -182,8 +182,7 @@ class Disconnect(Step[None]):
     def _salt_units(self) -> list[str]:
         """Return the units of Salt that are running or enabled."""
         units = []
-        for unit in SALT_UNITS:
-            values = self.board.shell.run(["systemctl", "show", "-p", "UnitFileState,ActiveState", unit]).values
+        for unit, values in self.board.units(SALT_UNITS, ["UnitFileState", "ActiveState"]).items():
             if values.get("UnitFileState") == "enabled" or values.get("ActiveState") not in ("inactive", "failed"):
                 units.append(unit)
         return units
