@@ -41,7 +41,7 @@ program = os.path.join(root, "node.pyz")
 # Its standard input stays open: the end of it would cancel the job.
 running = subprocess.Popen([sys.executable, "-I", program], stdin=subprocess.PIPE)
 job = json.loads(sys.stdin.buffer.readline())
-line = json.dumps({**job, "root": root}) + "\\n"
+line = json.dumps({**job, "root": root, "stay": False}) + "\\n"
 running.stdin.write(line.encode())
 running.stdin.flush()
 sys.exit(running.wait())
@@ -66,6 +66,9 @@ class Board:
         (self.root / "node.pyz").write_bytes(agent.zipapp())
         command = [sys.executable, "-c", SHIM, str(self.root)]
         return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+
+    def resume(self, read_only=False):
+        return None
 
     def ended(self, process):
         process.stdin.close()

@@ -22,6 +22,7 @@ import yaml
 from click.testing import CliRunner
 
 from omega.core import apt_rules, layout
+from omega.core.polling import until
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.health.verify import checks
@@ -342,11 +343,14 @@ def test_a_failing_step_is_an_error_with_step_cause_and_hint(sshd, pool):
     assert (caught.value.step, caught.value.hint) == ("sources", "give a PEM file")
 
 
-def test_cancel_stops_the_agent_and_leaves_no_file(sshd, pool, tmp_path):
+@pytest.mark.parametrize("earlier_jobs", [0, 1])
+def test_cancel_stops_the_agent_and_leaves_no_file(sshd, pool, earlier_jobs):
     sshd.start()
     connections = pool(sshd.settings())
     remote = connections.remote([HERE])
     remote.connect(0)
+    for _ in range(earlier_jobs):
+        Node(remote).step(ReadFingerprint(), dry_run=True)
     waiting = threading.Event()
 
     def on_event(event):
@@ -418,20 +422,78 @@ def test_a_repeated_job_uploads_and_compiles_nothing(node, agent_cache, monkeypa
     node.step(ReadFingerprint(), dry_run=True)
     bytecode = {path: path.stat().st_ino for path in agent_cache.rglob("*.pyc")}
     monkeypatch.setattr(agent, "zipapp", lambda: pytest.fail("the agent was sent again"))
+    node.remote.end_master()
     node.step(ReadFingerprint(), dry_run=True)
     assert any(path.name.startswith("keys.") for path in bytecode)
     assert all(path.stat().st_ino == inode for path, inode in bytecode.items())
     assert not any(path.stat().st_mode & 0o022 for path in [agent_cache, *agent_cache.rglob("*")])
 
 
-def test_each_version_of_the_agent_runs_its_own_code_and_old_versions_are_removed(node, agent_cache, monkeypatch):
+@pytest.fixture
+def extend_agent(monkeypatch):
+    """Return a function that appends code to the module of `ReadFingerprint`, in the agents that start afterwards."""
     sources = agent._sources()
     monkeypatch.setattr(agent, "zipapp", agent.zipapp.__wrapped__)
+
+    def extend(code):
+        keys = sources["rpiomega/node/steps/keys.py"] + code.encode()
+        monkeypatch.setattr(agent, "_sources", lambda: {**sources, "rpiomega/node/steps/keys.py": keys})
+
+    return extend
+
+
+def test_each_version_of_the_agent_runs_its_own_code_and_old_versions_are_removed(node, agent_cache, extend_agent):
     for version in "abcde":
-        keys = sources["rpiomega/node/steps/keys.py"] + f"ReadFingerprint.result = lambda self: '{version}'".encode()
-        monkeypatch.setattr(agent, "_sources", lambda keys=keys: {**sources, "rpiomega/node/steps/keys.py": keys})
+        extend_agent(f"ReadFingerprint.result = lambda self: '{version}'")
         assert node.step(ReadFingerprint(), dry_run=True) == version
+        node.remote.end_master()
     assert len(list(agent_cache.iterdir())) == 3
+
+
+# The step returns the process that has imported it, and how many jobs its own process remembers.
+TRACED_STEP = """
+import os
+IMPORTER, JOBS = os.getpid(), []
+def result(self):
+    JOBS.append(self)
+    return f"{IMPORTER} {len(JOBS)}"
+ReadFingerprint.result = result
+"""
+
+
+def traced_job(node):
+    return tuple(map(int, node.step(ReadFingerprint(), dry_run=True).split()))
+
+
+def test_the_jobs_of_a_command_share_the_agents_imports_but_not_its_state(node, extend_agent):
+    extend_agent(TRACED_STEP)
+    importer, _ = traced_job(node)
+    same_connection = node.remote.pool.remote([HERE])
+    same_connection.connect(0)
+    assert traced_job(node) == traced_job(Node(same_connection)) == (importer, 1)
+
+    node.remote.pool.close()
+    until(lambda: not os.path.exists(f"/proc/{importer}/fd/0"), 10, "the agent to exit")
+
+
+@pytest.mark.parametrize("fault", ["killed", "deleted"])
+def test_a_new_agent_replaces_an_idle_one_that_is_gone(node, agent_cache, extend_agent, fault):
+    extend_agent(TRACED_STEP)
+    first, _ = traced_job(node)
+    if fault == "killed":
+        os.kill(first, signal.SIGKILL)
+    else:
+        shutil.rmtree(agent_cache)
+    assert traced_job(node)[0] != first
+
+
+def test_a_job_that_loses_its_agent_is_not_repeated(node, extend_agent, tmp_path):
+    runs = tmp_path / "runs"
+    extend_agent(f"import os\nReadKeys.result = lambda self: (open('{runs}', 'ab', 0).write(b'x'), os.abort())")
+    node.step(ReadFingerprint(), dry_run=True)
+    with pytest.raises(SshError):
+        node.step(ReadKeys({}, 0), dry_run=True)
+    assert runs.read_text() == "x"
 
 
 def test_concurrent_first_jobs_share_one_copy_of_the_agent(node, agent_cache):

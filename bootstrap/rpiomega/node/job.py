@@ -1,6 +1,10 @@
 """Run a job: read it, take the board's lock, go through its steps, report each as a JSON line.
 
 A job is one line of JSON: ``{"steps": [...], "dry_run": false, "now": SECONDS}``; see `Step.to_json`.
+
+A command such as `deploy` sends twenty jobs, and a board needs seconds to start Python and import a step. So after a
+job with ``"stay": true`` has succeeded, the agent reports `idle` and waits for the line NEXT. Each such job runs in a
+child process, and so inherits the imports of earlier jobs, but neither their locks nor their cached facts.
 """
 
 from __future__ import annotations
@@ -8,9 +12,11 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import fcntl
+import gc
 import json
 import os
 import re
+import signal
 import sys
 import threading
 import time
@@ -25,6 +31,8 @@ from rpiomega.node.step import Step
 
 LOCK = "/run/rpiomega-bootstrap.lock"
 LOCK_TIMEOUT = 120.0
+NEXT = "next\n"
+IDLE_TIMEOUT = 60  # seconds
 DEFECT = "this is a defect of rpiomega: see this node's log"
 
 _lock = threading.Lock()
@@ -50,17 +58,54 @@ def emit(event: str, **values: object) -> None:
 
 
 def main() -> int:
-    """Run the job given on standard input; return 0 if all steps went well, 1 otherwise."""
+    """Run the jobs given on standard input; return 0 if all steps went well. Also returns in each child process."""
     # A login script may have printed text without an end of line.
     sys.stdout.write("\n")
-    emit("ready")  # only now the workstation sends the job, which has its time
-    line = sys.stdin.readline()
-    received = time.monotonic()
-    try:
-        job = json.loads(line)
-    except ValueError:
-        emit("failed", step="start", message="the workstation sent no job", hint="run the same command again")
-        return 1
+    while True:
+        emit("ready")  # only now the workstation sends the job, which has its time
+        line = _read_line()
+        received = time.monotonic()
+        try:
+            job = json.loads(line)
+        except ValueError:
+            emit("failed", step="start", message="the workstation sent no job", hint="run the same command again")
+            return 1
+        if not job.get("stay"):
+            return _serve(job, received)
+
+        _import_steps(job)
+        child = os.fork()
+        if not child:
+            return _serve(job, received)
+        if code := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
+            return code if code > 0 else 128 - code  # for a signal, as a shell reports it
+        if not _await_next():
+            return 0
+
+
+def _read_line() -> str:
+    """Return the next line, or "" at the end. Skip the acknowledgements that the previous job has not waited for."""
+    return next((line for line in sys.stdin if line != "\n"), "")
+
+
+def _import_steps(job: dict[str, Any]) -> None:
+    with contextlib.suppress(ValueError):  # `_serve` reports it
+        for item in job["steps"]:
+            Step.from_json(item)
+    gc.freeze()  # a child's garbage collector would copy all pages
+
+
+def _await_next() -> bool:
+    """Return whether to run another job. After IDLE_TIMEOUT, SIGALRM ends the agent."""
+    emit("idle")
+    signal.alarm(IDLE_TIMEOUT)
+    line = _read_line()
+    signal.alarm(0)
+    return line == NEXT and os.path.exists(__file__)  # `rpiomega reset` deletes the agent's code
+
+
+def _serve(job: dict[str, Any], received: float) -> int:
+    """Run a job that has arrived at this monotonic time; return 0 if all steps went well, 1 otherwise."""
     if "pipe" in job:
         from rpiomega.node import pipe  # imports are slow on a board
 

@@ -2,7 +2,7 @@
 
 The board caches the agent in memory (see `rpiomega.node.__main__`), and asks for the zipapp only if it lacks this
 version. The agent cannot come from the master's package (`omega.core.package`): it works before Salt exists and while
-Salt is broken, and must have the workstation's version.
+Salt is broken, and must have the workstation's version. It stays for the command's next job: see `rpiomega.node.job`.
 """
 
 from __future__ import annotations
@@ -21,10 +21,11 @@ import rpiomega
 from omega.core import apt_rules, layout, package
 from omega.core.process import last_line
 from rpiomega.errors import NodeError, Stopped
+from rpiomega.node.job import NEXT
 from rpiomega.node.step import Step
 from rpiomega.remote import boundary
 from rpiomega.remote.boundary import Event
-from rpiomega.remote.ssh import Remote, SshError, classify
+from rpiomega.remote.ssh import COMMAND_TIMEOUT, Remote, SshError, classify
 
 # Exit codes of the launcher, for errors before Python runs on the board.
 NO_SUDO, NO_PYTHON, NO_SPACE = 91, 92, 93
@@ -125,17 +126,24 @@ def run(
     :raises NodeError: a step failed; SshError if the connection did; Stopped if the user cancelled
     """
     install = not dry_run and any(step.locks for step in steps)
-    process = remote.start(launcher(install), read_only=dry_run or read_only)
+    job = {"steps": [step.to_json() for step in steps], "dry_run": dry_run, "stay": True}
+    woken = _wake(remote, dry_run or read_only)
+    process = woken or remote.start(launcher(install), read_only=dry_run or read_only)
     output = boundary.Output(process, remote.at, timeout, boundary.MAX_JOB_BYTES)
     done = []
     failed = None
+    is_idle = False
     try:
+        if woken:
+            _send_job(process, job)
         for event in _events(process, output.lines(), len(steps)):
             kind = event["event"]
             if kind == "ready":
-                job = {"steps": [step.to_json() for step in steps], "dry_run": dry_run, "now": time.time()}
-                boundary.send(process, _line(job))
+                _send_job(process, job)
                 continue
+            if kind == "idle":
+                is_idle = True
+                break
             if kind == "done":
                 done.append(event)
             elif kind == "failed":
@@ -148,15 +156,42 @@ def run(
         process.wait()
         raise
     finally:
-        output.abort()
-        remote.ended(process)
+        if is_idle:
+            remote.set_aside(process)
+        else:
+            output.abort()
+            remote.ended(process)
     if remote.pool.stop.is_set():
         raise Stopped
     if failed:
         raise failed
-    if process.returncode:
+    if not is_idle and process.returncode:
         raise launch_error(process.returncode, output.stderr.decode(errors="replace"), remote)
     return done
+
+
+def _wake(remote: Remote, read_only: bool) -> subprocess.Popen[bytes] | None:
+    """Return the agent of an earlier job once it is ready for another; None if it is gone, as after a reboot.
+
+    It gets no job before it has answered, so that a new agent cannot run that job a second time.
+    """
+    process = remote.resume(read_only)
+    if not process:
+        return None
+    output = boundary.Output(process, remote.at, COMMAND_TIMEOUT, boundary.MAX_EVENT_BYTES)
+    boundary.send(process, NEXT.encode())
+    is_ready = False
+    try:
+        is_ready = any(event["event"] == "ready" for event in _events(process, output.lines(), steps=0))
+    finally:
+        if not is_ready:
+            output.abort()
+            remote.ended(process)
+    return process if is_ready else None
+
+
+def _send_job(process: subprocess.Popen[bytes], job: dict[str, Any]) -> None:
+    boundary.send(process, _line({**job, "now": time.time()}))
 
 
 def _events(process: subprocess.Popen[bytes], lines: Iterable[bytes], steps: int) -> Iterator[Event]:

@@ -36,6 +36,7 @@ MAX_FAILED_STATES = 1000  # of one job; each is printed
 EVENTS = {
     "upload": Keys({}),
     "ready": Keys({}),
+    "idle": Keys({}),
     "facts": Keys({}),
     "barrier": Keys({}),
     "log": Keys({"text": str}),
@@ -127,7 +128,7 @@ class Output:
             process.wait(self._remaining())
         except subprocess.TimeoutExpired:
             raise self._timed_out from None
-        self._close()
+        _close_output(process)
 
     def lines(self) -> Iterator[bytes]:
         """Yield the complete lines of standard output, each of about MAX_EVENT_BYTES at most."""
@@ -141,20 +142,26 @@ class Output:
                 yield from map(bytes, complete)
 
     def abort(self) -> None:
-        """Kill the process if it still runs. To the node, this is a lost connection."""
-        self._process.kill()
-        self._process.wait()
-        self._close()
-
-    def _close(self) -> None:
-        for stream in filter(None, (self._process.stdout, self._process.stderr)):
-            stream.close()
+        """Call the function `abort` for the process."""
+        abort(self._process)
 
     def _remaining(self) -> float:
         remaining = self._deadline - time.monotonic()
         if remaining <= 0:
             raise self._timed_out
         return remaining
+
+
+def abort(process: subprocess.Popen[bytes]) -> None:
+    """Kill a process if it still runs. To the node, this is a lost connection."""
+    process.kill()
+    process.wait()
+    _close_output(process)
+
+
+def _close_output(process: subprocess.Popen[bytes]) -> None:
+    for stream in filter(None, (process.stdout, process.stderr)):
+        stream.close()
 
 
 def run(

@@ -62,6 +62,7 @@ class Pool:
         self.folder = tempfile.mkdtemp(prefix="rpo-", dir="/tmp")
         self.stop = threading.Event()
         self.known_hosts_lock = threading.Lock()
+        self.idle: dict[str, subprocess.Popen[bytes]] = {}  # by control path; see `Remote.set_aside`
         self._remotes: list[Remote] = []
         self._owners: dict[tuple[str, ...], dict[str, list[str]]] = {}
         self._warn = warn
@@ -399,6 +400,21 @@ class Remote:
         """
         return self._start(self.argv(shell("sh", "-c", script)), stdin=subprocess.PIPE, read_only=read_only)
 
+    def set_aside(self, process: subprocess.Popen[bytes]) -> None:
+        """Keep a process of `start` that waits for input, for any Remote of this connection. One is enough."""
+        self.ended(process)
+        if self.pool.idle.setdefault(self._connection, process) is not process:
+            boundary.abort(process)
+
+    def resume(self, read_only: bool = False) -> subprocess.Popen[bytes] | None:
+        """Return the process of `set_aside` as `start` would, or None. It may have exited meanwhile."""
+        process = self.pool.idle.pop(self._connection, None)
+        return self._track(process, read_only) if process else None
+
+    @property
+    def _connection(self) -> str:
+        return self.control_path(self.at or self.destinations[0])
+
     def attach(self, command: str, *, terminal: bool) -> int:
         """Run a remote shell command with this program's standard streams.
 
@@ -437,6 +453,10 @@ class Remote:
             stderr=subprocess.PIPE,
             start_new_session=True,
         )
+        return self._track(process, read_only)
+
+    def _track(self, process: subprocess.Popen[bytes], read_only: bool) -> subprocess.Popen[bytes]:
+        """Let `hang_up` and `kill` reach a process; return it."""
         self._running.append(process)
         if read_only:
             self._read_only.append(process)
@@ -492,6 +512,8 @@ class Remote:
 
     def end_master(self) -> None:
         """Close the shared connection, if there is one."""
+        if idle := self.pool.idle.pop(self._connection, None):
+            boundary.abort(idle)
         if self.at:
             line = self.argv(at=self.at)
             line[1:1] = ["-O", "exit"]
