@@ -53,6 +53,9 @@ def test_the_release_of_the_site_is_installed_and_kept(lab):
     assert done.returncode == 0, done.stdout + done.stderr
     assert set(installed(lab).values()) == {older}
     on_board(lab, LIBRARIES)
+    compiled = on_board(lab, "cd /opt/saltstack/salt/lib/python3.*/site-packages && find -name '*.pyc'")
+    assert "./salt/states/__pycache__/pkg." in compiled
+    assert "./libcloud/" not in compiled
     assert "salt-minion" not in on_board(lab, "sudo apt-get -qq update; apt-get -s upgrade | grep ^Inst || true")
     assert newer in on_board(lab, "apt-cache madison salt-minion")
 

@@ -26,8 +26,8 @@ def missing(board: Board, packages: list[str]) -> list[str]:
     return [package for package in packages if package not in installed]
 
 
-def install(board: Board, packages: list[str]) -> None:
-    """Install the missing `packages` (name or ``name=version``).
+def install(board: Board, packages: list[str], env: dict[str, str] | None = None) -> None:
+    """Install the missing `packages` (name or ``name=version``), with more variables `env` for their scripts.
 
     Raise StepError with the cause, such as an unreachable source, a held lock or a full disk.
     """
@@ -37,7 +37,7 @@ def install(board: Board, packages: list[str]) -> None:
     _ready(board)
     if _stale():
         update(board)
-    _install(board, desired)
+    _install(board, desired, env)
 
 
 def change(board: Board, packages: list[str]) -> None:
@@ -57,11 +57,12 @@ def purge(board: Board, packages: Sequence[str]) -> None:
             raise _error(f"removing {' '.join(known)}", result)
 
 
-def _install(board: Board, desired: list[str]) -> None:
-    result = _apt(board, ["install", "--no-install-recommends", *desired])
+def _install(board: Board, desired: list[str], env: dict[str, str] | None = None) -> None:
+    arguments = ["install", "--no-install-recommends", *desired]
+    result = _apt(board, arguments, env)
     if result.code and re.search("Unable to locate|404 +Not Found", result.output):
         update(board)  # the package lists are out of date
-        result = _apt(board, ["install", "--no-install-recommends", *desired])
+        result = _apt(board, arguments, env)
     if result.code:
         raise _error(f"installing {' '.join(word for word in desired if word[0] != '-')}", result)
 
@@ -74,9 +75,10 @@ def update(board: Board) -> None:
         raise _error("fetching package lists", result)
 
 
-def _apt(board: Board, arguments: list[str]) -> Result:
+def _apt(board: Board, arguments: list[str], env: dict[str, str] | None = None) -> Result:
+    environment = {**apt_rules.ENVIRONMENT, **(env or {})}
     # An interrupted dpkg has to be repaired, so apt may finish even if the user cancels.
-    return board.shell.run([*apt_rules.APT, *arguments], timeout=1800, env=apt_rules.ENVIRONMENT, finish=True)
+    return board.shell.run([*apt_rules.APT, *arguments], timeout=1800, env=environment, finish=True)
 
 
 def _stale() -> bool:

@@ -8,9 +8,11 @@ from __future__ import annotations
 import http.client
 import os
 import re
+import tempfile
 import urllib.request
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 
 from omega.core import apt_sources, openpgp
 from rpiomega.node import apt, files, salt_pip, service
@@ -32,6 +34,7 @@ KNOWN_LOCATIONS = (
 KEYRING = "/etc/apt/keyrings/salt-archive-keyring.gpg"
 ARCHITECTURES = ("amd64", "arm64")
 PYTHON = "/opt/saltstack/salt/bin/python3"
+SALT_SOURCES = "/opt/saltstack/salt/lib/python3.*/site-packages/salt"
 _QUERY = """
 import importlib.metadata, sys
 for pin in sys.argv[1:]:
@@ -126,14 +129,27 @@ class Onedir:
         current = installed(self.board)
         if current and not self._matches(current):
             apt.change(self.board, self.packages)
-        # Without our settings the daemons would only start up, and then take 5 to 10 s to stop.
-        with service.held_back(self.board, [f"{name}.service" for name in apt.missing(self.board, self.packages)]):
-            apt.install(self.board, self.packages)
+        if missing := apt.missing(self.board, self.packages):
+            self._install(missing)
         # A point release may bring a new Python, and lose the libraries installed for the old one (salt#70513).
         if missing_libraries(self.board, self.lock):
             salt_pip.install_locked(self.board, "salt-pip", self.lock, ["--only-binary=:all:", "--upgrade"], {})
         for path in salt_pip.links(self.board):
             os.unlink(self.board.path(path))
+
+    def _install(self, packages: list[str]) -> None:
+        """Install packages, without the work that their scripts would waste.
+
+        They start the daemons, which lack our settings and take 5 to 10 s to stop. That of salt-common compiles all of
+        its Python on one core (pkg/debian/salt-common.postinst), most of which Salt never imports. An empty
+        module `compileall` prevents that; Python compiles the other libraries when it first imports them.
+        """
+        units = [f"{name}.service" for name in packages]
+        with service.held_back(self.board, units), tempfile.TemporaryDirectory() as modules:
+            Path(modules, "compileall.py").touch()
+            apt.install(self.board, packages, {"PYTHONPATH": modules})
+        for sources in self.board.glob(SALT_SOURCES):
+            salt_pip.compile_salt(self.board, PYTHON, sources)
 
     def _matches(self, version: str) -> bool:
         return version == self.version or version.startswith(

@@ -144,7 +144,7 @@ class Pip:
             shutil.rmtree(SCRATCH, ignore_errors=True)
         # Salt never imports most of its dependencies' modules; `_verify_build` compiles those that it always needs.
         sources = "{}/lib/python{}.{}/site-packages/salt".format(self.home, *sys.version_info[:2])
-        self.board.shell.run([f"{self.home}/bin/python", "-m", "compileall", "-qq", "-j0", sources], BUILD_TIMEOUT)
+        compile_salt(self.board, f"{self.home}/bin/python", sources)
 
     def _install(self, lock: str, options: list[str], environment: dict[str, str]) -> None:
         install_locked(self.board, f"{self.home}/bin/pip", lock, ["--no-compile", *options], environment)
@@ -201,6 +201,11 @@ def links(board: Board) -> list[str]:
     paths = [f"/usr/local/bin/{command}" for command in COMMANDS]
     real = [path for path in paths if os.path.islink(board.path(path))]
     return [path for path in real if os.readlink(board.path(path)).startswith(f"{layout.SALT_VENV}/bin/")]
+
+
+def compile_salt(board: Board, python: str, sources: str) -> None:
+    """Write the bytecode of the package `salt` in the folder `sources`, on all cores. A failure only costs time."""
+    board.shell.run([python, "-m", "compileall", "-qq", "-j0", sources], BUILD_TIMEOUT)
 
 
 def install_locked(board: Board, pip: str, lock: str, options: list[str], environment: dict[str, str]) -> None:
