@@ -78,13 +78,14 @@ def test_the_sites_packages_are_installed_once_apt_knows_dockers_repository(call
     ],
     ids=["certificate", "backup init"],
 )
-def test_a_command_applies_all_states_that_depend_on_its_edit(call, tmp_path, edit, states):
+@pytest.mark.parametrize("minion_id", ["rpiomega-master", "rpiomega-2"])
+def test_a_command_applies_all_states_that_depend_on_its_edit(call, tmp_path, minion_id, edit, states):
     def write(values):
         site = call.tree / "pillar/site.sls"
         site.write_text(with_values(site.read_text(), values))
 
     def chunks(*arguments):
-        return [chunk | {"order": 0} for chunk in answer(call("rpiomega-master", *arguments))]
+        return [chunk | {"order": 0} for chunk in answer(call(minion_id, *arguments))]
 
     for name, text in {"backup/recovery": phrase.generate(), "monitoring/ping": "https://example.org/ping"}.items():
         files.write(f"{tmp_path}/secrets/{name}", text, 0o600)
@@ -92,7 +93,7 @@ def test_a_command_applies_all_states_that_depend_on_its_edit(call, tmp_path, ed
     before = chunks("state.show_lowstate")
     write(edit)
     changed = {chunk["__id__"] for chunk in chunks("state.show_lowstate") if chunk not in before}
-    assert changed
+    assert changed or minion_id != "rpiomega-master"
     assert changed <= {chunk["__id__"] for chunk in chunks("state.show_low_sls", ",".join(states))}
 
 

@@ -7,7 +7,9 @@ import threading
 import pytest
 from rich.console import Console
 
+from omega.apps.endpoints import Endpoints
 from omega.core.polling import until
+from omega.core.urls import Answer
 from rpiomega.actions.upgrade import PlannedStep, format_plan
 from rpiomega.backup.render import print_status
 from rpiomega.commands import services
@@ -153,3 +155,14 @@ def test_doctor_probes_each_node_from_a_limited_number_of_peers():
     assert len(set(pairs(NAMES[:12]))) == 12 * 11
     assert len(pairs(NAMES)) == 200 * ports.MAX_PEERS
     assert {target for _, target in pairs(NAMES)} == set(NAMES)
+
+
+def test_deploy_prints_one_url_of_a_port_in_host_mode_and_those_that_fail():
+    endpoints = Endpoints()
+    addresses = [node.address for node in SITE.nodes.values()]
+    for address in addresses:
+        endpoints.add_port("web", address, 8080, 80, "tcp")
+    endpoints.answers = dict.fromkeys(endpoints.ports, Answer(True))
+    endpoints.answers[f"http://{addresses[50]}:8080"] = Answer(False, "refused")
+    (line,) = endpoints.service_lines({"web": "200/200"})
+    assert re.findall(r"http://(\S+):8080", line) == [addresses[0], addresses[50]]

@@ -20,6 +20,7 @@ from omega.core.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS, Answer
 URL_TIMEOUT = 60.0  # seconds after the services are ready
 GREETING_TIMEOUT = 0.3  # seconds within which Docker's proxy closes a connection that it cannot pass on
 NOT_HTTP = "not HTTP"
+MAX_LISTED_URLS = 12  # of one service; a port in host mode has a URL on each node with a task
 
 
 @dataclass
@@ -85,9 +86,19 @@ class Endpoints:
         width = max(map(len, states), default=0)
         lines = []
         for name, state in sorted(states.items()):
-            own = [self._describe(url) for url, service in (requested_routes | self.ports).items() if service == name]
-            lines.append("  ".join([f"  {name:<{width}}", state, *own]).rstrip())
+            own = [url for url, service in (requested_routes | self.ports).items() if service == name]
+            lines.append("  ".join([f"  {name:<{width}}", state, *self._summarize(own)]).rstrip())
         return lines
+
+    def _summarize(self, own: list[str]) -> list[str]:
+        """Describe a service's URLs. Of many, omit those that differ from an earlier one only in their address."""
+        if len(own) <= MAX_LISTED_URLS:
+            return [self._describe(url) for url in own]
+        alike: dict[object, list[str]] = {}
+        for url in own:
+            key = url if url in self.routes else (urlsplit(url).scheme, urlsplit(url).port, self.answers.get(url))
+            alike.setdefault(key, []).append(url)
+        return [self._describe(first) + (f" and {len(rest)} more" if rest else "") for first, *rest in alike.values()]
 
     def _describe(self, url: str) -> str:
         detail = self.answers.get(url, Answer(True)).detail
