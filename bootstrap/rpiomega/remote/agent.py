@@ -127,8 +127,9 @@ def run(
     """
     install = not dry_run and any(step.locks for step in steps)
     job = {"steps": [step.to_json() for step in steps], "dry_run": dry_run, "stay": True}
-    woken = _wake(remote, dry_run or read_only)
-    process = woken or remote.start(launcher(install), read_only=dry_run or read_only)
+    read_only = read_only or dry_run
+    woken = _wake(remote, read_only)
+    process = woken or remote.start(launcher(install), read_only=read_only)
     output = boundary.Output(process, remote.at, timeout, boundary.MAX_JOB_BYTES)
     done = []
     failed = None
