@@ -29,17 +29,13 @@ acme.units:
         - source: salt://acme/files/acme.timer
     - template: jinja
     - context: {{ {'programs': omega.consul.programs, 'settings': ingress.acme_settings, 'managers': managers} | json }}
-  cmd.run:
-    - name: systemctl daemon-reload
-    - onchanges:
-      - file: acme.units
 
 acme.timer:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-acme.timer
     - enable: True
     - require:
-      - cmd: acme.units
+      - file: acme.units
       - file: acme.settings
       - rpiomega_library: rpiomega.library
 {% elif salt['file.file_exists'](ingress.acme_settings) %}

@@ -54,7 +54,7 @@ alerts.unit:
     - mode: '0644'
 
 alerts.alertmanager:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-alertmanager
     - enable: True
     - require:
@@ -71,7 +71,7 @@ alerts.alertmanager.ready:
     - wait_for: 120
     - request_interval: 1
     - onchanges:
-      - service: alerts.alertmanager
+      - systemd_unit: alerts.alertmanager
 
 {% if monitoring.node == grains['id'] %}
 alerts.rules:
@@ -90,6 +90,6 @@ alerts.rules:
     - require:
       - file: monitoring.prometheus.directories
     - watch_in:
-      - service: monitoring.prometheus
+      - systemd_unit: monitoring.prometheus
 {% endif %}
 {% endif %}

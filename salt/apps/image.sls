@@ -21,7 +21,7 @@ apps.image:
       - test_name: docker image inspect {{ image }} >/dev/null 2>&1 || echo "changed=yes comment='Would create {{ image }}'"
     - require:
       - file: apps.image
-      - service: docker.service
+      - systemd_unit: docker.service
 
 apps.image.timer:
   file.managed:

@@ -80,8 +80,7 @@ apps.sealed:
             DirectoryNotEmpty=/var/lib/rpiomega/sealed
             MakeDirectory=yes
 
-{#- One target for all timers and paths: systemd reloads for each unit that is enabled, which takes a board seconds.
-    The target stops with any of them, so the next apply starts that one again. #}
+{#- One target for all timers and paths. It stops with any of them, so the next apply starts that one again. #}
 {% set triggers = [
     'addresses.path', 'needs.path', 'releases.path', 'sealed.path',
     'boot-event.timer', 'checkpoint-expiry.timer', 'supervisor-image.timer', 'update-check.timer'] %}
@@ -99,25 +98,21 @@ apps.target:
 
         [Install]
         WantedBy=multi-user.target
-  module.run:
-    - service.systemctl_reload: []
-    - onchanges:
-      - file: apps.target
-      - file: apps.addresses
-      - file: apps.needs
-      - file: apps.releases
-      - file: apps.sealed
-      - file: apps.boot-event
-      - file: apps.checkpoint-expiry
-      - file: apps.image.timer
-      - file: apps.update-check
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-apps.target
     - enable: True
     - require:
       - rpiomega_library: rpiomega.library
+      - file: apps.target
+      - file: apps.addresses
+      - file: apps.boot-event
+      - file: apps.checkpoint-expiry
       - file: apps.image
-      - module: apps.target
+      - file: apps.image.timer
+      - file: apps.needs
+      - file: apps.releases
+      - file: apps.sealed
+      - file: apps.update-check
 
 apps.addresses.restart:
   cmd.run:
@@ -126,7 +121,7 @@ apps.addresses.restart:
       - file: apps.addresses
       - file: apps.addresses.settings
     - require:
-      - module: apps.target
+      - systemd_unit: apps.target
 
 apps.needs.restart:
   cmd.run:
@@ -134,7 +129,7 @@ apps.needs.restart:
     - onchanges:
       - file: apps.needs
     - require:
-      - module: apps.target
+      - systemd_unit: apps.target
 
 {% if node.get('app_data') and not (salt['file.is_link'](apps.data) and salt['file.readlink'](apps.data) == node.app_data) %}
 apps.data:

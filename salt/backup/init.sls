@@ -40,19 +40,13 @@ include:
     - template: jinja
     - context: {{ {'unit': unit, 'calendar': calendar[unit]} | json }}
     - mode: '0644'
-  {#- The service state below detects only changes to the timer unit, so reload systemd explicitly. #}
-  cmd.run:
-    - name: systemctl daemon-reload
-    - onchanges:
-      - file: {{ unit }}.service
-      - file: {{ unit }}.timer
-  service.running:
+  systemd_unit.running:
     - name: {{ unit }}.timer
     - enable: true
     - watch:
       - file: {{ unit }}.timer
     - require:
-      - cmd: {{ unit }}.timer
+      - file: {{ unit }}.service
       - backup: backup.files
 {% elif exists('/etc/systemd/system/' ~ unit ~ '.timer') or exists('/etc/systemd/system/' ~ unit ~ '.service') %}
 {{ unit }}.timer:

@@ -65,7 +65,7 @@ backup.server.unit:
       - backup.server.program
 
 backup.server.service:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-rest-server
     - enable: True
     - watch:

@@ -16,7 +16,7 @@ consul.image:
     - archive: {{ ('salt://' ~ (omega.consul.archive.split('/') | last)) | json }}
     {% endif %}
     - require:
-      - service: docker.service
+      - systemd_unit: docker.service
 
 consul.version:
   consul_agent.upgradable:

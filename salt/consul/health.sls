@@ -20,7 +20,7 @@ consul.health.unit:
       - rpiomega_library: rpiomega.library
 
 consul.health:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-consul-health
     - enable: True
     - watch:

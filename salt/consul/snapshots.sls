@@ -18,20 +18,12 @@ consul.snapshots.timer:
     - context: {{ {'every': every} | json }}
     - mode: '0644'
 
-{#- Salt reloads systemd only if the unit of the service state, here the timer, has changed. #}
-consul.snapshots.loaded:
-  cmd.run:
-    - name: systemctl daemon-reload
-    - onchanges:
-      - file: consul.snapshots.service
-      - file: consul.snapshots.timer
-
 consul.snapshots:
-  service.{{ 'running' if every else 'dead' }}:
+  {{ 'systemd_unit.running' if every else 'service.dead' }}:
     - name: rpiomega-consul-snapshot.timer
     - enable: {{ every > 0 }}
     - watch:
       - file: consul.snapshots.timer
     - require:
-      - cmd: consul.snapshots.loaded
+      - file: consul.snapshots.service
       - consul_agent: consul.agent

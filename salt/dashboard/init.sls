@@ -70,18 +70,13 @@ dashboard.units:
     - mode: '0644'
     - require:
       - rpiomega_library: rpiomega.library
-  module.run:
-    - service.systemctl_reload: []
-    - onchanges:
-      - file: dashboard.units
 
 dashboard.facts:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-facts.socket
     - enable: True
     - require:
       - file: dashboard.settings
-      - module: dashboard.units
     - watch:
       - file: dashboard.units
 
@@ -104,12 +99,11 @@ dashboard.secrets:
     - mode: '0600'
 
 dashboard.page:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-dashboard.socket
     - enable: True
     - require:
       - pkg: dashboard.packages
-      - module: dashboard.units
     - watch:
       - rpiomega_library: rpiomega.library
       - file: dashboard.settings

@@ -11,7 +11,7 @@ docker.images:
     - splay: 600
     - maxrunning: 1
     - require:
-      - service: docker.service
+      - systemd_unit: docker.service
 {% elif opts.file_client != 'local' and 'rpiomega-images' in salt['schedule.list'](return_yaml=False, offline=True) %}
 docker.images:
   schedule.absent:

@@ -34,7 +34,7 @@ docker.priority:
       - file: docker.clock
 
 docker.service:
-  service.running:
+  systemd_unit.running:
     - name: docker
     - enable: True
     - require:

@@ -132,7 +132,7 @@ firewall.units:
       - file: firewall.nftables_service
 
 firewall.service:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-firewall
     - enable: True
     - require:

@@ -32,7 +32,7 @@ image_cache.container.removed:
   container.absent:
     - name: {{ cache.container }}
     - require:
-      - service: docker.service
+      - systemd_unit: docker.service
 {% endif %}
 
 {% if method == 'none' and has_config %}
@@ -61,7 +61,7 @@ image_cache.image:
   container.image_present:
     - name: {{ omega.cache.image | json }}
     - require:
-      - service: docker.service
+      - systemd_unit: docker.service
 
 image_cache.container:
   container.running:
@@ -99,7 +99,7 @@ image_cache.package:
       - file: image_cache.unit
 
 image_cache.service:
-  service.running:
+  systemd_unit.running:
     - name: docker-registry
     - enable: True
     - require:
@@ -112,5 +112,5 @@ image_cache.unit.in_force:
   dropin.in_force:
     - name: {{ drop_in }}
     - require:
-      - service: image_cache.service
+      - systemd_unit: image_cache.service
 {% endif %}

@@ -84,11 +84,11 @@ ingress.proxy.unit:
     - context: {config: {{ ingress.proxy_config }}, directory: {{ ingress.api_dir }}}
 
 ingress.proxy:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-docker-proxy
     - enable: True
     - require:
-      - service: docker.service
+      - systemd_unit: docker.service
       - pkg: apps.haproxy
       - file: ingress.directories
     - watch:

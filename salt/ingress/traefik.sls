@@ -10,6 +10,6 @@ ingress.stack:
     - resolve_image: never
     - require:
       - swarm: swarm.cluster
-      - service: ingress.proxy
+      - systemd_unit: ingress.proxy
       - file: ingress.middlewares
       - file: ingress.access

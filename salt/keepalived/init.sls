@@ -71,7 +71,7 @@ keepalived.unit:
 
 {#- A reload keeps the address on this node. #}
 keepalived.service:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-keepalived
     - enable: True
     - reload: True

@@ -43,7 +43,7 @@ monitoring.collector.settings:
     - mode: '0644'
 
 monitoring.collector:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-consul-health
     - watch:
       - file: monitoring.collector.settings
@@ -63,7 +63,7 @@ monitoring.exporter.unit:
     - mode: '0644'
 
 monitoring.exporter:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-node-exporter
     - enable: True
     - require:

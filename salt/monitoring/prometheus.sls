@@ -64,7 +64,7 @@ monitoring.prometheus.units:
 
 {#- A reload keeps pending and firing alerts. #}
 monitoring.prometheus:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-prometheus
     - enable: True
     - reload: True
@@ -82,11 +82,11 @@ monitoring.prometheus.ready:
     - wait_for: 180
     - request_interval: 1
     - onchanges:
-      - service: monitoring.prometheus
+      - systemd_unit: monitoring.prometheus
       - cmd: monitoring.prometheus.units
 
 monitoring.prometheus.api:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-prometheus-api.socket
     - enable: True
     - require:

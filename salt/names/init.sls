@@ -17,7 +17,7 @@ names.packages:
     - aggregate: True
 
 names.avahi:
-  service.running:
+  systemd_unit.running:
     - name: avahi-daemon
     - enable: True
     - require:
@@ -53,11 +53,11 @@ names.unit:
       - rpiomega_library: rpiomega.library
 
 names.service:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-names
     - enable: True
     - require:
-      - service: names.avahi
+      - systemd_unit: names.avahi
     - watch:
       - file: names.ca.cert
       - file: names.ca.key

@@ -56,7 +56,7 @@ names.resolver.files:
       - file: names.resolver.config
 
 names.resolver:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-resolver
     - enable: True
     - require:
@@ -73,7 +73,7 @@ names.resolver.ca:
     - contents_pillar: rpiomega_secrets:local_ca:root
     - show_changes: False
     - require:
-      - service: names.resolver
+      - systemd_unit: names.resolver
 {% endif %}
 {% elif salt['file.file_exists'](names.ca) %}
 {#- The resolver stays until a reset: running containers depend on it. #}

@@ -26,7 +26,7 @@ packages.cache:
       - file: packages.cache.config
 
 packages.cache.service:
-  service.running:
+  systemd_unit.running:
     - name: apt-cacher-ng
     - enable: True
     - require:

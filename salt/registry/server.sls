@@ -78,7 +78,7 @@ registry.{{ access }}.config:
       - file: registry.folder
 
 registry.{{ access }}.service:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-registry@{{ access }}
     - enable: True
     - watch:

@@ -75,12 +75,12 @@ replication.version.{{ name }}:
     - mode: '0600'
     - makedirs: True
     - watch_in:
-      - service: replication.daemon
+      - systemd_unit: replication.daemon
 {% endfor %}
 
 {#- A restart would kill the replicated apps. #}
 replication.fence:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-fence
     - reload: True
     - watch:
@@ -88,12 +88,12 @@ replication.fence:
       - file: replication.units
 
 replication.daemon:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-replication
     - enable: True
     - require:
       - file: replication.settings
-      - service: replication.fence
+      - systemd_unit: replication.fence
       - consul_agent: consul.agent
     - watch:
       - rpiomega_library: rpiomega.library

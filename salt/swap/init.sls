@@ -42,7 +42,7 @@ swap.units:
       - file: swap.config
 
 swap.service:
-  service.running:
+  systemd_unit.running:
     - name: systemd-zram-setup@zram0
     - require:
       - cmd: swap.units

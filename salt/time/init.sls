@@ -60,7 +60,7 @@ time.service:
     - require:
       - file: time.servers
   {% else %}
-  service.running:
+  systemd_unit.running:
     - name: {{ client }}
     - enable: True
     - watch:

@@ -14,16 +14,11 @@ updates.units:
     - template: jinja
     - context: {{ {'library': omega.consul.programs, 'start': omega.updates.window.split('-')[0]} | json }}
     - mode: '0644'
-  {#- The service state below detects only changes to the timer unit. #}
-  cmd.run:
-    - name: systemctl daemon-reload
-    - onchanges:
-      - file: updates.units
 
 updates.timer:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-auto-update.timer
     - enable: True
     - require:
       - rpiomega_library: rpiomega.library
-      - cmd: updates.units
+      - file: updates.units

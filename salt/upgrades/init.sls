@@ -95,15 +95,6 @@ upgrades.conffiles.unit:
     - require:
       - file: upgrades.conffiles
 
-upgrades.loaded:
-  cmd.run:
-    - name: systemctl daemon-reload
-    - onchanges:
-      - file: upgrades.time
-      - file: upgrades.conffiles.unit
-    - require:
-      - cmd: upgrades.overdue
-
 {#- The first fetches the package lists, the second upgrades. -#}
 {% for timer in ('apt-daily.timer', updates) %}
 upgrades.{{ timer }}.unmasked:
@@ -111,19 +102,20 @@ upgrades.{{ timer }}.unmasked:
     - names: {{ [timer, timer | replace('.timer', '.service')] | json }}
 
 upgrades.{{ timer }}:
-  service.running:
+  systemd_unit.running:
     - name: {{ timer }}
     - enable: True
     - require:
       - service: upgrades.{{ timer }}.unmasked
-      - cmd: upgrades.loaded
+      - cmd: upgrades.overdue
+      - file: upgrades.conffiles.unit
 {% endfor %}
 
 upgrades.time.in_force:
   dropin.in_force:
     - name: /etc/systemd/system/apt-daily-upgrade.timer.d/rpiomega.conf
     - require:
-      - service: upgrades.{{ updates }}
+      - systemd_unit: upgrades.{{ updates }}
 {% else %}
 upgrades.time:
   file.absent:
@@ -162,23 +154,13 @@ upgrades.reboot.{{ unit }}:
     - require:
       - file: upgrades.reboot.probe
     - watch_in:
-      - service: upgrades.reboot
+      - systemd_unit: upgrades.reboot
 {% endfor %}
 
-{#- Salt reloads systemd only if the state's own unit has changed, which here is the timer. #}
-upgrades.reboot.loaded:
-  cmd.run:
-    - name: systemctl daemon-reload
-    - onchanges:
-      - file: upgrades.reboot.service
-      - file: upgrades.reboot.timer
-
 upgrades.reboot:
-  service.running:
+  systemd_unit.running:
     - name: rpiomega-reboot.timer
     - enable: True
-    - require:
-      - cmd: upgrades.reboot.loaded
 {% elif salt['file.file_exists']('/etc/systemd/system/rpiomega-reboot.timer') %}
 upgrades.reboot:
   service.dead:

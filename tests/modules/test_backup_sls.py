@@ -46,7 +46,7 @@ def units_installed(monkeypatch):
 
 
 def running(found):
-    return {name for (name, state), chunk in found.items() if state == "service" and chunk["fun"] == "running"}
+    return {name for name, state in found if state == "systemd_unit"}
 
 
 @pytest.mark.usefixtures("units_installed")

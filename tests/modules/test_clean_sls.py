@@ -91,7 +91,7 @@ def test_clean_reverts_the_files_and_services_of_the_other_states(functions, cle
     managed = names(states, "file.managed", "file.serialize", "dropin.in_force")
     removed = tuple(f"{path}/" for path in names(clean, "file.absent"))
     assert [path for path in managed if not f"{path}/".startswith(removed)] == []
-    started = {name.removesuffix(".service") for name in names(states, "service.running", "service.enabled")}
+    started = {name.removesuffix(".service") for name in names(states, "systemd_unit.running", "service.enabled")}
     stopped = {name.removesuffix(".service") for name in names(clean, "service.dead", "service.disabled")}
     assert started - stopped <= SYSTEM_SERVICES
 

@@ -97,23 +97,6 @@ def test_packages_come_from_formula_site_role_and_node(render):
     assert all("git" in render("packages", name, **site)["packages.development"]["pkgs"] for name in NODES)
 
 
-@pytest.mark.parametrize("sls", ["backup", "consul,consul.snapshots", "upgrades"])
-def test_systemd_reads_a_unit_again_when_its_file_changes(minion, sls):
-    """Salt does it for the unit of a service state, not for the service that a timer starts."""
-    functions = minion(upgrades={"security": True, "reboot": True}, backup={"bucket": "omega-backup"})
-    low = functions["state.show_low_sls"](sls, pillar={"rpiomega_secrets": {}})
-    written = {
-        chunk["__id__"]: chunk["name"].split("/")[4].removesuffix(".d").removesuffix(".service")
-        for chunk in low
-        if chunk["fun"] == "managed" and chunk["name"].startswith("/etc/systemd/system/")
-    }
-    by_salt = {chunk["name"].removesuffix(".service") for chunk in low if chunk["state"] == "service"}
-    reloads = [chunk["onchanges"] for chunk in low if chunk["name"] == "systemctl daemon-reload"]
-    read = {each.get("file") for files in reloads for each in files}
-    assert written
-    assert {unit for file, unit in written.items() if file not in read} <= by_salt
-
-
 def test_each_node_has_its_own_schedule_and_reboots_are_staggered(render):
     updates, reboots = [], []
     for name in NODES:

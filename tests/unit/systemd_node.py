@@ -207,12 +207,16 @@ class SystemdNode:
         """Run systemctl on the node."""
         self.inside("systemctl", *words)
 
-    def inside(self, *command):
-        """Run a command on the node; return its output."""
+    def entered(self):
+        """Return the beginning of a command line that runs a program on the node."""
         sshd = next(
             child.pid for child in psutil.Process(self.process.pid).children(recursive=True) if child.name() == "sshd"
         )
-        line = ["nsenter", "--mount", "--pid", f"--target={sshd}", *command]
+        return ["nsenter", "--mount", "--pid", f"--target={sshd}"]
+
+    def inside(self, *command):
+        """Run a command on the node; return its output."""
+        line = [*self.entered(), *command]
         return subprocess.run(line, check=True, capture_output=True, text=True, timeout=TIMEOUT).stdout
 
     def kill_run(self):
