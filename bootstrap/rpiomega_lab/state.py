@@ -18,6 +18,9 @@ _NAME = re.compile(r"[a-z][a-z0-9]{0,15}")
 _DIAL = Path(__file__).with_name("dial.py")
 FIRST_HOST, FIRST_STATIC = 10, 110
 VPS, VPS_HOST = "vps", 10
+# For ssh_config and sshd_config. The default of OpenSSH 9.0 to 9.8, sntrup761, costs a slow client half a second of CPU
+# time for each login, and tests log in thousands of times.
+FAST_KEY_EXCHANGE = "KexAlgorithms curve25519-sha256"
 
 
 @dataclass
@@ -222,6 +225,7 @@ def write_ssh(lab: Lab, host_keys: dict[str, list[str]]) -> None:
         "    StrictHostKeyChecking yes",
         f"    ConnectTimeout {lab.timeout(10):.0f}",
         "    LogLevel ERROR",
+        f"    {FAST_KEY_EXCHANGE}",
     ]
     lab.ssh_config.write_text("\n".join(lines) + "\n")
     lab.known_hosts.write_text("\n".join(known) + "\n")

@@ -150,6 +150,8 @@ def cluster(make_lab, tmp_path_factory):
             lab = state.existing(name)
         else:
             lab = make_lab("journey", 3, b2=True, cloud=True, ingress=True)
+            configure_sshd = f"echo {state.FAST_KEY_EXCHANGE} | sudo tee /etc/ssh/sshd_config.d/50-journey.conf"
+            remote.run_everywhere(lab, f"{configure_sshd} && sudo systemctl reload ssh")
     return InstalledCluster(lab, program.result())
 
 

@@ -33,6 +33,7 @@ from rpiomega.errors import NodeError, Refused
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
 from rpiomega.site import load
+from rpiomega_lab.state import FAST_KEY_EXCHANGE
 
 DAY = 86400
 ROW = SimpleNamespace(name="pi2", start=lambda _step: None, log=lambda _line: None, event=lambda _event: None)
@@ -187,7 +188,7 @@ def ssh_config(folder):
     pathlib.Path("/run/sshd").mkdir(exist_ok=True)
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / "key"], check=True)
     options = f"HostKey {folder}/key\nAuthorizedKeysFile {folder}/key.pub\nStrictModes no\nSetEnv HOME={folder}\n"
-    (folder / "sshd").write_text(options)
+    (folder / "sshd").write_text(f"{options}{FAST_KEY_EXCHANGE}\n")
     (folder / "ssh").write_text(f"IdentityFile {folder}/key\nProxyCommand /usr/sbin/sshd -i -f {folder}/sshd\n")
     return folder / "ssh"
 

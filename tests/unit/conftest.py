@@ -17,6 +17,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from rpiomega.remote.ssh import Pool, Settings
+from rpiomega_lab.state import FAST_KEY_EXCHANGE
 
 SSHD = "/usr/sbin/sshd"
 # The machine may be busy, so the duration of an example is meaningless.
@@ -114,7 +115,7 @@ def server_in(folder):
     (folder / "sshd_config").write_text(
         f"Port {server.port}\nListenAddress 127.0.0.1\nHostKey {folder}/host\nPidFile none\nUsePAM no\n"
         f"AuthorizedKeysFile {folder}/key.pub\nStrictModes no\nPasswordAuthentication no\n"
-        f"KbdInteractiveAuthentication no\nPermitRootLogin yes\n",
+        f"KbdInteractiveAuthentication no\nPermitRootLogin yes\n{FAST_KEY_EXCHANGE}\n",
         encoding="utf-8",
     )
     return server
@@ -160,7 +161,7 @@ def machines(tmp_path):
         (folder / "sshd_config").write_text(
             f"Port {port}\n{listen}HostKey {folder}/host\nPidFile none\nUsePAM no\nForceCommand {folder}/machine\n"
             f"AuthorizedKeysFile {tmp_path}/key.pub\nStrictModes no\nPasswordAuthentication no\n"
-            f"KbdInteractiveAuthentication no\nPermitRootLogin yes\nAllowTcpForwarding yes\n"
+            f"KbdInteractiveAuthentication no\nPermitRootLogin yes\nAllowTcpForwarding yes\n{FAST_KEY_EXCHANGE}\n"
         )
         started.append(server)
         server.start()
