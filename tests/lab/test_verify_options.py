@@ -12,7 +12,7 @@ from lab_cluster import APPLY_TIMEOUT, Cluster
 from salt.utils.dictupdate import update
 
 from rpiomega.health.verify import checks
-from rpiomega_lab import demo, engine, remote, vendor
+from rpiomega_lab import demo, engine, registry, remote, vendor
 
 pytestmark = pytest.mark.long
 # A container has the clock, the watchdog and the swap of its host; Backblaze is not reached from here.
@@ -37,12 +37,14 @@ def options(lab):
     """Return a site's options, each of them on."""
     versions = vendor.repositories(engine.connect(), lab)["docker"]["versions"]
     cache = yaml.safe_load(lab.site_file.read_text())["rpiomega"]["sources"]["apt_proxy"]
+    stand_ins = [registry.url(lab)] if lab.registry else []  # for Docker Hub, which has Consul's image
+    stand_in_hosts = [url.removeprefix("http://") for url in stand_ins]
     return {
         "system": {"timezone": "Europe/Berlin", "swap": "zram", "ssh_passwords": "off"},
         "docker": {
             "version": versions[-1],
-            "mirrors": ["http://mirror.example:5000"],
-            "insecure_registries": ["registry.example:5000", "10.9.0.0/16"],
+            "mirrors": [*stand_ins, "http://mirror.example:5000"],
+            "insecure_registries": [*stand_in_hosts, "registry.example:5000", "10.9.0.0/16"],
             "data_root": f"{DISK}/docker",
             "daemon": {"log-opts": {"max-size": "5m"}},
         },
