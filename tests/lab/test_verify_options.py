@@ -23,8 +23,13 @@ NOT_HERE = {
     "zram_is_active_only_if_configured",
     "the_admin_users_b2_account_is_configured_and_private",
 }
-# Backups need a bucket, which a lab gets by `--b2`.
-NO_BUCKET = {"restic_is_new_enough", "backup_timers_follow_the_configured_schedule", "the_newest_backup_is_not_overdue"}
+# Backups need a bucket or a disk, which the journey has.
+NO_BACKUPS = {
+    "restic_is_new_enough",
+    "backup_timers_follow_the_configured_schedule",
+    "the_backup_disk_is_reachable_over_tls",
+    "the_newest_backup_is_not_overdue",
+}
 # States whose checks hold in the journey and in the labs of alerts, ingress and cloud nodes.
 OTHER_LABS = {"alerts", "dashboard", "ingress", "keepalived", "monitoring", "names", "replication", "wireguard"}
 TAKEN_AWAY = "updates_are_off_after_being_disabled"
@@ -114,7 +119,7 @@ def test_with_every_option_on_all_checks_hold(node):
     assert {check: result for check, result in found.items() if result not in ("ok", "skipped")} == {}
     skipped = {check for check, result in found.items() if result == "skipped"}
     elsewhere = {check.check for check in checks.listed() if check.state in OTHER_LABS}
-    assert skipped == NOT_HERE | NO_BUCKET | (elsewhere - {"the_exporter_runs_only_if_configured"}) | {TAKEN_AWAY}
+    assert skipped == NOT_HERE | NO_BACKUPS | (elsewhere - {"the_exporter_runs_only_if_configured"}) | {TAKEN_AWAY}
 
 
 def test_updates_begin_at_their_time_and_not_beside_the_apply_that_brings_it(node):

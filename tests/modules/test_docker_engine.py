@@ -112,6 +112,20 @@ def test_the_image_store_needs_a_restart_and_other_features_a_reload(configured,
     assert configured(settings=more)["changes"]["engine"] == "reload"
 
 
+@pytest.mark.parametrize(("version", "action"), [("26.1.5", "reload"), ("28.5.2", "restart"), ("29.5.2", "reload")])
+def test_an_engine_that_loses_its_pools_in_a_reload_is_restarted(
+    configured, daemon, tmp_path, monkeypatch, version, action
+):
+    program = tmp_path / "dockerd"
+    script = f'[ "$1" = --version ] && echo "Docker version {version}, build 1" || exec /usr/sbin/dockerd "$@"'
+    program.write_text(f"#!/bin/sh\n{script}\n")
+    program.chmod(0o755)
+    monkeypatch.setattr(Service, "program", lambda self: (str(program), []))
+    pools = [{"base": "10.9.0.0/16", "size": 24}]
+    (daemon.root / "daemon.json").write_text(json.dumps({"default-address-pools": pools}))
+    assert configured(test=True, mirrors=["http://10.0.0.1:5000"])["changes"]["engine"] == action
+
+
 ROTATED = {"log-driver": "json-file", "log-opts": {"max-size": "10m", "max-file": "3"}}
 
 

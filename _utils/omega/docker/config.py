@@ -79,6 +79,19 @@ def needs_restart(changes: dict[str, dict[str, Any]]) -> list[str]:
     )
 
 
+def is_reload_safe(settings: dict[str, Any], program: str) -> bool:
+    """
+    Return whether the engine `program` can reload these settings without damage.
+
+    After a reload, engines 27 and 28 report each address pool as "invalid Prefix", and every request of a newer client
+    for /info fails (measured on 28.5; moby#52728).
+    """
+    if "default-address-pools" not in settings:
+        return True
+    version = process.run([program, "--version"], TIMEOUT).stdout
+    return not version.startswith(("Docker version 27.", "Docker version 28."))
+
+
 def _image_store_feature(features: object) -> object:
     return features.get(IMAGE_STORE) if isinstance(features, dict) else None
 

@@ -77,7 +77,7 @@ class Settings:
         if self.desired != self.current:
             self._validate(self.program)
             self.new_files[self.path] = json.dumps(self.desired, indent=2) + "\n"
-        self.action = self._choose_action()
+        self.action = self._choose_action(self.program)
         if self.action:
             self.changes["engine"] = self.action
         return bool(self.changes) or self.previous != self.managed
@@ -143,7 +143,7 @@ class Settings:
             f"docker`). {self.path} was not changed",
         )
 
-    def _choose_action(self) -> str:
+    def _choose_action(self, program: str) -> str:
         if containerd.CONFIG in self.new_files or self.pending == RESTART_WITH_CONTAINERD:
             return RESTART_WITH_CONTAINERD
         if not self._difference and not self.pending:
@@ -151,7 +151,7 @@ class Settings:
         # A stopped engine is started here, so that settings that it rejects are rolled back.
         if config.needs_restart(self._difference) or self.pending == RESTART or not self.service.active():
             return RESTART
-        return RELOAD
+        return RELOAD if config.is_reload_safe(self.desired, program) else RESTART
 
     def _back_up(self) -> None:
         """Save a copy of daemon.json if a setting of the owner's is about to change."""
