@@ -117,8 +117,7 @@ def test_an_engine_that_loses_its_pools_in_a_reload_is_restarted(
     configured, daemon, tmp_path, monkeypatch, version, action
 ):
     program = tmp_path / "dockerd"
-    script = f'[ "$1" = --version ] && echo "Docker version {version}, build 1" || exec /usr/sbin/dockerd "$@"'
-    program.write_text(f"#!/bin/sh\n{script}\n")
+    program.write_text(f"#!/bin/sh\necho 'Docker version {version}, build 1'\n")  # it accepts all settings, too
     program.chmod(0o755)
     monkeypatch.setattr(Service, "program", lambda self: (str(program), []))
     pools = [{"base": "10.9.0.0/16", "size": 24}]
