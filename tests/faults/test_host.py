@@ -31,6 +31,32 @@ def ready(cluster, name):
     return sum(one["name"] == name and one["state"] == "ready" for one in cluster.nodes_seen())
 
 
+OVERLAY = "faults-overlay"  # a network, and a service in it
+
+
+def test_g14_a_stopped_engine_has_left_the_interface_of_an_overlay_network(fault, cluster):
+    node = cluster.workers[0]
+    manager = cluster.leading()
+    fault.touched.add(node)
+    network_id = cluster.run(manager, f"docker network create --driver overlay {OVERLAY}").out
+    fault.undo_later(OVERLAY, lambda: cluster.run(manager, f"docker service rm {OVERLAY}; docker network rm {OVERLAY}"))
+    options = f"--name {OVERLAY} --network {OVERLAY} --constraint node.hostname=={node} --init --no-resolve-image"
+    cluster.run(manager, f"docker service create --quiet --detach {options} {cluster.image()} sleep 1000000")
+    cluster.wait("the task", 60, lambda: node in cluster.tasks(OVERLAY))
+    network = cluster.docker(manager, "GET", f"/networks/{OVERLAY}")
+    vni = int(network["Options"]["com.docker.network.driver.overlay.vxlanid_list"])
+    leftover = f"vx-{vni:06x}-{network_id[:5]}"
+
+    cluster.run(node, "systemctl stop docker.socket docker", 120)
+    fault.undo_later("the interfaces", lambda: cluster.run(node, f"ip link delete {leftover}; ip link delete vx-owner"))
+    cluster.run(node, f"ip link show {leftover} || ip link add {leftover} type vxlan id {vni} dstport 4789")
+    cluster.run(node, "ip link add vx-owner type vxlan id 7 dstport 8472")
+    fault.begins(f"the engine of {node} started with a leftover interface of an overlay network")
+    cluster.run(node, "systemctl start docker", 120)
+    fault.recovers("the task to run again", lambda: node in cluster.tasks(OVERLAY))
+    assert "vx-owner" in cluster.run(node, "ls /sys/class/net").out.split()
+
+
 def test_f45_all_nodes_lose_power_and_come_back_in_any_order(fault, cluster):
     ids = {node: fact["node_id"] for node, fact in cluster.look().items()}
     skew = random.Random(45)
