@@ -33,6 +33,15 @@ docker.priority:
     - require:
       - file: docker.clock
 
+{#- dockerd moves an overlay network's interface to the host before it deletes it, and often exits in between. No task
+    of that network could then start on this node: "error creating vxlan interface" (moby/libnetwork#1765). #}
+docker.vxlan:
+  file.managed:
+    - name: /etc/systemd/system/docker.service.d/rpiomega-vxlan.conf
+    - source: salt://docker/files/vxlan.conf
+    - require:
+      - file: docker.clock
+
 docker.service:
   systemd_unit.running:
     - name: docker
