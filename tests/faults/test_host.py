@@ -47,9 +47,10 @@ def test_g14_a_stopped_engine_has_left_the_interface_of_an_overlay_network(fault
     vni = int(network["Options"]["com.docker.network.driver.overlay.vxlanid_list"])
     leftover = f"vx-{vni:06x}-{network_id[:5]}"
 
-    cluster.run(node, "systemctl stop docker.socket docker", 120)
+    fault.stop_unit(node, "docker.socket docker")
     fault.undo_later("the interfaces", lambda: cluster.run(node, f"ip link delete {leftover}; ip link delete vx-owner"))
-    cluster.run(node, f"ip link show {leftover} || ip link add {leftover} type vxlan id {vni} dstport 4789")
+    # Its name is enough to block the network. The VNI is taken if dockerd has not yet moved the real one to the host.
+    cluster.run(node, f"ip link show {leftover} || ip link add {leftover} type vxlan id 6 dstport 4789")
     cluster.run(node, "ip link add vx-owner type vxlan id 7 dstport 8472")
     fault.begins(f"the engine of {node} started with a leftover interface of an overlay network")
     cluster.run(node, "systemctl start docker", 120)
