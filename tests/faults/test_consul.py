@@ -174,6 +174,8 @@ def test_g02_a_manager_and_a_worker_swap_their_roles(fault, cluster):
         if former in cluster.workers:
             swap(cluster, successor, former)
 
+    # A demoted engine can lose its session for longer than the heartbeats allow. Swarm then replaces its tasks.
+    fault.touched.update([former, successor])
     fault.undo_later("roles in the site file", back)
     fault.begins(f"{former} becomes worker and {successor} manager in one edit of the site file")
     commands = swap(cluster, former, successor)

@@ -119,7 +119,8 @@ STOP = "systemctl stop docker.socket docker"
 def fill(fault, cluster, node):
     """Move an engine's data to a small disk until the fault is healed, and fill that disk."""
     fault.touched.add(node)
-    move = f"mkdir -p {OLD} && mount --bind {DATA} {OLD}"
+    # Private, or the small disk would cover both mounts.
+    move = f"mkdir -p {OLD} && mount --bind {DATA} {OLD} && mount --make-private {OLD}"
     move += f" && mount -t tmpfs -o size={SMALL_MB}m tmpfs {DATA} && cp -a {OLD}/. {DATA}/"
     # Keep the Raft state that swarm and Consul have replicated since; the rest is unchanged.
     keep = "".join(f"rm -rf {OLD}/{part}; cp -a {DATA}/{part} {OLD}/; " for part in ("swarm", "volumes"))
