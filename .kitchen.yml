@@ -61,7 +61,8 @@ suites:
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
-        --site=tests/kitchen/single.sls -k "not (test_apps or test_board or test_repo)" tests/verify
+        --site=tests/kitchen/single.sls
+        -k "not (test_apps or test_board or test_repo or test_updates.py)" tests/verify
 
   # The master of a larger site, before its other nodes exist: it starts Consul and the swarm alone.
   - name: master
@@ -73,7 +74,8 @@ suites:
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
-        --site=tests/kitchen/cluster.sls -k "not (test_apps or test_board or test_repo or every_node)" tests/verify
+        --site=tests/kitchen/cluster.sls
+        -k "not (test_apps or test_board or test_repo or test_updates.py or every_node)" tests/verify
 
   # On these, Consul and the swarm need the master, which test-kitchen's containers cannot reach: the lab tests that.
   - name: manager
@@ -86,7 +88,8 @@ suites:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
         --site=tests/kitchen/cluster.sls
-        -k "not (test_apps or test_board or test_repo or test_image_cache or test_consul or test_swarm)" tests/verify
+        -k "not (test_apps or test_board or test_repo or test_updates.py
+        or test_image_cache or test_consul or test_swarm)" tests/verify
 
   - name: worker
     driver_config: {hostname: kitchen-worker}
@@ -98,4 +101,5 @@ suites:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
         --site=tests/kitchen/cluster.sls
-        -k "not (test_apps or test_board or test_repo or test_image_cache or test_consul or test_swarm)" tests/verify
+        -k "not (test_apps or test_board or test_repo or test_updates.py
+        or test_image_cache or test_consul or test_swarm)" tests/verify

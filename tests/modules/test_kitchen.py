@@ -14,8 +14,6 @@ import yaml
 
 from rpiomega.site import load
 
-pytestmark = pytest.mark.long
-
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 SALT_CALL = pathlib.Path(sys.executable).parent / "salt-call"
 KITCHEN = yaml.safe_load((ROOT / ".kitchen.yml").read_text())
@@ -33,6 +31,8 @@ SITE_OPTIONS = (
     "replication",
     "wireguard",
 )
+# The checks of these states skip a container without a minion.
+NOT_IN_A_CONTAINER = ("minion", "watchdog")
 
 
 def lay_out(suite, root):
@@ -122,5 +122,6 @@ def test_a_suites_verifier_finds_its_checks(suite, tmp_path):
     done = subprocess.run(command, shell=True, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     files = {line.split("::")[0].rpartition("/")[2] for line in done.stdout.splitlines() if "::" in line}
     states = suite["provisioner"]["state_top"]["base"]["*"]
-    assert files == {f"test_{name}.py" for name in (*states, *SITE_OPTIONS)}, done.stdout + done.stderr
+    expected = {f"test_{name}.py" for name in (*states, *SITE_OPTIONS, *NOT_IN_A_CONTAINER)}
+    assert files == expected, done.stdout + done.stderr
     assert ("every_node" in done.stdout) is (suite["name"] == "single")
