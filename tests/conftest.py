@@ -3,6 +3,7 @@
 import contextlib
 import logging
 import pathlib
+import signal
 import sys
 import tempfile
 
@@ -26,6 +27,9 @@ logging.getLogger("docker").setLevel(logging.INFO)
 
 
 def pytest_configure(config):
+    # A run in the background of a script ignores SIGINT, and so would the commands that the tests interrupt.
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
     config.pluginmanager.register(steps.Steps(config))
     config.pluginmanager.register(last_green.Recorder(config))
 

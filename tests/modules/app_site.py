@@ -142,8 +142,7 @@ class AppSite:
     @contextlib.contextmanager
     def process(self, *words):
         """Run a command in a process of its own, for a signal. It has no stand-in for Salt."""
-        # A test run in the background of a shell ignores SIGINT, and so would its children.
-        command = ["env", "--default-signal=INT", sys.executable, "-m", "rpiomega", *words, "--site", str(self.file)]
+        command = [sys.executable, "-m", "rpiomega", *words, "--site", str(self.file)]
         with subprocess.Popen(command, stdin=subprocess.DEVNULL) as process:
             try:
                 yield process
