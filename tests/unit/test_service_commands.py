@@ -130,12 +130,10 @@ def manager(listed, monkeypatch):
 def start(listed):
     """A function that starts `rpiomega` as a process. `docker` is the script of the stand-in for Docker."""
     program = f"""
-import signal
 from omega.core import schema
 from rpiomega.commands import cli
 from rpiomega.node.steps.service_list import ServiceList
 from rpiomega.remote.node import Node
-signal.signal(signal.SIGINT, signal.default_int_handler)
 Node.step = lambda *_, **__: schema.decode(ServiceList, {dataclasses.asdict(listed)!r}, "result")
 cli.main()
 """
