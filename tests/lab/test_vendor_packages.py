@@ -3,14 +3,12 @@
 One virtual Pi after the other, trixie and bookworm; the engine that is replaced carries a swarm, a container, a volume.
 """
 
-import io
 import json
-import tarfile
 
 import pytest
 import yaml
 
-from rpiomega_lab import demo, engine, lifecycle, pi, remote, state, vendor
+from rpiomega_lab import demo, engine, lifecycle, remote, state, vendor
 
 pytestmark = pytest.mark.long
 PILLAR = "/srv/rpiomega/pillar/site.sls"
@@ -24,7 +22,6 @@ class Board:
         lifecycle.down(client, "vendor")
         self.lab = lifecycle.up(client, state.Lab("vendor", release, 1, vendor=vendors), print)
         self.name = self.lab.node_names()[0]
-        self.container = pi.find(client, self.lab, self.name)
         self.versions = {part: found["versions"] for part, found in vendor.repositories(client, self.lab).items()}
         demo.bootstrap(self.lab)
 
@@ -37,7 +34,8 @@ class Board:
         section = content["rpiomega"]["docker"]
         section.update(docker)
         content["rpiomega"]["docker"] = {key: value for key, value in section.items() if value is not None}
-        self.container.put_archive("/srv/rpiomega/pillar", tarred("site.sls", yaml.safe_dump(content)))
+        # In place: the file must keep its group, through which the master's user reads it.
+        self.run(f"printf %s {remote.quote(yaml.safe_dump(content))} | sudo tee {PILLAR}")
 
     def apply(self, what="docker", test=False):
         """Apply a state; return id -> result, changes, comment."""
@@ -61,15 +59,6 @@ class Board:
         }
 
 
-def tarred(name, text):
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as tar:
-        member = tarfile.TarInfo(name)
-        member.size, member.mode = len(text), 0o640
-        tar.addfile(member, io.BytesIO(text.encode()))
-    return buffer.getvalue()
-
-
 @pytest.fixture(scope="module", params=["trixie", "bookworm"])
 def board(request):
     client = engine.connect()
@@ -86,7 +75,7 @@ def whole(board):
     first = board.apply("docker,consul,swarm")
     assert [entry["comment"] for entry in first.values() if entry["result"] is not True] == []
     archive = next(board.lab.folder.glob("rpiomega-smoke*.tar.gz"))
-    board.container.put_archive("/var/tmp", tarred_file(archive))
+    remote.send(board.lab, board.name, archive, "/var/tmp")
     board.run(f"sudo docker load -i /var/tmp/{archive.name}")
     board.run("sudo docker run --rm -v keep:/k rpiomega/smoke:1 sh -c 'echo precious > /k/data'")
     board.run("sudo docker run -d --name keep --restart always -v keep:/k rpiomega/smoke:1 sleep 1000000")
@@ -94,13 +83,6 @@ def whole(board):
     assert board.before["data"] == "precious"
     assert board.before["swarm"].startswith("active ")
     return board
-
-
-def tarred_file(path):
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as tar:
-        tar.add(path, path.name)
-    return buffer.getvalue()
 
 
 def test_the_first_apply_installs_the_newest_from_the_vendors_repository(whole):
