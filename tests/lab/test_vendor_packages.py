@@ -173,9 +173,11 @@ def test_data_is_moved_by_hand_and_the_engine_does_not_start_without_it(whole):
     assert (refused["result"], refused["changes"]) == (False, {})
     assert "/var/lib/docker/ /mnt/ssd/docker/" in refused["comment"]
     assert whole.engine() == whole.before
-    # Unlike a board, a virtual Pi has a volume at /var/lib/docker, which cannot be renamed.
+    # Unlike a board, a virtual Pi has volumes at both roots, which cannot be renamed.
     whole.run("sudo systemctl stop docker.socket docker containerd")
-    whole.run("sudo cp -aT /var/lib/docker /mnt/ssd/docker && sudo find /var/lib/docker -mindepth 1 -delete")
+    roots = {"/var/lib/docker": "/mnt/ssd/docker", "/var/lib/containerd": "/mnt/ssd/docker/containerd-images"}
+    for old, new in roots.items():
+        whole.run(f"sudo cp -aT {old} {new} && sudo find {old} -mindepth 1 -delete")
     done = whole.apply()["docker.config"]
     assert done["result"] is True, done["comment"]
     # Bookworm's stand-in is Docker 20.10, which does not start a container whose volume has moved (how-to/boards.md).
