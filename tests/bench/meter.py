@@ -75,8 +75,12 @@ class Meter:
 
     def ssh(self, command: str, node: str = "") -> None:
         """Run a command on a bootstrapped node, by default the master, without the lab's slower ProxyCommand."""
+        self.ssh_at(self.lab.node_address(node or self.master), command)
+
+    def ssh_at(self, address: str, command: str) -> None:
+        """Run a command on the node that has this address, like `ssh`."""
         options = ["-F", "none", "-i", str(self.lab.key), "-o", f'UserKnownHostsFile="{self.lab.known_hosts}"']
-        self.run(["ssh", *options, "-o", "BatchMode=yes", f"pi@{self.lab.node_address(node or self.master)}", command])
+        self.run(["ssh", *options, "-o", "BatchMode=yes", f"pi@{address}", command])
 
     def ssh_all(self, command: str) -> None:
         """Run a command on all nodes at once, like `ssh`."""

@@ -18,6 +18,7 @@ FLOOR_GOAL = 1.1  # where a goal is out of reach, the cost should be at most thi
 SETUPS = {"cold": "1 node, no Salt build", "cluster": "3 nodes", "scale": "24 nodes", "slow": "3 nodes, 0.2 CPU"}
 # The rows of the tables of times: label -> section, measurement.
 SETUP = {
+    "A script of the installers, 3 nodes": ("cluster", "floor setup"),
     "Ansible, 3 nodes": ("cluster", "ansible setup"),
     **{f"`rpiomega up`, {label}": (section, "setup") for section, label in SETUPS.items()},
 }
@@ -286,6 +287,7 @@ def floors(results: dict) -> list[tuple[str, str, float]]:
         return values.get(name, MISSING) / values.get(other, MISSING)
 
     return [
+        ("`rpiomega up`", "A script that runs the installers, and starts the daemons", times("setup", "floor setup")),
         ("`rpiomega apply`", "`salt-call state.apply` over SSH, on all nodes", times("apply", "salt-call apply")),
         ("`rpiomega status`", "`docker node ls` over SSH, on all nodes", times("status", "all node ls")),
         ("A small response of an app", "A TCP proxy that only copies", sizes("throughput", "bare small", "app small")),

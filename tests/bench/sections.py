@@ -26,6 +26,7 @@ from tests.bench.backup_disk import disk
 from tests.bench.cloud import cloud
 from tests.bench.compose import compose, computing, throughput
 from tests.bench.evening import evening
+from tests.bench.floor import Floor
 from tests.bench.idle import idle
 from tests.bench.meter import SLOW_CPUS, Meter, medians, temporary_lab
 from tests.bench.minions import minions
@@ -97,8 +98,10 @@ def cold(meter: Meter, section: Section) -> None:
 
 
 def cluster(meter: Meter, section: Section) -> None:
-    """Set up one lab with the playbook and one with rpiomega; then everyday commands, and Salt by itself."""
+    """Set up a lab each with a script, the playbook and rpiomega; then everyday commands, and Salt by itself."""
     section.data["version"] = metadata.version("ansible-core")
+    with section.attempt("floor setup"):
+        _time_floor(section, meter.lab.salt)
     with temporary_lab(state.Lab("benchansible", nodes=meter.lab.nodes, salt=meter.lab.salt)) as other:
         playbook = Playbook(other)
         section.record("ansible setup", other.measure(playbook.run))
@@ -171,6 +174,13 @@ def _set_up(meter: Meter, section: Section, **environment: str) -> None:
         states = json.loads(re.findall(r"^\S+ \S+ (\{$.*?^  \})", log, re.MULTILINE | re.DOTALL)[-1]).values()
         slowest = sorted(states, key=lambda state: state.get("duration", 0), reverse=True)[:SLOWEST_STATES]
         section.data["states"] = {state["__id__"]: round(state["duration"] / 1000, 1) for state in slowest}
+
+
+def _time_floor(section: Section, salt: str) -> None:
+    with temporary_lab(state.Lab("benchfloor", nodes=3, salt=salt)) as meter:
+        measurement = meter.measure(Floor(meter).run)
+        until(lambda: _check_cluster(meter), CHECK_TIMEOUT, "a complete cluster", LabError)
+    section.record("floor setup", measurement)
 
 
 def _applies(meter: Meter) -> dict[str, tuple[Meter, Callable[[], object]]]:
