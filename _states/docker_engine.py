@@ -187,6 +187,8 @@ def _refresh():
 
 
 def _install(plan):
+    # Salt's `pkg` states cache the list of installed packages, and would run apt again for Docker's dependencies.
+    __context__.pop("pkg.list_pkgs", None)
     return docker_packages.execute(plan) or docker_engine.wait(_probe_engine, STARTUP_TIMEOUT)
 
 
