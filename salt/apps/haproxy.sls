@@ -9,12 +9,12 @@ apps.haproxy:
     - cache_valid_time: 900
     - aggregate: True
 
-{#- The package starts an idle instance. An instance that the owner installed earlier is left alone. #}
+{#- The package starts an idle instance. An instance that the owner installed earlier is left alone.
+    `service.dead` would make systemd reload three times, twice for the SysV script (systemd, docs/ENVIRONMENT.md). #}
 {% if not salt['file.file_exists']('/usr/sbin/haproxy') %}
 apps.haproxy.default_instance:
-  service.dead:
-    - name: haproxy
-    - enable: False
+  cmd.run:
+    - name: SYSTEMCTL_SKIP_SYSV=1 systemctl disable --now haproxy.service
     - require:
       - pkg: apps.haproxy
 {% endif %}

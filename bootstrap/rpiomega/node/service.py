@@ -66,9 +66,7 @@ def held_back(board: Board, units: list[str]) -> Iterator[None]:
 def ensure(board: Board, unit: str) -> None:
     """Enable a unit, start or restart it. Raise StepError with the cause from its journal."""
     pending = board.path(PENDING.format(unit))
-    board.shell.must(["systemctl", "daemon-reload"], "see this node's log")
-    if _state(board, unit).get("UnitFileState") != "enabled":  # `enable` would reload systemd again
-        board.shell.must(["systemctl", "enable", "--quiet", unit], "see this node's log")
+    board.shell.must(["systemctl", "enable", "--quiet", unit], "see this node's log")  # it also reloads systemd
     action = "restart" if os.path.exists(pending) else "start"
     result = board.shell.run(["systemctl", action, unit], timeout=START_TIMEOUT)
     if result.code:
