@@ -9,14 +9,14 @@ from pathlib import Path
 import yaml
 
 from omega.core.polling import until
-from rpiomega import site
+from rpiomega import paths, site
 from rpiomega.provision import salt_builds
 from rpiomega_lab import remote
 from rpiomega_lab.engine import LabError
 from tests.bench.meter import Meter
 
 SCRIPT = Path(__file__).with_suffix(".sh")
-FORMULA = Path(__file__).resolve().parents[2] / "salt/rpiomega"
+FORMULA = paths.FORMULA / "salt/rpiomega"
 INPUTS = "/var/tmp"  # on the nodes
 MINIONS_TIMEOUT = 120  # seconds
 
@@ -34,10 +34,13 @@ class Floor:
         if not builds:
             raise LabError("there is no cached build of Salt", "run the section `cold` first")
         self._build = builds[-1]
+        self._settings = site.load(lab.site_file)
+        defaults = yaml.safe_load((FORMULA / "defaults.yaml").read_text())
+        self._packages = defaults["docker"]["packages"]["vendor"] + defaults["packages"]["development"]
         inputs = {
             "floor.sh": SCRIPT,
             "salt.tar.gz": self._build,
-            "consul.tar.gz": next(lab.folder.glob("*consul*.tar.gz")),
+            "consul.tar.gz": meter.consul_archive,
             "b2.txt": FORMULA / "locks/b2.txt",
         }
         for node in lab.node_names():
@@ -62,8 +65,7 @@ class Floor:
 
     def _install(self, node: str) -> None:
         lab = self._meter.lab
-        settings = site.load(lab.site_file)
-        defaults = yaml.safe_load((FORMULA / "defaults.yaml").read_text())
+        settings = self._settings
         variables = {
             "NAME": node,
             "ADDRESS": lab.leased_address(node),
@@ -74,7 +76,7 @@ class Floor:
             "PIP_INDEX_URL": settings.sources.pip_index,
             "DOCKER_URI": settings.docker.repository.uri,
             "DOCKER_KEY_URL": settings.docker.repository.key_url,
-            "PACKAGES": " ".join(defaults["docker"]["packages"]["vendor"] + defaults["packages"]["development"]),
+            "PACKAGES": " ".join(self._packages),
             "CONSUL_IMAGE": settings.consul.image,
         }
         environment = shlex.join(f"{name}={value}" for name, value in variables.items())

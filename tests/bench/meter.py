@@ -44,6 +44,11 @@ class Meter:
         lab.results.mkdir(parents=True, exist_ok=True)
         self.log = lab.results / "bench.log"
 
+    @property
+    def consul_archive(self) -> Path:
+        """The archive of Consul's image in the lab's folder."""
+        return next(self.lab.folder.glob("*consul*.tar.gz"))
+
     def run(self, argv: list[str], **environment: str) -> list[tuple[float, str]]:
         """Run a command on this machine; return each line of its output with the seconds since the start.
 

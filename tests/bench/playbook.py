@@ -49,7 +49,7 @@ def _inventory(meter: Meter) -> dict:
         "ansible_ssh_private_key_file": str(lab.key),
         "ansible_ssh_common_args": f"-o 'UserKnownHostsFile=\"{lab.known_hosts}\"'",
         "site": site.load(lab.site_file).model_dump(mode="json", include={"sources", "docker", "b2", "consul"}),
-        "consul_archive": str(next(lab.folder.glob("*consul*.tar.gz"))),
+        "consul_archive": str(meter.consul_archive),
     }
     hosts = {name: {"ansible_host": lab.leased_address(name)} for name in lab.node_names()}
     return {"all": {"hosts": hosts, "vars": variables}, "managers": {"hosts": dict.fromkeys(meter.managers)}}
