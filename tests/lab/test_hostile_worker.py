@@ -93,7 +93,6 @@ EXEMPT = {
     "init": "contacts boards only with --scan, as `scan` does",
     "site": "contacts no node",
     "help": "contacts no node",
-    "firstboot": "contacts no node",
     "check": "contacts no node",
     "config": "contacts only the master",
     "kept": "contacts only managers",

@@ -15,7 +15,7 @@ from omega.core import authorized_keys, layout
 from rpiomega import paths
 from rpiomega.actions import apply, fetch_site
 from rpiomega.commands.cli import main
-from rpiomega.errors import Refused
+from rpiomega.errors import NodeError, Refused
 from rpiomega.node.steps.formula import SITE_FILES
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision import admins, preflight
@@ -102,7 +102,17 @@ def test_an_outdated_copy_neither_drops_nor_reinstates_a_key(authorized, revoked
 
 def test_a_new_machine_gets_all_admins_keys_but_no_revoked_key(tmp_path):
     (tmp_path / "own.pub").write_text(f"{LOST}\n{BOB}\n")
-    assert admins.first_boot_keys(site_with([ALICE], [LOST]), tmp_path, tmp_path / "own.pub") == [ALICE, BOB]
+    users = {"authorized_keys": [ALICE], "revoked_keys": [LOST], "identity": "own"}
+    site = parse(site_text(users=users), tmp_path / "site.sls", files=False)
+    assert admins.first_boot_keys(site, tmp_path) == [ALICE, BOB]
+
+
+@pytest.mark.parametrize("text", ["-----BEGIN OPENSSH PRIVATE KEY-----\n", "no key\n", None])
+def test_a_file_without_a_public_key_is_refused(tmp_path, text):
+    if text:
+        (tmp_path / "own.pub").write_text(text)
+    with pytest.raises(NodeError, match=r"own\.pub"):
+        admins.read_keys(tmp_path / "own.pub")
 
 
 @pytest.fixture

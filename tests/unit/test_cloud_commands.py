@@ -18,7 +18,7 @@ from rpiomega.errors import NodeError
 from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.node.steps.membership import Membership, ReadMembership
 from rpiomega.node.steps.services import IsManager
-from rpiomega.provision.firstboot import instance as firstboot
+from rpiomega.provision import cloud_instance
 from rpiomega.remote import reach
 from rpiomega.remote.phases import Phase
 from rpiomega.remote.session import Session
@@ -49,7 +49,7 @@ class World:
         monkeypatch.setenv("RPIOMEGA_CACHE", str(folder))
         monkeypatch.setattr(driver, "load", self._load)
         monkeypatch.setattr(reach, "connected", lambda pool, site, name, *_: SimpleNamespace(name=name))
-        monkeypatch.setattr(firstboot, "first_contact", lambda *_, **__: None)
+        monkeypatch.setattr(cloud_instance, "first_contact", lambda *_, **__: None)
         monkeypatch.setattr(cloud.CloudUp, "_apply_states", lambda run: None)
         for phase in ("bootstrap_phase", "accept_phase"):
             monkeypatch.setattr(apply, phase, lambda *_, **__: Phase("", lambda: None))

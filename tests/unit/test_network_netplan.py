@@ -16,6 +16,7 @@ pytestmark = pytest.mark.skipif(not shutil.which("netplan"), reason="netplan.io 
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
 PSK = netplan_edit.derive_psk("correct horse", "home")
 WIRELESS = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True, Wifi("home", PSK, "GB"))
+CARD_WIFI = ["optional: true", "regulatory-domain: GB", f'access-points: {{home: {{password: "{PSK}", hidden: true}}}}']
 
 
 class Tree:
@@ -83,11 +84,7 @@ def lines(network):
 
 def test_first_boot_wifi_definition_is_not_modified(radio, tmp_path):
     """cloud-init writes network-config to 50-cloud-init.yaml; both generators want its access points to stay."""
-    from rpiomega.provision.firstboot import cloudinit
-    from rpiomega.provision.firstboot.settings import FirstBoot
-
-    plan = FirstBoot("pi", "pi", [], "wlan0", wifi=Wifi("home", PSK, "GB"))
-    radio.write("50-cloud-init.yaml", cloudinit._yaml({"network": cloudinit._network(plan)}))
+    radio.write("50-cloud-init.yaml", definition("wlan0", "dhcp4: true", *CARD_WIFI, kind="wifis"))
     before = radio.read("50-cloud-init.yaml")
     assert radio.apply() == ["/etc/netplan/99-rpiomega.yaml"]
     assert radio.read("50-cloud-init.yaml") == before
@@ -96,12 +93,9 @@ def test_first_boot_wifi_definition_is_not_modified(radio, tmp_path):
 
 
 def test_a_static_address_card_keeps_its_access_point(radio):
-    from rpiomega.provision.firstboot import cloudinit
-    from rpiomega.provision.firstboot.settings import FirstBoot
-
-    wifi = Wifi("home", PSK, "GB")
-    plan = FirstBoot("pi", "pi", [], "wlan0", "192.168.1.10", 24, "192.168.1.1", ["192.168.1.1"], wifi)
-    radio.write("50-cloud-init.yaml", cloudinit._yaml({"network": cloudinit._network(plan)}))
+    address = ["dhcp4: false", "addresses: [192.168.1.10/24]", "nameservers: {addresses: [192.168.1.1]}"]
+    route = "routes: [{to: default, via: 192.168.1.1}]"
+    radio.write("50-cloud-init.yaml", definition("wlan0", *address, route, *CARD_WIFI, kind="wifis"))
     before = radio.network()
     radio.apply()
     assert sorted(lines(radio.network())) == sorted(lines(before))

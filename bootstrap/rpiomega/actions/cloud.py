@@ -14,9 +14,8 @@ from rpiomega.cloud import inventory as inventories
 from rpiomega.cloud.driver import Instance
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.steps.keys import ReadKeys
-from rpiomega.provision import preflight, secrets, upload
+from rpiomega.provision import cloud_instance, preflight, secrets, upload
 from rpiomega.provision.admins import first_boot_keys
-from rpiomega.provision.firstboot import instance as firstboot
 from rpiomega.remote import known_hosts
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
@@ -125,7 +124,7 @@ class CloudUp:
         client = inventories.connect(session, provider)
         if not known:
             row.start("create")
-            client.create(firstboot.spec(session.site, name, self._keys))
+            client.create(cloud_instance.spec(session.site, name, self._keys))
 
         def started() -> Instance:
             for instance in client.list(location):
@@ -139,7 +138,7 @@ class CloudUp:
         row.start("starting")
         late = NodeError(f"the instance has not started within {START_TIMEOUT:.0f} s", "see `rpiomega cloud list`")
         instance = until(started, START_TIMEOUT, pause=POLL_INTERVAL, failure=late, sleep=session.pool.rest)
-        firstboot.first_contact(session.pool, instance, row, is_new=not known)
+        cloud_instance.first_contact(session.pool, instance, row, is_new=not known)
         inventories.cache_instance(session, instance)
 
     def _nodes_to_apply(self) -> list[str]:

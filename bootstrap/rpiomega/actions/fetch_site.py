@@ -142,7 +142,7 @@ def _fetch_files(session: Session, master: Remote, site: Site, text: str) -> dic
         if own != paths[key] and document.file_name(own) == name and (folder / Path(own).expanduser()).exists():
             paths[key] = own
         elif key == WIFI_SECRET and not site.network.manage:
-            session.say(f"{key}: the master has no copy; `rpiomega firstboot` needs the secret in {paths[key]}")
+            session.say(f"{key}: the master has no copy; `network.manage` needs the secret in {paths[key]}")
         else:
             session.say(f"{key}: downloading {paths[key]}")
             is_served = key.startswith(document.CONSUL_ARCHIVE)

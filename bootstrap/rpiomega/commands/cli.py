@@ -24,7 +24,6 @@ SECTIONS = {
         "init": "Create a site in the current folder.",
         "site": "List the registered sites, and choose the current one.",
         "scan": "List the boards on the local network.",
-        "firstboot": "Write the first-boot files for a node's SD card.",
         "check": "Validate the site file.",
         "up": "Set up new boards: bootstrap, accept and apply.",
         "bootstrap": "Prepare the boards and install Salt.",

@@ -61,27 +61,6 @@ def add(line: str, flags: tuple[str, ...] = FLAGS) -> str:
     return _join(pairs, kernel + [(" ", flag) for flag in missing] + after + init, tail)
 
 
-def replace(line: str, unwanted: Callable[[str], bool], new: str = "") -> str:
-    """Return a command line without the words for which ``unwanted(word)`` is true, and with `new` among the rest.
-
-    `new` replaces the first removed word, or else becomes the last kernel argument.
-    """
-    pairs, tail = _pairs(line)
-    end = _end([word for _, word in pairs])
-    kept = []
-    place = None
-    for gap, word in pairs[:end]:
-        if not unwanted(word):
-            kept.append((gap, word))
-        elif place is None:
-            place = len(kept)
-    if new:
-        if place is None:
-            place = len(kept) - (1 if kept and kept[-1][1].count('"') % 2 else 0)
-        kept.insert(place, (" ", new))
-    return line if kept == pairs[:end] else _join(pairs, kept + pairs[end:], tail)
-
-
 def edit(text: str, change: Callable[[str], str]) -> str:
     """Return a boot file's text with `change` applied to the effective line."""
     before, line, after = split(text)

@@ -43,19 +43,17 @@ def own_keys(identity: Path | None = None) -> list[str]:
     return []
 
 
-def first_boot_keys(site: Site, base: Path, key_file: Path | None = None) -> list[str]:
-    """Return the keys for a new machine: the site's, and this workstation's unless that is revoked.
+def first_boot_keys(site: Site, base: Path) -> list[str]:
+    """Return the keys for a new cloud instance: the site's, and this workstation's unless that is revoked.
 
     :param base: the folder of the site file
-    :param key_file: replaces this workstation's key
     :raises NodeError: there is no key
     """
     users = site.users
     identity = base / Path(users.identity).expanduser() if users.identity else None
-    own = read_keys(key_file) if key_file else own_keys(identity)
-    keys = difference(users.authorized_keys + own, users.revoked_keys)
+    keys = difference(users.authorized_keys + own_keys(identity), users.revoked_keys)
     if not keys:
-        searched = key_file or (f"{identity}.pub" if identity else "~/.ssh")
+        searched = f"{identity}.pub" if identity else "~/.ssh"
         raise NodeError(f"no usable public key in {searched}", f"{GENERATE_HINT}, and add it to users.authorized_keys")
     return keys
 

@@ -16,7 +16,6 @@ from omega.core.polling import until
 from rpiomega.cloud.driver import Instance, InstanceSpec
 from rpiomega.errors import NodeError
 from rpiomega.provision import prepare
-from rpiomega.provision.firstboot.settings import SSHD_PORT_FILE
 from rpiomega.remote import known_hosts
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
@@ -25,6 +24,7 @@ from rpiomega.site import Site
 
 BOOT_TIMEOUT = 600.0  # seconds
 PAUSE = 3.0  # seconds between logins; sshd blocks clients that fail too often
+SSHD_PORT_FILE = "/etc/ssh/sshd_config.d/20-rpiomega-port.conf"
 
 # A shell script, because Google's Debian images have no cloud-init. Google runs it at every boot.
 SCRIPT = """\
