@@ -33,10 +33,10 @@ def endpoint(lab: Lab) -> str:
 def ensure(client: docker.DockerClient, lab: Lab, image: str) -> Path:
     """Start the lab's B2 stand-in unless it is running. Return the path of its account key file (mode 0600).
 
-    Buckets and keys are kept in memory, and are lost when the container restarts.
+    Buckets and keys are written to the container's disk when it stops; a kill loses their changes.
     """
     command = ["/opt/b2/bin/python", "-m", "rpiomega_lab.b2", "--address", "0.0.0.0", "--port", "80"]
-    command += ["--url", endpoint(lab), "--admin-key-file", _KEY_FILE]
+    command += ["--url", endpoint(lab), "--admin-key-file", _KEY_FILE, "--data-file", "/root/b2-account"]
     files = sources()
     name = container_name(lab)
     network.start_service(client, lab, name, image, command, lab.address(HOST), files=files, working_dir="/srv/b2")

@@ -1,4 +1,4 @@
-"""Run the stand-in for B2 as a program: `python -m rpiomega_lab.b2 --address A --port P --admin-key-file FILE`."""
+"""Run the stand-in for B2 as a program: `python -m rpiomega_lab.b2 --admin-key-file FILE --data-file FILE`."""
 
 from __future__ import annotations
 
@@ -18,14 +18,18 @@ def main() -> int:
     parser.add_argument("--port", type=int, default=0, help="Port to listen on (default: a free port).")
     parser.add_argument("--url", default="", help="The URL that clients use, if it differs.")
     parser.add_argument("--admin-key-file", required=True, type=Path, help="File of the account's key.")
+    parser.add_argument("--data-file", required=True, type=Path, help="Keeps the account from one run to the next.")
     arguments = parser.parse_args()
     key_id, key = _key(arguments.admin_key_file)
     server = Server(arguments.address, arguments.port, arguments.url, key_id, key)
-    print(f"stand-in for B2 at {server.url}, all in memory; key in {arguments.admin_key_file}", flush=True)
+    if arguments.data_file.exists():
+        server.load(arguments.data_file)
+    print(f"stand-in for B2 at {server.url}; key in {arguments.admin_key_file}", flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         server.serve_forever()
     except KeyboardInterrupt:
+        server.dump(arguments.data_file)
         server.server_close()
     return 0
 

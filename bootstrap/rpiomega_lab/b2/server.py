@@ -11,6 +11,7 @@ import hmac
 import http.server
 import json
 import os
+import pickle
 import threading
 import time
 from collections import Counter
@@ -22,6 +23,7 @@ from rpiomega_lab.b2.service import Account
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 REGION = "us-west-004"
 
@@ -54,6 +56,16 @@ class Server(http.server.ThreadingHTTPServer):
         self.s3_requests: list[tuple[str, str, int]] = []
         self.calls: Counter[str] = Counter()
         self.lock = threading.Lock()
+
+    def dump(self, path: Path) -> None:
+        """Write the account, with its keys, buckets and files, to a file."""
+        with self.lock:
+            path.write_bytes(pickle.dumps(self.simulator))
+
+    def load(self, path: Path) -> None:
+        """Replace the account by the one that `dump` has written. Call it before serving."""
+        self.simulator = pickle.loads(path.read_bytes())
+        self.front = s3.Front(self.simulator)
 
     def handle_error(self, request: object, client_address: object) -> None:
         """Ignore disconnects: the b2 command drops connections that it no longer needs."""

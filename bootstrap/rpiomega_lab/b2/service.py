@@ -11,7 +11,9 @@ import hashlib
 import itertools
 import os
 import re
+import threading
 import time
+from collections import defaultdict
 from typing import Any
 
 from b2sdk.v3 import (
@@ -57,7 +59,7 @@ class Bucket(B2Bucket):  # type: ignore[misc]  # b2sdk has no types
 
     def __init__(self, api: Account, *args: Any, **kwargs: Any) -> None:
         super().__init__(api, *args, **kwargs)
-        self.upload_url_counter = itertools.count()
+        self.upload_url_counter = iter(range(FIRST_ID))
         self.file_id_counter = api.file_ids  # one for all buckets: the service finds a file by its ID alone
         self.upload_timestamp_counter = iter(api.clock.stamp, None)
 
@@ -184,9 +186,14 @@ class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
         super().__init__()
         self.clock = Clock()
         self.capped = False
-        self.file_ids = itertools.count(FIRST_ID, -1)
-        self.bucket_id_counter = itertools.count()
+        # Ranges, because Python 3.14 cannot pickle `itertools.count`.
+        self.file_ids = iter(range(FIRST_ID, 0, -1))
+        self.bucket_id_counter = iter(range(FIRST_ID))
         self.taken: set[str] = set()  # names of buckets of other accounts
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the state for pickle, without the locks of running uploads."""
+        return vars(self) | {"currently_used_auth_tokens": defaultdict(_new_lock)}
 
     # -- keys --------------------------------------------------------------------------------------------------
 
@@ -286,6 +293,10 @@ class Account(B2Simulator):  # type: ignore[misc]  # b2sdk has no types
     def stored(self) -> dict[str, dict[str, int]]:
         """Return bucket -> {"bytes", "hidden_bytes", "files", "versions"}; hidden: all but the newest versions."""
         return {name: _sums(bucket) for name, bucket in self.bucket_name_to_bucket.items()}
+
+
+def _new_lock() -> threading.Lock:
+    return threading.Lock()
 
 
 def _sums(bucket: Bucket) -> dict[str, int]:
