@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from rpiomega_lab import engine, image, ingress, lifecycle, machine, network, pi, registry, state
+from rpiomega_lab import engine, image, ingress, lifecycle, machine, network, pi, registry, saves, state
 from rpiomega_lab.cloud import instances, internet
 from rpiomega_lab.demo import print_app_urls, run_failover
 from rpiomega_lab.demo import run as run_demo
@@ -250,7 +250,23 @@ def link(name: str, action: str) -> None:
 
 @lab.command()
 @NAME
-@click.option("--purge", is_flag=True, help="Remove the images and the download cache too.")
+def save(name: str) -> None:
+    """Save a lab with all its disks, in place of its previous save. Its nodes lose power, and start again."""
+    saves.save(state.existing(name), _report)
+    click.echo(f"saved; to return to it: rpiomega lab down --name {name} && rpiomega lab restore --name {name}")
+
+
+@lab.command()
+@NAME
+def restore(name: str) -> None:
+    """Create a lab from its save. Its nodes start as after a power cut."""
+    restored = saves.restore(name, _report)
+    click.echo(f"next: rpiomega status --site {os.path.relpath(restored.site_file)}")
+
+
+@lab.command()
+@NAME
+@click.option("--purge", is_flag=True, help="Remove the images, the download cache and all saves too.")
 def down(name: str, purge: bool) -> None:
     """Remove a lab: containers, disks, network, files."""
     client = engine.connect()
@@ -259,6 +275,9 @@ def down(name: str, purge: bool) -> None:
     if (results := Lab(name).results).exists():
         click.echo(f"kept: {results}")
     if purge:
+        for saved in saves.names():
+            saves.remove(client, saved)
+            click.echo(f"removed: the save of lab {saved}")
         click.echo(f"removed: {', '.join(lifecycle.purge(client, click.echo))}")
     else:
-        click.echo("kept for the next lab: images and download cache (`rpiomega lab down --purge` removes them)")
+        click.echo("kept for the next lab: images, saves, download cache (`rpiomega lab down --purge` removes them)")

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from omega.apps import replicas
 from omega.core.polling import until
-from rpiomega_lab import household, ingress, usb_disk
+from rpiomega_lab import household, ingress, pi, usb_disk
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
@@ -21,10 +21,11 @@ STORES = ("orders", "notes", "uploads")  # PostgreSQL, SQLite, files
 INTERVAL = 0.25  # seconds between two writes to a node
 # A file system of the lab's own for a node's apps. It can lose its power, and its device counts the writes.
 CARD = "/mnt/card"
+CARD_IMAGE = f"{pi.DISKS}/card.img"
 ADD_CARD = f"""set -e; ! grep -q {CARD} /etc/fstab || exit 0
 command -v mkfs.ext4 || {{ apt-get update -qq && apt-get install -qqy --no-install-recommends e2fsprogs; }}
-truncate -s 4G /var/lib/card.img && mkfs.ext4 -q -E lazy_itable_init=0 /var/lib/card.img
-echo '/var/lib/card.img {CARD} ext4 loop,noatime 0 0' >> /etc/fstab && mount --mkdir {CARD}"""
+mkdir -p {pi.DISKS} && truncate -s 4G {CARD_IMAGE} && mkfs.ext4 -q -E lazy_itable_init=0 {CARD_IMAGE}
+echo '{CARD_IMAGE} {CARD} ext4 loop,noatime 0 0' >> /etc/fstab && mount --mkdir {CARD}"""
 # What has not reached the device is lost.
 SHUT_DOWN_CARD = usb_disk.failure_script(CARD)
 # The same until the next boot: nothing mounts the card again.

@@ -39,10 +39,10 @@ class LabError(Failure):
     """A lab operation failed."""
 
 
-def connect() -> docker.DockerClient:
-    """Return a Docker client. Raise LabError if the daemon is unreachable."""
+def connect(timeout: int = 180) -> docker.DockerClient:
+    """Return a Docker client, whose requests may take `timeout` seconds. Raise LabError if no daemon answers."""
     try:
-        client = docker.from_env(version="auto", timeout=180)
+        client = docker.from_env(version="auto", timeout=timeout)
         client.ping()
         return client
     except docker.errors.DockerException as err:

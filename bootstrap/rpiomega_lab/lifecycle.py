@@ -70,8 +70,8 @@ def up(client: docker.DockerClient, lab: Lab, report: Report) -> Lab:
     for name, systemd_state in states.items():
         if systemd_state != "running":
             report(f"{name} has booted, but these units failed: {systemd_state.removeprefix('degraded: ')}")
-    containers = [nodes[name] for name in names if name not in lab.machines]
-    lab.limits = limits.detect(containers[0]) if containers else {}
+    on_this_kernel = [nodes[name] for name in names if name not in lab.machines]
+    lab.limits = limits.detect(on_this_kernel[0]) if on_this_kernel else {}
     lab.save()
     folders.share_salt_builds(lab.name)
     consul, smoke = image_archives
@@ -224,7 +224,7 @@ def _prepare_machines(
 
 def _check_ownership(client: docker.DockerClient, lab: Lab) -> None:
     """Raise LabError if containers of a lab with this name exist, but this checkout does not have its SSH key."""
-    if not lab.key.exists() and client.containers.list(all=True, filters={"label": f"{engine.LABEL}={lab.name}"}):
+    if not lab.key.exists() and containers(client, lab.name):
         cause = f"lab {lab.name} already exists: it belongs to another checkout, or its files were deleted"
         raise LabError(cause, f"use another --name, or remove it: `rpiomega lab down --name {lab.name}`")
 
@@ -279,11 +279,11 @@ def down(client: docker.DockerClient, name: str) -> list[str]:
     """
     lab = Lab(state.check_name(name))
     apis.stop(lab)
-    containers = client.containers.list(all=True, ignore_removed=True, filters={"label": f"{engine.LABEL}={name}"})
+    found = containers(client, name)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda container: pi.remove(client, container), containers))
-    removed = [container.name for container in containers]
-    for volume in _volumes(client, name):  # the USB disk, and those of containers that were removed by hand
+        list(pool.map(lambda container: pi.remove(client, container), found))
+    removed = [container.name for container in found]
+    for volume in volumes(client, name):  # the USB disk, and those of containers that were removed by hand
         volume.remove(force=True)
         removed.append(f"volume {volume.name}")
     with folders.cache_lock(lambda line: None):
@@ -319,13 +319,21 @@ def leftovers(client: docker.DockerClient, name: str) -> list[str]:
         for c in client.containers.list(all=True, ignore_removed=True)
         if c.name.startswith(f"{prefix}-")
     ]
-    remains += [f"volume {volume.name}" for volume in _volumes(client, name)]
+    remains += [f"volume {volume.name}" for volume in volumes(client, name)]
     remains += [f"network {n.name}" for n in client.networks.list() if n.name in (prefix, Lab(name).internet_network)]
     remains += [f"cgroup {path}" for path in _cgroups(name)]
     return remains + ([str(Lab(name).folder)] if Lab(name).folder.exists() else [])
 
 
-def _volumes(client: docker.DockerClient, name: str) -> list[Volume]:
+def containers(client: docker.DockerClient, name: str) -> list[Container]:
+    """Return the containers of a lab: nodes, services and cloud instances."""
+    found: list[Container] = client.containers.list(
+        all=True, ignore_removed=True, filters={"label": f"{engine.LABEL}={name}"}
+    )
+    return found
+
+
+def volumes(client: docker.DockerClient, name: str) -> list[Volume]:
     """Return the volumes of a lab's nodes. The prefix is unique, because lab names contain no hyphen."""
     return [volume for volume in client.volumes.list() if volume.name.startswith(f"rpiomega-{name}-")]
 

@@ -33,8 +33,9 @@ def mac(address: str) -> str:
 
 
 def ensure(client: docker.DockerClient, lab: Lab) -> None:
-    """Create the lab's network unless it exists, and record its subnet in `lab`."""
-    lab.subnet = create(client, lab, lab.network, CANDIDATES)
+    """Create the lab's network unless it exists, and record its subnet in `lab`. That subnet is tried first."""
+    preferred = [lab.subnet] if lab.subnet else []
+    lab.subnet = create(client, lab, lab.network, [*preferred, *CANDIDATES])
 
 
 def create(client: docker.DockerClient, lab: Lab, name: str, candidates: list[str], upper_half: bool = False) -> str:
@@ -45,7 +46,7 @@ def create(client: docker.DockerClient, lab: Lab, name: str, candidates: list[st
     with contextlib.suppress(docker.errors.NotFound):
         return client.networks.get(name).attrs["IPAM"]["Config"][0]["Subnet"]
     used = _used_subnets(client)
-    cause = "this machine has routes to all of them; see `ip route`, and disconnect the VPN that adds them"
+    cause = "this machine has routes to all of them; see `ip route`, and remove the lab or the VPN that adds them"
     for subnet in candidates:
         hosts = ipaddress.IPv4Network(subnet)
         if any(hosts.overlaps(other) for other in used):

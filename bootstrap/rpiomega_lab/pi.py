@@ -25,7 +25,9 @@ OFF_TIMEOUT = 90
 MACHINE_PAUSE = 10  # seconds between probes of a booting machine, on which an SSH login is expensive
 REQUEST_TIMEOUT = 15  # seconds for one request to the engine
 CPU_PERIOD = 100_000  # microseconds, as with `docker run --cpus`
-DATA = ("/var/lib/docker", "/var/lib/containerd")
+# For the image files of a node's disks: `lab save` keeps a file sparse in a volume, but not in the node's own files.
+DISKS = "/var/lib/lab-disks"
+DATA = ("/var/lib/docker", "/var/lib/containerd", DISKS)
 USB_PORT = "/var/lib/lab-usb"  # a volume that the nodes of a lab share; see usb_disk.py
 CONSOLE_LOG = docker.types.LogConfig(type="json-file", config={"max-size": "2m"})
 # Docker's default profiles forbid system calls and mounts that a board's systemd and dockerd need.

@@ -124,7 +124,7 @@ def test_r15_the_disk_with_app_data_fails_and_returns(fault, cluster, client, tm
 
     def plug_in():
         for node in nodes:
-            cluster.run(node, "mv /var/lib/card.away /var/lib/card.img", check=False)
+            cluster.run(node, f"mv {diary.CARD_IMAGE}.away {diary.CARD_IMAGE}", check=False)
 
     def starts():
         return cluster.run(worker, "docker exec album-main-1 cat /data/log", check=False).out.count("start")
@@ -133,7 +133,7 @@ def test_r15_the_disk_with_app_data_fails_and_returns(fault, cluster, client, tm
     fault.touched.update(nodes)
     fault.undo_later("the disks", plug_in)
     for node in nodes:
-        cluster.run(node, f"mv /var/lib/card.img /var/lib/card.away; {diary.SHUT_DOWN_CARD}")
+        cluster.run(node, f"mv {diary.CARD_IMAGE} {diary.CARD_IMAGE}.away; {diary.SHUT_DOWN_CARD}")
     replica_lab.fail_over(fault, cluster, client, roles, time.monotonic())
     for command in (["status"], ["doctor", worker]):
         findings = json.loads(cluster.rpiomega(*command, "--json", check=False).stdout)["findings"]
