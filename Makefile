@@ -5,6 +5,7 @@
 # make test-cluster  the tests marked `cluster`, then the journey on virtual Pis; CI runs this and `make test`
 #                  STORY=all|none|faults|cloud|upgrade|eviction|restore: the journey's rare stories; by default one
 #                  CPUS=0.2: the journey, or the demo, on nodes as slow as a Raspberry Pi 3
+# make test-story  only the stories of STORY, from a save of the journey's lab
 # make test-long   the tests marked `long`                            TESTS=FILES      only these, of any of the three
 # make test-stale  the long files, fault rows and stories whose last green run is oldest, for MINUTES=20
 # make test-vm     an emulated arm64 machine in a cluster: real kernel, reboots and power cuts; not in CI
@@ -41,7 +42,7 @@ started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
 .PHONY: demo demo-failover cloud-demo demo-down test test-cluster test-long test-vm faults nemesis lint lab-stacks bench
-.PHONY: lint-types lint-others test-daemons test-journey test-stale screenshots kitchen lock clean
+.PHONY: lint-types lint-others test-daemons test-journey test-story test-stale screenshots kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
@@ -83,6 +84,10 @@ ifneq ($(filter tests/lab tests/lab/ $(journey),$(TESTS)),)
 	@RPIOMEGA_CPUS=$(CPUS) RPIOMEGA_STORY=$(STORY) $(pytest) $(if $(CPUS),-s) $(journey)
 	$(call phase,journey done)
 endif
+
+test-story:
+	@sh bootstrap/workstation.sh test
+	@RPIOMEGA_STORY=$(STORY) $(pytest) -m story $(journey)
 
 test-long: WORKERS = 2
 test-long:

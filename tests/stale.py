@@ -27,7 +27,7 @@ class Kind:
 # The faults come last, because their lab keeps running.
 KINDS = {
     "long": Kind(("test-long", "WORKERS=0", "TESTS="), " ", set_up=0, estimate=120),
-    "story": Kind(("test-cluster", "TESTS=tests/lab/test_journey.py", "STORY="), ",", set_up=1320, estimate=360),
+    "story": Kind(("test-story", "STORY="), ",", set_up=1320, estimate=360),
     "fault": Kind(("faults", "ONLY="), ",", set_up=480, estimate=180),
 }
 LAB_FILE_ESTIMATE = 900  # seconds: each file in tests/lab sets up its own cluster

@@ -3,7 +3,6 @@
 RPIOMEGA_STORY selects the rare stories: `all` (the default), `none`, `auto`, or names with commas between them.
 """
 
-import os
 import time
 
 import pytest
@@ -47,7 +46,7 @@ class Steps:
         if not rare:
             return
         try:
-            selected, reason = stories.select(os.environ.get("RPIOMEGA_STORY") or "all")
+            selected, reason = stories.selected()
         except ValueError as error:
             raise pytest.UsageError(str(error)) from None
         self.selection = f"rare stories: {', '.join(selected) or 'none'} ({reason})"

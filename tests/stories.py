@@ -1,5 +1,7 @@
 """The journey's rare stories, and the choice of the one that CI runs."""
 
+import os
+
 from tests import last_green
 
 # Story -> its code, as git pathspecs, in which `*` also matches `/`. Code that the daily steps cover is not listed.
@@ -39,6 +41,11 @@ CODE = {
     ],
 }
 DAY = 24 * 3600
+
+
+def selected():
+    """Return what `select` does for RPIOMEGA_STORY, which is `all` by default."""
+    return select(os.environ.get("RPIOMEGA_STORY") or "all")
 
 
 def select(request):

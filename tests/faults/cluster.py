@@ -1,8 +1,9 @@
-"""The lab that all fault tests share: built with the product's commands, and reused across tests and runs."""
+"""The lab that all fault tests share: built with the product's commands, saved, and reused across runs."""
 
 from __future__ import annotations
 
 import copy
+import inspect
 import json
 import os
 import subprocess
@@ -18,6 +19,7 @@ from nodes import FOLDER, SALT_PYTHON, Failed, Nodes
 
 from omega.core import dockerd
 from rpiomega_lab import archives, engine, lifecycle, pi, remote, state
+from tests import saved_labs
 
 NAME = os.environ.get("RPIOMEGA_FAULTS_LAB", "faults")
 COUNT = 4  # three managers, one worker
@@ -33,7 +35,7 @@ class Cluster(Nodes):
     def __init__(self, say=print, blank: state.Lab | None = None) -> None:
         """`say` receives a progress line for slow operations. `blank`: the lab to create, unless it exists."""
         self.say = say
-        self._blank = blank or state.Lab(NAME, os.environ.get("RPIOMEGA_RELEASE", "trixie"), COUNT)
+        self._blank = blank or saved_labs.blank(NAME, 5, nodes=COUNT)
         super().__init__(state.load(self._blank.name) or copy.deepcopy(self._blank))
         self.applied: list[dict] = []  # every state run of the current row, for the invariants
         # Since the start of the session: all returns of states, functions and commands, and each secret's values.
@@ -67,7 +69,16 @@ class Cluster(Nodes):
         return self.site["nodes"][node]["address"]
 
     def ensure(self) -> None:
-        """Create the missing parts of the lab and its cluster; a second call only probes them."""
+        """Start the lab from its save unless it exists, and make it healthy, with the checkout's commit."""
+        if not state.load(self.lab.name):
+            recipe = saved_labs.recipe_of(self._blank, inspect.getfile(type(self)))
+            self.lab = saved_labs.start(self.lab.name, recipe, self._converge, self.say)
+            self.wait_healthy(HEAL_TIMEOUT)
+            self.wait_salt(self.names)
+        self._converge()
+
+    def _converge(self) -> state.Lab:
+        """Create the missing parts of the lab and its cluster, and return the lab; a second call only probes them."""
         if not self._all_on():
             self.say(f"lab {self.lab.name}: its nodes are made or started")
             self._thaw()
@@ -82,6 +93,7 @@ class Cluster(Nodes):
             self.say(f"lab {self.lab.name}: the checkout's commit is brought and applied, because: {'; '.join(wrong)}")
             self.build()
         self.steady()
+        return self.lab
 
     def _all_on(self) -> bool:
         try:
@@ -112,7 +124,7 @@ class Cluster(Nodes):
         return self.run(self.master, "git -C /srv/rpiomega/formula rev-parse --short=7 HEAD", check=False).out
 
     def rebuild(self) -> None:
-        """Remove and recreate the lab; results are stored elsewhere (results.py)."""
+        """Replace the lab by a copy of its save; results are stored elsewhere (results.py)."""
         lifecycle.down(engine.connect(), self.lab.name)
         self.lab = copy.deepcopy(self._blank)
         self.ensure()

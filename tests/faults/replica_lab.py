@@ -11,8 +11,9 @@ from cluster import COUNT, Cluster
 from replicated import POOL, TIMING, await_protection
 
 from omega.core import layout
-from rpiomega_lab import diary, engine, lifecycle, state
+from rpiomega_lab import diary, engine, lifecycle
 from rpiomega_lab.diary import APP
+from tests import saved_labs
 
 FAILOVER = TIMING.silence + TIMING.takeover + 2 * TIMING.tick  # seconds from a fault to the takeover, at most
 FOLDER = f"{layout.APP_DATA}/{APP}"
@@ -23,7 +24,7 @@ class ReplicaCluster(Cluster):
     """The lab `replicas`: three managers with pools, and a worker."""
 
     def __init__(self, say=print):
-        super().__init__(say, state.Lab("replicas", nodes=COUNT, ingress=True, b2=True))
+        super().__init__(say, saved_labs.blank("replicas", 6, nodes=COUNT, ingress=True, b2=True))
 
     def build(self):
         replicated.add_cards(self, self.names)

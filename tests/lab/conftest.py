@@ -1,19 +1,21 @@
 """
-Labs for the tests: `make_lab` makes bare virtual Pis, `finished` is a cluster of three.
+Labs for the tests: `restore_lab` starts a cluster from a save, and `make_lab` blank boards for a test of the set-up.
 
-A file takes its labs down as it ends; files run side by side, so each names its labs for itself.
+A file takes its labs down as it ends.
 """
 
+import contextlib
 import functools
 import logging
 import os
 from pathlib import Path
 
 import pytest
+import shapes
 from lab_cluster import Cluster, poll
 
 from rpiomega_lab import engine, lifecycle, remote, state
-from tests import restic_program
+from tests import restic_program, saved_labs
 
 logging.getLogger("urllib3").setLevel(logging.WARNING)
 
@@ -43,6 +45,26 @@ def make_lab(docker):
     for name in [] if os.environ.get("RPIOMEGA_KEEP_LAB") else made:
         lifecycle.down(docker, name)
         assert lifecycle.leftovers(docker, name) == []
+
+
+@pytest.fixture(scope="module")
+def restore_lab():
+    """`restore_lab(shape)`: a new copy of a cluster of shapes.py, or the lab that RPIOMEGA_LAB names, which stays.
+
+    It replaces the copy of an earlier call. A file that runs at the same time waits for its turn.
+    """
+    reserved = set()
+
+    def restore(shape):
+        if name := os.environ.get("RPIOMEGA_LAB"):
+            return state.existing(name)
+        if shape not in reserved:
+            reservations.enter_context(saved_labs.reserved(shape))
+            reserved.add(shape)
+        return shapes.start(shape)
+
+    with contextlib.ExitStack() as reservations:
+        yield restore
 
 
 @pytest.fixture(scope="session")

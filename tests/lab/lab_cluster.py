@@ -12,6 +12,7 @@ import yaml
 from salt.utils.dictupdate import update
 
 from omega.core import polling
+from rpiomega import revision
 from rpiomega_lab import engine, household, lifecycle, pi, remote, sitefile
 from rpiomega_lab.cloud import apis, instances
 
@@ -109,6 +110,25 @@ class Cluster:
         self.must("apply")
         return self
 
+    def record_formula(self):
+        """Note in the lab's folder that the cluster has the checkout's formula, for `resume`."""
+        (self.lab.folder / "formula-digest").write_text(revision.digest())
+
+    def resume(self):
+        """Wait until a restored cluster is in service, and bring it the checkout's formula if that has changed."""
+        everyone = dict.fromkeys(self.names, True)
+        ping = "sudo salt --out=json --static --timeout=3 '*' test.ping"
+        self.wait("all minions", lambda: json.loads(self.on_master(ping)) == everyone)
+        self.wait_in_service()
+        if (self.lab.folder / "formula-digest").read_text() != revision.digest():
+            self.must("up", timeout=3000)
+            self.record_formula()
+        if self.lab.ingress:
+            # Swarm counts the tasks from before the power cut as running, and so does `status`.
+            traefik = "docker ps -q --filter name=rpiomega-ingress_traefik"
+            self.wait("Traefik on the managers", lambda: all(self.on(node, traefik) for node in self.manager_names()))
+        self.wait_for_status()
+
     def deploy(self, node=None):
         """Deploy the household, its app on `node`, and check it; return the output."""
         app, front = household.prepare(self.lab)
@@ -174,8 +194,13 @@ class Cluster:
         lines = self.on(manager or self.master, f"docker node ls --format '{columns}'").splitlines()
         return sorted(line.replace("Leader", "Reachable").strip() for line in lines)
 
+    def manager_names(self):
+        """Return the names of the nodes to which the site file gives that role."""
+        nodes = yaml.safe_load(self.lab.site_file.read_text())["rpiomega"]["nodes"]
+        return [name for name, node in nodes.items() if "manager" in node.get("roles", [])]
+
     def wait_for_voters(self):
-        """Wait until all nodes are healthy voters of Consul."""
+        """Wait until all managers are healthy voters of Consul."""
 
         def voters():
             result = self.salt_all(self.master, "consul.servers").get(self.master)
@@ -184,14 +209,24 @@ class Cluster:
             servers = result["data"]["servers"]
             return sorted(server["name"] for server in servers if server["voter"] and server["healthy"])
 
-        self.wait("all Consul servers to vote", lambda: voters() == sorted(self.names))
+        self.wait("all Consul servers to vote", lambda: voters() == sorted(self.manager_names()))
+
+    def wait_in_service(self):
+        """Wait until the swarm lists each node once and as ready, and all managers vote."""
+        managers = self.manager_names()
+        expected = [f"{name} Ready Active Reachable" for name in managers]
+        expected += [f"{name} Ready Active" for name in self.names if name not in managers]
+        self.wait("all nodes in service", lambda: self.swarm_nodes() == sorted(expected))
+        self.wait_for_voters()
+
+    def wait_for_status(self):
+        """Wait until `rpiomega status` ends with 0."""
+        self.wait("`rpiomega status` to end with 0", lambda: self.rpiomega("status").returncode == 0)
 
     def wait_healthy(self):
-        """Wait until `rpiomega status` ends with 0, and each node of a cluster of managers is in service, once."""
-        expected = sorted(f"{name} Ready Active Reachable" for name in self.names)
-        self.wait("all managers in service", lambda: self.swarm_nodes() == expected)
-        self.wait_for_voters()
-        self.wait("`rpiomega status` to end with 0", lambda: self.rpiomega("status").returncode == 0)
+        """Wait until all nodes are in service, and `rpiomega status` ends with 0."""
+        self.wait_in_service()
+        self.wait_for_status()
 
     def assert_converged(self):
         """Assert that an apply succeeds and changes nothing."""

@@ -10,8 +10,8 @@ from rpiomega_lab import b2_container, engine
 PORT = 2586
 TOPIC = "alerts-k7q2"
 _START = f"""
-command -v ntfy && exit
-apt-get update -qq && apt-get install -qqy --no-install-recommends ntfy || exit
+grep -qsx ntfy /proc/[0-9]*/comm && exit
+command -v ntfy || {{ apt-get update -qq && apt-get install -qqy --no-install-recommends ntfy; }} || exit
 setsid ntfy serve --listen-http :{PORT} --visitor-request-limit-burst 100000 >/var/log/ntfy.log 2>&1 &
 """
 

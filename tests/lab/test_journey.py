@@ -4,7 +4,8 @@ The commands are those of the installed wheel, which is built from the working t
 the stand-ins for the vendors' repositories.
 
 The tests are the steps, in their order: the set-up, the daily steps, the rare stories, and `rm`. A failed step skips
-only those that need it (tests/steps.py). A story must work without the other stories. To work on one step:
+only those that need it (tests/steps.py). A story must work without the other stories. If only stories are selected,
+they start from a save of the lab after the daily steps: `make test-story STORY=upgrade`. To work on one step:
 
     RPIOMEGA_KEEP_LAB=1 .venv/bin/python -m pytest tests/lab/test_journey.py
     RPIOMEGA_LAB=journey .venv/bin/python -m pytest tests/lab/test_journey.py -s -k upgrade
@@ -13,10 +14,12 @@ On nodes as slow as a Raspberry Pi 3: `make test-cluster CPUS=0.2 TESTS=tests/la
 """
 
 import base64
+import dataclasses
 import json
 import os
 import re
 import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -30,7 +33,7 @@ import pytest
 import thief
 import yaml
 from failover_reports import FailoverReports
-from lab_cluster import BUCKET, NEWER, OLDER, InstalledCluster, run
+from lab_cluster import BUCKET, NEWER, OLDER, Cluster, InstalledCluster, run
 from ntfy import TOPIC, Ntfy
 from public_keys import public_key
 
@@ -51,6 +54,7 @@ from rpiomega_lab import (
     usb_disk,
     vendor,
 )
+from tests import saved_labs, stories
 
 pytestmark = [pytest.mark.cluster, pytest.mark.step]
 needs_backups_and_alerts = pytest.mark.needs("test_an_edit_enables_backups_and_alerts")
@@ -60,6 +64,7 @@ needs_programs = pytest.mark.needs("test_miniflux_and_mosquitto_run_and_one_is_u
 needs_a_backup = pytest.mark.needs("test_back_up_and_restore_an_app")
 needs_apps_on_the_victim = pytest.mark.needs("test_an_app_moves_with_its_data")
 
+LAB = saved_labs.blank("journey", 7, nodes=3, b2=True, cloud=True, ingress=True)
 APP_HOST = 229  # of Miniflux's own address, in the lab's network
 MASTER, MONITOR, VICTIM = "rpiomega-master", "rpiomega-2", "rpiomega-3"
 LAST_WRITE = "Just before the power cut"
@@ -142,17 +147,35 @@ mount --mkdir /mnt/photos
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab, tmp_path_factory):
-    """Three blank boards, and stand-ins for B2 and the cloud providers, or the lab that RPIOMEGA_LAB names."""
-    with ThreadPoolExecutor() as pool:
-        program = pool.submit(installed.install, tmp_path_factory.mktemp("installed"))
-        if name := os.environ.get("RPIOMEGA_LAB"):
-            lab = state.existing(name)
-        else:
-            lab = make_lab("journey", 3, b2=True, cloud=True, ingress=True)
+def cluster(request, make_lab, tmp_path_factory):
+    """Three blank boards, and stand-ins for B2 and the cloud providers; or their save; or the lab of RPIOMEGA_LAB."""
+    steps = [item for item in request.session.items if item.module is request.module]
+    if name := os.environ.get("RPIOMEGA_LAB"):
+        yield InstalledCluster(state.existing(name), installed.install(tmp_path_factory.mktemp("installed")))
+    elif all(step.get_closest_marker("story") for step in steps):
+        with saved_labs.reserved(LAB.name):
+            lab = saved_labs.start(LAB.name, saved_labs.recipe_of(LAB, __file__), run_the_daily_steps)
+            cluster = InstalledCluster(lab, installed.install(tmp_path_factory.mktemp("installed")))
+            cluster.resume()
+            household.check(lab, timeout=240)
+            yield cluster
+    else:
+        with ThreadPoolExecutor() as pool:
+            program = pool.submit(installed.install, tmp_path_factory.mktemp("installed"))
+            lab = make_lab(**dataclasses.asdict(LAB))
             configure_sshd = f"echo {state.FAST_KEY_EXCHANGE} | sudo tee /etc/ssh/sshd_config.d/50-journey.conf"
             remote.run_everywhere(lab, f"{configure_sshd} && sudo systemctl reload ssh")
-    return InstalledCluster(lab, program.result())
+        yield InstalledCluster(lab, program.result())
+
+
+def run_the_daily_steps():
+    """Run the steps that come before the stories, in a pytest of their own; return their lab."""
+    selection = ["-m", "not story", "-k", "not test_rm_keeps_the_data"]
+    environment = os.environ | {"RPIOMEGA_KEEP_LAB": "1", "RPIOMEGA_STORY": "all"}
+    subprocess.run([sys.executable, "-m", "pytest", "--exitfirst", *selection, __file__], env=environment, check=True)
+    lab = state.existing(LAB.name)
+    Cluster(lab).record_formula()
+    return lab
 
 
 @pytest.fixture(autouse=True)
@@ -183,8 +206,8 @@ def test_init(cluster, capsys):
 
 
 @pytest.mark.set_up
-def test_up(cluster, request):
-    if any(item.name == "test_upgrade" for item in request.session.items):  # all other runs test the product's pin
+def test_up(cluster):
+    if "upgrade" in stories.selected()[0]:  # all other runs test the product's pin
         cluster.edit_site(ingress={"image": ingress.OLDER_IMAGE})
     # The engine inside the lab's packages is older than Docker 29, where this image store is the default.
     docker = {"version": OLDER, "daemon": {"features": {"containerd-snapshotter": True}}}
