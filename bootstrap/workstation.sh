@@ -51,6 +51,9 @@ missing_packages() {
     have ip || echo iproute2
     have iptables || echo iptables
     have mmdebstrap || echo mmdebstrap
+    # For mmdebstrap: Ubuntu lacks Debian's keys, and other users than root need a user namespace.
+    [ -e /usr/share/keyrings/debian-archive-keyring.gpg ] || ! have apt-get || echo debian-archive-keyring
+    [ "$(id -u)" = 0 ] || have newuidmap || echo uidmap
     [ -n "${DOCKER_HOST:-}" ] || [ -S /run/docker.sock ] || have dockerd || echo docker.io
     [ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates
     if [ "$1" = vm ]; then

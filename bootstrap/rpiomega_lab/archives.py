@@ -1,4 +1,4 @@
-"""Image archives for nodes without access to a registry: Consul, and a tiny web server for the smoke test.
+"""Image archives: the stand-in for Consul's image, and a tiny web server for the smoke test.
 
 An archive is a gzipped `docker save` tarball in the cache folder.
 """
@@ -15,9 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import docker
-import docker.errors
 
-from rpiomega.site.schema import Consul
 from rpiomega_lab import builds, engine, image
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
@@ -54,33 +52,16 @@ class Archive:
 
 
 def consul(client: docker.DockerClient, release: str, report: image.Report, arch: str = "") -> Archive:
-    """Return the archive of the Consul image, building it on first use.
-
-    The image contains the binary that RPIOMEGA_CONSUL names. Without that variable it is the registry's image, or, if
-    no registry is reachable, an image built from `binary.ensure()`.
+    """Return the archive of an image with the binary of `binary.ensure()`, building it on first use.
 
     :param arch: a foreign architecture; by default this machine's
     """
-    default = Consul().image
-    overridden = bool(os.environ.get("RPIOMEGA_CONSUL"))
-    path = path_of(default, arch)
-    if path.exists() and not overridden:
-        return Archive(default, path)
-    preexisting = client.images.list(name=default)
-    if not overridden and image.pull(default, default, report, arch):
-        report(f"{default} from the registry")
-        _save(client, default, path)
-        if not preexisting:
-            client.images.remove(default, force=True)
-        elif arch:
-            preexisting[0].tag(default)  # the pull has moved the tag to the foreign image
-        return Archive(default, path)
     source = binary.ensure(arch)
     name = f"rpiomega/consul:{source.version}"
-    if overridden:  # another build of the same release may be in the cache
+    if os.environ.get("RPIOMEGA_CONSUL"):  # another build of the same release may be in the cache
         name = f"rpiomega/consul:{source.version}-{hashlib.sha256(source.path.read_bytes()).hexdigest()[:12]}"
     if not path_of(name, arch).exists():
-        report(f"building {name}" if overridden else f"no image registry is reachable: building {name}")
+        report(f"building {name}")
         program = "/usr/bin/consul"
         script = _GATHER.format(program=program)
         _assemble(client, release, report, name, script, {program: source.path}, ["consul"], arch)
@@ -147,14 +128,3 @@ def _write(name: str, layer: bytes, command: list[str], arch: str) -> None:
     content = image.archive({"manifest.json": manifest, config_name: config, "layer.tar": layer})
     with atomic_file(path_of(name, arch)) as temporary:
         temporary.write_bytes(gzip.compress(content, compresslevel=1))
-
-
-def _save(client: docker.DockerClient, name: str, path: Path) -> None:
-    """Write the archive of an image that Docker has."""
-    with (
-        engine.translate_errors(f"cannot save {name}"),
-        atomic_file(path) as temporary,
-        gzip.open(temporary, "wb", compresslevel=1) as packed,
-    ):
-        for chunk in client.images.get(name).save(named=name):
-            packed.write(chunk)

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from rpiomega_lab import engine, image, ingress, lifecycle, machine, network, pi, registry, saves, state
+from rpiomega_lab import engine, image, lifecycle, machine, network, pi, saves, state
 from rpiomega_lab.cloud import instances, internet
 from rpiomega_lab.demo import print_app_urls, run_failover
 from rpiomega_lab.demo import run as run_demo
@@ -21,12 +21,17 @@ from rpiomega_lab.state import VPS, Lab
 DOCKER = click.option(
     "--docker",
     type=click.Choice(["vendor", "distribution"]),
-    help="Source of Docker's packages; vendor is the lab's stand-in for Docker's repository. Default: vendor.",
+    help="Source of Docker's packages; vendor is Docker's repository, or its stand-in. Default: vendor.",
 )
 SALT = click.option(
     "--salt",
     type=click.Choice(["onedir", "pip"]),
-    help="Source of Salt; onedir is Salt's repository or, if it is unreachable, a stand-in. Default: onedir.",
+    help="Source of Salt; onedir is Salt's repository, or its stand-in. Default: onedir.",
+)
+REAL_VENDORS = click.option(
+    "--real-vendors",
+    is_flag=True,
+    help="Use Docker Hub, and Docker's and Salt's repositories, instead of their stand-ins.",
 )
 B2 = click.option(
     "--b2/--no-b2",
@@ -78,6 +83,7 @@ def lab() -> None:
 )
 @DOCKER
 @SALT
+@REAL_VENDORS
 @B2
 @CPUS
 @click.option("--vm", is_flag=True, help="Create the new nodes as QEMU machines, with their own kernel and card.")
@@ -108,6 +114,7 @@ def up(name: str, **options: Any) -> None:
 @click.option("--release", type=click.Choice(image.RELEASES), help="Debian release. Default: trixie.")
 @DOCKER
 @SALT
+@REAL_VENDORS
 @B2
 @CPUS
 @click.option("--cloud", is_flag=True, help="Add two cloud nodes, at stand-ins for AWS and Google Cloud.")
@@ -116,7 +123,7 @@ def demo(name: str, **options: Any) -> None:
     phases = Phases(Lab(state.check_name(name)).results / "demo.log", _next_steps(name))
     click.echo(f"Full log: {phases.log}\n")
     run = run_cloud_demo if options["cloud"] else run_demo
-    options["ingress"] = not options["cloud"] and (ingress.has_traefik() or registry.hub_reachable())
+    options["ingress"] = not options["cloud"]
     cluster = run(lambda: lifecycle.bring_up(phases.write, name, **options), phases)
     option = "" if name == "demo" else f" --name {name}"
     click.echo(f"Log in:         .venv/bin/rpiomega lab ssh{option} {cluster.node_names()[0]}")

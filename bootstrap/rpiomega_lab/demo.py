@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from rpiomega import site
-from rpiomega_lab import diary, engine, everywhere, household, ingress, pi, remote, sitefile, smoke, usb_disk, vendor
+from rpiomega_lab import diary, engine, everywhere, household, pi, remote, sitefile, smoke, usb_disk, vendor
 from rpiomega_lab.cloud import apis
 from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
@@ -48,9 +48,8 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
             _rpiomega(lab, shlex.join(["deploy", *arguments]), log)
     with phases.phase("Test the household"):
         household.check(lab)
-        if lab.ingress:
-            _rpiomega(lab, shlex.join(["ca", "--out", str(lab.ca_file)]), log)
-            household.check_by_name(lab)
+        _rpiomega(lab, shlex.join(["ca", "--out", str(lab.ca_file)]), log)
+        household.check_by_name(lab)
     if has_backups:
         with phases.phase("rpiomega backup now, and backup drill"):
             _rpiomega(lab, "backup now", log)
@@ -68,11 +67,8 @@ def run(bring_up: Callable[[], Lab], phases: Phases) -> Lab:
 def print_app_urls(lab: Lab) -> None:
     """Print where the household app answers. The last URL needs neither mDNS nor the CA."""
     click.echo()
-    if lab.ingress:
-        click.echo(f"With mDNS, and {os.path.relpath(lab.ca_file)} trusted: https://{household.HOST_NAME}")
-        click.echo(f"  and https://{lab.name}.local, with the password from `rpiomega dashboard --password`")
-    else:
-        click.echo(f"This lab has no ingress: {ingress.NO_TRAEFIK}.")
+    click.echo(f"With mDNS, and {os.path.relpath(lab.ca_file)} trusted: https://{household.HOST_NAME}")
+    click.echo(f"  and https://{lab.name}.local, with the password from `rpiomega dashboard --password`")
     click.echo(f"Open the household app: {household.check(lab)}")
 
 

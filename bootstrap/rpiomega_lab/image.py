@@ -22,7 +22,6 @@ import docker
 import docker.errors
 from docker.models.containers import Container
 
-from omega.core import image_pull
 from rpiomega.backup.restic_program import DEBIAN_MIRROR, debian_mirror
 from rpiomega_lab import builds, engine
 from rpiomega_lab.consul import binary
@@ -40,8 +39,6 @@ Report = Callable[[str], None]
 _EMULATORS = {"amd64": "qemu-x86_64", "arm64": "qemu-aarch64"}
 # The default CPU of qemu-aarch64 has pointer authentication, which makes Debian's programs several times slower.
 EMULATED_CPU = {"arm64": {"QEMU_CPU": "cortex-a72"}}
-# Docker Hub has each architecture of an official image under its own name, so the native image's tag stays untouched.
-_HUB_ACCOUNTS = {"": "", "amd64": "amd64/", "arm64": "arm64v8/"}
 
 
 def ensure_pi(client: docker.DockerClient, release: str, report: Report, stack: str = STACKS[0]) -> str:
@@ -125,7 +122,7 @@ def ensure_machine(client: docker.DockerClient, release: str, report: Report, st
 
 
 def ensure_base(client: docker.DockerClient, release: str, report: Report, arch: str = "") -> str:
-    """Return the tag of a Debian base image: pulled if a registry is reachable, else built with mmdebstrap.
+    """Return the tag of a Debian base image, building it with mmdebstrap if necessary.
 
     :param arch: as Debian names it; by default this machine's
     :raises LabError: if this machine cannot run programs of that architecture
@@ -138,11 +135,8 @@ def ensure_base(client: docker.DockerClient, release: str, report: Report, arch:
         return tag
     if release not in RELEASES:
         raise LabError(f"unknown release {release}: choose one of {', '.join(RELEASES)}")
-    if pull(f"{_HUB_ACCOUNTS[foreign]}debian:{release}-slim", tag, report, foreign):
-        report(f"base image debian:{release}-slim from the registry")
-    else:
-        report(f"no image registry is reachable: building {tag} with mmdebstrap")
-        _mmdebstrap(client, release, tag, foreign, report)
+    report(f"building image {tag} with mmdebstrap")
+    _mmdebstrap(client, release, tag, foreign, report)
     return tag
 
 
@@ -247,7 +241,7 @@ def _copy_image(client: docker.DockerClient, tag: str, target: Container, folder
 
 def _mmdebstrap(client: docker.DockerClient, release: str, tag: str, arch: str, report: Report) -> None:
     if not shutil.which("mmdebstrap"):
-        raise LabError("mmdebstrap is missing: `apt-get install mmdebstrap`, or use a machine with a registry")
+        raise LabError("mmdebstrap is missing: `apt-get install mmdebstrap`")
     packages = [name for part in _package_lists(release) for name in (FILES / part).read_text().split()]
     skip = [f"--dpkgopt=path-exclude=/usr/share/{part}/*" for part in ("doc", "man", "locale")]
     command = ["mmdebstrap", "--verbose", "--variant=minbase", *skip, f"--include={','.join(packages)}", release]
@@ -276,21 +270,6 @@ def _mmdebstrap(client: docker.DockerClient, release: str, tag: str, arch: str, 
         repository, _, name = tag.partition(":")
         with engine.translate_errors(f"cannot import {tag}"):
             client.api.import_image_from_file(str(tarball), repository=repository, tag=name)
-
-
-def pull(reference: str, tag: str, report: Report, arch: str = "") -> bool:
-    """Pull an image and tag it; return False if that fails or the registry does not respond within 20 s.
-
-    :param arch: by default this machine's
-    """
-    try:
-        client = docker.from_env(version="auto", timeout=20)
-        messages = client.api.pull(reference, stream=True, decode=True, platform=f"linux/{arch}" if arch else None)
-        if image_pull.follow(reference, messages, report):
-            return False
-        return client.images.get(reference).tag(*tag.split(":"))
-    except Exception:  # noqa: BLE001 - after any failure the caller builds the image
-        return False
 
 
 def _exists(client: docker.DockerClient, tag: str) -> bool:

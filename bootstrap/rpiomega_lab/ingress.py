@@ -1,61 +1,78 @@
-"""A lab's ingress: the Traefik binary for machines without an image registry, and a client for .local names."""
+"""A lab's ingress: the Traefik binary for the stand-in of its image, and a client for .local names."""
 
 from __future__ import annotations
 
 import base64
 import http.client
+import io
 import os
 import shutil
 import socket
 import ssl
 import subprocess
+import tarfile
 import tempfile
+import urllib.request
 from pathlib import Path
 
 from omega.core import process
 from rpiomega.provision.scan import mdns
 from rpiomega.site.ingress import Ingress
+from rpiomega_lab.consul import binary
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.folders import atomic_file, cache_folder
 from rpiomega_lab.state import Lab
 
 HOST = 9  # of ingress.address, in the lab's network
-NO_TRAEFIK = "no image registry is reachable, and neither traefik nor micromamba is in PATH"
+RELEASES = "https://github.com/traefik/traefik/releases/download"
 OLDER_IMAGE = "traefik:v3.7.0"  # to upgrade from
 INSTALL_TIMEOUT = 600  # seconds
 MDNS_TIMEOUT = 1.5  # seconds
 
 
-def has_traefik() -> bool:
-    """Return whether `traefik_binary` has a source."""
-    return bool(shutil.which("traefik") or shutil.which("micromamba"))
-
-
 def traefik_binary() -> Path:
-    """Return the traefik in PATH, or else conda-forge's, which micromamba downloads on first use.
+    """Return the traefik in PATH, or else download one on first use: with micromamba if it is in PATH, else Traefik's.
 
-    :raises LabError: if neither program is in PATH, or the download fails
+    :raises LabError: if the download fails
     """
-    if not has_traefik():
-        raise LabError(NO_TRAEFIK, "install one of them")
     if program := shutil.which("traefik"):
         return Path(program)
-    # Any patch release of the product's version: conda-forge may lack the newest.
-    version = Ingress().image.partition(":v")[2].rpartition(".")[0]
+    version = Ingress().image.partition(":v")[2]
+    download = _from_release
+    if shutil.which("micromamba"):
+        version = version.rpartition(".")[0]  # any patch release: conda-forge may lack the newest
+        download = _from_conda_forge
     path = cache_folder() / f"traefik-{version}" / "traefik"
     if not path.exists():
-        with tempfile.TemporaryDirectory() as work, atomic_file(path) as temporary:
-            command = ["micromamba", "create", "--yes", "--quiet", "--no-deps", "--prefix", f"{work}/env"]
-            command += ["--override-channels", "--channel", "conda-forge", f"traefik={version}"]
-            environment = os.environ | {"MAMBA_ROOT_PREFIX": work}
-            done = subprocess.run(
-                command, capture_output=True, text=True, env=environment, timeout=INSTALL_TIMEOUT, check=False
-            )
-            if done.returncode:
-                cause = f"micromamba cannot install Traefik {version}: {process.last_line(done.stderr)}"
-                raise LabError(cause, "put a traefik binary into PATH")
-            shutil.copy(f"{work}/env/bin/traefik", temporary)
+        with atomic_file(path) as temporary:
+            temporary.write_bytes(download(version))
+            temporary.chmod(0o755)
     return path
+
+
+def _from_conda_forge(version: str) -> bytes:
+    with tempfile.TemporaryDirectory() as work:
+        command = ["micromamba", "create", "--yes", "--quiet", "--no-deps", "--prefix", f"{work}/env"]
+        command += ["--override-channels", "--channel", "conda-forge", f"traefik={version}"]
+        environment = os.environ | {"MAMBA_ROOT_PREFIX": work}
+        done = subprocess.run(
+            command, capture_output=True, text=True, env=environment, timeout=INSTALL_TIMEOUT, check=False
+        )
+        if done.returncode:
+            cause = f"micromamba cannot install Traefik {version}: {process.last_line(done.stderr)}"
+            raise LabError(cause, "put a traefik binary into PATH")
+        return Path(work, "env/bin/traefik").read_bytes()
+
+
+def _from_release(version: str) -> bytes:
+    url = f"{RELEASES}/v{version}/traefik_v{version}_linux_{binary.architecture()}.tar.gz"
+    try:
+        with urllib.request.urlopen(url, timeout=INSTALL_TIMEOUT) as response:
+            packed = io.BytesIO(response.read())
+        with tarfile.open(fileobj=packed) as archive:
+            return archive.extractfile("traefik").read()  # type: ignore[union-attr]  # it is a regular file
+    except (OSError, http.client.HTTPException, tarfile.TarError, KeyError) as error:
+        raise LabError(f"cannot download {url}: {error}", "put traefik or micromamba into PATH") from error
 
 
 def resolve(lab: Lab, name: str) -> str:

@@ -14,7 +14,6 @@ from docker.models.containers import Container
 from docker.models.volumes import Volume
 
 from rpiomega.site.ingress import Ingress
-from rpiomega.site.schema import Consul
 from rpiomega_lab import (
     archives,
     b2_container,
@@ -94,31 +93,28 @@ def bring_up(
     cloud: bool = False,
     vps: bool = False,
     ingress: bool = False,
+    real_vendors: bool = False,
 ) -> Lab:
     """Start the lab `name`, and return it; an option that is None keeps its previous value.
 
     With `vm`, the nodes that the lab does not have yet are virtual machines of `arch`, by default this host's.
-    `cloud`, `vps` and `ingress` stay switched on.
+    `cloud`, `vps`, `ingress` and `real_vendors` stay switched on.
     """
     if arch and not vm:
         raise LabError("containers have this machine's architecture", "add --vm")
     lab = state.load(name) or Lab(name)
     existing = []
     if lab.subnet:
-        _refuse_rebuild(lab, nodes, release, stack)
+        _refuse_rebuild(lab, nodes, release, stack, real_vendors)
         existing = lab.node_names()
     lab.release = release or lab.release
     lab.stack = stack or lab.stack
     lab.nodes = nodes or lab.nodes
     if vm:
         _add_machines(lab, existing, arch or binary.architecture())
-    served = set(lab.vendor.split())
-    if docker == "vendor":
-        served.add("docker")
-    elif docker:
-        served.discard("docker")
+    lab.docker = docker or lab.docker
     lab.salt = salt or lab.salt
-    lab.vendor = " ".join(sorted(served))
+    lab.real_vendors = lab.real_vendors or real_vendors
     if b2 is not None:
         lab.b2 = b2
     lab.cloud = lab.cloud or cloud
@@ -131,13 +127,15 @@ def bring_up(
     return up(client, lab, report)
 
 
-def _refuse_rebuild(lab: Lab, nodes: int | None, release: str | None, stack: str | None) -> None:
+def _refuse_rebuild(lab: Lab, nodes: int | None, release: str | None, stack: str | None, real_vendors: bool) -> None:
     """Raise LabError for options that an existing lab cannot adopt."""
     hint = f"run `rpiomega lab down --name {lab.name}` first"
     if release and release != lab.release:
         raise LabError(f"lab {lab.name} runs {lab.release}: {hint}")
     if stack and stack != lab.stack:
         raise LabError(f"lab {lab.name} uses {lab.stack}: {hint}")
+    if real_vendors and not lab.real_vendors:
+        raise LabError(f"lab {lab.name} uses the stand-ins for the vendors: {hint}")
     if nodes and nodes < lab.nodes:
         raise LabError(f"lab {lab.name} cannot shrink to {nodes} nodes: {hint}")
 
@@ -152,14 +150,12 @@ def _add_machines(lab: Lab, existing: list[str], arch: str) -> None:
 def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str, list[archives.Archive]]:
     """Create images, archives, network and service containers. Return the node image and the image archives."""
     _check_ownership(client, lab)
-    vendor.select_salt(lab)
     with ThreadPoolExecutor() as pool, image.builders_removed_on_error(client):
         image.ensure_base(client, lab.release, report)
         builders = (image.ensure_cache, archives.consul, archives.smoke)
         jobs: list[Future[Any]] = [pool.submit(build, client, lab.release, report) for build in builders]
         vendors = lab.vendor and pool.submit(image.ensure_vendor, client, lab.release, report, "salt" in lab.vendor)
         b2_image = lab.b2 and pool.submit(image.ensure_b2, client, lab.release, report)
-        lab.registry = lab.registry or not registry.hub_reachable()
         registry_image = lab.registry and pool.submit(image.ensure_registry, client, lab.release, report)
         node_image = image.ensure_pi(client, lab.release, report, lab.stack)
         helper_image, *image_archives = [job.result() for job in jobs]
@@ -173,7 +169,7 @@ def _prepare(client: docker.DockerClient, lab: Lab, report: Report) -> tuple[str
     for line in vendor.describe(client, lab):
         report(line)
     if registry_image:
-        report(f"no image registry is reachable: stand-in for Docker Hub at {registry.url(lab)}")
+        report(f"stand-in for Docker Hub at {registry.url(lab)}")
         registry.ensure(client, lab, registry_image.result())
         registry.add_program(client, lab, "consul", binary.ensure().path, image_archives[0].image)
         if lab.ingress:
@@ -245,11 +241,11 @@ def _write_site(
     repositories = {part: served["repository"] for part, served in vendors.items()}
     section: dict[str, Any] = {"image": consul.image}
     # The nodes pull the image, as an owner's do, unless no registry has it for all of them.
-    if foreign_consul:
+    if lab.real_vendors:
+        section = {}
+    elif foreign_consul:
         by_architecture = {binary.architecture(): consul} | foreign_consul
         section["archive"] = {arch: archive.path.name for arch, archive in by_architecture.items()}
-    elif not lab.registry and consul.image != Consul().image:
-        section["archive"] = consul.path.name
     sitefile.write(lab, section, repositories)
 
 

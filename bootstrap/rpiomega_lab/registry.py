@@ -1,7 +1,7 @@
-"""A stand-in for Docker Hub, for machines without access to a registry: the nodes use it as their mirror.
+"""A stand-in for Docker Hub: the nodes use it as their mirror.
 
 It serves stand-ins for the images of the household and the journey (files/registry_images.py), so that a virtual Pi
-pulls its images as a real board does.
+pulls its images as a real board does. For an image that a mirror lacks, Docker asks Docker Hub.
 """
 
 from __future__ import annotations
@@ -9,8 +9,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import docker
-import docker.errors
-import requests.exceptions
 
 from rpiomega_lab import builds, engine, image, network
 from rpiomega_lab.engine import LabError
@@ -25,15 +23,6 @@ import registry_images as images
 name, programs = sys.argv[1:]
 images.push(name, [images.layer(images.BASE), images.layer(f"add {programs}")], {"Env": [images.PATH]})
 """
-
-
-def hub_reachable() -> bool:
-    """Return whether this machine's Docker reaches Docker Hub within 20 s."""
-    try:
-        docker.from_env(version="auto", timeout=20).images.get_registry_data("python:3-slim")
-    except (docker.errors.DockerException, requests.exceptions.RequestException):
-        return False
-    return True
 
 
 def url(lab: Lab) -> str:

@@ -35,6 +35,8 @@ def write(
     """
     repositories = repositories or {}
     names = lab.node_names()
+    # "auto" is an owner's default, but would silently choose pip if the real repository is unreachable.
+    salt_source = "auto" if "salt" in lab.vendor else lab.salt
     content: dict[str, Any] = {
         "cluster": lab.name,
         "nodes": {
@@ -56,8 +58,8 @@ def write(
             "identity": str(lab.key),
             "known_hosts": str(lab.known_hosts),
         },
-        "salt": {"version": "3008", "source": "pip" if lab.salt == "pip" else "auto"},
-        "docker": {"source": "vendor" if "docker" in repositories else "distribution"},
+        "salt": {"version": "3008", "source": salt_source},
+        "docker": {"source": lab.docker},
         "sources": cache.sources(lab),
     }
     for part, repository in repositories.items():

@@ -27,9 +27,11 @@ FAST_KEY_EXCHANGE = "KexAlgorithms curve25519-sha256"
 class Lab:
     """One lab. `subnet` is empty until the network exists; `limits` lists the features that this host lacks.
 
-    `vendor`: the apt repositories that are served, some of "docker salt". Without Docker's, the nodes get Debian's.
-    `salt`: "pip", or "onedir" for Salt's packages; `up` adds their stand-in to `vendor` if they cannot be reached.
-    `b2`, `registry`: whether the stand-ins for Backblaze B2 and Docker Hub run.
+    `docker`: "vendor" for Docker's packages, or "distribution" for Debian's.
+    `salt`: "onedir" for Salt's packages, or "pip".
+    `real_vendors`: whether the nodes use Docker Hub and the vendors' repositories instead of their stand-ins. The
+    default is RPIOMEGA_REAL_VENDORS=1; what this machine can reach never decides.
+    `b2`: whether the stand-in for Backblaze B2 runs.
     `cpus`: the CPU quota of each node in cores, 0 for no quota.
     `machines`: node -> Debian architecture, for the nodes that are virtual machines.
     `cloud`: whether the lab has an Internet, whose subnet is `internet`, and stand-ins for the cloud providers.
@@ -42,10 +44,10 @@ class Lab:
     nodes: int = 3
     subnet: str = ""
     stack: str = "networkmanager"
-    vendor: str = "docker"
+    docker: str = "vendor"
     salt: str = "onedir"
+    real_vendors: bool = field(default_factory=lambda: os.environ.get("RPIOMEGA_REAL_VENDORS") == "1")
     b2: bool = False
-    registry: bool = False
     cloud: bool = False
     vps: bool = False
     ingress: bool = False
@@ -53,6 +55,19 @@ class Lab:
     cpus: float = 0
     machines: dict[str, str] = field(default_factory=dict)
     limits: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def registry(self) -> bool:
+        """Whether the stand-in for Docker Hub runs."""
+        return not self.real_vendors
+
+    @property
+    def vendor(self) -> list[str]:
+        """The apt repositories whose stand-ins the lab serves: some of "docker" and "salt"."""
+        if self.real_vendors:
+            return []
+        is_used = {"docker": self.docker == "vendor", "salt": self.salt == "onedir"}
+        return [part for part in is_used if is_used[part]]
 
     @property
     def folder(self) -> Path:

@@ -1,4 +1,4 @@
-"""Stand-ins for Docker's and Salt's apt repositories, which a lab may not be able to reach.
+"""Stand-ins for Docker's and Salt's apt repositories.
 
 Package names, versions, paths and signatures follow the vendors', so that key, source file, pin, hold and upgrade are
 really exercised. files/vendor_docker.py and files/vendor_salt.py build them. One container per lab serves them.
@@ -11,8 +11,6 @@ from typing import Any
 
 import docker
 
-from rpiomega.node import salt_onedir
-from rpiomega.site.software import SaltRepository
 from rpiomega_lab import engine, network
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
@@ -23,6 +21,12 @@ PATHS = {
     "docker": {"root": "docker/linux/debian", "uri": "docker/linux", "key": "docker/linux/debian/gpg"},
     "salt": {"root": "salt/saltproject-deb", "uri": "salt/saltproject-deb/", "key": "salt/public"},
 }
+_SOURCES = {
+    "onedir": "the vendor's packages",
+    "pip": "by pip",
+    "vendor": "the vendor's packages",
+    "distribution": "Debian's packages",
+}
 
 
 def container_name(lab: Lab) -> str:
@@ -30,18 +34,9 @@ def container_name(lab: Lab) -> str:
     return f"{lab.network}-vendor"
 
 
-def select_salt(lab: Lab) -> None:
-    """Add the stand-in for Salt's repository to `lab.vendor` if the lab needs the packages, and cannot reach them."""
-    if lab.salt == "pip" or "salt" in lab.vendor:
-        return
-    problem = salt_onedir.reachable(SaltRepository().uri)
-    if problem:
-        lab.vendor = f"{lab.vendor} salt".strip()
-
-
 def describe(client: docker.DockerClient, lab: Lab) -> list[str]:
     """Return a line each for the Salt and the Docker that a lab's nodes get."""
-    sources = {"salt": "by pip" if lab.salt == "pip" else "the vendor's packages", "docker": "Debian's packages"}
+    sources = {"salt": _SOURCES[lab.salt], "docker": _SOURCES[lab.docker]}
     if lab.vendor:
         for part, served in repositories(client, lab).items():
             sources[part] = f"stand-in packages with {served['programs']}"
@@ -60,7 +55,7 @@ def repositories(client: docker.DockerClient, lab: Lab) -> dict[str, dict[str, A
         container = client.containers.get(container_name(lab))
     build = engine.run(container, ["ls", "/srv/www"])
     result = {}
-    for part in lab.vendor.split():
+    for part in lab.vendor:
         paths = PATHS[part]
         base_url = f"http://{lab.address(HOST)}/{build}"
         try:

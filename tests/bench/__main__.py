@@ -64,7 +64,6 @@ def run_section(name: str, nodes: int | None) -> dict:
             nodes=nodes or default_nodes,
             salt=state.Lab.salt if name == "disk" else "pip",
             ingress=name in ("apps", "compose", "throughput", "replication", "idle"),
-            registry=name == "update",
         )
     section = Section(
         date=time.strftime("%Y-%m-%d"),

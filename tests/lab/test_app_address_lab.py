@@ -128,7 +128,7 @@ def cluster(make_lab, docker):
     if name := os.environ.get("RPIOMEGA_LAB"):
         cluster = Home(state.existing(name))
     else:
-        cluster = Home(make_lab("away", 3, ingress=True, registry=True))
+        cluster = Home(make_lab("away", 3, ingress=True))
         allow = {"default": [cluster.lab.subnet], f"{VPN_PORT}/udp": ["0.0.0.0/0"]}
         cluster.edit_site(replication={"size": "1G", "interval": 10}, firewall={"allow": allow})
         cluster.set_up()

@@ -46,7 +46,7 @@ def publish_restic(lab, folder, port):
 
 
 def test_each_node_gets_the_new_release_and_its_data(make_lab, mirror):
-    lab = make_lab("newrelease", 3, b2=True, release=OLD, vendor="", salt="pip")
+    lab = make_lab("newrelease", 3, b2=True, release=OLD, docker="distribution", salt="pip")
     cluster = Cluster(lab)
     cluster.edit_site(backup={"restic": publish_restic(lab, *mirror)})
     cluster.set_up()

@@ -16,7 +16,7 @@ LIBRARIES = "sudo /opt/saltstack/salt/bin/python3 -c 'import consul, docker; pri
 def lab():
     client = engine.connect()
     lifecycle.down(client, "onedir")
-    made = lifecycle.up(client, state.Lab("onedir", "trixie", 1, vendor="docker salt"), print)
+    made = lifecycle.up(client, state.Lab("onedir", "trixie", 1), print)
     served = vendor.repositories(client, made)["salt"]
     made.releases, made.repository = served["versions"], served["repository"]
     yield made

@@ -236,7 +236,7 @@ def home(make_lab):
     if name := os.environ.get("RPIOMEGA_LAB"):
         home = Home(state.existing(name))
     else:
-        home = Home(make_lab("nights", 3, b2=True, registry=True, ingress=True, release="trixie"))
+        home = Home(make_lab("nights", 3, b2=True, ingress=True, release="trixie"))
         home.edit_site(monitoring={"node": SECOND}, replication={"size": "1G"})
         home.must("up", timeout=3000)
     before = yaml.safe_load(home.lab.site_file.read_text())

@@ -18,9 +18,9 @@ VENDOR = ["containerd.io", "docker-ce", "docker-ce-cli"]
 class Board:
     """One virtual Pi, master of its own site, set up by the bootstrap."""
 
-    def __init__(self, client, release, vendors):
+    def __init__(self, client, release):
         lifecycle.down(client, "vendor")
-        self.lab = lifecycle.up(client, state.Lab("vendor", release, 1, vendor=vendors), print)
+        self.lab = lifecycle.up(client, state.Lab("vendor", release, 1), print)
         self.name = self.lab.node_names()[0]
         self.versions = {part: found["versions"] for part, found in vendor.repositories(client, self.lab).items()}
         demo.bootstrap(self.lab)
@@ -62,7 +62,7 @@ class Board:
 @pytest.fixture(scope="module", params=["trixie", "bookworm"])
 def board(request):
     client = engine.connect()
-    yield Board(client, request.param, "docker")
+    yield Board(client, request.param)
     lifecycle.down(client, "vendor")
 
 

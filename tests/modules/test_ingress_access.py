@@ -186,8 +186,6 @@ def running(command):
 @pytest.fixture(scope="module")
 def traefik(network, render, tmp_path_factory):
     """The network, with Traefik on its node. The apps `down` and `public-down` have no task."""
-    if not ingress.has_traefik():
-        pytest.skip(ingress.NO_TRAEFIK)
     folder = tmp_path_factory.mktemp("traefik")
     specs = service_specs(folder)
     states, _ = render()

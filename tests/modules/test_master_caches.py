@@ -70,9 +70,7 @@ def program(tmp_path):
     """Debian's docker-registry, not installed."""
     folder = tmp_path / "registry"
     folder.mkdir()
-    done = subprocess.run(["apt-get", "download", "docker-registry"], cwd=folder, capture_output=True, check=False)
-    if done.returncode:
-        pytest.skip("apt does not bring docker-registry")
+    subprocess.run(["apt-get", "download", "docker-registry"], cwd=folder, check=True)
     subprocess.run(["dpkg-deb", "-x", next(folder.glob("*.deb")), folder], check=True)
     return folder / "usr/bin/docker-registry"
 

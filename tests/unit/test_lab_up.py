@@ -7,8 +7,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from rpiomega.site.schema import Consul
-from rpiomega_lab import archives, engine, image, lifecycle, machine, network, sitefile
+from rpiomega_lab import engine, image, lifecycle, machine, network, sitefile
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
@@ -66,22 +65,6 @@ def test_purge_keeps_the_download_cache_that_another_lab_uses(tmp_path, monkeypa
     removed = lifecycle.purge(docker, messages.append)
     assert (cache.removed, data.removed, "download cache" in removed) == (not kept,) * 3
     assert [line.endswith(": other") for line in messages] == ([True] if kept else [])
-
-
-@pytest.mark.parametrize("before", [[], [Consul().image]])
-def test_an_image_that_was_there_before_the_lab_stays(tmp_path, monkeypatch, before):
-    images = set(before)
-    monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path))
-    monkeypatch.delenv("RPIOMEGA_CONSUL", raising=False)
-    monkeypatch.setattr(image, "pull", lambda reference, tag, report, arch: images.add(tag) or True)
-    engine_images = SimpleNamespace(
-        list=lambda name: [name] if name in images else [],
-        get=lambda name: SimpleNamespace(save=lambda named: [b"layers"]),
-        remove=lambda name, force: images.remove(name),
-    )
-    archive = archives.consul(SimpleNamespace(images=engine_images), "trixie", print)
-    assert archive.path.exists()
-    assert images == set(before)
 
 
 def test_up_keeps_the_owners_edits_of_the_site_file(tmp_path, monkeypatch):
