@@ -138,7 +138,7 @@ def _create(path, tool, lock_file, python):
         pip = [python, "-I", "-m", "pip", "--python", path]
     else:
         venv = [python, "-I", "-m", "venv", path]
-        pip = [os.path.join(path, "bin/pip")]
+        pip = [os.path.join(path, "bin/python"), "-I", "-m", "pip"]
     pip += ["--disable-pip-version-check", "install", "--quiet", "--require-hashes", "--only-binary=:all:"]
     pip += ["-r", lock_file]
     for command, hint in ((venv, VENV_HINT), (pip, PIP_HINT)):

@@ -50,8 +50,7 @@ apps.addresses:
             StartLimitIntervalSec=0
 
             [Service]
-            WorkingDirectory={{ omega.consul.programs }}
-            ExecStart=/usr/bin/python3 -BEs -m omega.apps.address.daemon
+            ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.address.daemon
             WatchdogSec=15
             WatchdogSignal=SIGKILL
             Restart=on-failure

@@ -46,8 +46,7 @@ apps.{{ job }}:
             # Managed by Salt, salt/apps/init.sls.
             [Service]
             Type=oneshot
-            WorkingDirectory={{ omega.consul.programs }}
-            ExecStart=/usr/bin/python3 -Es -m omega.{{ module }}
+            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.{{ module }}
       - /etc/systemd/system/rpiomega-{{ job }}.timer:
         - contents: |
             # Managed by Salt, salt/apps/init.sls.
@@ -69,8 +68,7 @@ apps.sealed:
             StartLimitIntervalSec=0
 
             [Service]
-            WorkingDirectory={{ omega.consul.programs }}
-            ExecStart=/usr/bin/python3 -Es -m omega.apps.sealed.expiry
+            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.sealed.expiry
             Restart=on-failure
             RestartSec=1min
       - /etc/systemd/system/rpiomega-sealed.path:

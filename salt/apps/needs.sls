@@ -19,8 +19,7 @@ apps.needs:
 
             [Service]
             # No option here may create a mount namespace.
-            WorkingDirectory={{ omega.consul.programs }}
-            ExecStart=/usr/bin/python3 -BEs -m omega.apps.watcher
+            ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.watcher
             Environment=MALLOC_ARENA_MAX=1
             RuntimeDirectory=rpiomega-needs
             Restart=on-failure

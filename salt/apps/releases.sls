@@ -17,8 +17,7 @@ apps.releases:
             StartLimitIntervalSec=0
 
             [Service]
-            WorkingDirectory={{ omega.consul.programs }}
-            ExecStart=/usr/bin/python3 -Es -m omega.apps.recovery
+            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.recovery
       - /etc/systemd/system/rpiomega-releases.path:
         - contents: |
             # Managed by Salt, salt/apps/releases.sls.

@@ -74,11 +74,10 @@ class Manager:
         text = (formula_minion.ROOT / "salt" / template).read_text()
         return self.salt["file.apply_template_on_contents"](text, "jinja", context, None, "base")
 
-    def command(self, template):
-        """Return a unit's command, and its working directory in this library."""
+    def command(self, template, folder):
+        """Return a unit's command, for the library in `folder`."""
         options = dict(re.findall(r"(?m)^(\w+)=(.*)", self.unit(template)))
-        folder = os.path.relpath(options["WorkingDirectory"], self.chunk(__id__="rpiomega.library")["name"])
-        return options["ExecStart"].split(), self.library / folder
+        return options["ExecStart"].replace(self.chunk(__id__="rpiomega.library")["name"], str(folder)).split()
 
 
 @pytest.fixture(scope="module")
@@ -90,8 +89,9 @@ def manager(tmp_path_factory, machine_grains):
 
 @pytest.mark.parametrize("template", [*DAEMONS, "dashboard/files/facts@.service"])
 def test_the_library_has_the_program_of_each_unit(manager, template):
-    command, folder = manager.command(template)
-    module = command[command.index("-m") + 1]
+    _, _, launcher, module, *_ = manager.command(template, manager.library)
+    assert launcher == f"{manager.library}/omega/run.py"
+    folder = manager.library / "current"
     assert 'if __name__ == "__main__":' in (folder / f"{module.replace('.', '/')}.py").read_text()
     if template != "dashboard/files/dashboard.service":  # it needs Debian's Flask
         subprocess.run([library.PYTHON, "-BES", "-c", f"import {module}"], cwd=folder, check=True)
@@ -112,21 +112,22 @@ def test_busy_apps_cannot_starve_the_daemons_of_the_lease(manager, name):
 
 def test_new_code_reloads_the_fence_because_its_end_would_kill_the_apps(manager, tmp_path):
     assert manager.chunk(__id__="replication.fence")["reload"]
-    command, folder = manager.command("replication/files/fence.service")
+    command = manager.command("replication/files/fence.service", tmp_path)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         address = f"@rpiomega-fence-{os.getpid()}"
         systemd.bind(address.replace("@", "\0"))
         systemd.settimeout(30)
         # A copy of the library, so that the fence sees no lease of this machine.
-        subprocess.run(["cp", "--archive", f"{folder}/.", tmp_path], check=True)
+        subprocess.run(["cp", "--archive", f"{manager.library}/.", tmp_path], check=True)
         with open(tmp_path / "omega/core/layout.py", "a") as layout:
             layout.write(f"APP_RUNTIME = {str(tmp_path / 'apps')!r}\n")
-        with subprocess.Popen(command, cwd=tmp_path, env={"NOTIFY_SOCKET": address}) as fence:
+        with subprocess.Popen(command, env={"NOTIFY_SOCKET": address}) as fence:
             try:
                 assert b"READY=1" in systemd.recv(100)
                 with pytest.MonkeyPatch.context() as patch:
                     patch.setattr(os, "sync", lambda: None)
-                    library.install({"omega/replication/fence.py": b"raise SystemExit(42)"}, tmp_path)
+                    launcher = {"omega/run.py": (tmp_path / "omega/run.py").read_bytes()}
+                    library.install({**launcher, "omega/replication/fence.py": b"raise SystemExit(42)"}, tmp_path)
                 fence.send_signal(signal.SIGHUP)
                 assert fence.wait(30) == 42
             finally:

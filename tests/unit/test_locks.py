@@ -3,7 +3,6 @@
 import os
 import re
 import sys
-from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
@@ -54,7 +53,7 @@ def install(tmp_path):
 
     def install(lock):
         indexes = {"PIP_INDEX_URL": f"file://{tmp_path}/main", "PIP_EXTRA_INDEX_URL": f"file://{tmp_path}/extra"}
-        pip = str(Path(sys.executable).with_name("pip"))
+        pip = [sys.executable, "-I", "-m", "pip"]
         options = [f"--target={tmp_path}/target", "--no-cache-dir"]
         salt_pip.install_locked(Board(), pip, lock, options, {"PIP_CONFIG_FILE": os.devnull, **indexes})
         return (tmp_path / "target/greet.py").read_text()

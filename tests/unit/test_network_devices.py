@@ -143,7 +143,7 @@ def test_the_radio_is_switched_on_in_networkmanager_too(tmp_path):
     assert found == [
         "-raspi-config nonint do_wifi_country GB",
         "nmcli radio wifi on",
-        "/usr/bin/python3 /var/lib/rpiomega/network/guard.py radio wlan0",
+        "/usr/bin/python3 -I /var/lib/rpiomega/network/guard.py radio wlan0",
     ]
     assert wifi.country_commands(Tools(str(tmp_path), "raspi-config", "nmcli"), WIRED) == []
 

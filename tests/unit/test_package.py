@@ -35,7 +35,9 @@ class Cluster:
         self.downloads = 0
         write(path, {"bootstrap/rpiomega/templates/page.css": "body {}"})
         write(self.root, {"_modules/kept.py": "", "_modules/gone.py": ""})
-        write(self.root, {"_utils/omega/__init__.py": (ROOT / "_utils/omega/__init__.py").read_text()})
+        write(
+            self.root, {name: (ROOT / name).read_text() for name in ("_utils/omega/__init__.py", "_utils/omega/run.py")}
+        )
         self.release(1)
 
     def release(self, number):
@@ -67,7 +69,10 @@ class Cluster:
 
     def started_release(self):
         """Start a program as a unit does."""
-        return int(subprocess.check_output([sys.executable, "-BES", "-m", "omega.deep.release"], cwd=self.library))
+        return int(subprocess.check_output(self.command("omega.deep.release")))
+
+    def command(self, module):
+        return [sys.executable, "-IBSu", self.library / "omega/run.py", module]
 
 
 @pytest.fixture
@@ -90,7 +95,7 @@ def test_only_unchanged_modules_keep_their_bytecode(cluster):
     (cluster.root / "_modules/gone.py").unlink()
     cluster.release(2)
     cluster.sync_modules()
-    assert {name for name, path in bytecode.items() if path.exists()} == {"kept", "__init__"}
+    assert {name for name, path in bytecode.items() if path.exists()} == {"kept", "__init__", "run"}
     assert not (cluster.modules / "modules/gone.py").exists()
 
 
@@ -179,9 +184,9 @@ def test_a_power_cut_leaves_the_previous_library_and_the_next_apply_cleans_up(cl
 
 
 def test_a_running_program_keeps_importing_from_its_own_version(cluster):
+    write(cluster.root, {"_utils/omega/waiting.py": "print(); input(); import omega.deep.release"})
     cluster.apply_library()
-    command = [sys.executable, "-BESu", "-c", "import omega; print(); input(); import omega.deep.release"]
-    with subprocess.Popen(command, cwd=cluster.library, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+    with subprocess.Popen(cluster.command("omega.waiting"), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
         program.stdout.readline()
         cluster.release(2)
         cluster.apply_library()

@@ -1,5 +1,5 @@
 """
-`python3 -m omega.apps.supervisor start|stop APP`: the part of an app's supervisor that runs in the node's file system.
+`run.py omega.apps.supervisor start|stop APP`: the part of an app's supervisor that runs in the node's file system.
 
 salt/apps/files/supervisor.sh calls it. `start` returns when the app has started, however long that takes, and prints
 the configuration of HAProxy.

@@ -1,5 +1,5 @@
 """
-`python3 -m omega.backup.checkpoint ACTION [CHECKPOINT]`: restic for `omega.apps.checkpoints.backends.BackupSnapshot`.
+`run.py omega.backup.checkpoint ACTION [CHECKPOINT]`: restic for `omega.apps.checkpoints.backends.BackupSnapshot`.
 
 The last line of the output is a snapshot's ID, or the error. Unlike a backup, a checkpoint has a database's files in
 place of its dump, and ignores `backup.exclude`: the app must find its data exactly as it left it.

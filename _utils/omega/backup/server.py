@@ -1,4 +1,4 @@
-"""Runs restic's REST server while the backup disk is mounted: ``python3 -m omega.backup.server FILE PROGRAM``.
+"""Runs restic's REST server while the backup disk is mounted: ``run.py omega.backup.server FILE PROGRAM``.
 
 The server's logins carry no permissions, so two instances share the repositories: an append-only one for the nodes, and
 one with which the master creates and prunes them.

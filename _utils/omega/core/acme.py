@@ -6,7 +6,7 @@ Obtain and renew the certificate for `ingress.domain`, on the master. These are 
     certificates/DOMAIN.json    a CertificateRecord
     lego/                       the ACME accounts
 
-rpiomega-acme.timer runs ``python3 -m omega.core.acme SETTINGS_FILE``; `rpiomega certificate` calls `ensure`.
+rpiomega-acme.timer runs ``run.py omega.core.acme SETTINGS_FILE``; `rpiomega certificate` calls `ensure`.
 """
 
 from __future__ import annotations

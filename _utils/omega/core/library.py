@@ -3,10 +3,10 @@ Install the library of a package (`omega.core.package`): the code of the daemons
 
     FOLDER/versions/VERSION/    omega/ and rpiomega/, with their bytecode; never modified
     FOLDER/current              a link to one version
-    FOLDER/omega                a link to current/omega, for `python3 -m omega.MODULE` in FOLDER
+    FOLDER/omega                a link to current/omega, whose run.py starts the programs
 
 One rename activates a version, after it is on the disk. A program that starts at any moment, also after a power cut,
-finds a complete version. A running program keeps importing from its own: see omega/__init__.py.
+finds a complete version. A running program keeps importing from its own: see omega/run.py.
 """
 
 from __future__ import annotations

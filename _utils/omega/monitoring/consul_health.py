@@ -5,7 +5,7 @@ The agent runs in a container and may not run scripts, so it has TTL checks, whi
 report. systemd is queried before docker.sock, because a connection to the socket would start a stopped dockerd.
 While monitoring is on, a second thread collects metrics. Standard library only.
 
-Usage: python3 -m omega.monitoring.consul_health CONFIG_DIR [--probe [INGRESS_ADDRESS]]
+Usage: run.py omega.monitoring.consul_health CONFIG_DIR [--probe [INGRESS_ADDRESS]]
 
 CONFIG_DIR has the agent's consul.json. With --probe, this process also runs `omega.monitoring.prober`.
 """

@@ -6,7 +6,7 @@ Remove the route to a sealed copy when it expires. Tell Traefik's proxy to Docke
 Every manager runs this program, without coordination: identical records of several hosts are no conflict (RFC 6762,
 section 9), and each manager has its own keys. Avahi and OpenSSL do the work. Standard library only.
 
-Usage: python3 -m omega.names.daemon ADDRESS CA_DIRECTORY TRAEFIK_DIRECTORY NODE_ADDRESS DASHBOARD_NAME
+Usage: run.py omega.names.daemon ADDRESS CA_DIRECTORY TRAEFIK_DIRECTORY NODE_ADDRESS DASHBOARD_NAME
 """
 
 from __future__ import annotations

@@ -115,7 +115,9 @@ def _stop(*_: object) -> None:
 
 def _reload(*_: object) -> None:
     """Run the library's current version of this module in the same process, as the unit starts it."""
-    os.execv(sys.executable, [sys.executable, "-BEs", "-m", "omega.replication.fence"])
+    with open("/proc/self/cmdline", "rb") as file:  # `sys.orig_argv` needs Python 3.10
+        command = file.read().split(b"\0")[:-1]
+    os.execv(sys.executable, command)
 
 
 def main() -> None:

@@ -97,7 +97,7 @@ def _read(board: Board, kind: str, role: str, keys: list[str]) -> tuple[dict[str
     """Return (the values in our file, the effective values of `keys`). Raise StepError if Salt cannot read them."""
     main = f"/etc/salt/{role}"
     files = [board.path(main), board.path(_own_file(role))]
-    command = [board.path(PYTHONS[kind]), "-W", "ignore", "-c", _QUERY, role, *files, *keys]
+    command = [board.path(PYTHONS[kind]), "-I", "-W", "ignore", "-c", _QUERY, role, *files, *keys]
     result = board.shell.run(command, timeout=TIMEOUT)
     lines = [line for line in result.output.splitlines() if line.startswith('{"desired"')]
     if result.code or not lines:

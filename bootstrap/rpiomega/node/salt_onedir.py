@@ -79,7 +79,9 @@ def missing_libraries(board: Board, lock: str) -> list[str]:
     Salt's Python is queried because the directory of the libraries differs between releases.
     """
     pins = re.findall(r"(?m)^[\w.-]+==\S+", lock)
-    present = board.shell.run([board.path(PYTHON), "-c", _QUERY, *pins]).output.split() if board.exists(PYTHON) else []
+    if not board.exists(PYTHON):
+        return pins
+    present = board.shell.run([board.path(PYTHON), "-I", "-c", _QUERY, *pins]).output.split()
     return [pin for pin in pins if pin not in present]
 
 
@@ -133,7 +135,10 @@ class Onedir:
             self._install(missing)
         # A point release may bring a new Python, and lose the libraries installed for the old one (salt#70513).
         if missing_libraries(self.board, self.lock):
-            salt_pip.install_locked(self.board, "salt-pip", self.lock, ["--only-binary=:all:", "--upgrade"], {})
+            # salt-pip runs pip as a module, and takes no -I. The variable keeps the current folder off the module path.
+            environment = {"PYTHONSAFEPATH": "1"}
+            options = ["--only-binary=:all:", "--upgrade"]
+            salt_pip.install_locked(self.board, ["salt-pip"], self.lock, options, environment)
         for path in salt_pip.links(self.board):
             os.unlink(self.board.path(path))
 

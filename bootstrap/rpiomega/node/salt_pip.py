@@ -134,7 +134,7 @@ class Pip:
         os.makedirs(SCRATCH, mode=0o700, exist_ok=True)
         try:
             hint = "see this node's log"
-            self.board.shell.must([sys.executable, "-m", "venv", self.home], hint, timeout=300)
+            self.board.shell.must([sys.executable, "-I", "-m", "venv", self.home], hint, timeout=300)
             # pip's build isolation would download the build requirements without checking any hash.
             tools = f"{SCRATCH}/tools"
             self._install(self.build_lock, ["--only-binary=:all:", f"--target={tools}"], environment)
@@ -147,7 +147,9 @@ class Pip:
         compile_salt(self.board, f"{self.home}/bin/python", sources)
 
     def _install(self, lock: str, options: list[str], environment: dict[str, str]) -> None:
-        install_locked(self.board, f"{self.home}/bin/pip", lock, ["--no-compile", *options], environment)
+        # pip ignores a PYTHONPATH in `environment`, but passes it to the builds that it starts.
+        pip = [f"{self.home}/bin/python", "-I", "-m", "pip"]
+        install_locked(self.board, pip, lock, ["--no-compile", *options], environment)
 
     def _unpack(self) -> None:
         self.board.need_space("/opt", UNPACK_MB, "Salt")
@@ -169,7 +171,9 @@ class Pip:
             "print('salt', salt.version.__version__)"
         )
         hint = "see this node's log; a damaged archive in the workstation's cache can be removed"
-        result = self.board.shell.must([f"{self.home}/bin/python", "-W", "ignore", "-c", program], hint, timeout=180)
+        result = self.board.shell.must(
+            [f"{self.home}/bin/python", "-I", "-W", "ignore", "-c", program], hint, timeout=180
+        )
         os.sync()  # before the marker, so that a power loss cannot leave a marked but incomplete build
         mark = {"key": self.key, "salt": result.last.split()[-1]}
         files.write(f"{self.home}/{MARK}", json.dumps(mark) + "\n")
@@ -205,13 +209,13 @@ def links(board: Board) -> list[str]:
 
 def compile_salt(board: Board, python: str, sources: str) -> None:
     """Write the bytecode of the package `salt` in the folder `sources`, on all cores. A failure only costs time."""
-    board.shell.run([python, "-m", "compileall", "-qq", "-j0", sources], BUILD_TIMEOUT)
+    board.shell.run([python, "-I", "-m", "compileall", "-qq", "-j0", sources], BUILD_TIMEOUT)
 
 
-def install_locked(board: Board, pip: str, lock: str, options: list[str], environment: dict[str, str]) -> None:
+def install_locked(board: Board, pip: list[str], lock: str, options: list[str], environment: dict[str, str]) -> None:
     """Install exactly the packages of a lock file, each verified by its hash.
 
-    :param pip: the program, pip or salt-pip
+    :param pip: the command that runs pip
     :param lock: the text of the lock file
     :raises StepError: pip failed
     """
@@ -219,7 +223,7 @@ def install_locked(board: Board, pip: str, lock: str, options: list[str], enviro
         file.write(lock)
         file.flush()
         os.chmod(file.name, 0o644)  # salt-pip may switch to the minion's user
-        command = [pip, "install", "--no-input", "--disable-pip-version-check", "--require-hashes", "--no-deps"]
+        command = [*pip, "install", "--no-input", "--disable-pip-version-check", "--require-hashes", "--no-deps"]
         result = board.shell.run([*command, *options, "-r", file.name], timeout=BUILD_TIMEOUT, env=environment)
     if result.code:
         raise _error(result)

@@ -1,5 +1,5 @@
 """
-`python3 -m omega.apps.address.daemon`: holds the claimed addresses, and exits when there is no claim.
+`run.py omega.apps.address.daemon`: holds the claimed addresses, and exits when there is no claim.
 
 Each address has a lifetime, which never exceeds the app's lease: the kernel removes it even if all programs hang. A
 restart of the daemon interrupts nothing. An address that the node has lost, even briefly, is probed again.

@@ -24,7 +24,7 @@ from omega.core import files, layout, library, process, units
 from omega.core.errors import Failure
 
 # omega.backup is above this package, and not in the workstation's agent, so it runs from the node's library.
-BACKUP_PROGRAM = ["env", "--chdir=/usr/local/lib/rpiomega", library.PYTHON, "-Es", "-m", "omega.backup.checkpoint"]
+BACKUP_PROGRAM = [library.PYTHON, "-I", "/usr/local/lib/rpiomega/omega/run.py", "omega.backup.checkpoint"]
 RESERVE = 500_000_000  # bytes that copies leave free
 CLOCK_SLACK = 0.05  # seconds by which file timestamps may lag behind the system clock
 

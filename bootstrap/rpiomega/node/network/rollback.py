@@ -33,7 +33,7 @@ ConditionPathExists={FOLDER}/pending.json
 
 [Service]
 Type=oneshot
-ExecStart={PYTHON} {FOLDER}/guard.py boot
+ExecStart={PYTHON} -I {FOLDER}/guard.py boot
 
 [Install]
 WantedBy=multi-user.target
@@ -71,7 +71,7 @@ def arm(board: Board, stack: Stack, config: InterfaceConfig, changed: list[files
     files.write(f"{FOLDER}/guard.py", pkgutil.get_data(guard.__name__, "guard.py") or b"", mode=0o600)
     _stop_timer(board)
     after = ["systemd-run", "--quiet", "--collect", f"--unit={TIMER}", f"--on-active={timeout}"]
-    after += ["--timer-property=AccuracySec=1s", PYTHON, f"{FOLDER}/guard.py", "rollback"]
+    after += ["--timer-property=AccuracySec=1s", PYTHON, "-I", f"{FOLDER}/guard.py", "rollback"]
     hint = "run `systemd-run --on-active=9 true` on the board to see the error"
     # Start the timer first: it has no effect until pending.json exists.
     board.shell.must(after, hint)
@@ -95,12 +95,12 @@ def _snapshot(board: Board, path: str) -> dict[str, Any]:
 def activate_command() -> str:
     """Return the shell command that activates the new configuration one second later, in a transient unit."""
     options = f"--quiet --collect --unit={ACTIVATE_UNIT} --on-active=1 --timer-property=AccuracySec=100ms"
-    return f"systemd-run {options} {PYTHON} {FOLDER}/guard.py activate"
+    return f"systemd-run {options} {PYTHON} -I {FOLDER}/guard.py activate"
 
 
 def roll_back(board: Board) -> None:
     """Restore the old configuration now."""
-    argv = [PYTHON, f"{FOLDER}/guard.py", "rollback"]
+    argv = [PYTHON, "-I", f"{FOLDER}/guard.py", "rollback"]
     board.shell.must(argv, "see this node's log", timeout=180, finish=True)
     _stop_timer(board)
 

@@ -51,6 +51,6 @@ def country_commands(board: Board, config: InterfaceConfig) -> list[list[str]]:
     if board.has("rfkill"):
         commands.append(["rfkill", "unblock", "wifi"])
     if _managed(board, config.interface):
-        verify = [guard.PYTHON, f"{guard.FOLDER}/guard.py", "radio", config.interface]
+        verify = [guard.PYTHON, "-I", f"{guard.FOLDER}/guard.py", "radio", config.interface]
         commands += [["nmcli", "radio", "wifi", "on"], verify]
     return commands

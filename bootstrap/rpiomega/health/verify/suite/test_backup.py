@@ -69,7 +69,7 @@ def test_backup_secrets_are_private_and_exist_only_if_configured(host, site, nod
 def test_the_backup_disk_is_reachable_over_tls(host, site):
     if not site["backup"]["disk"]:
         pytest.skip("the site has no backup.disk")
-    result = host.run("python3 -c %s %s %s", HANDSHAKE, f"{FOLDER}/disk/repository", f"{FOLDER}/disk/ca.pem")
+    result = host.run("python3 -I -c %s %s %s", HANDSHAKE, f"{FOLDER}/disk/repository", f"{FOLDER}/disk/ca.pem")
     assert result.rc == 0, result.stderr.strip().rpartition("\n")[2]
 
 
