@@ -1,6 +1,7 @@
 """A cluster of virtual Pis, as the tests drive it: with the commands of the README."""
 
 import contextlib
+import dataclasses
 import json
 import os
 import subprocess
@@ -129,6 +130,15 @@ class Cluster:
             self.wait("Traefik on the managers", lambda: all(self.on(node, traefik) for node in self.manager_names()))
         self.wait_for_status()
 
+    def extend(self, **fields):
+        """Give the lab more parts or blank boards, by the fields of `state.Lab`: `extend(cloud=True)`.
+
+        New boards get an entry in the site file.
+        """
+        changed_lab = dataclasses.replace(self.lab, **fields)
+        self.lab = lifecycle.up(engine.connect(), changed_lab, print)
+        self.names = self.lab.node_names()
+
     def deploy(self, node=None):
         """Deploy the household, its app on `node`, and check it; return the output."""
         app, front = household.prepare(self.lab)
@@ -183,6 +193,11 @@ class Cluster:
             for address in (self.lab.leased_address(node), self.lab.node_address(node)):
                 command = ["ssh-keygen", "-R", address, "-f", str(self.lab.known_hosts)]
                 subprocess.run(command, capture_output=True, check=True, timeout=30)
+
+    def consul_kv(self, arguments):
+        """Run `consul kv ARGUMENTS` on the master with the management token; return its output."""
+        token = "CONSUL_HTTP_TOKEN=$(cat /etc/rpiomega/secrets/consul/management.token)"
+        return self.on(self.master, f"{token} docker exec -e CONSUL_HTTP_TOKEN rpiomega-consul consul kv {arguments}")
 
     def swarm_id(self, manager=None):
         """Return the swarm's ClusterID."""

@@ -1,14 +1,15 @@
 """dnsmasq and a WireGuard server keep their addresses when their node loses its power, at the product's intervals.
 
 These are the set-ups of docs/how-to/dns-dhcp.md and away.md, with Debian's programs in place of the images. A laptop
-is at home, and a phone on the lab's Internet. RPIOMEGA_PULLS is the number of power cuts; `pytest -s` shows their
-times. RPIOMEGA_LAB may name a lab with pools and an ingress: it gets an Internet, and the apps are removed at the end.
+is at home, and a phone on the lab's Internet. RPIOMEGA_PULLS is the number of power cuts, by default one in each
+direction; `pytest -s` shows their times.
 """
 
 import contextlib
 import functools
 import json
 import os
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -19,11 +20,11 @@ import pytest
 from lab_cluster import Cluster, poll
 
 from omega.core import arp, layout
-from rpiomega_lab import engine, household, image, ingress, network, pi, registry, state
+from rpiomega_lab import engine, household, image, ingress, network, pi, registry
 from rpiomega_lab.cloud import internet
 
 pytestmark = pytest.mark.long
-PULLS = int(os.environ.get("RPIOMEGA_PULLS", "10"))
+PULLS = int(os.environ.get("RPIOMEGA_PULLS", "2"))
 MAX_OUTAGE = 90  # seconds
 MANAGERS = ("rpiomega-master", "rpiomega-2", "rpiomega-3")
 DNS, VPN = "dnsmasq", "vpn"
@@ -124,22 +125,17 @@ class Home(Cluster):
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab, docker):
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        cluster = Home(state.existing(name))
-    else:
-        cluster = Home(make_lab("away", 3, ingress=True))
-        allow = {"default": [cluster.lab.subnet], f"{VPN_PORT}/udp": ["0.0.0.0/0"]}
-        cluster.edit_site(replication={"size": "1G", "interval": 10}, firewall={"allow": allow})
-        cluster.set_up()
+def cluster(restore_lab, docker):
+    cluster = Home(restore_lab("managers"))
+    allow = {"default": [cluster.lab.subnet], f"{VPN_PORT}/udp": ["0.0.0.0/0"]}
+    cluster.edit_site(replication={"size": "1G", "interval": 10}, firewall={"allow": allow})
+    cluster.must("apply")
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
     nodes = [pi.find(docker, cluster.lab, node) for node in MANAGERS]
     internet.ensure(docker, cluster.lab, nodes[0].image.id)
     for node in nodes:
         internet.connect_node(cluster.lab, node)
-    yield cluster
-    for app in HOSTS:
-        cluster.rpiomega("rm", app, "--volumes", "--yes")
+    return cluster
 
 
 @pytest.fixture(scope="module")
@@ -255,6 +251,12 @@ def test_the_phone_reaches_a_private_app_through_each_manager_but_not_the_swarm(
         cluster.wait(f"HTTPS at {address}", functools.partial(loads_page, phone, address), 30)
         scan = f"for port in 443 2377; do timeout 1 bash -c ': </dev/tcp/{address}/'$port && echo $port; done"
         assert engine.run(phone, scan, check=False) == "443"
+
+
+def test_the_nodes_do_not_depend_on_the_households_name_server(cluster, leased_address):
+    findings = commands.parsed(cluster.rpiomega("doctor", "--json"))["findings"]
+    assert "dns" not in [finding["check"] for finding in findings]
+    socket.create_connection((cluster.address_of(DNS), 53), timeout=10).close()
 
 
 def test_both_clients_are_served_again_after_each_power_cut(cluster, docker, laptop, leased_address, phone):

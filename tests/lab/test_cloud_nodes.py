@@ -1,11 +1,9 @@
 """Cloud nodes and a VPS behind the home's NAT router, with the household. The tests are steps, in their order.
 
-The providers are stand-ins; the instances, WireGuard and the swarm are real. The journey has the short version. To work
-on one step, keep the lab with RPIOMEGA_KEEP_LAB=1, and use it again with RPIOMEGA_LAB=cloudnodes.
+The providers are stand-ins; the instances, WireGuard and the swarm are real. The journey has the short version.
 """
 
 import json
-import os
 import re
 import signal
 import subprocess
@@ -19,13 +17,13 @@ from lab_cluster import Cluster, failed, reboot
 
 from omega.core import address_ranges, wireguard
 from omega.core.polling import until
-from rpiomega_lab import demo, everywhere, household, pi, state
+from rpiomega_lab import demo, everywhere, household, pi
 from rpiomega_lab.cloud import instances, internet
 
 pytestmark = pytest.mark.long
 AWS, GCP = CLOUD = tuple(demo.cloud_nodes())
 OVERLAY_MTU = wireguard.DEFAULT_MTU - 50
-SLOW_LINK = 600  # seconds
+SLOW_LINK = 120  # seconds: 24 heartbeats of the swarm
 # Run in a task. Prints the size of the largest UDP packet that may be sent with DF set, then downloads a file.
 DOWNLOAD = """
 import socket, sys, urllib.request
@@ -37,11 +35,10 @@ print(len(urllib.request.urlopen(f"http://{sys.argv[1]}:8000/large", timeout=120
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
+def cluster(restore_lab):
     """A master and a worker at home, with backups and the household."""
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        return Cluster(state.existing(name))
-    cluster = Cluster(make_lab("cloudnodes", 2, b2=True, cloud=True, vps=True)).set_up()
+    cluster = Cluster(restore_lab("pair"))
+    cluster.extend(vps=True)
     cluster.deploy()
     return cluster
 

@@ -1,18 +1,16 @@
-"""The firewall beside other software, under restrictions, and while nodes are added, moved and removed.
+"""The firewall beside other software, under restrictions, and while nodes are added and removed.
 
-The tests run in their order on one lab. test_journey.py scans the ports of a cluster with the default settings.
+The tests run in their order on one lab. test_journey.py scans the ports of a cluster with the default settings, and
+fault row G06 changes a node's address.
 """
 
 import json
-import os
 import socket
 
 import port_scan
 import pytest
 import yaml
 from lab_cluster import Cluster, reboot
-
-from rpiomega_lab import state
 
 pytestmark = pytest.mark.long
 MASTER, WORKER, NEW = "rpiomega-master", "rpiomega-2", "rpiomega-3"
@@ -27,13 +25,13 @@ PUBLISHED = {"22/tcp", "5000/tcp", "8081/tcp"}
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
+def cluster(restore_lab):
     """A cluster of a master and a worker, and a blank board that is not in the site file."""
-    name = os.environ.get("RPIOMEGA_LAB")
-    cluster = Cluster(state.existing(name) if name else make_lab("firewall", 3))
+    cluster = Cluster(restore_lab("single"))
+    cluster.extend(nodes=3)
     delete(cluster, "nodes", NEW)
     cluster.edit_site(nodes={WORKER: {"roles": ["worker"]}}, cache={"packages": True})
-    cluster.set_up()
+    cluster.must("up", timeout=3000)
     cluster.on(WORKER, SERVERS, timeout=600)
     return cluster
 
@@ -131,15 +129,6 @@ def test_a_new_node_reaches_the_nodes_that_the_command_does_not_name(cluster):
     cluster.must("up", NEW, timeout=3000)
     assert findings(cluster) == set()
     assert lab.node_address(NEW) in cluster.on(WORKER, "cat /etc/rpiomega/firewall.nft")
-
-
-def test_a_node_changes_its_address(cluster):
-    lab = cluster.lab
-    moved = {"host": lab.node_address(NEW), "address": lab.leased_address(NEW)}
-    cluster.edit_site(nodes={NEW: moved}, swarm={"readdress": True})
-    cluster.must("up")
-    assert findings(cluster) == set()
-    assert admitted(cluster, WORKER) == {lab.node_address(MASTER), lab.node_address(WORKER), moved["address"]}
 
 
 def test_a_removed_node_leaves_gracefully_and_is_no_longer_admitted(cluster):

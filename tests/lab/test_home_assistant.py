@@ -1,10 +1,6 @@
-"""Real Home Assistant, from its own Compose file to a phone's browser.
-
-To run it on an existing lab with an ingress: RPIOMEGA_LAB=NAME pytest -s tests/lab/test_home_assistant.py
-"""
+"""Real Home Assistant, from its own Compose file to a phone's browser."""
 
 import json
-import os
 import shutil
 from pathlib import Path
 
@@ -13,7 +9,7 @@ import phone
 import pytest
 from lab_cluster import Cluster
 
-from rpiomega_lab import image, ingress, registry, state
+from rpiomega_lab import image, ingress, registry
 
 pytestmark = pytest.mark.long
 ROOT = Path(__file__).parents[2]
@@ -47,11 +43,9 @@ WEBSOCKET = """new Promise(resolve => {
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab, docker):
-    name = os.environ.get("RPIOMEGA_LAB")
-    cluster = Cluster(state.existing(name)) if name else Cluster(make_lab("hass", 3, ingress=True)).set_up()
-    if cluster.lab.registry:
-        registry.add_storage(docker, cluster.lab, image.ensure_home_assistant(docker, print))
+def cluster(restore_lab, docker):
+    cluster = Cluster(restore_lab("managers"))
+    registry.add_storage(docker, cluster.lab, image.ensure_home_assistant(docker, print))
     return cluster
 
 

@@ -5,7 +5,7 @@ A command may fail. It must not crash, print a terminal escape, create the attac
 give the worker a role, or harm the household's data. To work on one command:
 
     RPIOMEGA_KEEP_LAB=1 .venv/bin/python -m pytest tests/lab/test_hostile_worker.py -m long -k 'not evicted'
-    RPIOMEGA_LAB=hostile .venv/bin/python -m pytest tests/lab/test_hostile_worker.py -m long -s -k doctor
+    RPIOMEGA_LAB=workers .venv/bin/python -m pytest tests/lab/test_hostile_worker.py -m long -s -k doctor
 """
 
 import os
@@ -20,9 +20,10 @@ from hostile_worker import FOLDER, MARKER
 from lab_cluster import Cluster, run
 
 from rpiomega.commands import cli
-from rpiomega_lab import household, remote, state
+from rpiomega_lab import household, remote
 
-MASTER, HONEST, HOSTILE = "rpiomega-master", "rpiomega-2", "rpiomega-3"
+MASTER, HONEST, HOSTILE = "rpiomega-master", "rpiomega-2", "rpiomega-4"
+MANAGERS = (MASTER, HONEST, "rpiomega-3")
 PROGRAM = f"{FOLDER}/hostile_worker.py"
 CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 TRACEBACK = re.compile(r"^Traceback \(most recent call last\)", re.MULTILINE)
@@ -128,12 +129,10 @@ def test_every_command_is_covered_or_exempt():
 
 
 class HostileCluster(Cluster):
-    """A master, an honest worker and a hostile worker."""
+    """Three managers and a hostile worker."""
 
     def build(self):
-        """Set the cluster up with the household's data on the honest nodes, back it up, and lose the worker."""
-        self.edit_site(nodes={name: {"roles": ["worker"]} for name in (HONEST, HOSTILE)})
-        self.set_up()
+        """Deploy the household on the honest nodes, back it up, and lose the worker."""
         self.must("maintenance", HOSTILE)
         self.deploy(HONEST)
         self.must("maintenance", HOSTILE, "--end")
@@ -148,7 +147,6 @@ class HostileCluster(Cluster):
         remote.send(self.lab, HOSTILE, Path(hostile_worker.__file__), "/tmp/hostile_worker.py")
         self.on(HOSTILE, f"install -D /tmp/hostile_worker.py {PROGRAM} && python3 {PROGRAM} install {MASTER}", 300)
         self.wait("the hostile minion", lambda: self.salt_all(HOSTILE, "test.ping") == {HOSTILE: True})
-        return self
 
     def attack(self, line, lie, folder, site=None):
         """Run a command line during a lie, with the workstation's files in `folder`; return the finished process."""
@@ -171,13 +169,14 @@ class HostileCluster(Cluster):
         assert [log for log in folder.rglob("*.log") if CONTROL_CHARACTER.search(log.read_text())] == []
         pattern = f"{MARKER}*"
         assert [*Path("/tmp").glob(pattern), *folder.rglob(pattern), *self.lab.folder.rglob(pattern)] == []
-        assert self.markers("/tmp /etc /srv /usr/local") == {MASTER: "", HONEST: ""}
-        assert self.on(MASTER, "docker node ls --filter role=manager --format '{{.Hostname}}'") == MASTER
+        assert self.markers("/tmp /etc /srv /usr/local") == dict.fromkeys(MANAGERS, "")
+        managers = self.on(MASTER, "docker node ls --filter role=manager --format '{{.Hostname}}'").split()
+        assert sorted(managers) == sorted(MANAGERS)
 
     def markers(self, folders):
         """Return the marker files on the honest nodes."""
         command = f"find {folders} -xdev -name '{MARKER}*'"
-        return {node: self.on(node, command, check=False) for node in (MASTER, HONEST)}
+        return {node: self.on(node, command, check=False) for node in MANAGERS}
 
     def lies_told(self):
         """Return the channels in which the worker has lied."""
@@ -185,9 +184,11 @@ class HostileCluster(Cluster):
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
-    name = os.environ.get("RPIOMEGA_LAB")
-    return HostileCluster(state.existing(name)) if name else HostileCluster(make_lab("hostile", 3, b2=True)).build()
+def cluster(restore_lab):
+    cluster = HostileCluster(restore_lab("workers"))
+    if not cluster.on(HOSTILE, f"ls {PROGRAM} 2>/dev/null", check=False):  # a kept lab has it
+        cluster.build()
+    return cluster
 
 
 @pytest.mark.long
@@ -221,6 +222,6 @@ def test_the_worker_is_evicted_and_the_household_is_intact(cluster, tmp_path):
     done = cluster.attack(EVICT, ("roles", 0), tmp_path)
     cluster.assert_unharmed(tmp_path, done)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert [row.split()[0] for row in cluster.swarm_nodes()] == sorted([MASTER, HONEST])
-    assert cluster.markers("/ /tmp /run /var/lib/docker") == {MASTER: "", HONEST: ""}
+    assert [row.split()[0] for row in cluster.swarm_nodes()] == sorted(MANAGERS)
+    assert cluster.markers("/ /tmp /run /var/lib/docker") == dict.fromkeys(MANAGERS, "")
     household.check(cluster.lab)

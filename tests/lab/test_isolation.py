@@ -1,12 +1,10 @@
 """What root in a container, and root on a cloud node, can reach. docs/security.md has the threat model.
 
-The tests are steps, in their order. To work on one, keep the lab with RPIOMEGA_KEEP_LAB=1, and use it again with
-RPIOMEGA_LAB=isolation.
+The tests are steps, in their order.
 """
 
 import contextlib
 import json
-import os
 import socket
 import subprocess
 
@@ -19,7 +17,7 @@ from lab_cluster import Cluster
 from port_scan import container, inside, interfaces
 
 from omega.core import address_ranges, wireguard
-from rpiomega_lab import demo, ingress, remote, state
+from rpiomega_lab import demo, ingress, remote
 from rpiomega_lab.cloud import instances
 
 pytestmark = pytest.mark.long
@@ -42,20 +40,18 @@ VICTIMS = ("vault-web", "vault_supervisor", "wiki_web")
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
+def cluster(restore_lab):
     """A master and a worker with routed apps and stacks. The cloud node joins after the ingress and most of them."""
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        cluster = Cluster(state.existing(name))
-    else:
-        cluster = Cluster(make_lab("isolation", 2, cloud=True, ingress=True)).set_up()
+    cluster = Cluster(restore_lab("pair"))
+    cluster.extend(cloud=True)
+    cluster.must("backup", "now")  # for `doctor` and `status`
     for name, (service, top) in PROJECTS.items():
         route = {"x-ingress": {"name": name, "port": 8000}} if name != "home" else {}
         path = cluster.lab.folder / f"{name}.yaml"
         path.write_text(yaml.safe_dump({"name": name, "services": {"web": SERVER | service | route}, **top}))
         cluster.must("deploy", str(path), *["--node", MASTER] * (not service))
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
-    if CLOUD not in cluster.lab.site_file.read_text():
-        add_cloud_node(cluster)
+    add_cloud_node(cluster)
     return cluster
 
 
@@ -206,10 +202,11 @@ def test_a_node_that_joins_again_gets_no_task(cluster):
 
 
 def test_an_evicted_cloud_node_loses_its_instance_and_its_name_can_be_used_again(cluster, docker):
-    cluster.must("remove", CLOUD, "--compromised", "--yes")
+    cluster.must("remove", CLOUD, "--compromised", "--yes", *cluster.admin_key)
     assert instances.containers(docker, cluster.lab) == {}
     add_cloud_node(cluster)
     assert "forum_web" in cluster.must("logs", "forum_web")
+    cluster.must("backup", "now")
     cluster.must("status")
 
 

@@ -1,11 +1,9 @@
 """A master that is several times slower than a Pi 3 recovers from a power cut by itself."""
 
-import os
-
 import pytest
 from lab_cluster import Cluster, poll
 
-from rpiomega_lab import engine, pi, state
+from rpiomega_lab import engine, pi
 
 pytestmark = pytest.mark.long
 CPU_QUOTA = {"cpu_period": 100_000, "cpu_quota": 6_000}  # microseconds: 0.06 CPUs
@@ -15,10 +13,8 @@ MAX_TIMEOUTS = 5
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        return Cluster(state.existing(name))
-    return Cluster(make_lab("slowmaster", 1)).set_up()
+def cluster(restore_lab):
+    return Cluster(restore_lab("single"))
 
 
 def test_salt_responds_after_a_power_cut_without_a_storm_of_retries(cluster, docker):
