@@ -1,6 +1,7 @@
 """`rpiomega deploy` and `rm` on a master and a worker, with backups. The tests are steps, in their order.
 
-First the life of one stack, then the Git hook of docs/how-to/ci.md, then built images (docs/how-to/build.md).
+First the life of one stack, then the Git hook of docs/how-to/ci.md, then built images (docs/how-to/build.md). At last
+the master's card burns, and with it the only manager and Consul's only server.
 """
 
 import base64
@@ -17,7 +18,7 @@ from lab_cluster import Cluster
 
 from omega.core import built_images
 from rpiomega.node.steps.registry import REPOSITORIES
-from rpiomega_lab import household, state
+from rpiomega_lab import household
 
 pytestmark = pytest.mark.long
 PASSWORD = "b4ttery$st4ple"
@@ -87,9 +88,8 @@ class Shop(Cluster):
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
-    name = os.environ.get("RPIOMEGA_LAB")
-    shop = Shop(state.existing(name)) if name else Shop(make_lab("deploy", 2, b2=True)).set_up()
+def cluster(restore_lab):
+    shop = Shop(restore_lab("pair"))
     shop.on("rpiomega-2", "mkdir -p /srv/shop")
     return shop
 
@@ -303,10 +303,14 @@ def test_a_worker_runs_each_version_that_builds(cluster, tmp_path):
     assert in_container(cluster, "wiki", "hostname") == container
 
 
-def test_a_new_master_has_the_backed_up_images_and_names_the_stacks_without(cluster, restic, tmp_path):
+def test_a_new_master_has_the_swarm_and_the_saved_images_and_names_the_stacks_without(cluster, restic, tmp_path):
     assert deploy(cluster, tmp_path, "notes", "first") == 0
     in_container(cluster, "notes", "cp /version /data/kept")
     cluster.on(cluster.master, f"rm -r {REPOSITORIES}/notes")
+    cluster.consul_kv("put home/light on")
+    swarm = cluster.swarm_id()
+    credentials = "cd /etc/rpiomega/backup && sha256sum repository password aws"
+    old_credentials = cluster.on(cluster.master, credentials).splitlines()
     cluster.must("backup", "now", cluster.master)
     cluster.must("backup", "kit", "--out", cluster.kit)
     cluster.new_cards(cluster.master)
@@ -315,6 +319,9 @@ def test_a_new_master_has_the_backed_up_images_and_names_the_stacks_without(clus
     assert done.returncode == 1
     assert ("stack notes" in done.stderr, "stack wiki" in done.stderr) == (True, False)
     assert "rpiomega deploy" in done.stderr
+    assert (cluster.swarm_id(), cluster.consul_kv("get home/light")) == (swarm, "on")
+    new_credentials = set(cluster.on(cluster.master, credentials).splitlines()).difference(old_credentials)
+    assert [line.split()[1] for line in new_credentials] == ["aws"]
 
     # The worker pulls with the login that Swarm has stored.
     remove = "docker rm -f $(docker ps -aq -f name=wiki_web) && docker image prune -af --filter label=rpiomega.built"
@@ -323,4 +330,5 @@ def test_a_new_master_has_the_backed_up_images_and_names_the_stacks_without(clus
 
     assert deploy(cluster, tmp_path, "notes", "second") == 0
     assert in_container(cluster, "notes", "cat /data/kept /version") == "firstsecond"
+    assert set(cluster.swarm_nodes()) == {f"{cluster.master} Ready Active Reachable", "rpiomega-2 Ready Active"}
     cluster.assert_converged()

@@ -1,6 +1,7 @@
-"""The master loses its secrets, is replaced while it runs, and after it has died (docs/how-to/restore.md).
+"""The master loses its secrets, and is replaced from its archive while it runs (docs/how-to/restore.md).
 
-One lab with the household, whose data is on another node.
+The household's data is on another node. A master that has died is replaced from its archive in test_backup_disk_lab.py,
+and from the kit in test_deploy_lab.py and test_stolen_board.py.
 """
 
 import re
@@ -19,9 +20,9 @@ SUMS = "sudo sh -c 'cd /etc && sha256sum rpiomega/secrets/consul/ca.pem salt/pki
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab, tmp_path_factory):
+def cluster(restore_lab, tmp_path_factory):
     """Three managers with backups and the household, and a copy of the master's secrets."""
-    cluster = Cluster(make_lab("lostmaster", 3, b2=True)).set_up()
+    cluster = Cluster(restore_lab("managers"))
     cluster.deploy(cluster.names[1])
     cluster.must("backup", "now")
     cluster.wait_healthy()  # until then the master is the only voter, and its loss the loss of Consul
@@ -87,7 +88,10 @@ def test_without_its_secrets_no_second_cluster_begins(cluster):
 
 
 def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster):
-    """By the commands that the refusal names. The service writes its last line while it stops."""
+    """By the commands that the refusal names. The service writes its last line while it stops.
+
+    The site file is lost too, and comes back from the archive.
+    """
     master, archive, sums = cluster.master, cluster.saved, cluster.on_master(SUMS)
     image = cluster.on(master, "docker service inspect -f '{{.Spec.TaskTemplate.ContainerSpec.Image}}' front_web")
     script = "trap 'echo last >> /data/log; exit' INT TERM; echo started >> /data/log; sleep 86400 & wait"
@@ -107,7 +111,10 @@ def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster
             assert "rpiomega-backup" not in cluster.on(master, "systemctl list-timers")
         cluster.must(*words, *(cluster.phrase if archive in words else answers.get(words[0], [])))
     cluster.new_cards(master)
+    site = yaml.safe_load(cluster.lab.site_file.read_text())
+    cluster.lab.site_file.unlink()
     cluster.must(*replace, timeout=2400)
+    assert yaml.safe_load(cluster.lab.site_file.read_text()) == site
 
     log = "cat /var/lib/docker/volumes/log/_data/log"
     cluster.wait("the service to start again", lambda: cluster.on(master, log).count("started") > 1)
@@ -118,22 +125,3 @@ def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster
     assert cluster.swarm_id() == cluster.id
     household.check(cluster.lab)
     cluster.assert_converged()
-
-
-def test_a_dead_master_and_the_site_file_come_back_from_the_archive(cluster):
-    master, archive, sums = cluster.master, f"{cluster.saved}-dead", cluster.on_master(SUMS)
-    cluster.must("backup", "master", archive, *cluster.phrase)
-    cluster.must("backup", "now", master)
-    credentials = "cd /etc/rpiomega/backup && sha256sum repository password aws"
-    site, before = cluster.lab.site_file.read_text(), cluster.on(master, credentials).splitlines()
-
-    cluster.new_cards(master)
-    cluster.lab.site_file.unlink()
-    cluster.must("replace", master, "--from", archive, *cluster.phrase, "--yes", *cluster.admin_key, timeout=2400)
-
-    assert yaml.safe_load(cluster.lab.site_file.read_text()) == yaml.safe_load(site)
-    assert (cluster.swarm_id(), cluster.on_master(SUMS)) == (cluster.id, sums)
-    assert [line.split()[1] for line in cluster.on(master, credentials).splitlines() if line not in before] == ["aws"]
-    household.check(cluster.lab)
-    cluster.must("backup", "drill", master)  # of the old board's snapshots
-    cluster.wait_healthy()

@@ -5,7 +5,6 @@ The lost node is also the standby of a second app.
 """
 
 import json
-import os
 
 import commands
 import pytest
@@ -14,7 +13,7 @@ from lab_cluster import Cluster
 
 from omega.core import layout
 from omega.replication.daemon import MOUNT_POOL
-from rpiomega_lab import remote, state
+from rpiomega_lab import remote
 
 pytestmark = pytest.mark.long
 APP, OTHER = "notebook", "calendar"
@@ -36,13 +35,11 @@ volumes: {{data: {{}}}}
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
+def cluster(restore_lab):
     """Three managers with pools, and a worker."""
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        return Cluster(state.existing(name))
-    cluster = Cluster(make_lab("primaries", 4, b2=True))
+    cluster = Cluster(restore_lab("workers"))
     cluster.edit_site(replication={"size": "1G"})
-    cluster.set_up()
+    cluster.must("apply")
     deploy(cluster, "--node", THIRD)
     deploy(cluster, "--node", SECOND, app=OTHER)
     write(cluster, "other", OTHER)
@@ -52,7 +49,7 @@ def cluster(make_lab):
 def deploy(cluster, *options, app=APP):
     """A deployment ends with a copy, which spares the wait for the next one."""
     (file := cluster.lab.folder / f"{app}.yaml").write_text(COMPOSE.format(name=app, port=PORTS[app]))
-    cluster.must("deploy", str(file), *options)
+    cluster.must("deploy", str(file), "--ingress=none", *options)
 
 
 def roles(cluster, app=APP):
@@ -112,11 +109,14 @@ def test_an_eviction_fails_the_app_over_although_the_board_keeps_running(cluster
     deploy(cluster)
     _, standby = roles(cluster)
     assert roles(cluster, OTHER) == (SECOND, THIRD)
+    cluster.consul_kv("put home/light on")
+    swarm = cluster.swarm_id()
     cluster.must("remove", THIRD, "--compromised", "--yes", *cluster.admin_key)
     assert (served_by(cluster, standby), served_by(cluster, SECOND, OTHER)) == ("stolen", "other")
 
     cluster.edit_site(nodes={WORKER: {"roles": ["manager"]}})
     cluster.must("up", timeout=3000)
+    assert (cluster.swarm_id(), cluster.consul_kv("get home/light")) == (swarm, "on")
     cluster.wait("other standbys", lambda: THIRD not in (*roles(cluster), *roles(cluster, OTHER)))
     cluster.must("backup", "now")
     cluster.wait("`rpiomega status` to end with 0", lambda: cluster.rpiomega("status").returncode == 0)

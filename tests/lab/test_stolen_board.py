@@ -1,7 +1,9 @@
-"""A worker, a manager and the master are stolen in turn; the owner follows docs/how-to/stolen-board.md."""
+"""A worker and the master are stolen in turn; the owner follows docs/how-to/stolen-board.md.
+
+The journey evicts a manager and replaces it; test_replicated_nodes.py continues without it.
+"""
 
 import json
-import os
 import re
 import shlex
 from pathlib import Path
@@ -10,7 +12,7 @@ import pytest
 from lab_cluster import Cluster
 from thief import MASTER, SECRETS, WITNESS, read_card, steal
 
-from rpiomega_lab import household, pi, remote, state
+from rpiomega_lab import household, remote
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
 DOCUMENT = Path(__file__).parents[2] / "docs" / "how-to" / "stolen-board.md"
@@ -18,11 +20,9 @@ MANAGER, WORKER = "rpiomega-3", "rpiomega-4"
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
+def cluster(restore_lab):
     """Three managers and a worker with backups. The household's data is on WORKER."""
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        return Cluster(state.existing(name))
-    cluster = Cluster(make_lab("stolen", 4, b2=True)).set_up()
+    cluster = Cluster(restore_lab("workers"))
     cluster.deploy(WORKER)
     cluster.must("backup", "now")
     cluster.must("backup", "kit", "--out", cluster.kit)
@@ -89,28 +89,9 @@ def test_a_worker_that_keeps_running(cluster):
     assert_healthy(cluster)
 
 
-def test_a_manager_that_keeps_running(cluster, docker):
-    cluster.on(
-        MASTER, f"salt-call consul.put key=rpiomega/mine value=kept token=$(cat /{SECRETS}/consul/management.token)"
-    )
-    still_valid, swarm = steal(cluster, MANAGER), cluster.swarm_id()
-    follow(cluster, "A manager")
-    assert still_valid() == []
-    pi.kill(pi.find(docker, cluster.lab, MANAGER))
-
-    cluster.edit_site(nodes={WORKER: {"roles": ["manager"]}})
-    follow(cluster, "Continue without it")
-    assert cluster.swarm_id() == swarm
-    assert "kept" in cluster.on(MASTER, "salt-call consul.get key=rpiomega/mine decode=True")
-    assert_healthy(cluster)
-
-
-def test_the_master(cluster, docker):
-    still_valid, site = steal(cluster, MASTER), cluster.lab.site_file.read_text()
+def test_the_master(cluster):
+    still_valid = steal(cluster, MASTER)
     cluster.new_cards(MASTER)
-    # The lab has started all its boards, and has listed them in the site file.
-    pi.kill(pi.find(docker, cluster.lab, MANAGER))
-    cluster.lab.site_file.write_text(site)
     follow(cluster, "The master")
     assert still_valid() == []
     cluster.must("backup", "kit", "--check", str(cluster.lab.folder / "new-kit.txt"))
