@@ -26,10 +26,6 @@ exec /usr/bin/lego --dns.disable-cp "$@"
 END
 chmod +x set-txt lego
 """
-REMOVE = """
-systemctl stop test-pebble test-dns; systemctl reset-failed rpiomega-acme
-cd /etc/rpiomega/secrets && rm -rf acme lego certificates /srv/pebble /usr/local/bin/lego
-"""
 WRAP_LEGO = "cp /srv/pebble/lego /usr/local/bin"
 PRINT_ROOT = "curl -s --cacert /srv/pebble/cert.pem https://localhost:15000/roots/0"
 

@@ -1,18 +1,16 @@
-"""Backups to a disk at home: a hostile node, an absent, full and read-only disk, retention, a move and a new board.
+"""Backups to a disk at home, without a bucket: an absent or full disk, retention, a move and new boards.
 
-Its own lab has no bucket. With RPIOMEGA_LAB, the lab's disk must be on the second node, where the tests also leave it.
+The tests are steps, in their order. tests/modules/test_backup_disk_server.py has a read-only disk.
 """
 
 import contextlib
 import json
-import os
 
 import pytest
 from lab_cluster import Cluster
 
 from omega.core import backup_disk, layout, silence
-from rpiomega import site
-from rpiomega_lab import remote, state, usb_disk
+from rpiomega_lab import remote, usb_disk
 from rpiomega_lab.usb_disk import MOUNT_POINT
 
 pytestmark = pytest.mark.long
@@ -35,21 +33,16 @@ except OSError as error:
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
+def cluster(restore_lab):
     """A cluster whose backups on the disk have a letter of HOLDER and of OTHER."""
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        made = Cluster(state.existing(name))
-    else:
-        made = Cluster(make_lab("backupdisk", 3))
-        made.edit_site(monitoring={})
-        made.set_up()
-        usb_disk.attach(made.lab, HOLDER)
-    if not site.load(made.lab.site_file).backup.disk:
-        made.must("backup", "init", "--disk", f"{HOLDER}:{MOUNT_POINT}")
+    cluster = Cluster(restore_lab("plain"))
+    cluster.edit_site(monitoring={})
+    cluster.must("apply")
+    usb_disk.attach(cluster.lab, HOLDER)
     for node in (HOLDER, OTHER):
-        made.on(node, f"echo from {node} > {LETTER}")
-    made.must("backup", "now", HOLDER, OTHER)
-    return made
+        cluster.on(node, f"echo from {node} > {LETTER}")
+    cluster.must("backup", "init", "--disk", f"{HOLDER}:{MOUNT_POINT}")  # it ends with the first backup
+    return cluster
 
 
 def findings(cluster, *command):
@@ -98,15 +91,6 @@ def full(cluster):
         cluster.on(HOLDER, f"rm {MOUNT_POINT}/filler")
 
 
-@contextlib.contextmanager
-def read_only(cluster):
-    cluster.on(HOLDER, f"mount -o remount,ro {MOUNT_POINT}")
-    try:
-        yield
-    finally:
-        cluster.on(HOLDER, f"mount -o remount,rw {MOUNT_POINT}")
-
-
 def test_a_node_neither_deletes_its_history_nor_reads_anothers(cluster):
     before = snapshots(cluster, OTHER)
     own = f"{url_of(cluster, OTHER)}/snapshots/{before[0]}"
@@ -117,7 +101,7 @@ def test_a_node_neither_deletes_its_history_nor_reads_anothers(cluster):
     assert snapshots(cluster, OTHER) == before
 
 
-@pytest.mark.parametrize("fault", [absent, full, read_only])
+@pytest.mark.parametrize("fault", [absent, full])
 def test_a_fault_is_reported_once_and_ends_without_an_apply(cluster, fault):
     with fault(cluster):
         assert cluster.rpiomega("backup", "now", OTHER, timeout=150).returncode == 1
@@ -145,24 +129,24 @@ def test_the_master_deletes_old_snapshots_and_the_drill_passes(cluster):
 
 
 def test_the_disk_moves_to_another_node_with_its_history(cluster):
-    for source, target in ((HOLDER, OTHER), (OTHER, HOLDER)):
-        usb_disk.detach(cluster.lab, source)
-        usb_disk.attach(cluster.lab, target)
-        cluster.edit_site(backup={"node": target})
-        cluster.must("apply")
-        assert cluster.on(source, f"systemctl is-active {backup_disk.UNIT}", check=False) == "inactive"
-        cluster.on(source, f"rm {LETTER}")
-        cluster.must("restore", "file", f"{source}:{LETTER}", "--yes")
-        assert cluster.on(source, f"cat {LETTER}") == f"from {source}"
-        cluster.must("backup", "now", source)
-        assert findings(cluster, "status") == []
+    usb_disk.detach(cluster.lab, HOLDER)
+    usb_disk.attach(cluster.lab, OTHER)
+    cluster.edit_site(backup={"node": OTHER})
+    cluster.must("apply")
+    assert cluster.on(HOLDER, f"systemctl is-active {backup_disk.UNIT}", check=False) == "inactive"
+    cluster.on(HOLDER, f"rm {LETTER}")
+    cluster.must("restore", "file", f"{HOLDER}:{LETTER}", "--yes")
+    assert cluster.on(HOLDER, f"cat {LETTER}") == f"from {HOLDER}"
+    cluster.must("backup", "now", HOLDER)
+    assert findings(cluster, "status") == []
 
 
 def test_a_blank_board_with_the_disk_replaces_its_node(cluster):
-    cluster.new_cards(HOLDER)
-    usb_disk.attach(cluster.lab, HOLDER)
-    cluster.must("replace", HOLDER, "--yes", *cluster.admin_key)
-    assert cluster.on(HOLDER, f"cat {LETTER}") == f"from {HOLDER}"
+    """The disk is on OTHER by now."""
+    cluster.new_cards(OTHER)
+    usb_disk.attach(cluster.lab, OTHER)
+    cluster.must("replace", OTHER, "--yes")
+    assert cluster.on(OTHER, f"cat {LETTER}") == f"from {OTHER}"
     cluster.must("backup", "now")
     cluster.must("backup", "drill")
     cluster.wait_healthy()
@@ -180,7 +164,7 @@ def test_a_new_master_gets_its_files_from_the_disk_of_another_node(cluster, rest
     cluster.must("backup", "now", master)
 
     cluster.new_cards(master)
-    cluster.must("replace", master, "--from", *archive, "--yes", *cluster.admin_key, timeout=2400)
+    cluster.must("replace", master, "--from", *archive, "--yes", timeout=2400)
     assert cluster.on(master, f"cat {LETTER}") == f"from {master}"
     cluster.must("backup", "now")
     cluster.wait_healthy()

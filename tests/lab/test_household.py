@@ -1,27 +1,27 @@
-"""The cluster as the household's devices see it: the page, the names, and the alerts about the monitoring itself.
+"""The cluster as the household's devices see it: the page, the names, and the alerts, from Debian's ntfy server.
 
-The tests are steps, in their order. RPIOMEGA_LAB may name a lab that this file has set up. The screenshots are in the
-lab's folder of results.
+The tests are steps, in their order. The journey has the alert for a dead node, and test_app_address_lab.py has DNS and
+DHCP. The screenshots are in the lab's folder of results.
 """
 
+import contextlib
 import http.client
 import json
-import os
 import re
 import socket
 import struct
 import time
+import urllib.parse
 
 import browser
-import commands
 import dashboard_data
 import pytest
 import yaml
-from lab_cluster import Cluster, reboot
+from lab_cluster import Cluster
 from ntfy import TOPIC, Ntfy
 
-from omega.core import layout
-from rpiomega_lab import diary, engine, household, ingress, registry, state
+from omega.core import layout, polling
+from rpiomega_lab import diary, engine, household, ingress, registry
 
 pytestmark = pytest.mark.long
 MASTER, SECOND, THIRD, WORKER = "rpiomega-master", "rpiomega-2", "rpiomega-3", "rpiomega-4"
@@ -29,8 +29,21 @@ GUIDES = household.EXAMPLE.parents[1] / "docs/how-to"
 # Serves until the file /tmp/hang exists; the container then keeps running, with its port closed.
 WEB = "python -m http.server 8000 -d /etc & until [ -e /tmp/hang ]; do sleep 1; done; kill $$!; sleep infinity"
 FETCH = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1], timeout=4).status)"
-# The lab's own DHCP server answers only its nodes.
-REQUEST_LEASE = "printf '#!/bin/sh\\necho dns=$dns\\n' > /show; chmod +x /show; busybox udhcpc -n -q -s /show -i eth0"
+DEADLINE = 180  # seconds for an alert about a node or a service
+HEARTBEAT_INTERVAL = 60
+# In a container, a new mount does not propagate to the namespace of a running unit.
+FILL_DISK = """
+mkdir -p /mnt/full; mount -t tmpfs -o size=1m tmpfs /mnt/full; fallocate -l 1000k /mnt/full/file
+systemctl restart rpiomega-node-exporter
+"""
+KEY_FILE = "/etc/rpiomega/backup/aws"
+BREAK_KEY = f"sed -i.good '/^aws_access_key_id/s/$/0/' {KEY_FILE}; systemctl start --no-block rpiomega-backup"
+# No node can run the new tasks. A service that is scaled to 0 would not be down, and one that is not pinned gets ten
+# minutes to move off a node that has left.
+STOP_WEB = (
+    "docker service update --detach --update-parallelism 0 --reserve-memory 100T "
+    "--constraint-add node.hostname==$(hostname) front_web"
+)
 TOMORROWS_HISTORY = """
 set -e
 systemctl stop rpiomega-prometheus; rm -rf /var/lib/rpiomega/prometheus.unusable
@@ -83,34 +96,41 @@ class Home(Cluster):
         connection.request("GET", path, headers={"Host": name})
         return connection.getresponse().status
 
+    def query(self, expression):
+        """Return the series of a PromQL expression."""
+        url = f"http://127.0.0.1:9090/api/v1/query?query={urllib.parse.quote(expression)}"
+        return json.loads(self.on(MASTER, f"curl -fsS '{url}'"))["data"]["result"]
+
+    def wait_for_query(self, expression, timeout):
+        polling.until(lambda: self.query(expression), self.lab.timeout(timeout), expression, engine.LabError, pause=5)
+
+    def last_heartbeat(self):
+        return self.phone.messages("heartbeat")[-1]["time"]
+
     def errors(self):
         findings = json.loads(self.rpiomega("status", "--json").stdout)["findings"]
         return [finding for finding in findings if finding["severity"] == "error"]
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        cluster = Home(state.existing(name))
-    else:
-        cluster = Home(make_lab("home", 4, b2=True, ingress=True, release="trixie"))
-        cluster.edit_site(monitoring={}, replication={"size": "1G"})
-        cluster.set_up().deploy(THIRD)
+def cluster(restore_lab):
+    cluster = Home(restore_lab("workers"))
     cluster.phone = Ntfy(cluster.lab)
-    if "heartbeat" not in cluster.lab.site_file.read_text():
-        cluster.set_alert_url("ntfy-url", f"{cluster.phone.url}/{TOPIC}")
-        cluster.set_alert_url("heartbeat-url", f"{cluster.phone.url}/heartbeat")
-        # The example of the guide, in the lab's network.
-        guide = re.search(r"default: (\[.*\])", (GUIDES / "firewall.md").read_text())[1]
-        cluster.edit_site(
-            monitoring={"alerts": {"ntfy": "ntfy-url"}, "heartbeat": "heartbeat-url"},
-            firewall={"allow": {"default": yaml.safe_load(guide.replace("192.168.1.0/24", cluster.lab.subnet))}},
-        )
-        cluster.must("apply")
-        cluster.must("ca", "--out", str(cluster.lab.ca_file))
-        cluster.must("deploy", diary.prepare(cluster.lab), "--node", MASTER)
-        for command in (["now"], ["drill"], ["kit", "--out", cluster.kit], ["kit", "--check", cluster.kit]):
-            cluster.must("backup", *command)
+    cluster.set_alert_url("ntfy-url", f"{cluster.phone.url}/{TOPIC}")
+    cluster.set_alert_url("heartbeat-url", f"{cluster.phone.url}/heartbeat")
+    # The example of the guide, in the lab's network.
+    guide = re.search(r"default: (\[.*\])", (GUIDES / "firewall.md").read_text())[1]
+    cluster.edit_site(
+        monitoring={"alerts": {"ntfy": "ntfy-url"}, "heartbeat": "heartbeat-url"},
+        firewall={"allow": {"default": yaml.safe_load(guide.replace("192.168.1.0/24", cluster.lab.subnet))}},
+        replication={"size": "1G"},
+    )
+    cluster.must("apply")
+    cluster.deploy(THIRD)
+    cluster.must("ca", "--out", str(cluster.lab.ca_file))
+    cluster.must("deploy", diary.prepare(cluster.lab), "--node", MASTER)
+    for command in (["now"], ["drill"], ["kit", "--out", cluster.kit], ["kit", "--check", cluster.kit]):
+        cluster.must("backup", *command)
     cluster.password = cluster.must("dashboard", "--password").strip()
     return cluster
 
@@ -152,6 +172,64 @@ def test_a_query_for_aaaa_is_denied(cluster):
     assert ingress.resolve(cluster.lab, household.HOST_NAME) == cluster.address
 
 
+def test_a_wrong_url_fails_the_test_alert_and_the_right_url_delivers_it(cluster):
+    cluster.set_alert_url("ntfy-url", f"{cluster.phone.url}/{TOPIC}/wrong/path")
+    try:
+        done = cluster.rpiomega("alerts", "test")
+        status = cluster.rpiomega("status", "--json").stdout
+    finally:
+        cluster.set_alert_url("ntfy-url", f"{cluster.phone.url}/{TOPIC}")
+    assert (done.returncode, "page not found" in done.stderr) == (1, True)
+    assert "alert-delivery" in [finding["check"] for finding in json.loads(status)["findings"]]
+    assert TOPIC not in done.stderr + status + cluster.on(MASTER, "journalctl -u rpiomega-alertmanager")
+    assert cluster.on(MASTER, f"grep -rls {TOPIC} /var/cache/salt/master/jobs /var/log/salt || true") == ""
+    cluster.wait_for_query("absent(cluster:starting or node:unsettled or ALERTS{alertname!='Heartbeat'})", 900)
+    cluster.phone.take_messages()
+    cluster.must("alerts", "test")
+    cluster.on(MASTER, "systemctl stop rpiomega-alertmanager")
+    findings = json.loads(cluster.rpiomega("status", "--json").stdout)["findings"]
+    cluster.on(MASTER, "systemctl start rpiomega-alertmanager")
+    assert "monitoring" in [finding["check"] for finding in findings]
+    assert [message["title"] for message in cluster.phone.take_messages(1)] == ["Test alert"]
+
+
+def assert_one_message_each(alerts, recoveries, subjects):
+    """`subjects`: a word of each expected alert's title -> the node or service that the alert and its command name."""
+    assert len(alerts) == len(subjects)
+    for word, subject in subjects.items():
+        (alert,) = [message for message in alerts if word in message["title"]]
+        assert subject in alert["title"]
+        assert subject in alert["message"].partition("rpiomega ")[2]
+    assert sorted(each["title"] for each in recoveries) == sorted(f"Resolved: {each['title']}" for each in alerts)
+
+
+def test_a_maintenance_sends_nothing_but_a_stopped_service_a_failing_app_a_full_disk_and_a_broken_backup_key_do(
+    cluster,
+):
+    node, victim = THIRD, WORKER
+    with contextlib.ExitStack() as repairs:
+        repairs.callback(cluster.must, "backup", "now", node)
+        repairs.callback(cluster.on, node, f"mv {KEY_FILE}.good {KEY_FILE}")
+        cluster.on(node, BREAK_KEY)
+        repairs.callback(cluster.must, "maintenance", victim, "--end")
+        cluster.must("maintenance", victim, "--stop")
+        repairs.enter_context(cluster.powered_off(victim))
+        repairs.callback(cluster.on, node, "umount /mnt/full; rmdir /mnt/full")
+        cluster.on(node, FILL_DISK)
+        started = time.time()
+        cluster.wait("the update of the web service", lambda: cluster.on(node, STOP_WEB))
+        repairs.callback(cluster.on, node, "docker service rollback --detach front_web")
+        repairs.callback(cluster.must, "start", "household")
+        cluster.on(node, "docker kill household-notes-1")
+        alerts = cluster.phone.take_messages(4)
+        cluster.wait_for_query("count_over_time(alert:NodeDown:condition[2m]) >= 8", DEADLINE)
+        cluster.on(MASTER, "systemctl restart rpiomega-prometheus rpiomega-alertmanager")
+    subjects = {"disk": node, "backup": node, "front_web": "front_web", "An app": node}
+    assert_one_message_each(alerts, cluster.phone.take_messages(4), subjects)
+    assert all(alert["time"] - started < cluster.lab.timeout(DEADLINE) for alert in alerts if "_web" in alert["title"])
+    cluster.wait("no errors", lambda: not cluster.errors())
+
+
 def test_an_app_calls_one_that_is_deployed_later_and_a_sensor_needs_no_tls(cluster):
     assert cluster.deploy_web("login", "--node", SECOND).returncode == 0
     output = cluster.deploy_web("sensor", "--node", WORKER, tls=False).stdout
@@ -176,32 +254,8 @@ def test_an_app_that_runs_but_does_not_answer_is_down_and_a_stopped_one_is_not(c
     assert ["login" in finding["message"] for finding in cluster.errors()] == [True]
 
 
-def test_a_dns_and_dhcp_server_sees_its_clients_and_the_cluster_does_not_need_it(cluster):
-    """Debian's dnsmasq stands in for the example's image, in a new release of python:3-slim."""
-    install = "apt-get update -qq && apt-get install -qqy --no-install-recommends dnsmasq-base && add /usr/sbin/dnsmasq"
-    registry.publish_release(client := engine.connect(), cluster.lab, "python:3-slim", install)
-    (folder := cluster.lab.folder / "dnsmasq").mkdir(exist_ok=True)
-    for file in (household.EXAMPLE.parent / "dnsmasq").iterdir():
-        text = file.read_text().replace("dockurr/dnsmasq", "python:3-slim").replace("9.9.9.9", cluster.lab.address(2))
-        (folder / file.name).write_text(text.replace("192.168.1.", cluster.lab.address(1)[:-1]))
-    cluster.must("deploy", str(folder / "compose.yaml"), "--node", SECOND, "--allow=all", "--ingress=none")
-
-    device = client.containers.get(f"{cluster.lab.network}-registry")
-    server = cluster.lab.address(53)
-    lease = engine.run(device, REQUEST_LEASE)
-    assert f"dns={server}" in lease.split(), lease
-    engine.run(device, f"busybox nslookup example.org {server}", check=False)
-    assert f"example.org from {cluster.lab.address(registry.HOST)}" in cluster.must("logs", "dnsmasq")
-    socket.create_connection((server, 53), timeout=10).close()
-
-    cluster.must("stop", "dnsmasq")
-    reboot(cluster.lab, SECOND)
-    cluster.on(SECOND, "docker pull eclipse-mosquitto:2")
-    assert "dns" not in [item["check"] for item in commands.parsed(cluster.rpiomega("doctor", "--json"))["findings"]]
-    cluster.must("rm", "dnsmasq", "--volumes", "--yes")
-
-
 def test_an_update_is_shown_until_it_is_installed(cluster):
+    registry.publish_release(engine.connect(), cluster.lab, "python:3-slim", "touch $out/new")
     cluster.on(SECOND, "systemctl start rpiomega-update-check")
     cluster.wait_for_tile("login", "rpiomega update login")
     cluster.must("update", "login", "--no-backup")
@@ -213,8 +267,7 @@ def test_an_update_is_shown_until_it_is_installed(cluster):
 def test_the_page_and_one_alert_outlast_the_monitoring_node(cluster, tmp_path):
     cluster.wait("no errors", lambda: not cluster.errors())
     cluster.phone.take_messages()
-    count_restarts = "grep -c 'has rebooted' /run/rpiomega/replication.json || true"
-    cluster.wait("a copy since the standby's reboot", lambda: cluster.on(SECOND, count_restarts) == "0")
+    assert time.time() - cluster.last_heartbeat() < 2 * HEARTBEAT_INTERVAL
     with cluster.powered_off(MASTER):
         cut = time.time()
         page = cluster.wait_for_tile(diary.APP, "back in about a minute")
@@ -226,15 +279,13 @@ def test_the_page_and_one_alert_outlast_the_monitoring_node(cluster, tmp_path):
         cluster.screenshot("after-failover", page, tmp_path)
         failover, alert = sorted(cluster.phone.take_messages(2), key=lambda message: diary.APP not in message["title"])
         assert f"rpiomega kept ls {diary.APP}" in failover["message"]
-        assert MASTER in alert["title"] and alert["time"] - cut < cluster.lab.timeout(180)
+        assert MASTER in alert["title"] and alert["time"] - cut < cluster.lab.timeout(DEADLINE)
+        assert cluster.last_heartbeat() <= cut
     resolved = f"Resolved: {alert['title']}"
     cluster.wait(resolved, lambda: resolved in [message["title"] for message in cluster.phone.take_messages()], 180)
 
 
 def test_a_history_from_the_future_fails_the_checks_until_it_is_set_aside(cluster):
-    def last_heartbeat():
-        return cluster.phone.messages("heartbeat")[-1]["time"]
-
     cluster.on(MASTER, TOMORROWS_HISTORY)
     cluster.wait("status to notice", lambda: "monitoring" in [item["check"] for item in cluster.errors()], 180)
     assert cluster.rpiomega("alerts", "test").returncode == 1
@@ -242,7 +293,7 @@ def test_a_history_from_the_future_fails_the_checks_until_it_is_set_aside(cluste
     kept = "ls /var/lib/rpiomega/prometheus.unusable"
     cluster.wait("the history to be set aside", lambda: cluster.on(MASTER, kept), 360)
     repaired = time.time()
-    cluster.wait("the heartbeat to resume", lambda: last_heartbeat() > repaired, 180)
+    cluster.wait("the heartbeat to resume", lambda: cluster.last_heartbeat() > repaired, 180)
     assert "monitoring" not in [item["check"] for item in cluster.errors()]
 
 

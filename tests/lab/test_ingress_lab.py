@@ -1,18 +1,23 @@
-"""The ingress, its address and its names on three managers. The tests are steps, in their order.
+"""The ingress, its address and its names on three managers; then `rpiomega certificate`, against Pebble.
 
-RPIOMEGA_LAB may name a cluster of `lab up --ingress` without apps. The last step leaves it as it was.
+The tests are steps, in their order. The journey moves the address in a power cut.
 """
 
+import functools
 import json
-import os
+import secrets
 
+import pebble
 import pytest
 import yaml
-from lab_cluster import Cluster, reboot
+from lab_cluster import Cluster
 
-from rpiomega_lab import ingress, state, vendor
+from rpiomega_lab import ingress, vendor
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.long
+DOMAIN, CERTIFIED = "certificate.test", "certified"
+HOST_NAME = f"{CERTIFIED}.{DOMAIN}"
+TOKEN = secrets.token_hex(8)
 # Responds with the request's headers.
 APP = """\
 import http.server, json
@@ -81,10 +86,8 @@ class Apps(Cluster):
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        return Apps(state.existing(name))
-    return Apps(make_lab("ingresslab", 3, ingress=True)).set_up()
+def cluster(restore_lab):
+    return Apps(restore_lab("managers"))
 
 
 def test_an_app_has_a_name_and_sees_the_clients_address(cluster):
@@ -130,16 +133,6 @@ def test_a_name_or_port_that_is_taken_is_refused(cluster, service, expected):
     assert cluster.on(cluster.master, "docker network ls --quiet --filter name=wiki") == ""
 
 
-def test_a_manager_serves_the_names_again_after_a_reboot(cluster):
-    (node,) = cluster.holders()
-    reboot(cluster.lab, node)
-    cluster.headers("shop.local", cluster.lab.node_address(node))
-    (holder,) = cluster.holders()
-    assert holder != node
-    cluster.wait_healthy()
-    cluster.must("verify")
-
-
 def test_an_address_in_use_is_refused_and_the_old_address_stays(cluster):
     used = cluster.lab.address(vendor.HOST)
     done = cluster.set_ingress(address=used)
@@ -166,10 +159,66 @@ def test_the_ingress_returns_with_the_same_ca(cluster):
         cluster.headers(name)
 
 
-def test_removed_stacks_leave_no_certificates(cluster):
-    for stack in ("shop", "blog"):
-        cluster.must("rm", stack, "--yes")
+def request_certificate(cluster, token, provider="exec"):
+    """Return the finished `rpiomega certificate`."""
+    path = pebble.token_file(cluster.lab.folder, token)
+    options = ["--provider", provider, "--email", "me@example.org", "--token-file", path]
+    return cluster.rpiomega("certificate", DOMAIN, *options)
+
+
+def certificates(cluster):
+    """Return the set of the certificates that the managers present for the domain."""
+    fetch = f"openssl s_client -connect 127.0.0.1:443 -servername {HOST_NAME} </dev/null 2>/dev/null | openssl x509"
+    return {cluster.on(node, fetch) for node in cluster.names}
+
+
+def test_debians_lego_is_the_fallback_and_lacks_cloudflare(cluster):
+    cluster.on(cluster.master, pebble.INSTALL, timeout=300)
+    cluster.edit_site(ingress={"acme": pebble.SETTINGS})
+    done = request_certificate(cluster, TOKEN, "cloudflare")
+    assert done.returncode == 1
+    assert "ingress.acme.mirror" in done.stderr
+    cluster.on(cluster.master, "test -x /usr/bin/lego")
+
+
+def test_a_deployed_app_gets_its_name_and_the_certificate_on_every_manager(cluster, tmp_path):
+    service = {"image": "python:3-slim", "command": "python -m http.server 8000", "init": True}
+    service["x-ingress"] = {"name": CERTIFIED, "port": 8000}
+    project = tmp_path / "compose.yaml"
+    project.write_text(yaml.safe_dump({"name": CERTIFIED, "services": {"web": service}}))
+    cluster.must("deploy", str(project))
+    cluster.on(cluster.master, pebble.WRAP_LEGO)
+    done = request_certificate(cluster, f"right-{TOKEN}")
+    assert done.returncode == 0
+    root = tmp_path / "root.pem"
+    root.write_text(cluster.on(cluster.master, pebble.PRINT_ROOT))
+    for address in map(cluster.lab.node_address, cluster.names):
+        cluster.wait(f"the app at {address}", functools.partial(ingress.get, address, HOST_NAME, root), 30)
+    assert "rpiomega certificate" not in cluster.rpiomega("status").stdout
+
+
+def test_the_token_is_in_no_log_or_cache(cluster):
+    pattern = f"right[-]{TOKEN}"  # does not match sudo's log of this command
+    search = f"grep -rls '{pattern}' /etc/rpiomega /run/rpiomega/jobs /var/cache/salt /var/log"
+    found = cluster.on(cluster.master, f"{search}; journalctl | grep '{pattern}'; true")
+    assert found.split() == ["/etc/rpiomega/secrets/acme/exec"]
+
+
+def test_after_a_wrong_token_a_renewal_still_reaches_every_manager(cluster):
+    (old,) = certificates(cluster)
+    done = request_certificate(cluster, f"wrong-{TOKEN}")
+    assert done.returncode == 1
+    assert "exit status 77" in done.stderr
+    cluster.on(cluster.master, "systemctl is-active rpiomega-acme.timer && systemctl start rpiomega-acme.service")
+    cluster.wait("the new certificate", lambda: old not in certificates(cluster), 30)
+    assert len(certificates(cluster)) == 1
+
+
+def test_a_removed_domain_and_removed_stacks_leave_no_certificates_or_renewals(cluster):
+    for name in ("shop", "blog", CERTIFIED):
+        cluster.must("rm", name, "--yes")
     assert cluster.set_ingress(address=cluster.address).returncode == 0
+    assert "rpiomega-acme" not in cluster.on(cluster.master, "systemctl list-timers")
     without_apps = {f"{cluster.lab.name}.local.yml", "access.yml", "middlewares.yml", "unavailable.yml"}
     for node in cluster.names:
         assert set(cluster.on(node, "ls /var/lib/rpiomega/ingress/dynamic").split()) == without_apps

@@ -479,7 +479,7 @@ def test_back_up_and_restore_an_app(cluster):
 @needs_a_backup
 @needs_shop
 def test_a_sealed_copy_serves_a_deleted_file(cluster):
-    """test_try_lab.py has real programs, the packet capture and the expiry."""
+    """test_backup.py has real programs, the packet capture and the expiry."""
     cluster.must("exec", "shop", "web", "--", "rm", "/data/receipt")
     cluster.must("try", "shop")
     address = cluster.wait("the copy's name", lambda: ingress.resolve(cluster.lab, "shop-try.local"))
