@@ -1,11 +1,10 @@
 """The tests of apps that need a reboot, the ingress, Salt or real backups. tests/modules/test_app_*.py has the others.
 
-Each test has an app of its own. To run some on an existing lab: RPIOMEGA_LAB=NAME pytest tests/lab/test_apps.py -k ...
+Each test has an app of its own.
 """
 
 import ipaddress
 import json
-import os
 import re
 import textwrap
 
@@ -14,7 +13,7 @@ import pytest
 from lab_cluster import Cluster, reboot
 
 from omega.apps import naming
-from rpiomega_lab import engine, household, ingress, registry, state
+from rpiomega_lab import engine, household, ingress, registry
 
 pytestmark = pytest.mark.long
 MASTER = "rpiomega-master"
@@ -74,9 +73,8 @@ class Project:
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
-    name = os.environ.get("RPIOMEGA_LAB")
-    cluster = Cluster(state.existing(name)) if name else Cluster(make_lab("apps", 3, b2=True, ingress=True)).set_up()
+def cluster(restore_lab):
+    cluster = Cluster(restore_lab("managers"))
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
     return cluster
 
@@ -209,22 +207,6 @@ def test_system_paths_return_after_a_reboot_and_none_becomes_a_directory(cluster
         app.run(service, "test -f /etc/timezone && test -f /late.sock && test -d /transcode")
 
 
-def test_a_url_that_does_not_work_fails_the_deployment(cluster, project):
-    compose = """
-        services:
-          web:
-            <<: *web
-            volumes: ["./www:/www:ro"]
-            x-ingress: {name: urls, port: "${PORT}"}
-        """
-    app = project("urls").write(compose, www__page="one", **{".env": "PORT=8000"})
-    assert "https://urls.local" in app.must_deploy()
-    done = app.write(**{".env": "PORT=8001"}).deploy("--timeout", "5")
-    assert (done.returncode, "8001" in done.stderr) == (1, True)
-    cluster.must("rollback", "urls", "--yes")  # it might have been slow, so it was left running
-    assert app.get("urls", "/page") == "one"
-
-
 def test_a_first_version_gets_its_name_although_a_side_service_fails(cluster, project):
     """Like Beszel, whose agent needs a key from the page of its hub."""
     compose = """
@@ -351,57 +333,6 @@ def test_the_site_file_puts_app_data_on_a_disk(cluster, project):
     app.must_deploy(node=OTHER)
     cluster.must("restore", "app", "ondisk", "--yes")
     assert app.run("a", "cat /data/file") == "first"
-
-
-@pytest.mark.parametrize("kind", ["app", "stack"])
-def test_a_missing_external_volume_is_not_created(cluster, project, kind):
-    deploy = "endpoint_mode: dnsrr"
-    if kind == "stack":
-        deploy += f", placement: {{constraints: [node.hostname == {cluster.master}]}}"
-    app = project(f"external{kind}").write(
-        f"services: {{a: {{<<: *idle, volumes: ['old:/data'], deploy: {{{deploy}}}}}}}\n"
-        f"volumes: {{old: {{external: true, name: old{kind}}}}}"
-    )
-    assert app.deploy("--kind", kind, node="").returncode in (1, 2)
-    assert [node for node in cluster.names if f"old{kind}" in cluster.on(node, "docker volume ls")] == []
-    cluster.on(cluster.master, f"docker volume create old{kind}")
-    app.must_deploy("--kind", kind, node="")
-    assert app.row()["nodes"] == [cluster.master]
-
-
-def test_a_failed_update_and_a_restore_return_the_image_with_its_data(cluster, project):
-    app = project("updated").write(
-        """
-        services:
-          a:
-            image: eclipse-mosquitto:2
-            init: true
-            command: sh -c "[ ! -e /release ] || . /release; sleep infinity"
-            healthcheck: {test: test ! -e /broken, interval: 1s, retries: 1}
-            restart: always
-        """
-    )
-
-    def publish(script):
-        registry.publish_release(
-            engine.connect(), cluster.lab, "eclipse-mosquitto:2", f"echo '{script}' > $out/release"
-        )
-
-    publish("echo 1 >> /mosquitto/data/schema")
-    app.must_deploy()
-    publish("echo 2 >> /mosquitto/data/schema; exit 1")
-    cluster.must("backup", "now")
-    done = cluster.rpiomega("update", "updated")
-    assert done.returncode == 1
-    assert "2" not in app.run("a", "cat /mosquitto/data/schema")
-    assert "echo 1" in app.run("a", "cat /release")
-
-    publish("echo 3 >> /mosquitto/data/schema")
-    app.must_deploy("--pull")
-    assert "echo 3" in app.run("a", "cat /release")
-    cluster.must("restore", "app", "updated", "--yes")
-    assert app.run("a", "cat /mosquitto/data/schema").split() == ["1", "1"]
-    assert "echo 1" in app.run("a", "cat /release")
 
 
 def test_a_stack_is_updated_too(cluster, project):

@@ -1,7 +1,8 @@
-"""Two subjects that share the lab of a finished cluster, and leave it as it was.
+"""Two subjects that share a cluster with most options off.
 
 Each check of `rpiomega verify` fails on a node that lacks what it checks (`verify_breaks.py`), and passes again once
-that is repaired. The state `repo` follows the formula's repository: by schedule, and only to good commits.
+that is repaired. The state `repo` follows the formula's repository: by command and by schedule.
+tests/modules/test_formula_followed.py has the commits that it refuses.
 """
 
 import json
@@ -15,7 +16,7 @@ from verify_breaks import BREAKS, FIRST, GIVEN, KEPT, LAST, OWNERS_ACCOUNT
 from rpiomega import site as sites
 from rpiomega.health.verify import checks
 from rpiomega.remote.ssh import Pool, Settings
-from rpiomega_lab import demo, remote
+from rpiomega_lab import remote
 
 pytestmark = pytest.mark.long
 TIMEOUT = 120
@@ -82,8 +83,13 @@ class Looker:
 
 
 @pytest.fixture(scope="module")
-def looker(finished, tmp_path_factory):
-    looker = Looker(finished, tmp_path_factory.mktemp("site"))
+def lab(restore_lab):
+    return restore_lab("plain")
+
+
+@pytest.fixture(scope="module")
+def looker(lab, tmp_path_factory):
+    looker = Looker(lab, tmp_path_factory.mktemp("site"))
     with looker.pool:
         yield looker
 
@@ -153,11 +159,11 @@ class Master:
     def run(self, script, check=True):
         return remote.run(self.lab, self.name, f"sudo sh -c {remote.quote(script)}", timeout=300, check=check)
 
-    def push(self, files, *options):
+    def push(self, files):
         """Commit files, push the commit, return it."""
         for name, text in files.items():
             self.run(f"printf %s {remote.quote(text)} > {PERSON}/{name}")
-        script = f"cd {PERSON} && git add -A && git commit -q --allow-empty {' '.join(options)} -m change"
+        script = f"cd {PERSON} && git add -A && git commit -q --allow-empty -m change"
         return self.run(f"{script} && git push -q --force origin main && git rev-parse HEAD")
 
     def head(self):
@@ -182,15 +188,8 @@ class Master:
 
 
 @pytest.fixture(scope="module")
-def master(finished):
-    before = finished.site_file.read_text()
-    master = Master(finished)
-    yield master
-    finished.site_file.write_text(before)
-    master.site({})
-    master.apply()
-    demo.bootstrap(finished)
-    assert master.run(f"git -C {PERSON} log -1 --format=%s") == "change"
+def master(lab):
+    return Master(lab)
 
 
 def test_the_job_that_has_the_master_restarted_returns_first(master, wait, minions_answer):
@@ -227,31 +226,6 @@ def test_a_commit_is_followed_by_the_schedule_alone(master, wait, minions_answer
     master.site({})
     master.apply()
     assert "rpiomega-formula" not in master.run("cat /etc/salt/minion.d/_schedule.conf", check=False)
-
-
-def test_what_is_broken_rewritten_or_unsigned_stays_out(master):
-    used, pid = master.head(), master.pid()
-
-    def refused(word):
-        state = master.apply()["repo.formula"]
-        assert (state["result"], state["changes"]) == (False, {}), state
-        assert word in state["comment"], state["comment"]
-        assert (master.head(), master.pid()) == (used, pid)
-
-    master.push({"salt/packages/init.sls": "{% if %}\n"})
-    refused("does not render")
-    master.run(f"cd {PERSON} && git reset -q --hard HEAD~2")
-    master.push({"salt/other.txt": "another past"})
-    refused("was rewritten")
-    master.run(f"cd {PERSON} && git reset -q --hard {used}")
-    master.push({"salt/packages/README": "later\n"})
-    key = master.run(
-        "rm -f /root/k /root/k.pub; ssh-keygen -q -t ed25519 -N '' -f /root/k; cat /root/k.pub; rm /root/k*"
-    )
-    master.site({"signers": [f"p@example.com {key}"]})
-    refused("allowed signer")
-    master.site({})
-    assert master.apply()["repo.formula"]["result"] is True
 
 
 def test_an_apply_that_brings_another_formula_leaves_no_old_modules(master):

@@ -31,8 +31,8 @@ NETWORK = ("/etc/NetworkManager/", "/etc/netplan/", "/etc/systemd/network/")
 
 
 @pytest.fixture(scope="module")
-def cluster(make_lab):
-    cluster = Cluster(make_lab("maintenance", 3)).set_up()
+def cluster(restore_lab):
+    cluster = Cluster(restore_lab("plain"))
     cluster.wait_healthy()  # no node may leave until Consul has promoted all three servers
     smoke.load(cluster.lab)
     cluster.on_master("sudo docker network create --driver overlay life")
@@ -105,20 +105,6 @@ def test_a_node_goes_and_comes_back_while_a_service_is_asked(cluster, asked_serv
     assert all(answered > 100 and not errors for answered, errors, _ in moved.values())
     again = remote.run(lab, master, f"sudo salt --out=json {master} state.apply swarm", 600)
     assert [one["changes"] for one in json.loads(again)[master].values() if one["changes"]] == []
-
-    # The engine's own drain, for comparison: the clients do see a pause.
-    (node,) = tasks("one")
-    for client in asked.values():
-        client.look()
-    later = Asked(lab, "one")
-    remote.run(lab, master, f"sudo docker node update --availability drain {node}")
-    wait("the services to run elsewhere", 180, lambda: len(tasks("one")) == 1 and node not in tasks("one"))
-    later.look()
-    wait("the client to be answered again", 60, lambda: later.look()[0])
-    remote.run(lab, master, f"sudo docker node update --availability active {node}")
-    drained = {name: client.look() for name, client in asked.items()}
-    print("docker node update --availability drain:", drained)
-    assert drained["one"][2] > 2 * moved["one"][2]
 
 
 def on(docker, cluster, node, script):

@@ -1,15 +1,11 @@
-"""Thirty unattended updates of five apps that take writes all the time. Fourteen are bad, or lose their power.
+"""Twenty-five unattended updates of five apps that take writes all the time. Fourteen are bad, or lose their power.
 
-Each test is a night, or several, and stands alone. RPIOMEGA_LAB may name a lab with three managers, the ingress,
-replication, monitoring, and the stand-ins for B2 and the registry:
-
-    RPIOMEGA_LAB=NAME pytest tests/lab/test_unattended_updates.py -s -k 'not power_cut'
+Each test is a night, or several, and stands alone.
 """
 
 import contextlib
 import io
 import json
-import os
 import tarfile
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -24,7 +20,7 @@ from omega.apps import record_store
 from omega.apps.runtime import App
 from omega.apps.version import AppVersion
 from omega.core import layout
-from rpiomega_lab import diary, engine, household, ingress, pi, registry, state, usb_disk
+from rpiomega_lab import diary, engine, household, ingress, pi, registry, usb_disk
 
 pytestmark = pytest.mark.long
 MASTER, SECOND, NODE = "rpiomega-master", "rpiomega-2", "rpiomega-3"  # the second has the disk and the monitoring
@@ -232,21 +228,14 @@ class Home(Cluster):
 
 
 @pytest.fixture(scope="module")
-def home(make_lab):
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        home = Home(state.existing(name))
-    else:
-        home = Home(make_lab("nights", 3, b2=True, ingress=True, release="trixie"))
-        home.edit_site(monitoring={"node": SECOND}, replication={"size": "1G"})
-        home.must("up", timeout=3000)
-    before = yaml.safe_load(home.lab.site_file.read_text())
-    if "disk" not in before["rpiomega"].get("backup", {}):
-        usb_disk.attach(home.lab, SECOND)
-        home.must("backup", "init", "--disk", f"{SECOND}:{usb_disk.MOUNT_POINT}")
+def home(restore_lab):
+    home = Home(restore_lab("managers"))
     home.set_alert_url("ntfy-url", f"{home.phone.url}/{TOPIC}")
-    home.edit_site(monitoring={"alerts": {"ntfy": "ntfy-url"}}, updates={"window": "00:00-00:00", "min_age": 0})
-    if yaml.safe_load(home.lab.site_file.read_text()) != before:
-        home.must("apply")
+    home.edit_site(monitoring={"node": SECOND, "alerts": {"ntfy": "ntfy-url"}}, replication={"size": "1G"})
+    home.edit_site(updates={"window": "00:00-00:00", "min_age": 0})
+    home.must("apply")
+    usb_disk.attach(home.lab, SECOND)
+    home.must("backup", "init", "--disk", f"{SECOND}:{usb_disk.MOUNT_POINT}")
     home.must("ca", "--out", str(home.lab.ca_file))
     home.on(MASTER, f"systemctl stop {UNIT}.timer")
     yield home
@@ -271,18 +260,6 @@ def diagnose_and_clean_up(home, request):
     home.on(MASTER, f"systemctl stop {UNIT}")
     home.on(NODE, "nft delete table inet stall", check=False)
     home.remove_apps()
-
-
-def update_all(home):
-    apps = home.apps(*APPS)
-    for app in apps:
-        app.publish()
-    home.night()
-    home.expect(dict.fromkeys(apps, UPDATED))
-
-
-def test_good_releases_are_installed(home):
-    update_all(home)
 
 
 def test_a_power_cut_during_the_pull_only_delays_the_update(home):
@@ -389,4 +366,8 @@ def test_a_moved_data_path_and_a_withdrawn_image_are_skipped(home):
 
 
 def test_the_next_release_is_installed_whatever_came_before(home):
-    update_all(home)
+    apps = home.apps(*APPS)
+    for app in apps:
+        app.publish()
+    home.night()
+    home.expect(dict.fromkeys(apps, UPDATED))

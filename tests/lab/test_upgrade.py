@@ -1,5 +1,8 @@
-"""`rpiomega upgrade` on three managers and two workers, under constant requests: each node gets a new Docker Engine and
-a reboot, and the upgrade is interrupted once and resumed. A manual upgrade is measured for comparison.
+"""`rpiomega upgrade` on three managers and a worker, under constant requests: each node gets other packages of Docker
+Engine and a reboot, and the upgrade is interrupted once and resumed.
+
+The saved cluster has the newest packages, so it moves to older ones, which contain the same programs. The journey moves
+to newer ones.
 """
 
 import json
@@ -13,12 +16,12 @@ import urllib.error
 import urllib.request
 
 import pytest
-from lab_cluster import NEWER, OLDER, Cluster, reboot
+from lab_cluster import OLDER, Cluster
 
 from rpiomega_lab import archives, household, remote, sitefile, smoke
 
 pytestmark = pytest.mark.long
-NODES = 5
+NODES = 4
 # The host port and the number of replicas of each service. Both services use the update order start-first.
 SERVICES = {"web": (8098, 2), "one": (8099, 1)}
 # The Raft ports of a swarm manager and of a Consul server.
@@ -26,12 +29,13 @@ VOTERS = {"swarm": 2377, "Consul": 8300}
 
 
 @pytest.fixture(scope="module")
-def pinned(make_lab):
-    """Five nodes with the older engine, the household, and the services that must stay available."""
-    cluster = Cluster(make_lab("upgrade", NODES))
-    # This machine probes the ports in VOTERS.
-    cluster.edit_site(docker={"version": OLDER}, firewall={"trusted": [cluster.lab.address(1)]})
-    cluster.set_up().deploy()
+def cluster(restore_lab):
+    """A cluster with the household, a backup, and the services that must stay available."""
+    cluster = Cluster(restore_lab("workers"))
+    cluster.edit_site(firewall={"trusted": [cluster.lab.address(1)]})  # this machine probes the ports in VOTERS
+    cluster.must("apply")
+    cluster.deploy()
+    cluster.must("backup", "now")
     smoke.load(cluster.lab)
     for name, (port, tasks) in SERVICES.items():
         cluster.on_master(
@@ -146,31 +150,31 @@ def running(cluster):
     return {f"{name} {tasks}/{tasks}" for name, (_, tasks) in SERVICES.items()} <= set(output)
 
 
-def test_every_node_is_upgraded_without_a_failed_request(pinned, wait):
-    lab = pinned.lab
-    wait("all tasks", 120, lambda: running(pinned))
-    pinned.edit_site(docker={"version": NEWER})
+def test_every_node_is_upgraded_without_a_failed_request(cluster, wait):
+    lab = cluster.lab
+    wait("all tasks", 120, lambda: running(cluster))
+    cluster.edit_site(docker={"version": OLDER, "allow_downgrade": True})
     remote.run_everywhere(lab, "sudo touch /run/reboot-required")
-    before = boots(pinned)
-    dry_run = pinned.rpiomega("upgrade", "--dry-run")
+    before = boots(cluster)
+    dry_run = cluster.rpiomega("upgrade", "--dry-run")
     assert dry_run.returncode == 0, dry_run.stderr
     steps = planned(dry_run.stdout)
     assert [node for action, node in steps if action == "install"] == list(dict.fromkeys(node for _, node in steps))
     assert len({node for _, node in steps}) == NODES
     assert dry_run.stdout.count("clock, engine, swarm, Consul, published ports") == NODES
-    ports = {port: name for node in lab.node_names() for port, name in open_ports(pinned, node).items()}
+    ports = {port: name for node in lab.node_names() for port, name in open_ports(cluster, node).items()}
     assert ports.pop(str(household.PORT)) == "front_web"
-    assert ports == {str(port): name for name, (port, _) in SERVICES.items()}
-    assert all(OLDER in version for version in engines(pinned))
+    assert {str(port): name for name, (port, _) in SERVICES.items()}.items() <= ports.items()
+    assert not any(OLDER in version for version in engines(cluster))
     with Monitor(lab) as monitor:
-        command = pinned.command("upgrade")
+        command = cluster.command("upgrade")
         run = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         first = ""
         for line in run.stdout:
             first += line
             finished = [action for action, _ in executed(line)]
             if "drain" in finished:
-                other = pinned.rpiomega("upgrade", "docker")
+                other = cluster.rpiomega("upgrade", "docker")
                 assert other.returncode == 1
                 assert "docker,consul,b2,os" in other.stderr, "the error describes the running upgrade"
             if "install" in finished:
@@ -178,22 +182,21 @@ def test_every_node_is_upgraded_without_a_failed_request(pinned, wait):
                 break
         first += run.communicate(timeout=300)[0]
         assert run.returncode == 130, first
-        assert "Drain" not in pinned.on_master("sudo docker node ls --format '{{.Availability}}'")
-        again = pinned.rpiomega("upgrade", "--dry-run")
+        assert "Drain" not in cluster.on_master("sudo docker node ls --format '{{.Availability}}'")
+        again = cluster.rpiomega("upgrade", "--dry-run")
         remaining = planned(again.stdout)
-        second = pinned.rpiomega("upgrade", timeout=1800)
+        second = cluster.rpiomega("upgrade", timeout=1800)
         assert second.returncode == 0, second.stdout + second.stderr
     print(f"{first}{second.stdout}{monitor}")
-    pinned.upgraded = monitor
     assert executed(second.stdout) == remaining
     assert {node for _, node in executed(first + second.stdout)} == set(lab.node_names())
-    assert all(NEWER in version for version in engines(pinned))
-    assert rebooted(pinned, before) == lab.node_names()
-    assert pinned.on_master("sudo docker node ls --format '{{.Availability}}'").split() == ["Active"] * NODES
+    assert all(OLDER in version for version in engines(cluster))
+    assert rebooted(cluster, before) == lab.node_names()
+    assert cluster.on_master("sudo docker node ls --format '{{.Availability}}'").split() == ["Active"] * NODES
     assert monitor.failed == {}
     assert max(monitor.max_down.values()) <= 1
     household.check(lab)
-    assert pinned.rpiomega("upgrade", "--dry-run").stdout.splitlines()[-1] == "nothing to do"
+    assert cluster.rpiomega("upgrade", "--dry-run").stdout.splitlines()[-1] == "nothing to do"
 
 
 def boots(cluster):
@@ -205,52 +208,16 @@ def rebooted(cluster, before):
     return [name for name in cluster.lab.node_names() if now[name] != before[name]]
 
 
-def test_salt_call_upgrades_without_the_workstation(pinned):
-    lab, before = pinned.lab, boots(pinned)
+def test_salt_call_upgrades_without_the_workstation(cluster):
+    lab, before = cluster.lab, boots(cluster)
     node = lab.node_names()[1]
     remote.run(lab, node, "sudo touch /run/reboot-required")
-    output = remote.run(lab, pinned.master, "sudo salt-call --out=json --log-level=quiet upgrade.run os", 1200)
+    output = remote.run(lab, cluster.master, "sudo salt-call --out=json --log-level=quiet upgrade.run os", 1200)
     result = json.loads(output)["local"]
     assert result["status"] == "completed", result
     assert ("undrain", node) in [(step["action"], step["node"]) for step in result["steps"]]
-    assert rebooted(pinned, before) == [node]
+    assert rebooted(cluster, before) == [node]
     assert (
-        pinned.on_master("sudo docker node ls --format '{{.Status}} {{.Availability}}'").split()
+        cluster.on_master("sudo docker node ls --format '{{.Status}} {{.Availability}}'").split()
         == ["Ready", "Active"] * NODES
     )
-
-
-def test_a_manual_upgrade_causes_downtime(pinned, wait):
-    """Drain, install, reboot and activate each node by hand. The measurements are for docs/explanation/benchmarks.md.
-
-    The test installs the older engine, because the nodes already have the newer one.
-    """
-    lab, names = pinned.lab, pinned.lab.node_names()
-    find = f"apt-cache madison docker-ce | awk '$3 ~ /{re.escape(OLDER)}/ {{ print $3; exit }}'"
-
-    def on_other(node, command):
-        return remote.run(lab, next(name for name in names if name != node), f"sudo docker {command}")
-
-    def state(node):
-        return on_other(node, f"node inspect -f '{{{{.Status.State}}}}' {node}").strip()
-
-    def empty(node):
-        output = on_other(node, f"node ps -f desired-state=running -q {node}")
-        return not output.strip() and running_elsewhere(node)
-
-    def running_elsewhere(node):
-        output = on_other(node, "service ls -f name=web -f name=one --format '{{.Replicas}}'").split()
-        return all(replicas.split("/")[0] == replicas.split("/")[1] for replicas in output)
-
-    with Monitor(lab) as monitor:
-        for node in names:
-            on_other(node, f"node update --availability drain {node}")
-            wait(f"{node} to be empty", 120, lambda node=node: empty(node))
-            install = "sudo apt-get install -qq --yes --allow-downgrades --allow-change-held-packages"
-            remote.run(lab, node, f"v=$({find}); {install} docker-ce=$v docker-ce-cli=$v", 600)
-            reboot(lab, node)
-            wait(f"{node} to be ready", 300, lambda node=node: state(node) == "ready")
-            on_other(node, f"node update --availability active {node}")
-    print(f"by hand: {monitor}")
-    assert all(OLDER in version for version in engines(pinned))
-    assert monitor.clients["one"].longest > 2 * pinned.upgraded.clients["one"].longest

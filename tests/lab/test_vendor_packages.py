@@ -1,6 +1,7 @@
 """Docker from a repository laid out and signed as Docker's own: install, pin, hold, upgrade, change of source.
 
 One virtual Pi after the other, trixie and bookworm; the engine that is replaced carries a swarm, a container, a volume.
+tests/modules/test_docker_install.py has an engine that needs a newer containerd.
 """
 
 import json
@@ -112,36 +113,7 @@ def test_a_version_is_installed_and_held_and_moves_with_the_site(whole):
     refused = whole.apply()["docker.install"]
     assert refused["result"] is False
     assert newer in refused["comment"]
-    whole.site(version=newer, allow_downgrade=None)
-
-
-def test_a_pinned_engine_moves_to_a_release_that_needs_a_newer_containerd(whole):
-    _, pinned, newest = whole.versions["docker"]
-    offered = whole.run("apt-cache madison containerd.io | cut -d'|' -f2").split()
-    assert whole.packages()["docker-ce"] == pinned
-    anyhow = "sudo apt-get install -y -q --allow-change-held-packages --allow-downgrades"
-    whole.run(f"{anyhow} containerd.io={offered[-1]} && sudo apt-mark hold containerd.io", 300)
-    # What the vendor's packages need, apt does not do without.
-    refused = whole.run(f"{anyhow} docker-ce={newest} 2>&1 || true", 300)
-    assert "docker-ce : Depends: containerd.io (>= 2.1.5)" in refused
-    # A fix within containerd's major version comes while the engine stays where it is pinned.
-    before = whole.run("pidof dockerd")
-    done = whole.apply()["docker.install"]
-    assert done["changes"] == {"containerd.io": {"old": offered[-1], "new": offered[1]}}, done
-    assert whole.packages()["docker-ce"] == pinned
-    assert whole.run("pidof dockerd") == before
-    assert whole.engine() == whole.before
-    whole.site(version="29")
-    predicted = whole.apply(test=True)["docker.install"]["changes"]
-    assert predicted["containerd.io"] == {"old": offered[1], "new": offered[0]}
-    done = whole.apply()["docker.install"]
-    assert done["result"] is True, done["comment"]
-    packages = whole.packages()
-    assert (packages["docker-ce"], packages["containerd.io"]) == (newest, offered[0])
-    assert "nftables" in packages
-    assert sorted(whole.run("apt-mark showhold").split()) == VENDOR
-    assert whole.engine() == whole.before
-    whole.site(version=None)
+    whole.site(version=None, allow_downgrade=None)
     assert whole.apply()["docker.install"]["result"] is True
     assert whole.run("apt-mark showhold") == ""
 
