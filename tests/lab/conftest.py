@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 import shapes
-from lab_cluster import Cluster, poll
+from lab_cluster import poll
 
 from rpiomega_lab import engine, lifecycle, remote, state
 from tests import restic_program, saved_labs
@@ -84,14 +84,6 @@ def minions_answer():
         poll("all minions to answer their master", lab.timeout(90), lambda: wanted <= set(ping().splitlines()))
 
     return wait
-
-
-@pytest.fixture(scope="module")
-def finished(make_lab):
-    """The lab of a finished cluster: the one `RPIOMEGA_LAB` names, which stays, or a new one of three nodes."""
-    if name := os.environ.get("RPIOMEGA_LAB"):
-        return state.existing(name)
-    return Cluster(make_lab("finished", 3)).set_up().lab
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""The ordinary clusters, from whose saves the lab files start. None has apps; `b2` includes `backup init`."""
+"""The ordinary clusters, from whose saves the lab files start. None has apps; `b2` includes a first backup."""
 
 from lab_cluster import Cluster
 
@@ -20,6 +20,8 @@ def start(shape):
 
     def build():
         cluster = Cluster(lifecycle.up(engine.connect(), blank, print)).set_up()
+        if blank.b2:
+            cluster.must("backup", "now")  # until then `status` reports an error
         cluster.record_formula()
         return cluster.lab
 

@@ -44,7 +44,6 @@ def cluster(restore_lab):
     """A master and a worker with routed apps and stacks. The cloud node joins after the ingress and most of them."""
     cluster = Cluster(restore_lab("pair"))
     cluster.extend(cloud=True)
-    cluster.must("backup", "now")  # for `doctor` and `status`
     for name, (service, top) in PROJECTS.items():
         route = {"x-ingress": {"name": name, "port": 8000}} if name != "home" else {}
         path = cluster.lab.folder / f"{name}.yaml"

@@ -30,12 +30,11 @@ VOTERS = {"swarm": 2377, "Consul": 8300}
 
 @pytest.fixture(scope="module")
 def cluster(restore_lab):
-    """A cluster with the household, a backup, and the services that must stay available."""
+    """A cluster with the household, and the services that must stay available."""
     cluster = Cluster(restore_lab("workers"))
     cluster.edit_site(firewall={"trusted": [cluster.lab.address(1)]})  # this machine probes the ports in VOTERS
     cluster.must("apply")
     cluster.deploy()
-    cluster.must("backup", "now")
     smoke.load(cluster.lab)
     for name, (port, tasks) in SERVICES.items():
         cluster.on_master(
