@@ -1,5 +1,5 @@
 """
-Leader election, locks, sessions and the key/value store of Consul.
+Leader election, locks, sessions and the key/value store of Consul, and the snapshots and recovery of its servers.
 
 **How an election works.** Each candidate creates a session and tries to lock the same key with it. Consul grants the
 lock to one session, and that candidate is the leader. It stays leader until it resigns, stops renewing its session,
@@ -10,9 +10,8 @@ The protocol has one implementation, ``omega.consul.lock.hold``. ``elect`` and `
 future managers of a new cluster: they compete for the key ``rpiomega/swarm/lock``, and only the winner runs ``docker
 swarm init`` (``omega.swarm.member.bootstrap``). While it does, ``consul.leader rpiomega/swarm/lock`` names it.
 
-**Other functions.** The files ``consul_*.py`` load under the same name: ``agent_*``, ``catalog_*``, ``health_*``,
-``status_*``, ``event_*``, ``acl_*``, ``snapshot_*`` and the operations on servers. Together they replace the module
-that was part of Salt until 3007, with the same function names and argument order.
+The functions for keys and sessions have the names of the module that was part of Salt until 3007. For the rest of
+Consul's API, use the ``consul`` command.
 
 **Common arguments.**
 
@@ -21,7 +20,7 @@ consul_url
     socket. The agent has no TCP port for HTTP; http://127.0.0.1:8500 also means its socket.
 token
     ACL token. Default: ``consul.token`` in the minion configuration or pillar, then the node's own token. On the
-    master, the functions for ACLs, snapshots and servers use the management token. Prefer these defaults: Salt's job
+    master, the functions for snapshots and servers use the management token. Prefer these defaults: Salt's job
     cache stores arguments. A ``consul_url`` that names another agent gets neither of the cluster's tokens by default.
 
 **Results.** Functions return ``{"res": True}`` with ``data`` or ``message``, or ``{"res": False, "kind", "message"}``
@@ -33,16 +32,17 @@ are consistent unless ``stale=True``. No result contains a token.
 """
 
 import base64
+import time
 
 from omega.consul import client as consul_client
-from omega.consul import execution
+from omega.consul import diagnose, execution, recover, snapshot, tokens
 from omega.consul import lock as consul_lock
+from omega.consul import servers as consul_servers
 from omega.consul.client import ConsulError
 from omega.consul.execution import (
     as_int,
     as_seconds,
     failure,
-    query,
     read_query,
     require,
     result,
@@ -50,6 +50,11 @@ from omega.consul.execution import (
     success,
 )
 from omega.consul.policies import WORKER_TOKEN
+from omega.core import consul_agent, layout
+from omega.core import pillar as salt_pillar
+from omega.docker import containers, engine
+from omega.secrets import store
+from omega.site import nodes as site_nodes
 
 __virtualname__ = "consul"
 __func_alias__ = {"list_": "list"}
@@ -64,6 +69,10 @@ def __virtual__():
 
 def _client(consul_url, token):
     return consul_client.from_salt(__opts__, __pillar__, consul_url, token)
+
+
+def _management_client(consul_url=None, token=None):
+    return consul_client.management(__opts__, __pillar__, consul_url, token)
 
 
 # -- leader election ---------------------------------------------------------------------------------------
@@ -103,7 +112,7 @@ def elect(key, name=None, ttl=60, lock_delay=15, consul_url=None, token=None):
 @salt_function
 def leader(key, stale=False, consul_url=None, token=None):
     """
-    Return the name of the current leader. For the leader of Consul's own servers, see ``consul.status_leader``.
+    Return the name of the current leader. For the leader of Consul's own servers, see ``consul.servers``.
 
     :param key: the key of the election
     :param stale: allow a stale read, which works without a quorum
@@ -267,12 +276,11 @@ def session_renew(consul_url=None, token=None, session=None):
 
 
 @salt_function
-def session_destroy(consul_url=None, token=None, session=None, dc=None):
+def session_destroy(consul_url=None, token=None, session=None):
     """
     Destroy a session. The lock-delay applies to the keys that it still holds.
 
     :param session: the session ID
-    :param dc: datacenter; default: the agent's
     :return: ``{"res": True, "message": ...}``, also if the session does not exist
 
     CLI Example:
@@ -282,18 +290,16 @@ def session_destroy(consul_url=None, token=None, session=None, dc=None):
         salt pi1 consul.session_destroy session=c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
     """
     require(session=session)
-    client = _client(consul_url, token)
-    client.request("put", f"/v1/session/destroy/{session}", query(dc=dc), action="destroying the session")
+    _client(consul_url, token).session_destroy(session)
     return success(f"Destroyed session {session}.")
 
 
 @salt_function
-def session_info(consul_url=None, token=None, session=None, dc=None):
+def session_info(consul_url=None, token=None, session=None):
     """
     Return a session.
 
     :param session: the session ID
-    :param dc: datacenter; default: the agent's
     :return: ``{"res": True, "data": [{"ID", "Name", "Node", "TTL", ...}]}``; fails with kind ``not_found``
 
     CLI Example:
@@ -303,19 +309,16 @@ def session_info(consul_url=None, token=None, session=None, dc=None):
         salt pi1 consul.session_info session=c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
     """
     require(session=session)
-    client = _client(consul_url, token)
-    params = read_query(dc, stale=False)
-    _, sessions = client.request("get", f"/v1/session/info/{session}", params, action="reading the session")
-    return result(sessions) if sessions else failure("not_found", f"Session {session} does not exist.")
+    info = _client(consul_url, token).session_info(session)
+    return result([info]) if info else failure("not_found", f"Session {session} does not exist.")
 
 
 @salt_function
-def session_list(consul_url=None, token=None, return_list=False, dc=None, stale=False):
+def session_list(consul_url=None, token=None, return_list=False, stale=False):
     """
     List the sessions that the token may read.
 
     :param return_list: return a plain list of session IDs
-    :param dc: datacenter; default: the agent's
     :param stale: allow a stale read, which works without a quorum
     :return: ``{"res": True, "data": [{"ID", "Name", "Node", "TTL", ...}]}``
 
@@ -326,7 +329,7 @@ def session_list(consul_url=None, token=None, return_list=False, dc=None, stale=
         salt pi1 consul.session_list
     """
     client = _client(consul_url, token)
-    sessions = client.request("get", "/v1/session/list", read_query(dc, stale), action="listing the sessions")[1] or []
+    sessions = client.request("get", "/v1/session/list", read_query(stale), action="listing the sessions")[1] or []
     return [session["ID"] for session in sessions] if return_list else result(sessions)
 
 
@@ -334,7 +337,7 @@ def session_list(consul_url=None, token=None, return_list=False, dc=None, stale=
 
 
 @salt_function
-def get(consul_url=None, key=None, token=None, recurse=False, decode=False, raw=False, dc=None, stale=False):
+def get(consul_url=None, key=None, token=None, recurse=False, decode=False, raw=False, stale=False):
     """
     Read a key. The swarm's worker token is redacted.
 
@@ -342,7 +345,6 @@ def get(consul_url=None, key=None, token=None, recurse=False, decode=False, raw=
     :param recurse: read all keys with this prefix
     :param decode: return values as text instead of Base64
     :param raw: return only the value, as text
-    :param dc: datacenter; default: the agent's
     :param stale: allow a stale read, which works without a quorum
     :return: ``{"res": True, "data": [{"Key", "Value", "ModifyIndex", "LockIndex", "Flags", ...}]}``; with ``raw``,
         ``data`` is the value; fails with kind ``not_found``
@@ -355,7 +357,7 @@ def get(consul_url=None, key=None, token=None, recurse=False, decode=False, raw=
     """
     require(key=key)
     client = _client(consul_url, token)
-    params = read_query(dc, stale, recurse=recurse)
+    params = read_query(stale, recurse=recurse)
     status, items = client.request("get", f"/v1/kv/{key}", params, action=f"reading key {key}", accept=(200, 404))
     if status == 404:
         return failure("not_found", f"Key {key} does not exist.", data="Key not found.")
@@ -368,14 +370,12 @@ def get(consul_url=None, key=None, token=None, recurse=False, decode=False, raw=
 
 
 @salt_function
-def list_(consul_url=None, token=None, key=None, recurse=False, separator=None, dc=None, stale=False):
+def list_(consul_url=None, token=None, key=None, separator=None, stale=False):
     """
     List the keys that the token may read.
 
     :param key: a prefix; default: all keys
-    :param recurse: ignored, as Consul always lists the whole subtree; Salt's former module accepted it
     :param separator: list keys only up to this character, like the entries of a directory
-    :param dc: datacenter; default: the agent's
     :param stale: allow a stale read, which works without a quorum
     :return: ``{"res": True, "data": [key, ...]}``; fails with kind ``not_found`` if no key matches
 
@@ -386,7 +386,7 @@ def list_(consul_url=None, token=None, key=None, recurse=False, separator=None, 
         salt '*' consul.list key=rpiomega/
     """
     client = _client(consul_url, token)
-    params = read_query(dc, stale, separator=separator, keys=True)
+    params = read_query(stale, separator=separator, keys=True)
     action = f"listing {key or 'all keys'}"
     status, keys = client.request("get", f"/v1/kv/{key or ''}", params, action=action, accept=(200, 404))
     if status == 404:
@@ -495,3 +495,201 @@ def _conflict_cause(client, key, cas, acquire=None, release=None):
     if release:
         return f"session {release} does not hold the lock"
     return f"the lock-delay of the previous holder has not expired, or session {acquire} is invalid"
+
+
+# -- servers -----------------------------------------------------------------------------------------------
+
+
+@salt_function
+def servers(consul_url=None, token=None):
+    """
+    List Consul's servers with their Raft and autopilot status. Requires ``operator`` read permission.
+
+    :return: ``{"res": True, "data": {"servers": [{"name", "address", "voter", "leader", "healthy"}],
+        "failure_tolerance": int}}``; ``failure_tolerance`` is the number of servers that may still fail
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt master consul.servers
+    """
+    peers = consul_servers.read(_management_client(consul_url, token))
+    fields = ("name", "address", "voter", "leader", "healthy")
+    rows = [{field: getattr(peer, field) for field in fields} for peer in peers]
+    return result({"servers": rows, "failure_tolerance": consul_servers.failure_tolerance(peers)})
+
+
+# -- snapshots ---------------------------------------------------------------------------------------------
+
+
+@salt_function
+def snapshot_save(path, stale=False, timeout=60, consul_url=None, token=None):
+    """
+    Save Consul's state to a file with mode 0600. It includes all keys, sessions, and ACL tokens with their secrets.
+
+    The file appears only after its checksums have been verified.
+
+    :param path: the file on the minion
+    :param stale: allow a stale read, which works without a quorum
+    :param timeout: seconds to wait for the snapshot
+    :return: ``{"res": True, "message": ..., "data": {"path", "size", "index", "version"}}``
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt master consul.snapshot_save path=/var/backups/consul/today.snap
+    """
+    require(path=path)
+    info = snapshot.save(_management_client(consul_url, token).clone(as_seconds(timeout)), path, stale)
+    return success(f"Saved Consul's state to {path}.", data=info)
+
+
+@salt_function
+def snapshot_restore(path, force=False, timeout=60, consul_url=None, token=None):
+    """
+    Restore a snapshot. This replaces all keys, sessions and ACLs in the cluster, so it requires ``force=True``.
+
+    :param path: the snapshot file on the minion
+    :param force: restore the snapshot; without it, the file is only verified
+    :param timeout: seconds to wait for the restore
+    :return: as ``consul.snapshot_save``
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt master consul.snapshot_restore path=/var/backups/consul/today.snap force=True
+    """
+    require(path=path)
+    timeout = as_seconds(timeout)
+    info = snapshot.inspect(path)
+    if not force:
+        message = f"Not restored: {path} (index {info['index']}) would replace all of Consul's state"
+        return failure("bad_request", f"{message}; call again with force=True", data=info)
+    snapshot.restore(_management_client(consul_url, token).clone(timeout), path)
+    return success(f"Restored Consul's state from {path}.", data=info)
+
+
+@salt_function
+def snapshot_rotate(path, keep=14, token_file=None, timeout=60, consul_url=None, token=None):
+    """
+    Save a snapshot under a timestamped name, then delete the oldest ones. Nothing is deleted if saving fails.
+
+    The systemd timer rpiomega-consul-snapshot calls this function on the master.
+
+    :param path: the snapshot directory; created with mode 0700 if it is missing
+    :param keep: number of snapshots to keep, at least 1
+    :param token_file: file that contains the token, for calls without a pillar
+    :param timeout: seconds to wait for Consul, and again for the snapshot
+    :return: as ``consul.snapshot_save``; ``data`` also has ``removed``, the names of the deleted files
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt-call --local consul.snapshot_rotate path=/var/backups/consul keep=7 token_file=/root/consul.token
+    """
+    require(path=path)
+    info = snapshot.rotate(
+        _management_client(consul_url, token), path, as_int("keep", keep), token_file, as_seconds(timeout)
+    )
+    return success(f"Saved Consul's state to {info['path']}.", data=info)
+
+
+# -- recovery ----------------------------------------------------------------------------------------------
+
+
+@salt_function
+def rotate_node_token(node, secrets=layout.SECRETS):
+    """
+    Generate a new Consul token for a node and revoke the old one immediately. Run it on the master.
+
+    Consul rejects the node's agent until ``salt NODE state.apply consul`` has delivered the new token. The swarm is not
+    affected.
+
+    :param node: name of the node
+    :param secrets: the directory of the cluster's secrets
+    :return: ``{"res": True, "message": next step}``
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master consul.rotate_node_token rpiomega-4
+    """
+    node = str(node)
+    site = salt_pillar.site(__pillar__)
+    if not salt_pillar.management_token(__pillar__):
+        hint = f"run this on the master, {site_nodes.master(site)}"
+        return failure("bad_request", f"{__opts__['id']} has no management token: {hint}")
+    if node not in site_nodes.nodes(site):
+        return failure("bad_request", f"{node} is not in the site file")
+    client = _management_client()
+    client.wait_ready(0)  # fail before the token file changes
+    try:
+        secret = store.Store(secrets).rotate_consul_token(node)
+    except OSError as error:
+        return failure("bad_request", f"{node} keeps its token, because the new one cannot be saved: {error}")
+    tokens.ensure_node(client, site, node, secret)
+    return success(f"{node} has a new token; now: salt {node} state.apply consul")
+
+
+@salt_function
+def recover_peers(confirm=None, container=consul_agent.CONTAINER, timeout=60):
+    """
+    Make this node the only Consul server after all other servers are permanently lost.
+
+    Writes that only the lost servers had received are lost. Run it on one server only, the one with the newest data,
+    and wipe the data of the other servers before they return. It changes nothing while the cluster has a leader.
+
+    :param confirm: the name of this node; without it, the function only reports what it would do
+    :param container: name of the agent's container
+    :param timeout: seconds to wait for a leader afterwards
+    :return: ``{"res": True, "message": ...}``
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt-call --local consul.recover_peers confirm=rpiomega-2
+    """
+    node = __opts__["id"]
+    timeout = as_seconds(timeout)
+    client = consul_client.from_salt(__opts__, __pillar__)
+    try:
+        agent = containers.container(engine.connect(), container)
+        if agent is None:
+            return failure("bad_request", f"{node} has no container {container}: run this on a Consul server")
+        data_dir, address = recover.data_dir_and_address(agent.attrs)
+        recover.require_no_leader(client, node, lambda: time.sleep(recover.POLL_INTERVAL))
+        peer = recover.peers(data_dir, address)[0]
+        if str(confirm) != node:
+            plan = f"would make {node} ({peer['address']}, {data_dir}) Consul's only server and restart {container}"
+            return failure("bad_request", f"{plan}; to do it: confirm={node}")
+        _restart_with_new_peers(agent, container, data_dir, address)
+    except engine.EngineError as error:
+        return failure("bad_request", str(error))
+    except OSError as error:
+        return failure("bad_request", f"{node}: cannot write peers.json, so {container} keeps its old peers: {error}")
+    try:
+        recover.wait_leader(client, node, timeout)
+    except ConsulError as error:
+        return failure(error.kind, diagnose.explain(error, container))
+    return success(
+        f"{node} is Consul's only server now and has kept its data. Servers without data join it automatically; "
+        "see `sudo salt-call consul.servers`"
+    )
+
+
+def _restart_with_new_peers(agent, name, data_dir, address):
+    """Stop the agent's container and write peers.json. Start the container again even if the write fails."""
+    start = f"`docker start {name}`"
+    with engine.api_errors(f"container {name} did not stop, so nothing was written", f"run {start} and try again"):
+        agent.stop(timeout=20)
+    try:
+        recover.write_peers(data_dir, address)
+    finally:
+        with engine.api_errors(f"container {name} does not start", f"run {start}"):
+            agent.start()

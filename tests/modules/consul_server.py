@@ -105,7 +105,6 @@ class ConsulServer:
             "ports": {**self.ports, "dns": -1, "serf_wan": -1, "grpc": -1},
             "log_level": "WARN",
             "disable_update_check": True,
-            "enable_script_checks": True,
         }
         if version() >= (1, 14):
             config["ports"]["grpc_tls"] = -1

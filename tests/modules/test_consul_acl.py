@@ -62,15 +62,19 @@ def test_unparsable_rules_are_a_caller_error(client, name):
     assert name in str(error)
 
 
+def listed_token(client, accessor):
+    return next((token for token in acl.list_tokens(client) if token["accessor"] == accessor), None)
+
+
 def test_token_with_a_chosen_secret_works_and_is_idempotent(consul_server, client, name):
     acl.ensure_policy(client, name, RULES)
     chosen, accessor = secret(), secret()
     assert acl.ensure_token(client, chosen, accessor, name, [name], test=True) is True
-    assert acl.read_token(client, accessor) is None, "a plan must not write"
+    assert listed_token(client, accessor) is None, "a plan must not write"
     assert acl.ensure_token(client, chosen, accessor, name, [name]) is True
     assert acl.ensure_token(client, chosen, accessor, name, [name]) is False
     assert consul_server.client(chosen).put(f"test/acl/{name}", b"1")
-    assert acl.read_token(client, accessor) == {
+    assert listed_token(client, accessor) == {
         "accessor": accessor,
         "description": name,
         "policies": [name],
@@ -84,7 +88,7 @@ def test_token_gets_the_desired_policies(consul_server, client, name):
     acl.ensure_token(client, chosen, accessor, name, [])
     assert acl.ensure_token(client, chosen, accessor, name, [name], test=True) is True
     assert acl.ensure_token(client, chosen, accessor, name, [name]) is True
-    assert acl.read_token(client, accessor)["policies"] == [name]
+    assert listed_token(client, accessor)["policies"] == [name]
 
 
 def test_new_secret_for_an_accessor_revokes_the_old_one(consul_server, client, name):
@@ -111,6 +115,10 @@ def test_missing_acl_permission_is_not_reported_as_not_found(consul_server, clie
         assert error_of(call).kind == "denied"
 
 
+def test_an_unknown_caller_is_denied_instead_of_told_that_the_token_is_missing(consul_server):
+    assert error_of(acl.delete_token, consul_server.client(secret()), secret()).kind == "denied"
+
+
 def test_deleting_policies_and_tokens_is_idempotent(client, name):
     acl.ensure_policy(client, name, RULES)
     accessor = secret()
@@ -119,59 +127,6 @@ def test_deleting_policies_and_tokens_is_idempotent(client, name):
     assert acl.delete_token(client, accessor) is False
     assert acl.delete_policy(client, name) is True
     assert acl.delete_policy(client, name) is False
-
-
-RIGHTS = ("Policies", "Roles", "ServiceIdentities")
-
-
-@pytest.fixture
-def rich(client, name):
-    """AccessorID of a token with a policy, a role and an identity."""
-    for policy in (name, f"{name}-role"):
-        acl.ensure_policy(client, policy, RULES)
-    role = {"Name": name, "Policies": [{"Name": f"{name}-role"}]}
-    client.request("put", "/v1/acl/role", data=role)
-    body = {"Description": "before", "Policies": [{"Name": name}], "Roles": [{"Name": name}]}
-    body["ServiceIdentities"] = [{"ServiceName": "web"}]
-    return client.request("put", "/v1/acl/token", data=body)[1]["AccessorID"]
-
-
-def rights(client, accessor):
-    token = client.request("get", f"/v1/acl/token/{accessor}")[1]
-    assert all(token[kind] for kind in RIGHTS)
-    return [token[kind] for kind in RIGHTS]
-
-
-def test_an_update_without_rules_changes_the_description_alone(modules, client, rich):
-    before = rights(client, rich)
-    assert modules["consul.acl_update"](id=rich, name="after")["res"]
-    assert acl.read_token(client, rich)["description"] == "after"
-    assert rights(client, rich) == before
-
-
-def test_an_update_with_rules_leaves_roles_and_identities(modules, client, rich, name):
-    before = rights(client, rich)
-    assert modules["consul.acl_update"](id=rich, name=f"{name}-new", rules=RULES)["res"]
-    assert acl.read_token(client, rich)["policies"] == [f"{name}-new"]
-    assert rights(client, rich)[1:] == before[1:]
-    assert modules["consul.acl_update"](id=secret(), name=name)["kind"] == "not_found"
-
-
-def test_a_clone_has_all_rights_and_a_secret_of_its_own(modules, client, rich, tmp_path):
-    path = tmp_path / "secret"
-    made = modules["consul.acl_clone"](id=rich, path=str(path))["ID"]
-    assert made != rich
-    assert rights(client, made) == rights(client, rich)
-    assert client.clone(token=path.read_text()).request("get", "/v1/acl/token/self")[1]["AccessorID"] == made
-
-
-def test_no_token_is_created_if_its_secret_cannot_be_written(modules, client, rich):
-    before, path = len(acl.list_tokens(client)), "/sys/secret"  # a folder that takes no file, not even from root
-    for function, arguments in (("acl_create", {"name": "x"}), ("acl_clone", {"id": rich})):
-        answer = modules[f"consul.{function}"](path=path, **arguments)
-        assert (answer["res"], answer["success"]) == (False, False)
-        assert path in answer["message"]
-    assert len(acl.list_tokens(client)) == before
 
 
 @pytest.fixture(scope="module")

@@ -16,34 +16,16 @@ import pytest
 from consul_server import eventually
 from salt.exceptions import SaltInvocationError
 
-from omega.consul import snapshot
+from omega.consul import acl, snapshot
 from omega.consul.client import ConsulError
 from omega.swarm import record
 
-
-def names(**groups):
-    """{"agent_join", ...} of agent="join ..."; those of `plain` have no prefix."""
-    return {word if group == "plain" else f"{group}_{word}" for group, text in groups.items() for word in text.split()}
-
-
-# Salt 3007's module (and saltext.consul 1.1): people's scripts and states call these.
-FORMER = names(
-    plain="list get put delete",
-    agent="checks services members self maintenance join leave",
-    agent_check="register deregister pass warn fail",
-    agent_service="register deregister maintenance",
-    session="create list destroy info",
-    catalog="register deregister datacenters nodes services service node",
-    health="node checks service state",
-    status="leader peers",
-    acl="create update delete info clone list",
-    event="fire list",
-)
-OURS = names(
-    plain="txn lock unlock elect leader resign servers rotate_node_token recover_peers",
-    session="renew",
-    snapshot="save restore rotate",
-)
+# Salt 3007's module had these too, with this order of the first arguments.
+FORMER = {"list", "get", "put", "delete", "session_create", "session_list", "session_destroy", "session_info"}
+OURS = {
+    *("txn", "lock", "unlock", "elect", "leader", "resign", "session_renew"),
+    *("servers", "snapshot_save", "snapshot_restore", "snapshot_rotate", "rotate_node_token", "recover_peers"),
+}
 
 
 # -- shape -------------------------------------------------------------------------------------------------
@@ -62,63 +44,20 @@ def test_all_former_and_own_functions_are_loaded_and_documented(salt):
             assert first[: len(order)] == order, name
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "get",
-        "put",
-        "delete",
-        "agent_join",
-        "session_create",
-        "catalog_service",
-        "agent_maintenance",
-        "catalog_register",
-        "acl_delete",
-    ],
-)
+@pytest.mark.parametrize("name", ["get", "put", "delete", "session_create"])
 def test_missing_argument_is_an_invocation_error(salt, name):
     with pytest.raises(SaltInvocationError):
         salt[f"consul.{name}"]()
 
 
-UNKNOWN = {
-    "agent_check_register": {"name": "x", "ttl": "30s", "colour": 1},
-    "agent_service_register": {"name": "x", "colour": 1},
-    "agent_service_register check": {"name": "x", "check": {"ttl": "30s", "colour": 1}},
-    "catalog_register": {"node": "x", "address": "192.0.2.1", "colour": 1},
-}
-
-
-@pytest.mark.parametrize("call", UNKNOWN)
-def test_an_unknown_argument_is_rejected_and_nothing_is_registered(refused, consul, call):
-    answer = refused(call.split()[0], **UNKNOWN[call])
-    assert answer["kind"] == "bad_request"
-    assert "colour" in answer["message"]
-    assert "x" not in {**consul("agent_checks"), **consul("agent_services")}
-    assert consul("catalog_node", node="x") is None
-
-
-def test_an_incomplete_registration_is_rejected(refused, consul, name):
-    for more in ({"check_status": "passing"}, {"service_port": 80}):
-        answer = refused("catalog_register", node=name, address="192.0.2.1", **more)
-        assert answer["kind"] == "bad_request"
-    refused("agent_service_register", name=name, check={"ttl": "30s"}, http="http://127.0.0.1/", interval="5s")
-    refused("agent_service_register", name=name, check="30s")
-    assert "interval" in refused("agent_service_register", name=name, check_script="true")["message"]
-    assert name not in consul("agent_services")
-
-
 def test_salts_pub_arguments_are_ignored(consul, name):
-    consul("agent_check_register", name=name, ttl="30s", __pub_jid="20260101000000000000", __pub_user="root")
-    consul("agent_check_deregister", checkid=name)
+    consul("put", key=name, __pub_jid="20260101000000000000", __pub_user="root")
 
 
 NUMBERS = {
     "put": {"key": "x", "cas": "abc"},
     "put flags": {"key": "x", "cas": 0, "flags": "abc"},
     "delete": {"key": "x", "cas": "abc"},
-    "agent_service_register": {"name": "x", "port": "abc"},
-    "catalog_register": {"node": "x", "address": "192.0.2.1", "service": "x", "service_port": "abc"},
     "snapshot_save": {"path": "/none/x", "timeout": "abc"},
     "snapshot_restore": {"path": "/none/x", "timeout": "abc", "force": True},
     "snapshot_rotate": {"path": "/none/x", "keep": "abc"},
@@ -320,26 +259,11 @@ def test_a_lock_acquired_after_waiting_has_its_full_ttl(consul, name):
     consul("unlock", key=name, session=second["session"])
 
 
-def test_numbers_and_mappings_from_the_command_line_are_converted_to_strings(consul, name):
-    """Salt makes numbers and mappings of texts that look like them."""
+def test_a_number_from_the_command_line_is_a_valid_key(consul, name):
+    """Salt makes numbers of texts that look like them."""
     consul("put", key=2024, value="x")
     assert consul("get", key=2024, raw=True) == "x"
     consul("delete", key=2024)
-    rules = {"key_prefix": {"web/": {"policy": "read"}}}
-    accessor = consul("acl_create", name=2024, rules=rules)["ID"]
-    assert consul("acl_info", id=accessor)[0]["policies"] == ["2024"]
-    consul("acl_delete", id=accessor)
-    consul("agent_service_register", name=name, id=1, tags=[1, 2], meta={"version": 2})
-    found = consul("agent_services")["1"]
-    assert (found["Tags"], found["Meta"]) == (["1", "2"], {"version": "2"})
-    consul("agent_service_deregister", serviceid=1)
-
-
-def test_an_unknown_caller_is_denied_instead_of_told_that_the_token_is_missing(consul, refused, name):
-    accessor = consul("acl_create", name=name)["ID"]
-    for function in ("acl_delete", "acl_info"):
-        assert refused(function, id=accessor, token=str(uuid.uuid4()))["kind"] == "denied"
-    consul("acl_delete", id=accessor)
 
 
 def test_election_one_leader_who_stays_until_it_resigns(consul, refused, name):
@@ -392,35 +316,7 @@ def test_an_unavailable_consul_or_a_bad_ttl_is_not_reported_as_a_lost_election(r
     assert refused(function, key=name, ttl=0)["kind"] == "bad_request"
 
 
-# -- ACL and snapshots -------------------------------------------------------------------------------------
-
-
-def test_acl_functions_match_the_former_module(consul, refused, name, consul_server, tmp_path):
-    rules = f'key_prefix "{name}" {{ policy = "write" }}'
-    accessor = consul("acl_create", name=name, rules=rules, path=str(tmp_path / "secret"))["ID"]
-    secret = (tmp_path / "secret").read_text()
-    assert consul_server.client(secret).put(name, b"1")
-    assert consul("acl_info", id=accessor)[0]["policies"] == [name]
-    clone = consul("acl_clone", id=accessor)["ID"]
-    assert {accessor, clone} <= {token["accessor"] for token in consul("acl_list")}
-    consul("acl_update", id=accessor, name=name, rules=rules.replace("write", "read"))
-    assert refused("put", token=secret, key=name, value="2")["kind"] == "denied"
-    consul("acl_delete", id=accessor)
-    assert refused("acl_delete", id=accessor)["kind"] == "not_found"
-    assert refused("get", token=secret, key=name)["kind"] == "denied"
-    manager = consul("acl_create", name=name + "-m", type="management")["ID"]
-    assert consul("acl_info", id=manager)[0]["policies"] == ["global-management"]
-    refused("acl_create", name=name, type="root")
-
-
-def test_a_secret_is_written_only_to_a_new_private_file(consul, refused, name, tmp_path):
-    path = tmp_path / "secret"
-    consul("acl_create", name=name, path=str(path))
-    assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
-    before = len(consul("acl_list"))
-    assert refused("acl_create", name=name, path=str(path))["kind"] == "conflict"
-    assert refused("acl_create", name=name, path=str(tmp_path / "none" / "secret"))["kind"] == "bad_request"
-    assert len(consul("acl_list")) == before, "a token was created although its secret cannot be saved"
+# -- snapshots ---------------------------------------------------------------------------------------------
 
 
 def test_snapshot_rotation_keeps_the_mode_of_an_existing_directory(consul, tmp_path):
@@ -478,16 +374,18 @@ def test_an_archive_with_a_directory_instead_of_a_file_is_corrupt(tmp_path):
         snapshot.inspect(str(tmp_path / "odd.snap"))
 
 
-def test_a_token_that_cannot_be_written_is_one_line_and_changes_nothing(load_modules, configuration, tmp_path):
+def test_a_token_that_cannot_be_written_is_one_line_and_changes_nothing(
+    load_modules, configuration, consul_server, tmp_path
+):
     (tmp_path / "consul").write_text("a file where a folder belongs")
     site = {"cluster": "omega", "nodes": {"pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]}}}
     secrets = {"management_token": configuration["consul.token"]}
     salt = load_modules({"rpiomega": site, "rpiomega_secrets": secrets}, **configuration)
-    before = len(salt["consul.acl_list"]()["data"])
+    before = len(acl.list_tokens(consul_server.client()))
     answer = salt["consul.rotate_node_token"]("pi1", secrets=str(tmp_path))
     assert (answer["res"], answer["success"]) == (False, False)
     assert str(tmp_path / "consul") in answer["message"]
-    assert len(salt["consul.acl_list"]()["data"]) == before
+    assert len(acl.list_tokens(consul_server.client())) == before
 
 
 # -- secrets -----------------------------------------------------------------------------------------------
@@ -496,29 +394,22 @@ def test_a_token_that_cannot_be_written_is_one_line_and_changes_nothing(load_mod
 def test_no_token_in_any_return_log_or_error(salt, consul_server, name, tmp_path, caplog, short_retries):
     """Calls every function with a valid and a wrong token: no result or log contains a secret."""
     caplog.set_level(logging.DEBUG)
-    policy = {"name": name, "rules": 'key "x" { policy = "read" }'}
-    made = salt["consul.acl_create"](path=str(tmp_path / "secret"), **policy)["ID"]
     wrong = str(uuid.uuid4())
     arguments = {
-        **dict.fromkeys(("key", "name", "checkid", "serviceid", "node", "service", "session"), name),
-        "id": made,
-        "address": "127.0.0.1:1",
-        "state": "any",
+        **dict.fromkeys(("key", "name", "node", "session"), name),
         "ttl": "60s",
-        "enable": False,
         "ops": [{"verb": "get", "key": name}],
         "value": "v",
-        "rules": policy["rules"],
-        "path": str(tmp_path / "secret-or-snapshot"),
+        "path": str(tmp_path / "snapshot"),
     }
     answers = []
-    for function in sorted((FORMER | OURS) - {"acl_delete", "agent_leave"}):
+    for function in sorted(FORMER | OURS):
         accepted = inspect.signature(salt[f"consul.{function}"]).parameters
         given = {key: value for key, value in arguments.items() if key in accepted}
         answers += [function, salt[f"consul.{function}"](**given)]
         if "token" in accepted:
             answers += [salt[f"consul.{function}"](token=wrong, **given)]
     text = json.dumps(answers) + caplog.text
-    secrets = {consul_server.token, wrong, (tmp_path / "secret").read_text()}
+    secrets = {consul_server.token, wrong}
     assert not [secret for secret in secrets if secret in text]
-    assert len(text) > 10000
+    assert len(text) > 5000

@@ -161,13 +161,12 @@ def test_a_worker_cannot_register_foreign_services(site):
         assert error.kind == "denied"
 
 
-def test_a_script_check_is_rejected_if_scripts_are_disabled(site, load_modules):
-    agent = site["pi2"]
-    salt = load_modules(**{"consul.url": agent.url, "consul.token": site.management()})
-    answer = salt["consul.agent_service_register"](name="redis", check_script="/bin/true", interval="10s")
-    assert answer["res"] is False
-    assert "Scripts are disabled" in answer["message"]
-    assert "redis" not in salt["consul.agent_services"]()["data"]
+def test_a_script_check_is_rejected_even_with_the_management_token(site):
+    client = site["pi2"].client().clone(token=site.management())
+    service = {"Name": "redis", "Check": {"Args": ["/bin/true"], "Interval": "10s"}}
+    error = refusal(lambda: client.request("put", "/v1/agent/service/register", data=service))
+    assert "Scripts are disabled" in str(error)
+    assert "redis" not in client.request("get", "/v1/agent/services")[1]
 
 
 def test_the_feeder_reports_with_the_nodes_own_token(site, tmp_path):

@@ -23,7 +23,9 @@ def cluster():
         wait_voters(client)
         for server in cluster.servers:
             acl.ensure_policy(client, policies.policy_name(server.name), 'node_prefix "" { policy = "read" }')
-            acl.create_token(client, f"rpiomega node {server.name}", [policies.policy_name(server.name)])
+            description = f"rpiomega node {server.name}"
+            names = [policies.policy_name(server.name)]
+            acl.ensure_token(client, str(uuid.uuid4()), str(uuid.uuid4()), description, names)
         yield cluster
 
 

@@ -9,13 +9,11 @@ and AccessorID can be chosen when a token is created and are immutable (Consul's
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection, Mapping
 from typing import Any
 from urllib.parse import quote
 
 from omega.consul.client import Client, ConsulError
-from omega.core import files
 
 CONSISTENT = (("consistent", "1"),)
 NOT_FOUND_CODES = (403, 404)
@@ -72,12 +70,6 @@ def describe(token: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def read_token(client: Client, accessor: str) -> dict[str, Any] | None:
-    """Return the `describe` of the token with this AccessorID, or None if it does not exist."""
-    token = _by_accessor(client, accessor)
-    return describe(token) if token else None
-
-
 def ensure_token(
     client: Client, secret_id: str, accessor: str, description: str, policies: Collection[str], test: bool = False
 ) -> bool:
@@ -112,53 +104,6 @@ def ensure_token(
     except ConsulError as error:
         raise ConsulError(error.kind, str(error).replace(secret_id, "[secret]")) from None
     return True
-
-
-def create_token(client: Client, description: str, policies: Collection[str], path: str | None = None) -> str:
-    """
-    Create a token with a generated secret and return its AccessorID.
-
-    :param path: new file (mode 0600) that receives the secret; without it, the secret is discarded
-    """
-    body = {"Description": description, "Policies": [{"Name": name} for name in policies]}
-    return _issue(client, "/v1/acl/token", body, f"creating a token of {description}", path)
-
-
-def clone_token(client: Client, accessor: str, path: str | None = None) -> str:
-    """Create a token with the permissions of the token `accessor`. Otherwise like `create_token`."""
-    return _issue(client, f"{_token_path(accessor)}/clone", {}, f"cloning token {accessor}", path)
-
-
-def _issue(client: Client, endpoint: str, body: dict[str, Any], action: str, path: str | None) -> str:
-    """Request a new token and return its AccessorID. The secret's file is opened first, so that none is lost."""
-    if not path:
-        return client.request("put", endpoint, data=body, action=action)[1]["AccessorID"]
-    if os.path.exists(path):
-        raise ConsulError("conflict", f"{action}: {path} exists", "choose another path or remove the file")
-    try:
-        with files.replacing(path) as file:
-            token = client.request("put", endpoint, data=body, action=action)[1]
-            file.write(token["SecretID"].encode())
-    except OSError as error:
-        cause = f"{action}: cannot write {path}: {error.strerror}"
-        raise ConsulError("bad_request", cause, "choose another path") from None
-    return token["AccessorID"]
-
-
-def update_token(client: Client, accessor: str, description: str, policies: Collection[str] | None = None) -> None:
-    """
-    Replace the description of a token and, if given, its policies. Its roles and identities are kept.
-
-    :raises ConsulError: "not_found" if the token does not exist
-    """
-    token = _by_accessor(client, accessor)
-    if token is None:
-        raise ConsulError("not_found", f"Token {accessor} does not exist.")
-    body = {**token, "Description": description}
-    del body["SecretID"]  # an update without it keeps the secret
-    if policies is not None:
-        body["Policies"] = [{"Name": name} for name in policies]
-    client.request("put", _token_path(accessor), data=body, action=f"writing token {accessor}")
 
 
 def delete_token(client: Client, accessor: str) -> bool:

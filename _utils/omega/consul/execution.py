@@ -1,17 +1,16 @@
-"""Argument handling and result format of the execution module `consul` (_modules/consul*.py)."""
+"""Argument handling and result format of the execution module `consul` (_modules/consul.py)."""
 
 from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 from salt.exceptions import SaltInvocationError
 
 from omega.consul import client as consul_client
 from omega.consul.client import ConsulError
-from omega.core import plain_yaml
 
 
 def virtual(name: str) -> str | tuple[bool, str]:
@@ -74,14 +73,6 @@ def require(**arguments: object) -> None:
             raise SaltInvocationError(f'Required argument "{name}" is missing.')
 
 
-def reject_unknown(subject: str, given: Iterable[str], allowed: Iterable[str]) -> None:
-    """Raise ConsulError("bad_request") if `given` has argument names that are not in `allowed`."""
-    unknown = sorted(set(given) - set(allowed))
-    if unknown:
-        hint = f"valid arguments: {', '.join(sorted(allowed))}"
-        raise ConsulError("bad_request", f"unknown argument {', '.join(unknown)}", hint, subject)
-
-
 def as_bool(value: object) -> bool:
     """Convert True, "true", "False", 1 and the like to a bool."""
     return str(value).strip().lower() in ("true", "1", "yes", "on")
@@ -103,34 +94,10 @@ def as_seconds(value: object) -> float:
         raise SaltInvocationError(f"{value!r} is not a number of seconds") from None
 
 
-def as_strings(value: object) -> list[str] | None:
-    """Convert one name or a list of names to a list of strings. Salt's command line parses some names as numbers."""
-    if value is None:
-        return None
-    items = value if isinstance(value, (list, tuple)) else [value]
-    return [str(item) for item in items]
-
-
-def as_string_map(mapping: Any) -> Any:
-    """Convert the keys and values of a mapping to strings, as Consul requires for metadata."""
-    if not isinstance(mapping, dict):
-        return mapping
-    return {str(key): plain_yaml.text(value) for key, value in mapping.items()}
-
-
 # -- requests ----------------------------------------------------------------------------------------------
 
 
-def query(**parameters: object) -> list[tuple[str, Any]]:
-    """Return query parameters: True becomes "1"; None, False and "" are omitted."""
+def read_query(stale: bool, **parameters: object) -> list[tuple[str, Any]]:
+    """Return the query of a read, which is consistent unless `stale` is set. False values are omitted."""
+    parameters = {"stale": stale, "consistent": not stale, **parameters}
     return [(name, "1" if value is True else value) for name, value in parameters.items() if value]
-
-
-def read_query(dc: str | None, stale: bool, **parameters: object) -> list[tuple[str, Any]]:
-    """Return the `query` of a read that is consistent unless `stale` is set."""
-    return query(dc=dc, stale=stale, consistent=not stale, **parameters)
-
-
-def without_none(**fields: object) -> dict[str, Any]:
-    """Return a request body with the fields that are not None."""
-    return {name: value for name, value in fields.items() if value is not None}
