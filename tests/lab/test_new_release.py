@@ -49,7 +49,7 @@ def publish_restic(lab, folder, port):
 
 
 def test_a_manager_and_the_master_get_the_new_release_and_their_data(make_lab, mirror):
-    lab = make_lab("newrelease", 3, b2=True, release=OLD, vendor="", salt="pip")
+    lab = make_lab("newrelease", 3, b2=True, release=OLD, docker="distribution", salt="pip")
     cluster = Cluster(lab)
     cluster.edit_site(backup={"restic": publish_restic(lab, *mirror)})
     cluster.set_up()
