@@ -5,6 +5,7 @@ base:
     - rpiomega.modules
     - admins
     - packages.proxy
+    - arp
     - time
     - journal
     - minion

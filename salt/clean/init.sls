@@ -31,3 +31,4 @@ include:
   - minion.clean
   - journal.clean
   - time.clean
+  - arp.clean
