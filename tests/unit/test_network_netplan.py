@@ -9,7 +9,7 @@ import yaml
 
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.network import netplan, netplan_check, netplan_edit, networkd
+from rpiomega.node.network import netplan, netplan_check, netplan_edit
 from rpiomega.node.network.stack import InterfaceConfig, Wifi
 
 pytestmark = pytest.mark.skipif(not shutil.which("netplan"), reason="netplan.io is not installed")
@@ -42,7 +42,6 @@ class Tree:
     def files(self, config=None):
         stack = netplan.Netplan(self.board, self.config.interface)
         stack._generated = lambda: self.generated
-        stack._renderer = lambda: networkd.Networkd(self.board, self.config.interface)
         return [file for file in stack.files(config or self.config) if file.diff(self.board)]
 
     def apply(self, config=None):
@@ -73,9 +72,9 @@ def radio(tmp_path):
     return Tree(tmp_path, WIRELESS)
 
 
-def definition(name, *lines, kind="ethernets", renderer=""):
+def definition(name, *lines, kind="ethernets"):
     body = "".join(f"      {line}\n" for line in lines)
-    return f"network:\n  version: 2\n{renderer}  {kind}:\n    {name}:\n{body}"
+    return f"network:\n  version: 2\n  {kind}:\n    {name}:\n{body}"
 
 
 def lines(network):
@@ -203,19 +202,6 @@ def test_unrelated_settings_are_preserved(tree):
     assert removed == ["Address=192.168.1.77/24", "DNS=192.168.1.3", "Gateway=192.168.1.254"]
     assert sorted(set(after) - set(before)) == ["Address=192.168.1.10/24", "DNS=192.168.1.1", "Gateway=192.168.1.1"]
     assert tree.network().count("Metric=50") == 1 and tree.network().count("GatewayOnLink=true") == 2
-
-
-def test_networkmanager_below_netplan_loses_nothing_either(tree):
-    tree.write("50.yaml", definition("eth0", *OWNER[:2], *OWNER[2:4], *OWNER[6:7], "mtu: 1400",
-                                     "networkmanager: {passthrough: {connection.zone: home}}",
-                                     renderer="  renderer: NetworkManager\n"))  # fmt: skip
-    tree.apply()
-    generated = netplan_check.generate(netplan_check.definitions(tree.board), "", "")
-    profile = generated["/run/NetworkManager/system-connections/netplan-eth0.nmconnection"]
-    for setting in ("10.9.0.1/16", "2001:db8::5/64", "2001:db8::53", "10.0.0.0/8,192.168.1.5", "mtu=1400", "zone=home",
-                 "home.arpa", "192.168.1.10/24", "0.0.0.0/0,192.168.1.1,50"):  # fmt: skip
-        assert setting in profile
-    assert "192.168.1.77" not in profile and "192.168.1.254" not in profile
 
 
 def test_the_metric_of_a_lease_is_kept(tree):
@@ -434,10 +420,10 @@ def test_duplicate_key_is_refused(tree, name):
         tree.files()
 
 
-def test_access_point_mode_is_preserved(radio):
-    point = "access-points: {home: {mode: ap, password: correct horse}}"
-    radio.write("50.yaml", definition("wlan0", point, kind="wifis", renderer="  renderer: NetworkManager\n"))
-    with pytest.raises(StepError, match="50.yaml: wlan0 has mode=ap"):
+def test_an_ad_hoc_network_is_refused(radio):
+    point = "access-points: {home: {mode: adhoc, password: correct horse}}"
+    radio.write("50.yaml", definition("wlan0", point, kind="wifis"))
+    with pytest.raises(StepError, match="50.yaml: wlan0 has mode=adhoc"):
         radio.files()
-    radio.write("50.yaml", definition("wlan0", point.replace("ap,", "infrastructure,"), kind="wifis"))
+    radio.write("50.yaml", definition("wlan0", point.replace("adhoc,", "infrastructure,"), kind="wifis"))
     assert radio.files()

@@ -21,6 +21,7 @@ from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import Salt
 from rpiomega.node.steps.sources import Sources
+from rpiomega.node.steps.veth import UnmanageVeth
 from rpiomega.provision import firewall, keys, prepare, salt_builds, static_address, upload
 from rpiomega.provision.preflight import Preflight, warn_about_memory, warn_about_pool
 from rpiomega.provision.reboot import reboot
@@ -203,6 +204,7 @@ class Bootstrap:
             Hostname(node.name, site.cluster, {name: other.address for name, other in site.home_nodes.items()}),
             AdmitNodes([other.address for other in site.nodes.values()]),
             Cmdline(),
+            UnmanageVeth(),
             ReadIdentity(),
             # Both must precede any step that may install a package.
             Clock(),

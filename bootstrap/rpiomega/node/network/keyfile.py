@@ -1,6 +1,7 @@
 """Derives a NetworkManager profile with the static address from the active profile, preserving its other settings.
 
-Source: nm-settings-keyfile(5). `addressN` is ``address/prefix[,gateway]``.
+Source: nm-settings-keyfile(5). `addressN` is ``address/prefix[,gateway]``, and `routeN` is
+``destination/prefix[,gateway[,metric]]``.
 """
 
 from __future__ import annotations
@@ -26,6 +27,11 @@ ALIASES = {
     "802-11-wireless-security": "wifi-security",
 }
 _ADDRESS = re.compile(r"(?:address|addresses)\d*")
+_ROUTE = re.compile(r"routes?\d*")
+# With two interfaces in one network, connections get the address of the one with the lower metric, and the other nodes
+# admit only the node's address. NetworkManager's defaults are 50 for a VPN, 100 for Ethernet and 600 for Wi-Fi.
+WIRED_METRIC = "90"
+WIRELESS_METRIC = "95"
 
 
 def sections(text: str) -> list[ini.Section]:
@@ -104,9 +110,31 @@ def _set_address(ipv4: ini.Section, config: InterfaceConfig) -> None:
     """Set the address, gateway and name servers in [ipv4]; unrelated addresses and routes are preserved."""
     entries = [value.partition(",") for key, value, _ in ipv4.items if _ADDRESS.fullmatch(key)]
     gateways = {*ipv4.values("gateway"), *(gateway for _, _, gateway in entries)}
+    metric = WIRELESS_METRIC if config.wireless else WIRED_METRIC
+    for key, gateway, route_metric in _default_routes(ipv4):
+        ipv4.drop(key, f"{key}_options")
+        gateways.add(gateway)
+        metric = route_metric or metric
+    if not ipv4.values("route-metric"):
+        ipv4.add("route-metric", metric)
     preserved = [cidr for cidr, _, _ in entries if not is_replaced(cidr, config, gateways)]
     ipv4.drop("method", "gateway", "dns", *(key for key, _, _ in ipv4.items if _ADDRESS.fullmatch(key)))
     ipv4.add("method", "manual")
     for number, cidr in enumerate([f"{config.cidr},{config.gateway}", *preserved], 1):
         ipv4.add(f"address{number}", cidr)
     ipv4.add("dns", "".join(f"{server};" for server in config.dns if ip_version(server) != 6))
+
+
+def _default_routes(ipv4: ini.Section) -> list[tuple[str, str, str]]:
+    """Return key, gateway and metric ("" if unset) of the main table's default routes: netplan's form of a gateway."""
+    found = []
+    for key, value, _ in ipv4.items:
+        destination, _, rest = value.partition(",")
+        if not _ROUTE.fullmatch(key) or destination != "0.0.0.0/0":
+            continue
+        options = ",".join(ipv4.values(f"{key}_options")).split(",")
+        if any(option.startswith("table=") and option != "table=254" for option in options):
+            continue
+        gateway, _, metric = rest.partition(",")
+        found.append((key, gateway, metric))
+    return found

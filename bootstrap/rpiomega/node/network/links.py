@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import glob
+import ipaddress
 import json
 import os
 import re
@@ -29,6 +30,11 @@ class Address:
     address: str
     prefix: int
     dynamic: bool
+
+    @property
+    def network(self) -> ipaddress.IPv4Network:
+        """Return the network the address is in."""
+        return ipaddress.IPv4Interface((self.address, self.prefix)).network
 
     def __str__(self) -> str:
         return f"{self.address}/{self.prefix}" + (" (DHCP)" if self.dynamic else "")
@@ -106,16 +112,28 @@ def choose(board: Board, named: str, target: str) -> str:
     for name in names:
         if any(found.address == target for found in addresses(board, name)):
             return name
-    routes = [name for _, name in default_routes(board) if name in names]
-    # If the only default route uses a bridge or tunnel, return that: `check_supported` explains the problem.
-    routes = routes or [name for _, name in default_routes(board)]
-    if routes:
-        return routes[0]
+    routed = _default_interface(board, names, target)
+    if routed:
+        return routed
     up = [name for name in names if addresses(board, name)]
     if len(up) == 1:
         return up[0]
     cause = f"no default route, and {len(up)} interfaces with an address ({', '.join(up) or 'none'})"
     raise StepError(cause, "set the node's `interface` in the site file")
+
+
+def _default_interface(board: Board, physical: list[str], target: str) -> str:
+    """Return the interface of the preferred default route, if possible in the network of `target`; "" without one.
+
+    Replies leave by that interface. With a cable and Wi-Fi in one network, it is the cable.
+    """
+    routed = [name for _, name in default_routes(board)]
+    # If the only default route uses a bridge or tunnel, return that: `check_supported` explains the problem.
+    candidates = [name for name in routed if name in physical] or routed
+    for name in candidates:
+        if target and any(ipaddress.ip_address(target) in found.network for found in addresses(board, name)):
+            return name
+    return candidates[0] if candidates else ""
 
 
 def carrier(interface: str) -> bool:

@@ -1,5 +1,6 @@
-"""netplan: adds a file that is merged last. Existing files lose only the settings that would be merged with ours.
+"""netplan with systemd-networkd: adds a file that is merged last.
 
+Existing files lose only the settings that would be merged with ours.
 `netplan_edit` computes the edit; `netplan_check` validates it with netplan's generator before anything is written.
 """
 
@@ -11,7 +12,6 @@ from omega.core.files import BACKUP_SUFFIX
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import links, netplan_check, netplan_edit, networkd, wifi
-from rpiomega.node.network.networkmanager import WAIT, NetworkManager
 from rpiomega.node.network.secret_files import SecretFile, backup_copy
 from rpiomega.node.network.stack import MANUAL_HINT, MARK, InterfaceConfig, Stack
 
@@ -33,40 +33,33 @@ def own_name(others: list[str]) -> str:
 
 
 class Netplan(Stack):
-    """netplan renders YAML definitions for networkd or NetworkManager, which then configure the interface."""
+    """Manages the definitions that netplan renders for networkd. Those for NetworkManager belong to that stack."""
 
     name = "netplan"
-    kind = definition = ""
 
     def owns(self) -> bool:
         return bool(self._generated())
 
     def _generated(self) -> str:
-        """Return the stem of the file that netplan generated for this interface, or ""."""
+        """Return the definition from which netplan generated this interface's file, or ""."""
         _, file = networkd.status(self.board, self.interface)
         if "/run/systemd/network/10-netplan-" in file:
             return os.path.basename(file)[len("10-netplan-") : -len(".network")]
-        file = os.path.basename(NetworkManager(self.board, self.interface).active()[2])
-        if file.startswith("netplan-") and not file.startswith("netplan-NM-"):
-            return file[len("netplan-") : -len(".nmconnection")]
         return ""
 
     def _definition(self, texts: dict[str, str]) -> tuple[str, str]:
         """Return kind (``ethernets``, ``wifis``) and name of the definition that configures the interface."""
-        generated = self._generated()
+        name = self._generated()
         kinds = {}
         for path, text in texts.items():
             network = netplan_edit.value(netplan_edit.load(text, path), "network")
             for kind, definitions in getattr(network, "value", ()):
                 if isinstance(definitions.value, list):
-                    for name, _ in definitions.value:
-                        kinds[getattr(name, "value", "")] = kind.value
-        # NetworkManager's file for a wireless network is named NAME-SSID.
-        matching = [name for name in kinds if generated == name or generated.startswith(f"{name}-")]
-        name = max(matching, key=len, default="")
+                    for key, _ in definitions.value:
+                        kinds[getattr(key, "value", "")] = kind.value
         if kinds.get(name) in ("ethernets", "wifis"):
             return kinds[name], name
-        what = f"{name} of section {kinds[name]}" if name else generated
+        what = f"{name} of section {kinds[name]}" if name in kinds else name
         cause = f"{self.interface} is configured by netplan as {what}, which is not a plain Ethernet or Wi-Fi interface"
         raise StepError(cause, MANUAL_HINT)
 
@@ -74,7 +67,7 @@ class Netplan(Stack):
         everything = netplan_check.definitions(self.board)
         present = [path for path in everything if path.startswith(f"{FOLDER}/") and os.path.basename(path) in OWN_NAMES]
         owners = {path: text for path, text in everything.items() if path not in present}
-        self.kind, self.definition = kind, name = self._definition(everything)
+        kind, name = self._definition(everything)
         own = f"{FOLDER}/{own_name([os.path.basename(path) for path in owners])}"
         previous = everything[present[-1]] if present else ""
         result = netplan_edit.rewrite(owners, kind, name, config, links.drivers(self.board), previous)
@@ -92,32 +85,21 @@ class Netplan(Stack):
             found += [*backup_copy(self.board, path), SecretFile(path, text, mode=0o600)]
         found += [File(path, None) for path in present if path != own]
         found.append(SecretFile(own, result.own, mode=0o600))
-        below = self._renderer()
-        return found + (networkd.resolver(self.board, config.dns) if isinstance(below, networkd.Networkd) else [])
-
-    def _renderer(self) -> Stack:
-        """Return the stack that configures the interface for netplan."""
-        _, file = networkd.status(self.board, self.interface)
-        return (networkd.Networkd if "-netplan-" in file else NetworkManager)(self.board, self.interface)
+        return found + networkd.resolver(self.board, config.dns)
 
     def activate(self, config: InterfaceConfig) -> list[list[str]]:
-        commands = [*wifi.country_commands(self.board, config), *self.restore()]
-        if config.wifi and isinstance(self._renderer(), NetworkManager):
-            # Each access point has its own profile, and the active profile may belong to another network.
-            profile = f"netplan-{self.definition}-{config.wifi.ssid}"
-            commands[-1] = ["nmcli", "--wait", WAIT, "connection", "up", "id", profile, "ifname", self.interface]
-        return commands
+        return [*wifi.country_commands(self.board, config), *self.restore()]
 
     def restore(self) -> list[list[str]]:
-        # Avoid `netplan apply`: it affects all interfaces, and leaves NetworkManager stopped if it fails midway.
+        # Avoid `netplan apply`: it affects all interfaces.
         commands = [["netplan", "generate"], ["systemctl", "daemon-reload"]]
         unit = f"netplan-wpa-{self.interface}.service"
-        if links.wireless(self.interface) and isinstance(self._renderer(), networkd.Networkd):
+        if links.wireless(self.interface):
             commands.append(["systemctl", "restart", unit])
-        return commands + self._renderer().restore()
+        return commands + networkd.Networkd(self.board, self.interface).restore()
 
     def restart(self) -> list[list[str]]:
-        return self._renderer().restart()
+        return networkd.Networkd(self.board, self.interface).restart()
 
     def boot(self) -> list[list[str]]:
         # At this boot, systemd ran netplan's generator before the old files were restored.

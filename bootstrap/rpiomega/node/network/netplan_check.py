@@ -19,11 +19,7 @@ FOLDERS = ("/etc/netplan", "/run/netplan", "/usr/lib/netplan", "/lib/netplan")
 LIBEXEC = ("/usr/libexec/netplan", "/usr/lib/netplan", "/lib/netplan")
 # IPv4 settings that may change in the generated files. DHCP settings are unused with a static address.
 _LEASE = {"DHCP", "DHCPv4", "DHCPV4"}
-_ADDRESSING = {
-    "Network": {"DHCP", "Address", "Gateway", "DNS"},
-    "ipv4": {"method", "address", "addresses", "gateway", "dns"},
-}
-_NM_LEASE = re.compile(r"(dhcp-|ignore-auto-|route-metric$)")
+_ADDRESSING = {"Address", "Gateway", "DNS"}
 
 
 def definitions(board: Board) -> dict[str, str]:
@@ -99,16 +95,8 @@ def entries(text: str) -> Counter[tuple[str, str, str]]:
             continue
         for line in lines[1:]:
             key, _, value = line.partition("=")
-            # NetworkManager numbers addresses and routes.
-            found[section, re.sub(r"^(address|route|routing-rule)\d+", r"\1", key), value] += 1
+            found[section, key, value] += 1
     return found
-
-
-def belongs_to(name: str, path: str) -> bool:
-    """Return whether a generated file configures the addresses of the definition `name`."""
-    base = os.path.basename(path)
-    keyfile = base.startswith((f"netplan-{name}.", f"netplan-{name}-")) and base.endswith(".nmconnection")
-    return base == f"10-netplan-{name}.network" or keyfile
 
 
 def check_output(
@@ -119,9 +107,11 @@ def check_output(
     :param before: path -> text of the current output; `after` is the output with our edit
     :param removed: the values that were removed on purpose
     """
-    own = [path for path in after if belongs_to(name, path)]
+    own = f"/run/systemd/network/10-netplan-{name}.network"
+    if own not in after:
+        raise StepError(f"netplan would generate no configuration for {name}", MANUAL_HINT)
     for path, text in before.items():
-        if path in own:
+        if path == own:
             lost = entries(text) - entries(after[path])
         elif not path.endswith((".network", ".netdev", ".link", ".nmconnection")):
             continue  # the boot-time wait list and wpa_supplicant's file are derived from these
@@ -131,38 +121,23 @@ def check_output(
             if not _is_intended(section, key, value, removed, config):
                 what = f"[{section}] {key}{'=' if key else ''}{redact(value)}".replace("\n", " ")
                 raise StepError(f"netplan's {os.path.basename(path)} would lose {what}", MANUAL_HINT)
-    for path in own:
-        _check_static(os.path.basename(path), entries(after[path]), config)
-    if not own:
-        raise StepError(f"netplan would generate no configuration for {name}", MANUAL_HINT)
+    _check_static(os.path.basename(own), entries(after[own]), config)
 
 
 def _is_intended(section: str, key: str, value: str, removed: set[str], config: InterfaceConfig) -> bool:
-    if section in _LEASE or (section == "ipv4" and _NM_LEASE.match(key)):
+    if section in _LEASE or (section, key) == ("Network", "DHCP"):
         return True
-    if config.wifi and (section, key) == ("wifi-security", "psk"):
-        return True
-    if key in ("DHCP", "method"):
-        return section in ("Network", "ipv4")
     words = set(re.split(r"[\s,;=]+", value)) - {""}
-    if section == "Route" or (section == "ipv4" and key.startswith("route")):
+    if section == "Route":
         return bool(words & removed) and not any(ip_version(word) == 6 for word in words - {"::/0"})
-    if section == "Address" or key in _ADDRESSING.get(section, ()):
-        # NetworkManager stores a list as one value: every element must be an intended removal.
-        return all(word in removed or ip_version(word) == 4 and word == config.gateway for word in words)
+    if section == "Address" or (section == "Network" and key in _ADDRESSING):
+        return words <= {*removed, config.gateway}
     return False
 
 
 def _check_static(file: str, found: Counter[tuple[str, str, str]], config: InterfaceConfig) -> None:
     """Raise StepError if a generated file lacks the static address or still enables DHCP."""
-    if file.endswith(".network"):
-        leases = [value for section, key, value in found if (section, key) == ("Network", "DHCP")]
-        lease = any(value in ("yes", "true", "ipv4") for value in leases)
-        matching = ("Network", "Address", config.cidr) in found
-    else:
-        lease = ("ipv4", "method", "auto") in found
-        matching = any(section == "ipv4" and key == "address" and value.split(",")[0] == config.cidr
-                   for section, key, value in found)  # fmt: skip
-    if lease or not matching:
-        what = "still enables DHCP" if lease else f"lacks {config.cidr}"
-        raise StepError(f"netplan would generate a {file} that {what}", MANUAL_HINT)
+    if any(("Network", "DHCP", value) in found for value in ("yes", "true", "ipv4")):
+        raise StepError(f"netplan would generate a {file} that still enables DHCP", MANUAL_HINT)
+    if ("Network", "Address", config.cidr) not in found:
+        raise StepError(f"netplan would generate a {file} that lacks {config.cidr}", MANUAL_HINT)

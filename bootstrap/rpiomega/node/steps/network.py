@@ -192,10 +192,7 @@ class Network(Step[NetworkResult]):
     def _check_prefix(self, current: list[links.Address]) -> None:
         config = self.config
         for found in current:
-            same = (
-                ipaddress.ip_address(config.address)
-                in ipaddress.ip_interface(f"{found.address}/{found.prefix}").network
-            )
+            same = ipaddress.ip_address(config.address) in found.network
             if found.dynamic and same and found.prefix != config.prefix:
                 cause = f"the DHCP server assigns prefix /{found.prefix}, but the site file has /{config.prefix}"
                 raise StepError(cause, f"set network.prefix to {found.prefix}, or correct the DHCP server")

@@ -16,6 +16,7 @@ from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
 from rpiomega.node.formula_tree import BARE
 from rpiomega.node.step import Diff, Step
+from rpiomega.node.steps import veth
 from rpiomega.node.steps.hostname import DROP_IN_PATH, without_block
 from rpiomega.node.steps.machineid import in_swarm
 
@@ -47,6 +48,7 @@ CONTAINERD_CONTENT = ("io.containerd.*", "tmpmounts")
 KEPT = {
     "/etc/ssh/sshd_config.d/10-rpiomega.conf": "disables SSH password logins",
     "/var/lib/rpiomega/network": "the network configuration before the static address",
+    veth.CONFIG: "keeps NetworkManager away from the interfaces of containers",
     "/etc/cloud/cloud.cfg.d/*rpiomega*": "keeps cloud-init from changing the board's settings",
     DROP_IN_PATH: "keeps cloud-init from restoring the first hostname",
     "/etc/rpi/swap.conf.d/90-rpiomega.conf": "swap settings",
