@@ -59,6 +59,7 @@ CLIENT_ERRORS = (
     "Failed to parse",
     "already exists",
     "already in use",
+    "Scripts are",
 )
 HINTS = {
     "unreachable": f"check the Consul agent on this node (docker logs {consul_agent.CONTAINER})",
