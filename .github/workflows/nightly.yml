@@ -45,7 +45,7 @@ jobs:
           tests: ${{ matrix.tests }}
 
   debian:
-    name: The demo with Debian's Compose on the nodes
+    name: The demo without micromamba, with Debian's Compose and Traefik's release
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v6

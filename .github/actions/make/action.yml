@@ -3,7 +3,7 @@ description: Runs a target as root, which installs what is missing; as another u
 
 inputs:
   target:
-    description: A target of the Makefile
+    description: Targets of the Makefile, separated by spaces
     required: true
   tests:
     description: The Makefile's TESTS, if not all
@@ -12,6 +12,9 @@ inputs:
   conda:
     description: Whether the nodes get conda-forge's Compose and buildx; otherwise Debian's
     default: "true"
+  real-vendors:
+    description: Whether labs use Docker Hub and the vendors' repositories instead of their stand-ins
+    default: "false"
 
 runs:
   using: composite
@@ -26,7 +29,8 @@ runs:
         TARGET: ${{ inputs.target }}
         TESTS: ${{ inputs.tests }}
         STORY: ${{ inputs.story }}
+        REAL_VENDORS: ${{ inputs.real-vendors == 'true' && '1' || '' }}
       run: |
         # Git refuses a checkout of another user.
         sudo git config --system --add safe.directory '*'
-        sudo make "$TARGET" ${TESTS:+"TESTS=$TESTS"} ${STORY:+"STORY=$STORY"}
+        sudo RPIOMEGA_REAL_VENDORS="$REAL_VENDORS" make $TARGET ${TESTS:+"TESTS=$TESTS"} ${STORY:+"STORY=$STORY"}
