@@ -26,7 +26,7 @@ MAX_LINKS = 40  # path_resolution(7)
 _SYSTEM = re.compile(
     r"/(home|opt|srv|tmp)?"
     r"|/(bin|boot|dev|etc|lib|lib32|lib64|libx32|proc|root|run|sbin|snap|swap[^/]*|sys|usr|var)(/.*)?"
-    r"|/(opt|srv)/(cni|containerd|pillar|rpiomega[^/]*|salt|saltstack)(/.*)?"
+    r"|/(opt|srv)/(cni|containerd|pillar|rpiomega[^/]*|salt|saltstack|spm)(/.*)?"
     r"|/home/[^/]+(/\..*|/bin(/.*)?)?"  # with the files that a login runs
     r"|.*:.*"  # Docker's short syntax would end the path at the colon
 )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
+import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -49,6 +50,10 @@ _CAPABILITY_EFFECTS = {
     "SYS_NICE": "can starve the other apps",
     "SYS_RESOURCE": "can starve the other apps",
 }
+# Root's current folder is / for a service or a package's script, and the admin's home under sudo.
+_IN_ROOTS_FOLDER = re.compile(r"(/home/[^/]+)?/(?P<name>[^/.]+)(\.py)?")
+# What `python -c`, `python -m` and Salt's commands load from the current folder. Only our own Pythons are isolated.
+_LOADED_NAMES = {*sys.stdlib_module_names, "pip", "salt", "Saltfile"}
 _LOCAL_LOG_DRIVERS = ("json-file", "journald", "local", "none")
 _HARMLESS_NETWORK_OPTIONS = {"com.docker.network.driver.mtu", "encrypted"}
 _UPSTREAM_LABEL = re.compile(
@@ -260,6 +265,8 @@ def _of_paths(name: str, own: Sequence[Mount], site: Site, is_stack: bool) -> It
         permission = f"path:{_shown_mount(mount)}"
         if mount.access == Access.ROOT or any(mounts.overlap(mount.path, disk) for disk in app_disks):
             yield Permission(permission, ROOT)
+        elif _can_plant_code(mount):
+            yield Permission(permission, ROOT)
         elif within(mount.path, "/dev"):
             yield Permission(permission, "uses this device")
         elif within(mount.path, layout.APP_DATA):
@@ -268,6 +275,12 @@ def _of_paths(name: str, own: Sequence[Mount], site: Site, is_stack: bool) -> It
             yield Permission(permission, f"{_ability(mount)} these files of the nodes; if it is a link, its target")
         elif mount.access == Access.PRIVATE:
             yield Permission(permission, f"{_ability(mount)} these files of the node")
+
+
+def _can_plant_code(mount: Mount) -> bool:
+    """Return whether root would run what a container writes to a mount, such as /json/__init__.py."""
+    match = _IN_ROOTS_FOLDER.fullmatch(mount.path)
+    return mount.writable and match is not None and match["name"] in _LOADED_NAMES
 
 
 def _app_data_effect(name: str, mount: Mount) -> str:
