@@ -147,6 +147,21 @@ def test_a_file_in_the_home_directory_does_not_own_it(project, site):
 
 
 @pytest.mark.parametrize(
+    ("name", "mode", "asks"),
+    [("Downloads", 0o755, True), ("Hentet", 0o755, True), ("tmp", 0o1777, True), ("Downloads/shop", 0o755, False)],
+)
+def test_a_file_in_a_folder_for_everything_does_not_own_it(project, site, monkeypatch, name, mode, asks):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(Path.home()))
+    (Path.home() / "user-dirs.dirs").write_text('XDG_DOWNLOAD_DIR="$HOME/Hentet"\n')
+    folder = Path.home() / name
+    folder.mkdir(parents=True)
+    folder.chmod(mode)
+    (folder / "compose.yaml").write_text("services: {a: {image: a, volumes: ['.:/x:ro']}}")
+    found = wanted(compose.load([folder / "compose.yaml"]), site)
+    assert list(found) == ([f"file:~/{name}"] if asks else [])
+
+
+@pytest.mark.parametrize(
     ("service", "top", "name", "is_root"),
     [
         ("volumes: ['/var/run/docker.sock:/a:ro']", "", "path:/var/run/docker.sock:ro", True),

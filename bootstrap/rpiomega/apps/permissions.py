@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import re
+import stat
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -54,6 +55,8 @@ _CAPABILITY_EFFECTS = {
 _IN_ROOTS_FOLDER = re.compile(r"(/home/[^/]+)?/(?P<name>[^/.]+)(\.py)?")
 # What `python -c`, `python -m` and Salt's commands load from the current folder. Only our own Pythons are isolated.
 _LOADED_NAMES = {*sys.stdlib_module_names, "pip", "salt", "Saltfile"}
+# Folders in which a user keeps unrelated files. Only Linux translates these names on the disk: see `_user_folders`.
+_USER_FOLDERS = ("Desktop", "Documents", "Downloads", "Dropbox", "Movies", "Music", "OneDrive", "Pictures", "Videos")
 _LOCAL_LOG_DRIVERS = ("json-file", "journald", "local", "none")
 _HARMLESS_NETWORK_OPTIONS = {"com.docker.network.driver.mtu", "encrypted"}
 _UPSTREAM_LABEL = re.compile(
@@ -245,11 +248,31 @@ def _shown(project: Project, path: Path) -> str:
 
 
 def _is_own(project: Project, path: Path) -> bool:
-    """Return whether a path is in the project's folder. A file that was saved in the home directory has no folder."""
+    """Return whether a path is in the project's folder. A file that was saved in a shared folder has none."""
     real = os.path.realpath(path)
     folder = os.path.realpath(project.folder)
     is_env_file = real == f"{folder}/.env"
-    return within(real, folder) and (is_env_file or not within(os.path.realpath(Path.home()), folder))
+    return within(real, folder) and (is_env_file or not _is_shared_folder(folder))
+
+
+def _is_shared_folder(folder: str) -> bool:
+    """Return whether a folder of the workstation, given without links, is one for all kinds of files."""
+    if within(os.path.realpath(Path.home()), folder):
+        return True
+    if os.stat(folder).st_mode & stat.S_ISVTX:  # such as /tmp
+        return True
+    return os.path.basename(folder) in _USER_FOLDERS or folder in map(os.path.realpath, _user_folders())
+
+
+def _user_folders() -> Iterator[Path]:
+    """Yield the user's folders for downloads, documents and the like, also the renamed ones (user-dirs.dirs(5))."""
+    home = Path.home()
+    for name in _USER_FOLDERS:
+        yield home / name  # it may be a link to another disk
+    settings = Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config", "user-dirs.dirs")
+    if settings.is_file():
+        for path in re.findall(r'(?m)^XDG_\w+_DIR="(.+)"', settings.read_text(errors="replace")):
+            yield Path(path.replace("$HOME", str(home)))
 
 
 # -- the paths of a node ------------------------------------------------------------------------------------
