@@ -211,6 +211,7 @@ def test_a_file_in_a_folder_for_everything_does_not_own_it(project, site, monkey
         ("network_mode: 'container:vault-web-1'", "", "network_mode:container:vault-web-1", False),
         ("build: {network: host}", "", "build-network:host", False),
         ("networks: [n]", "networks: {n: {name: vault_default}}", "network:vault_default", False),
+        ("networks: [n]", "networks: {n: {name: shop}}", "network:shop", False),
         ("networks: [n]", "networks: {n: {driver: macvlan}}", "network-driver:shop_n", False),
         (
             "networks: [n]",
@@ -302,6 +303,20 @@ def test_a_later_deployment_raises_no_question_for_an_earlier_one(project, site)
     deployed = permissions.deployed_mounts([], {"shop": record, "tv": record})
     now = set(wanted(loaded, site, True, **deployed))
     assert set(allowed) < now == permissions.inherited("shop", "/a.yaml", record, deployed)
+
+
+@pytest.mark.parametrize("convert", [app.convert, stack.convert])
+def test_a_project_cannot_take_a_shared_network_or_volume_by_its_own_name(project, site, convert):
+    loaded = project("volumes: ['db:/db']", "volumes: {db: {}}")
+    converted = convert(loaded).compose
+    other = {"networks": {"a": {"name": "shop_default", "external": True}}, "volumes": {"b": {"name": "shop_db"}}}
+    own = DeploymentRecord(0, 300, False, converted, {}, [], source="/a.yaml")
+    assert not permissions.used_by_others("shop", {"shop": own})
+
+    in_use = permissions.used_by_others("shop", {"shop": own, "tv": dataclasses.replace(own, compose=other)})
+    found = permissions.wanted(loaded, converted, site, False, {}, in_use)
+    assert found.keys() == {"network:shop_default", "volume:shop_db"}
+    assert permissions.inherited("shop", "/a.yaml", own, {}, in_use) == found.keys()  # tv had to ask
 
 
 def test_the_ports_of_the_nodes_follow_the_formulas_defaults(site):

@@ -79,12 +79,18 @@ _HOST_NETWORK = Permission(
 
 
 def wanted(
-    project: Project, converted: dict[str, Any], site: Site, is_stack: bool, deployed: Mapping[str, Sequence[Mount]]
+    project: Project,
+    converted: dict[str, Any],
+    site: Site,
+    is_stack: bool,
+    deployed: Mapping[str, Sequence[Mount]],
+    in_use: Collection[str] = (),
 ) -> dict[str, str]:
     """Return {name: effect} of each Permission that a project needs.
 
     :param converted: the Compose file that Docker gets: that of the app's version, or of the stack
     :param deployed: the result of `deployed_mounts`, with the deployment that the project replaces
+    :param in_use: the result of `used_by_others`
     """
     name = project.name
     own_mounts = mounts.of_compose(converted)
@@ -103,25 +109,30 @@ def wanted(
     found += _of_nested_mounts(name, own_mounts, deployed.get(name, []))
     found += _of_shared_data(name, own_mounts, deployed)
     for volume in converted["volumes"].values():
-        found += _of_volume(volume, name, others)
+        found += _of_volume(volume, name, others, in_use)
     for network in converted["networks"].values():
-        found += _of_network(network, name, others, site)
+        found += _of_network(network, name, others, in_use, site)
     found += _of_external_files(converted)
     return dict(sorted(found))
 
 
 def inherited(
-    name: str, source: str, previous: DeploymentRecord | None, deployed: Mapping[str, Sequence[Mount]]
+    name: str,
+    source: str,
+    previous: DeploymentRecord | None,
+    deployed: Mapping[str, Sequence[Mount]],
+    in_use: Collection[str] = (),
 ) -> set[str]:
     """Return the permissions that a project has from its last deployment; none if it replaces another project.
 
     :param source: the path of the project's first file
-    :param deployed: as for `wanted`
+    :param deployed: as for `wanted`, like `in_use`
     """
     if not previous or previous.source != source:
         return set()
     # The owner has allowed these when the other deployment came.
     shared = {permission.name for permission in _of_shared_data(name, _mounts_of(previous), deployed)}
+    shared |= _volumes_and_networks(previous).intersection(in_use)
     return previous.permissions.keys() | shared
 
 
@@ -142,8 +153,29 @@ def deployed_mounts(names: Collection[str], records: Mapping[str, DeploymentReco
     return deployed
 
 
+def used_by_others(name: str, records: Mapping[str, DeploymentRecord]) -> set[str]:
+    """Return ``volume:NAME`` and ``network:NAME`` for each one that a deployment other than `name` has."""
+    in_use: set[str] = set()
+    for other in records.keys() - {name}:
+        in_use |= _volumes_and_networks(records[other])
+    return in_use
+
+
+def _volumes_and_networks(record: DeploymentRecord) -> set[str]:
+    found = set()
+    for kind in ("volume", "network"):
+        for entry in _compose_of(record).get(f"{kind}s", {}).values():
+            if "name" in entry:
+                found.add(f"{kind}:{entry['name']}")
+    return found
+
+
 def _mounts_of(record: DeploymentRecord) -> list[Mount]:
-    return mounts.of_compose(record.version.compose if record.version else record.compose)
+    return mounts.of_compose(_compose_of(record))
+
+
+def _compose_of(record: DeploymentRecord) -> Mapping[str, Any]:
+    return record.version.compose if record.version else record.compose
 
 
 def problems(project: Project) -> Iterator[str]:
@@ -416,11 +448,13 @@ def _is_named_after(name: str, project: str) -> bool:
     return name == project or name.startswith((f"{project}_", f"{project}-"))
 
 
-def _of_volume(volume: dict[str, Any], project: str, others: Collection[str]) -> Iterator[Permission]:
+def _of_volume(
+    volume: dict[str, Any], project: str, others: Collection[str], in_use: Collection[str]
+) -> Iterator[Permission]:
     name = volume["name"]
     if name.startswith("rpiomega-"):
         yield Permission(f"volume:{name}", ROOT)
-    elif _is_foreign(volume, project, others):
+    elif f"volume:{name}" in in_use or _is_foreign(volume, project, others):
         yield Permission(f"volume:{name}", "can read and change it, even if another app has it")
 
     options = volume.get("driver_opts") or {}
@@ -433,11 +467,15 @@ def _of_volume(volume: dict[str, Any], project: str, others: Collection[str]) ->
     yield Permission(f"mount:{kind}:{options.get('device', '')}", effect)
 
 
-def _of_network(network: dict[str, Any], project: str, others: Collection[str], site: Site) -> Iterator[Permission]:
+def _of_network(
+    network: dict[str, Any], project: str, others: Collection[str], in_use: Collection[str], site: Site
+) -> Iterator[Permission]:
     name = network["name"]
+    # A project chooses its name. So it could be called like a network that the owner or Docker has created.
+    is_shared = name in (project, "docker_gwbridge") or f"network:{name}" in in_use
     if name == "host":
         yield _HOST_NETWORK
-    elif name != routes.NETWORK and _is_foreign(network, project, others):  # a stack gets its own in place of NETWORK
+    elif name != routes.NETWORK and (is_shared or _is_foreign(network, project, others)):  # NETWORK is replaced
         yield Permission(f"network:{name}", "can reach and overhear the other apps on it; the ingress does not need it")
     options = set(network.get("driver_opts", ())) - _HARMLESS_NETWORK_OPTIONS
     if options or network.get("driver", "bridge") not in ("bridge", "overlay"):

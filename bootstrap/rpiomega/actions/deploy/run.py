@@ -67,8 +67,9 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
         session.warn(f"warning: {project.address} is in network.dns, so the nodes cannot pull images without {name}")
 
     deployed = permissions.deployed_mounts([*swarm.apps, *swarm.stacks], recorded)
-    wanted = permissions.wanted(project, converted.compose, session.site, kind == STACK, deployed)
-    allowed = set(request.allow) | permissions.inherited(name, record.source, previous, deployed)
+    in_use = permissions.used_by_others(name, recorded)
+    wanted = permissions.wanted(project, converted.compose, session.site, kind == STACK, deployed, in_use)
+    allowed = set(request.allow) | permissions.inherited(name, record.source, previous, deployed, in_use)
     if request.address and project.address:
         allowed.add(ADDRESS_PERMISSION + project.address)
     consent = PermissionRequest(name, wanted, allowed)
