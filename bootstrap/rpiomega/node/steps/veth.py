@@ -20,7 +20,7 @@ class UnmanageVeth(Step[None]):
 
     A udev rule usually does that. But Raspberry Pi OS defines eth0 with `match: {}`, for which netplan overrides the
     rule for all Ethernet devices, and generates a profile that fits any of them. While eth0 has the static address or
-    no cable, that profile is free: NetworkManager would take a container's veth out of its bridge to run DHCP on it.
+    no cable, that profile is free: NetworkManager would now and then activate it on a container's new veth.
     """
 
     step_name = "veth"
