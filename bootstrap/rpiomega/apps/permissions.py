@@ -318,9 +318,8 @@ def _of_paths(name: str, own: Sequence[Mount], site: Site, is_stack: bool) -> It
         if mount.belongs_to(name) and not is_stack:
             continue
         permission = f"path:{_shown_mount(mount)}"
-        if mount.access == Access.ROOT or any(mounts.overlap(mount.path, disk) for disk in app_disks):
-            yield Permission(permission, ROOT)
-        elif _can_plant_code(mount):
+        has_app_disk = any(mounts.overlap(mount.path, disk) for disk in app_disks)
+        if mount.access == Access.ROOT or has_app_disk or _can_plant_code(mount):
             yield Permission(permission, ROOT)
         elif within(mount.path, "/dev"):
             yield Permission(permission, "uses this device")
