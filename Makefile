@@ -7,6 +7,7 @@
 #                  CPUS=0.2: the journey, or the demo, on nodes as slow as a Raspberry Pi 3
 # make test-story  only the stories of STORY, from a save of the journey's lab
 # make test-long   the tests marked `long`                            TESTS=FILES      only these, of any of the three
+# make test-changed  the long files and fault rows that a change touches, since BASE=COMMIT, for MINUTES=45
 # make test-stale  the long files, fault rows and stories whose last green run is oldest, for MINUTES=20
 # make test-vm     an emulated arm64 machine in a cluster: real kernel, reboots and power cuts; not in CI
 # make faults      faults of a whole cluster on virtual Pis: all, or ONLY=F21,G01
@@ -42,7 +43,8 @@ started := $(shell date +%s)
 phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
 .PHONY: demo demo-failover cloud-demo demo-down test test-cluster test-long test-vm faults nemesis lint lab-stacks bench
-.PHONY: lint-types lint-others test-daemons test-journey test-story test-stale screenshots kitchen lock clean
+.PHONY: lint-types lint-others test-daemons test-journey test-story test-changed test-stale
+.PHONY: screenshots kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
@@ -93,6 +95,10 @@ test-long: WORKERS = 2
 test-long:
 	@sh bootstrap/workstation.sh test
 	@$(pytest) $(parallel) -m long $(TESTS)
+
+test-changed:
+	@sh bootstrap/workstation.sh test
+	@.venv/bin/python -m tests.stale --changed --minutes $(or $(MINUTES),45) $(if $(BASE),--base $(BASE))
 
 test-stale:
 	@sh bootstrap/workstation.sh test

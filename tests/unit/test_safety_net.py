@@ -9,7 +9,8 @@ import sys
 import pytest
 import yaml
 
-from tests import last_green, stale, stories
+from tests import code_paths, last_green, stale, stories
+from tests.faults import results
 from tests.last_green import ROOT, GreenRun
 
 JOURNEY = """
@@ -53,7 +54,7 @@ def test_f02_two(fault): assert False
 def checkout(tmp_path, monkeypatch):
     """A repository with our plugins and small suites, committed on January 1."""
     (tmp_path / "tests/faults").mkdir(parents=True)
-    for name in ("conftest", "commands", "last_green", "steps", "stories"):
+    for name in ("conftest", "code_paths", "commands", "last_green", "steps", "stories"):
         shutil.copy(ROOT / f"tests/{name}.py", tmp_path / "tests")
     shutil.copy(ROOT / "setup.cfg", tmp_path)
     (tmp_path / last_green.FILE).touch()
@@ -155,13 +156,58 @@ def test_a_touched_story_comes_first_until_it_has_passed_or_the_change_is_old(ch
     assert stories.choose(runs)[0] == "cloud"
 
 
-def test_each_story_has_steps_code_and_a_job_on_github():
+def test_each_story_has_steps_and_a_job_on_github():
     marked = re.findall(r'mark\.story\("(\w+)"\)', (ROOT / "tests/lab/test_journey.py").read_text())
     workflow = yaml.safe_load((ROOT / ".github/workflows/test.yml").read_text())
     jobs = workflow["jobs"]["tier"]["strategy"]["matrix"]["include"]
-    assert set(marked) == {job["story"] for job in jobs if "story" in job} == set(stories.CODE)
-    for paths in stories.CODE.values():
-        assert last_green.git("ls-files", "--error-unmatch", "--", *paths).stderr == ""
+    assert set(marked) == {job["story"] for job in jobs if "story" in job} == set(code_paths.STORIES)
+
+
+def test_each_lab_file_and_each_layer_of_faults_has_code():
+    files = [suite.removeprefix("long:") for suite in stale.all_suites() if suite.startswith("long:tests/lab/")]
+    assert [file for file in files if not code_paths.of_long_file(file)] == []
+    assert {row["layer"] for row in results.table().values()} == set(code_paths.FAULT_LAYERS)
+
+
+def test_each_path_of_the_map_matches_a_file():
+    pathspecs = [f"tests/{pattern}" for pattern in code_paths.LONG_FILES]
+    for table in (code_paths.STORIES, code_paths.FAULT_LAYERS, code_paths.LONG_FILES):
+        pathspecs += [pathspec for entry in table.values() for pathspec in entry]
+    assert last_green.git("ls-files", "--error-unmatch", "--", *pathspecs).stderr == ""
+
+
+def test_a_change_selects_its_suites_until_they_have_passed(checkout, monkeypatch):
+    upgrade, lessons = "long:tests/lab/test_upgrade.py", "long:tests/lab/test_lessons.py"
+    monkeypatch.setattr(stale, "all_suites", lambda: [upgrade, lessons, "fault:F01", "fault:R1", "story:upgrade"])
+    base = commit(day=2)
+    assert stale.touched_suites(base, {}) == []
+    commit(day=3, path="_utils/omega/upgrade/run.py")
+    head = commit(day=3, path="_utils/omega/replication/fence.py")
+    assert stale.touched_suites(base, {}) == [upgrade, "fault:R1"]
+    commit(day=3, path="tests/lab/test_lessons.py")
+    assert stale.touched_suites(base, {upgrade: GreenRun(head, "2026-01-03", 1)}) == [lessons, "fault:R1"]
+
+
+def test_the_change_begins_at_the_fork_from_main_or_else_a_day_ago(checkout):
+    last_green.git("branch", "--move", "main")
+    older = commit(day=2)
+    fork = commit(day=5)
+    assert code_paths.default_base().startswith(older)
+    last_green.git("switch", "--create", "feature")
+    commit(day=6)
+    commit(day=9)
+    assert code_paths.default_base().startswith(fork)
+
+
+def test_touched_suites_that_do_not_fit_are_named_and_not_run(checkout, monkeypatch, capsys):
+    monkeypatch.setattr(stale, "touched_suites", lambda base, runs: ["long:huge.py", "long:small.py"])
+    last_green.save("long:huge.py", GreenRun("a", "2026-01", 9000))
+    started = []
+    monkeypatch.setattr(stale.subprocess, "call", lambda command, cwd: started.append(command[-1]))
+    with pytest.raises(SystemExit):
+        stale.main(["--changed", "--minutes=45"])
+    assert started == ["TESTS=small.py"]
+    assert capsys.readouterr().out.endswith("long:huge.py\n")
 
 
 def test_the_oldest_suites_that_fit_are_run_and_fault_rows_share_a_lab():
