@@ -70,7 +70,7 @@ class SimulatedNode:
         for module in (service_data, preflight):
             monkeypatch.setattr(module, "is_system_path", lambda path: path == "/")  # /tmp is one
         monkeypatch.setattr(mounts, "expected", list)
-        monkeypatch.setattr(mounts, "known", lambda pid: dict.fromkeys(self.mounted, "ext4"))
+        monkeypatch.setattr(mounts, "known", lambda pid="self": dict.fromkeys(self.mounted, "ext4"))
         monkeypatch.setattr(journal, "RESERVE", 1)
         monkeypatch.setattr(layout, "BACKUP_SETTINGS", str(root / "backup.json"))
         monkeypatch.setattr("os.sync", lambda: None)

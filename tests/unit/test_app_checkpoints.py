@@ -277,7 +277,7 @@ def test_a_path_that_is_not_the_apps_alone_is_named_and_left_out(node, tmp_path,
     elif writer == "samba":
         (tmp_path / "smb.conf").write_text(f"[media]\n  path = {media}\n")
     elif writer == "nas":
-        monkeypatch.setattr(mounts, "known", lambda pid: {"/": "ext4", str(media): "nfs4"})
+        monkeypatch.setattr(mounts, "known", lambda pid="self": {"/": "ext4", str(media): "nfs4"})
     settings = {"no backup": {"volumes": {str(media): "no"}}, "backup disk": {"disk": str(tmp_path), "cluster": "home"}}
     Path(layout.BACKUP_SETTINGS).write_text(json.dumps(settings.get(writer, {})))
     found = scope.of(version)

@@ -33,7 +33,7 @@ class Share:
         monkeypatch.setattr(dockerd, "is_running", lambda: True)
         monkeypatch.setattr(mounts, "fstab", lambda: self.fstab)
         monkeypatch.setattr(mounts, "expected", lambda: list(self.fstab))
-        monkeypatch.setattr(mounts, "known", lambda pid: dict.fromkeys(self.table, "nfs"))
+        monkeypatch.setattr(mounts, "known", lambda pid="self": dict.fromkeys(self.table, "nfs"))
         monkeypatch.setattr(mounts, "device_number", lambda point: self.table.get(point, ""))
         monkeypatch.setattr(mount_health, "_examine", lambda point: self.examine())
         monkeypatch.setattr(remount, "detach", self._detach)

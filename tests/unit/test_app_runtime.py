@@ -59,7 +59,7 @@ def test_a_job_is_finished_if_it_has_succeeded_by_itself(app, monkeypatch, servi
 def test_an_app_waits_for_its_disk_its_data_and_its_device(app, tmp_path, monkeypatch):
     disk, mounted = tmp_path / "ssd", {}
     monkeypatch.setattr(mounts, "expected", lambda: [str(disk)])
-    monkeypatch.setattr(mounts, "known", lambda pid: mounted)
+    monkeypatch.setattr(mounts, "known", lambda pid="self": mounted)
     mount = {"type": "bind", "source": f"{disk}/photos", "target": "/data"}
     needy = version(volumes=[mount], devices=[f"{tmp_path}/ttyUSB0:/dev/ttyUSB0"])
 

@@ -16,7 +16,7 @@ from omega.apps.naming import APP_LABEL, SUPERVISOR_LABEL, incoming_of
 from omega.apps.runtime import App, engine
 from omega.apps.transfer import tree
 from omega.apps.version import ALWAYS, ONCE, AppVersion, ProjectFile
-from omega.core import files, layout, mount_health
+from omega.core import files, layout, mount_health, mounts
 from omega.core.schema import Name
 from omega.core.service_data import DISPOSABLE, has_content, is_system_path, within
 
@@ -77,6 +77,8 @@ def inspect(version: AppVersion) -> NodeReport:
     sent = app.data_state().sent
     to_send = [path for path, file in version.files.items() if _must_send(path, file, sent.get(path))]
     changed = [path for path, file in version.files.items() if sent.get(path) != file.digest]
+    for path in to_send:
+        problems += [f"{point} is a mount point in the project's files; unmount it" for point in mounts.inside(path)]
     return NodeReport(
         problems=problems,
         has_data=has_content(app.folder) or bool(storage.plain_volumes(version)),

@@ -11,7 +11,7 @@ from urllib.parse import quote
 from omega.apps import naming, replicas
 from omega.apps.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
-from omega.core import dockerd, files, layout, process
+from omega.core import dockerd, files, layout, mounts, process
 from omega.core.errors import Failure
 from omega.core.polling import until_clear
 from omega.core.service_data import has_content, within
@@ -103,7 +103,9 @@ def find(name: str, volumes: list[str]) -> dict[str, int]:
     Return {path or volume: bytes} of the data that this node keeps of an app or stack.
 
     :param volumes: of a stack, besides those that have its label
+    :raises Failure: a disk is mounted in that data, so `delete` would refuse
     """
+    _require_no_mounts(name, volumes)
     found = measure(_folders(name))
     for path in glob.glob(f"{layout.POOL}/{name}") + glob.glob(f"{layout.POOL}/{name}/kept-*"):
         found[path] = UNKNOWN_SIZE  # snapshots share their blocks
@@ -114,6 +116,7 @@ def find(name: str, volumes: list[str]) -> dict[str, int]:
 
 def delete(name: str, volumes: list[str]) -> None:
     """Remove an app from this node, and delete all that `find` returns. Raise Failure if a volume is in use."""
+    _require_no_mounts(name, volumes)
     pool = replicas.read_status() or replicas.PoolState()
     if name in pool.apps or os.path.isdir(f"{layout.POOL}/{name}"):
         replicas.call("", "delete", name)
@@ -128,6 +131,15 @@ def delete(name: str, volumes: list[str]) -> None:
         delete_volume = functools.partial(engine, "DELETE", f"/volumes/{quote(volume)}")
         if error := until_clear(delete_volume, VOLUME_TIMEOUT, AppError):
             raise Failure(error, "remove the containers that use it, then run the same command again")
+
+
+def _require_no_mounts(name: str, volumes: list[str]) -> None:
+    paths = [*_folders(name), *_stack_volumes(name, volumes).values()]
+    if replicas.is_mounted(name):  # the folder itself is a mount of the pool
+        folder = naming.folder_of(name)
+        paths = [path for path in paths if path != folder] + mounts.below(os.path.realpath(folder))
+    for path in paths:
+        mounts.require_none_inside(path)
 
 
 def _folders(name: str) -> list[str]:

@@ -13,6 +13,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
 
+from omega.core import mounts
 from omega.core.polling import TimedOut, until
 
 if TYPE_CHECKING:
@@ -51,8 +52,13 @@ def remove(path: str) -> None:
 
 
 def remove_tree(path: str) -> None:
-    """Remove a file, a symlink or a directory tree if it exists."""
+    """
+    Remove a file, a symlink or a directory tree if it exists.
+
+    :raises Failure: the tree contains a mount point; nothing was removed
+    """
     if os.path.isdir(path) and not os.path.islink(path):
+        mounts.require_none_inside(path)
         shutil.rmtree(path)
     else:
         remove(path)

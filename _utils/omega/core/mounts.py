@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import re
 
+from omega.core.errors import Failure
+
 AUTOMOUNT = "x-systemd.automount"
 # Options of a mount that refuses writes without being `ro`: ext4 after an error (fs/ext4/super.c, since Linux 6.15).
 REFUSING = {"emergency_ro", "shutdown"}
@@ -30,6 +32,23 @@ def device_number(point: str) -> str:
 def below(path: str) -> list[str]:
     """Return the sorted mount points below a directory, excluding the directory itself."""
     return sorted(point for point in known() if point.startswith(f"{path.rstrip('/')}/"))
+
+
+def inside(path: str) -> list[str]:
+    """Return the sorted mount points that deleting or renaming a path would reach: itself, and those below it."""
+    if os.path.islink(path):
+        return []
+    prefix = os.path.join(os.path.realpath(path), "")
+    try:
+        return sorted(point for point in known() if f"{point}/".startswith(prefix))
+    except FileNotFoundError:  # a workstation without /proc
+        return []
+
+
+def require_none_inside(path: str) -> None:
+    """Raise Failure if a path has a mount point `inside`."""
+    if points := inside(path):
+        raise Failure(f"cannot delete or replace {path}: {points[0]} is a mount point", "unmount it first")
 
 
 def fstab(path: str = "/etc/fstab") -> dict[str, tuple[str, list[str]]]:

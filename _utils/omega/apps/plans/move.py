@@ -169,6 +169,10 @@ def _data_problems(facts: MoveFacts) -> Iterator[str]:
         copy = facts.target.directories[path]
         if facts.source.report.disks.get(path) == path:
             yield f"{path} is a whole disk"
+        elif original.mount_points:
+            yield f"{original.mount_points[0]} is a mount point on {facts.source.name}: unmount it first"
+        if copy.mount_points:
+            yield f"{copy.mount_points[0]} is a mount point on {target}: unmount it first"
         if original.is_file or copy.is_file:
             yield f"{path} is a single file"
         is_reusable = copy.copied_from == facts.source.name and not copy.modified  # from an interrupted move

@@ -10,14 +10,13 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import shutil
 import signal
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import IO, Optional
 
 from omega.apps import naming
 from omega.apps.transfer import tree
-from omega.core import files
+from omega.core import files, mounts
 from omega.core.errors import Failure
 
 LOCK_TIMEOUT = 10  # seconds
@@ -33,6 +32,7 @@ class DirectoryState:
     :param staged: the size of an unfinished copy
     :param copied_from: the source node, if the data is a copy whose move is unfinished
     :param modified: that copy has been written to
+    :param mount_points: the directory itself and those below it, which a move can neither rename nor delete
     """
 
     free: int
@@ -42,6 +42,7 @@ class DirectoryState:
     staged: int = 0
     copied_from: str = ""
     modified: bool = False
+    mount_points: list[str] = field(default_factory=list)
 
 
 def read_state(path: str) -> DirectoryState:
@@ -62,6 +63,7 @@ def read_state(path: str) -> DirectoryState:
         staged=staged,
         copied_from=origin["source"] if is_copy else "",
         modified=is_copy and last_change > os.stat(_origin_file(path)).st_mtime_ns,
+        mount_points=mounts.inside(path),
     )
 
 
@@ -88,10 +90,12 @@ def prepare(path: str) -> tuple[str, IO[str]]:
     The files of an interrupted copy are reused. A process that still holds the lock belongs to a caller that has
     disappeared, and is killed.
 
-    :raises Failure: the directory has other data
+    :raises Failure: the directory has other data, or a mount point
     """
     path = os.path.realpath(path)
     staging = _staging_directory(path)
+    mounts.require_none_inside(path)
+    mounts.require_none_inside(staging)
     os.makedirs(staging, mode=0o700, exist_ok=True)
     lock = open(f"{_work_directory(path)}/lock", "w", encoding="ascii")  # noqa: SIM115 - the caller closes it
     if holder := files.holder(lock.name):
@@ -104,7 +108,7 @@ def prepare(path: str) -> tuple[str, IO[str]]:
         state = read_state(path)
         if not state.copied_from or state.modified:
             raise _other_data(path)
-        shutil.rmtree(staging)
+        files.remove_tree(staging)
         os.rename(path, staging)
         os.mkdir(path, 0o755)
         files.sync_folder(os.path.dirname(path))
@@ -125,14 +129,16 @@ def install(path: str, source: str) -> None:
 
 def finalize(path: str) -> None:
     """Remove the record that a directory is a copy: from now on it is the valid one."""
-    shutil.rmtree(_work_directory(path), ignore_errors=True)
+    with contextlib.suppress(OSError):
+        files.remove_tree(_work_directory(path))
 
 
 def retire(path: str) -> str:
-    """Rename a directory to PATH.moved, and return its new path; "" if it does not exist."""
+    """Rename a directory to PATH.moved, and return its new path; "" if it does not exist. Raise Failure."""
     path = os.path.realpath(path)
     if not os.path.exists(path):
         return ""
+    mounts.require_none_inside(path)
     new_path = files.free_name(f"{path}.moved")
     os.rename(path, new_path)
     return new_path

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import shutil
 from dataclasses import dataclass, field
 
 from omega.core import backup_disk, files
@@ -45,7 +44,7 @@ class DeleteRetiredRepositories(Step[int]):
 
     def apply(self) -> None:
         for path in self._paths():
-            shutil.rmtree(path)
+            files.remove_tree(path)
 
     def result(self) -> int:
         total = 0

@@ -328,11 +328,8 @@ def _content(board: Board, root: str, patterns: tuple[str, ...]) -> list[str]:
 
 def _remove(board: Board, paths: list[str]) -> None:
     """Remove files and directory trees. Raise StepError first if one contains a mount, such as an NFS volume."""
-    mount_points = mounts.known()
     for path in paths:
-        real = os.path.realpath(board.path(path))
-        mounted = [point for point in mount_points if f"{point}/".startswith(f"{real}/")]
-        if mounted and not os.path.islink(board.path(path)):
+        if mounted := mounts.inside(board.path(path)):
             raise StepError(f"cannot delete {path}: {mounted[0]} is a mount point", "unmount it")
     for path in paths:
         try:
