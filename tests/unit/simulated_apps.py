@@ -396,7 +396,10 @@ class SimulatedCluster(Cluster):
         successor.stopped = primary.stopped
         return successor.name
 
-    def store_propose(self, node, new):
+    def store_paths_left(self, node, app, checkpoint):
+        return []
+
+    def store_propose(self, node, new, replaces_data=False):
         return Proposal(COPY if node.installed.data_paths() else "")
 
     def store_read_all(self, node, app):

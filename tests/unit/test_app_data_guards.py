@@ -4,12 +4,16 @@ import subprocess
 import sys
 
 import pytest
-from test_app_checkpoints import create_node, update
+from simulated_docker import version_of
+from test_app_checkpoints import create_node, set_up_backups, update
 from test_app_node import with_upload
 
-from omega.apps import preflight, storage
+from omega.apps import preflight, release, storage
+from omega.apps.checkpoints import store
+from omega.apps.checkpoints.model import BACKUP, COPY
+from omega.apps.release import ReleaseOptions
 from omega.apps.transfer import directory
-from omega.core import dockerd, files
+from omega.core import dockerd, files, service_data
 from omega.core.errors import Failure
 
 
@@ -77,3 +81,100 @@ def test_a_deployment_replaces_no_directory_of_the_project_with_a_disk_in_it(nod
     film = mount_disk(node, node.folder / "etc/config/disk")
     (problem,) = preflight.inspect(version).problems
     assert str(film.parent) in problem
+
+
+# -- rollbacks ---------------------------------------------------------------------------------------------
+
+
+def version_with(films, change):
+    """Return a version that no longer has a path as its own data."""
+    if change == "removed":
+        return version_of("new")
+    if change == "read-only":
+        mount = {"type": "bind", "source": str(films), "target": "/films", "read_only": True}
+        return version_of("new", service={"volumes": [mount]})
+    return version_of("new", [films], service={"labels": {service_data.LABEL: change}})
+
+
+@pytest.mark.parametrize("kind", [COPY, ""])
+@pytest.mark.parametrize("change", [service_data.SHARED, service_data.DISPOSABLE, "read-only", "removed"])
+def test_a_rollback_leaves_a_path_that_is_no_longer_the_apps_data(node, change, kind):
+    films = node.root / "films"
+    update("old", [films])
+    checkpoint = release.activate(version_with(films, change), ReleaseOptions(0, COPY)).checkpoint
+    film = add_film(films)
+    assert not update("old", [films], kind, restore=checkpoint).error
+    assert film.exists()
+    assert node.journal == ["db", "old", "db", "old"]
+
+
+def test_a_rollback_leaves_and_names_a_part_of_its_data_that_is_now_shared(node):
+    films = node.folder / "films"
+    update("old", [films])
+    checkpoint = release.activate(version_with(films, service_data.SHARED), ReleaseOptions(0, COPY)).checkpoint
+    film = add_film(films)
+    left = store.paths_left("shop", checkpoint)
+    assert not update("old", [films], restore=checkpoint).error
+    assert film.exists()
+    assert left == [str(films)]
+
+
+def test_a_rollback_is_refused_if_it_could_save_only_a_part_of_a_path(node):
+    films = node.root / "films"
+    update("old", [films])
+    checkpoint = update("new", [films / "index"]).checkpoint
+    film = add_film(films)
+    assert str(films) in update("old", [films], restore=checkpoint).error
+    assert film.exists()
+    assert node.running == {"db", "new"}
+
+
+def test_a_rollback_with_data_saves_the_folder_of_a_version_that_writes_nothing(node):
+    version = version_of()
+    version.services["db"]["volumes"][0]["read_only"] = True
+    release.activate(version, ReleaseOptions(0))
+    assert not store.propose(version_of("new")).kind
+    assert store.propose(version_of("new"), replaces_data=True).kind
+
+
+@pytest.mark.parametrize(("kind", "is_automatic"), [(COPY, False), (COPY, True), (BACKUP, True)])
+def test_a_rollback_leaves_the_disks_that_were_mounted_since_the_checkpoint(node, kind, is_automatic):
+    if kind == BACKUP:
+        set_up_backups(node)
+    films = node.root / "films"
+    binds = [films, films / "disk2/series"]
+    update("old", binds)
+    add_film(films)
+    checkpoint = update("new", binds, kind).checkpoint
+    on_disks = [mount_disk(node, films / name) for name in ("disk2", "more/disk3")]
+    (films / "disk2/written").touch()
+    (films / "written").touch()
+    if is_automatic:
+        release.roll_back(version_of("old", binds), [], 0, checkpoint)
+    else:
+        assert not update("old", binds, kind, restore=checkpoint).error
+    assert node.running == {"db", "old"}
+    assert [film for film in on_disks if not film.exists()] == []
+    assert not (films / "written").exists()
+
+
+def test_a_rollback_is_refused_if_a_disk_has_taken_the_place_of_a_path(node):
+    films = node.root / "films"
+    update("old", [films])
+    checkpoint = update("new", [films]).checkpoint
+    film = mount_disk(node, films)
+    assert str(films) in update("old", [films], restore=checkpoint).error
+    assert film.exists()
+    assert node.running == {"db", "new"}
+
+
+def test_a_rollback_returns_the_data_on_the_disks_that_it_has_saved(node):
+    films = node.root / "films"
+    binds = [films, films / "disk2"]
+    on_disks = [mount_disk(node, path) for path in binds]
+    update("old", binds)
+    checkpoint = update("new", binds).checkpoint
+    for film in on_disks:
+        film.unlink()
+    assert not update("old", binds, restore=checkpoint).error
+    assert all(film.exists() for film in on_disks)

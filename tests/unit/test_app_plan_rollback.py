@@ -58,6 +58,15 @@ def refusal(command, cluster, *arguments, **options):
     return failure.value.kind
 
 
+def test_the_plan_names_each_path_that_keeps_its_current_data(cluster):
+    update(cluster)
+    cluster.store_paths_left = lambda *_: ["/srv/removed", "/srv/shared"]
+    cluster.store_propose = lambda *_: Proposal(COPY, uncovered={"/srv/shared": "it is shared"})
+    request = RollbackRequest(TIMEOUT, with_data=True)
+    notes = "\n".join(plan_rollback(gather_rollback(cluster, APP, request), request).notes)
+    assert notes.count("/srv/removed") == notes.count("/srv/shared") == 1
+
+
 def test_data_that_cannot_be_saved_needs_the_owners_word(cluster):
     cluster.store_propose = lambda *_: Proposal(problem="no space")
     assert refusal(update, cluster) == "no_checkpoint"

@@ -110,6 +110,8 @@ def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
 def _replace(app: App, previous: AppVersion, version: AppVersion, options: ReleaseOptions) -> Activation:
     try:
         target = _require_checkpoint(app, options.restore, version)
+        if target:
+            target = store.limited(app, target)
         draft = _prepare_checkpoint(app, previous, options.checkpoint)
         pages = readiness.working_pages(app, previous, version) if previous.images != version.images else []
         entry = Journal(SAVING, previous, version, options.timeout, options.unattended, app.data_state().stopped, pages)

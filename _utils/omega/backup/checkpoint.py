@@ -12,6 +12,7 @@ import os
 import stat
 import sys
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from omega.apps.checkpoints.model import Checkpoint, Tree
@@ -59,10 +60,12 @@ def require(repository: Repository, checkpoint: Checkpoint) -> str:
 
 def restore(repository: Repository, checkpoint: Checkpoint) -> str:
     """Make the trees of a checkpoint equal to its snapshot, and return the snapshot's ID."""
-    parents = {os.path.dirname(tree.path) for tree in checkpoint.trees}
+    paths = [path for tree in checkpoint.trees for path in (tree.path, *_parents_of_excluded(tree))]
+    parents = {os.path.dirname(path) for path in paths}
     listing = restic.run(repository, ["ls", "--no-lock", checkpoint.snapshot, *parents])
     entries = {entry.get("path"): entry for entry in listing}
-    for tree in checkpoint.trees:
+    for saved_tree in checkpoint.trees:
+        tree = _without_new_parents(saved_tree, entries)
         entry = entries[tree.path]
         # Without a lock, because that of a prune which the same power cut has ended stays for 30 minutes.
         command = ["restore", "--no-lock", "--overwrite", "if-changed", "--sparse"]
@@ -81,6 +84,18 @@ def extract(repository: Repository, snapshot: str, target: str) -> None:
     if os.path.lexists(target) or not os.path.isabs(target):
         raise Failure(f"cannot extract to {target}", "name an absolute path that does not exist yet")
     restic.run(repository, ["restore", "--sparse", "--target", target, "--", snapshot])
+
+
+def _parents_of_excluded(tree: Tree) -> set[str]:
+    """Return the directories between the root of a tree and those of its excluded paths that exist."""
+    parents = {str(parent) for path in filter(os.path.lexists, tree.excluded_paths) for parent in Path(path).parents}
+    return {parent for parent in parents if parent != tree.path and tree.covers(parent)}
+
+
+def _without_new_parents(tree: Tree, entries: dict[Any, dict[str, Any]]) -> Tree:
+    """restic's --delete removes a directory that the snapshot lacks as a whole, with any excluded path in it."""
+    new = [path for path in _parents_of_excluded(tree) if entries.get(path, {}).get("type") != "dir"]
+    return replace(tree, excluded=[*tree.excluded, *(os.path.relpath(path, tree.path) for path in new)])
 
 
 def _selection(snapshot: str, tree: Tree, is_directory: bool) -> list[str]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Annotated
 
 from omega.core.schema import Matches, Timestamp
+from omega.core.service_data import within
 
 # The kinds of checkpoints.
 POOL = "pool"
@@ -26,9 +27,18 @@ class Tree:
     path: str
     excluded: list[str] = field(default_factory=list)
 
+    @property
+    def excluded_paths(self) -> list[str]:
+        """The absolute paths of `excluded`."""
+        return [os.path.join(self.path, name) for name in self.excluded]
+
+    def covers(self, path: str) -> bool:
+        """Return whether an absolute path is a part of the tree."""
+        return within(path, self.path) and not any(within(path, excluded) for excluded in self.excluded_paths)
+
     def files(self) -> Iterator[tuple[str, os.stat_result]]:
         """Yield (path, lstat) of all entries but the directories. The app may be deleting some."""
-        excluded = {os.path.join(self.path, name) for name in self.excluded}
+        excluded = set(self.excluded_paths)
         pending = [self.path]
         while pending:
             path = pending.pop()
@@ -51,6 +61,7 @@ class Checkpoint:
     :param location: where the owner finds the files
     :param is_failed: that version has failed, and this is what it left
     :param snapshot: restic's ID, for the kind BACKUP
+    :param mount_points: those above and in the `trees` when they were saved
     """
 
     app: str
@@ -62,6 +73,7 @@ class Checkpoint:
     location: str = ""
     is_failed: bool = False
     snapshot: str = ""
+    mount_points: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)

@@ -19,9 +19,10 @@ from dataclasses import asdict, replace
 from omega.apps import inspection, journal, naming, replicas, runtime
 from omega.apps.checkpoints import backends, scope
 from omega.apps.checkpoints.model import BACKUP, COPY, LIFETIME, POOL, Checkpoint, Proposal
+from omega.apps.mounts import overlap
 from omega.apps.runtime import App
 from omega.apps.version import AppVersion
-from omega.core import files, schema
+from omega.core import files, mounts, schema
 from omega.core.errors import Failure
 from omega.core.service_data import within
 
@@ -30,14 +31,18 @@ MIN_FREE = 100_000_000  # bytes: with less, the app needs the space of its check
 DNS_PORT = 53
 
 
-def propose(new: AppVersion) -> Proposal:
-    """Return how this node would save the data of an app's installed version, before `new` replaces it."""
+def propose(new: AppVersion, replaces_data: bool = False) -> Proposal:
+    """
+    Return how this node would save the data of an app's installed version, before `new` replaces it.
+
+    :param replaces_data: `new` starts on a checkpoint, so the app's folder is saved even if no service writes there
+    """
     app = App(new.name)
     version = app.installed()
     if not version:
         return Proposal()
     found = scope.of(version)
-    if not found.has_data:
+    if not found.has_data and not replaces_data:
         is_unprotected = found.uncovered and version.data_paths()
         return Proposal("", "none of its data can be returned" if is_unprotected else "", found.uncovered)
     if version.replicate and new.replicate and len(found.trees) == 1:
@@ -73,7 +78,9 @@ def find(app: App, checkpoint_id: str) -> Checkpoint:
 
 def prepare(app: App, version: AppVersion, kind: str) -> Checkpoint:
     """Save most of the data while `version` still runs, and return the draft for `save`."""
-    draft = Checkpoint(app.name, _next_id(app), kind, version.id, time.time(), scope.of(version).trees)
+    trees = scope.of(version).trees
+    points = [point for point in mounts.known("1") if any(overlap(point, tree.path) for tree in trees)]
+    draft = Checkpoint(app.name, _next_id(app), kind, version.id, time.time(), trees, mount_points=points)
     _write(draft)
     return _backend(app, draft).prepare(draft)
 
@@ -93,6 +100,39 @@ def save_failed(app: App, version: AppVersion, before: Checkpoint) -> Checkpoint
     return save(app, draft)
 
 
+def limited(app: App, checkpoint: Checkpoint) -> Checkpoint:
+    """
+    Return a checkpoint without the paths that `prepare` would not save now. Returning to it could not be undone there.
+
+    :raises Failure: only some directories inside one of its trees would be saved
+    """
+    version = app.installed()
+    saved = scope.of(version).trees if version else []
+    trees = []
+    for tree in checkpoint.trees:
+        if outer := next((other for other in saved if other.covers(tree.path)), None):
+            trees.append(scope.excluding(tree, [*outer.excluded_paths, *_new_mount_points(checkpoint)]))
+        elif tree == checkpoint.trees[0] or any(tree.covers(other.path) for other in saved):
+            cause = f"{tree.path} cannot be returned: not all of it is the data of the current version"
+            raise Failure(cause, f"rpiomega restore app {app.name}")
+    return replace(checkpoint, trees=trees)
+
+
+def paths_left(name: str, checkpoint_id: str) -> list[str]:
+    """Return the paths of a checkpoint that `limited` leaves out. Raise Failure if the app cannot return to it."""
+    app = App(name)
+    checkpoint = find(app, checkpoint_id)
+    _require_own_paths(app, checkpoint)
+    returned = {tree.path: tree for tree in limited(app, checkpoint).trees}
+    left = []
+    for tree in checkpoint.trees:
+        if tree.path in returned:
+            left += filter(tree.covers, returned[tree.path].excluded_paths)
+        else:
+            left.append(tree.path)
+    return left
+
+
 def require(app: App, checkpoint: Checkpoint) -> None:
     """Raise Failure unless `restore` could begin now."""
     _require_own_paths(app, checkpoint)
@@ -106,7 +146,7 @@ def restore(app: App, checkpoint: Checkpoint) -> None:
         if not other.location or (other.is_failed and other.id != checkpoint.id and _is_in_the_way(other)):
             _delete(app, other)
     foreign = list(scope.foreign_paths(app.name))  # there may be more than on the day of the checkpoint
-    trees = [scope.excluding(tree, foreign) for tree in checkpoint.trees]
+    trees = [scope.excluding(tree, [*foreign, *_new_mount_points(checkpoint)]) for tree in checkpoint.trees]
     _backend(app, checkpoint).restore(replace(checkpoint, trees=trees))
     os.sync()
 
@@ -150,6 +190,16 @@ def _require_own_paths(app: App, checkpoint: Checkpoint) -> None:
     for path, writer in scope.foreign_paths(app.name).items():
         if any(within(tree.path, path) for tree in checkpoint.trees[1:]):
             raise Failure(f"{path} cannot be returned: {writer}", f"rpiomega restore app {app.name}")
+    for point in _new_mount_points(checkpoint):
+        # Not for the app's folder, which becomes a mount of the pool when replication is switched on.
+        if any(within(tree.path, point) for tree in checkpoint.trees[1:]):
+            cause = f"a disk has been mounted at {point} since the checkpoint"
+            raise Failure(cause, f"unmount it; or: rpiomega restore app {app.name}")
+
+
+def _new_mount_points(checkpoint: Checkpoint) -> list[str]:
+    """The checkpoint has nothing of these file systems, so returning to it would empty them."""
+    return [point for point in mounts.known("1") if point not in checkpoint.mount_points]
 
 
 def _is_in_the_way(checkpoint: Checkpoint) -> bool:

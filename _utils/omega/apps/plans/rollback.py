@@ -103,6 +103,7 @@ class RollbackFacts:
     :param target: the record of `entry`, for the app's current node
     :param checkpoint: the data to return to; None: the current data stays
     :param proposal: how the node would save the current data
+    :param left: the paths of the checkpoint that are not returned
     """
 
     current: DeploymentRecord
@@ -111,6 +112,7 @@ class RollbackFacts:
     images: Mapping[str, ImageFacts]
     checkpoint: Checkpoint | None
     proposal: Proposal
+    left: Collection[str] = ()
 
 
 def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> RollbackFacts:
@@ -134,8 +136,11 @@ def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> Rol
     checkpoint = _find_data(cluster, node, app, entry) if request.with_data else None
     _require_runnable(cluster, node, target.app_version)
     known = read_images(cluster, node, target.app_version, current.app_version)
-    proposal = cluster.query(node, store.propose, target.app_version) if request.with_backup else Proposal()
-    return RollbackFacts(current, target, entry, known, checkpoint, proposal)
+    left = cluster.query(node, store.paths_left, app, checkpoint.id) if checkpoint else []
+    proposal = Proposal()
+    if request.with_backup:
+        proposal = cluster.query(node, store.propose, target.app_version, request.with_data)
+    return RollbackFacts(current, target, entry, known, checkpoint, proposal, left)
 
 
 def choose_entry(entries: list[Entry], current: AppVersion, requested: str) -> Entry:
@@ -216,6 +221,9 @@ def _notes(facts: RollbackFacts) -> Iterator[str]:
     target = facts.target.app_version
     yield f"{target.name}: back to version {facts.entry.number} of {rfc3339.local(facts.entry.time)}"
     yield from describe_changes(current, target, facts.target.node, facts.images)
+    for path in facts.left:
+        if path not in facts.proposal.uncovered:  # which has a note of its own
+            yield f"note: a rollback leaves {path} as it is: it is no longer a part of the app's data"
     if facts.checkpoint:
         return
     if current.data_paths():
