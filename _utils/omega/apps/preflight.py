@@ -77,8 +77,7 @@ def inspect(version: AppVersion) -> NodeReport:
     sent = app.data_state().sent
     to_send = [path for path, file in version.files.items() if _must_send(path, file, sent.get(path))]
     changed = [path for path, file in version.files.items() if sent.get(path) != file.digest]
-    for path in to_send:
-        problems += [f"{point} is a mount point in the project's files; unmount it" for point in mounts.inside(path)]
+    problems += _mounts_in_the_way(to_send)
     return NodeReport(
         problems=problems,
         has_data=has_content(app.folder) or bool(storage.plain_volumes(version)),
@@ -92,6 +91,12 @@ def inspect(version: AppVersion) -> NodeReport:
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
     )
+
+
+def _mounts_in_the_way(replaced: list[str]) -> Iterator[str]:
+    for path in replaced:
+        for point in mounts.inside(path):
+            yield f"{point} is a mount point in the project's files; unmount it"
 
 
 def _interrupted_upload_size(app: App) -> int:
