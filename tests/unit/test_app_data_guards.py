@@ -108,6 +108,17 @@ def test_a_rollback_leaves_a_path_that_is_no_longer_the_apps_data(node, change, 
     assert node.journal == ["db", "old", "db", "old"]
 
 
+@pytest.mark.parametrize("change", [service_data.SHARED, "read-only", "removed", service_data.DISPOSABLE])
+def test_a_failed_update_rewinds_only_what_the_new_version_had_for_itself(node, change):
+    films = node.root / "films"
+    update("old", [films])
+    checkpoint = release.activate(version_with(films, change), ReleaseOptions(0, COPY)).checkpoint
+    film = add_film(films)
+    release.roll_back(version_of("old", [films]), [], 0, checkpoint)
+    assert film.exists() == (change != service_data.DISPOSABLE)
+    assert node.journal == ["db", "old", "db", "old"]
+
+
 def test_a_rollback_leaves_and_names_a_part_of_its_data_that_is_now_shared(node):
     films = node.folder / "films"
     update("old", [films])

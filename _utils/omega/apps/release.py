@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.apps import images, journal, logs, naming, readiness, replicas, storage
-from omega.apps.checkpoints import store
+from omega.apps.checkpoints import scope, store
 from omega.apps.checkpoints.model import POOL, Checkpoint, Kind
 from omega.apps.journal import KEEPING, RESUMING, RETURNING, SAVING, STARTING, Journal
 from omega.apps.runtime import BACKUP_LOCK, App
@@ -198,6 +198,7 @@ def _return_data(app: App, entry: Journal, checkpoint: Checkpoint) -> str:
     """Stop the failed version, keep what it wrote, and restore a checkpoint. Return a clause about the former."""
     app.stop(entry.version)
     journal.free_reserve(app.name)
+    checkpoint = replace(checkpoint, trees=scope.changed_by(entry.version, checkpoint.trees))
     kept = None
     note = ""
     if entry.phase != RETURNING:

@@ -65,6 +65,20 @@ def excluding(tree: Tree, paths: list[str]) -> Tree:
     return Tree(tree.path, sorted({*tree.excluded, *names}))
 
 
+def changed_by(version: AppVersion, trees: list[Tree]) -> list[Tree]:
+    """Return a checkpoint's trees without the paths that a later version cannot write, or has labelled as shared."""
+    uses = [(os.path.realpath(path), use) for path, use in version.paths().items()]
+    shared = [path for path, use in uses if use == service_data.SHARED]
+    written = [path for path, use in uses if use != "read-only"]
+    written += filter(None, map(_directory_of, _written_volumes(version)))
+    changed = trees[:1]  # a release itself changes the app's folder
+    for tree in trees[1:]:
+        is_shared = any(within(tree.path, path) for path in shared)
+        if not is_shared and any(app_mounts.overlap(tree.path, path) for path in written):
+            changed.append(tree)
+    return [excluding(tree, shared) for tree in changed]
+
+
 def foreign_paths(app: str) -> dict[str, str]:
     """Return {path: who else writes there} for this node."""
     found = {}
