@@ -25,6 +25,6 @@ def start(shape):
         cluster.record_formula()
         return cluster.lab
 
-    cluster = Cluster(saved_labs.start(shape, saved_labs.recipe_of(blank), build))
+    cluster = Cluster(saved_labs.start(shape, saved_labs.recipe_of(blank, __file__), build))
     cluster.resume()
     return cluster.lab
