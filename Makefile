@@ -13,7 +13,7 @@
 # make faults      faults of a whole cluster on virtual Pis: all, or ONLY=F21,G01
 # make nemesis     a random mix of faults with a checked history, SEED=1 MINUTES=30
 # make lab-stacks  addresses on virtual Pis of every network stack
-# make bench       the benchmarks of docs/explanation/benchmarks.md: all, or ONLY=cluster,minions
+# make bench       the benchmarks of docs/explanation/benchmarks.md: all, or ONLY=memory,failover
 # make screenshots the README's pictures, from the running demo or from LAB=NAME
 # make kitchen     the states in test-kitchen where it is installed, else on virtual Pis of the same roles
 # make lock        update the lock files from which the nodes install Python packages

@@ -80,4 +80,5 @@ nav:
       - explanation/reliability.md
       - security.md
       - explanation/benchmarks.md
+      - explanation/studies.md
       - explanation/limits.md

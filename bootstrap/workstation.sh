@@ -4,7 +4,7 @@
 #   sh bootstrap/workstation.sh lab|test     installs what is missing (as root), or lists it (as another user)
 #   sh bootstrap/workstation.sh cloudlab     as `lab`, and the cloud providers' SDKs and stand-ins
 #   sh bootstrap/workstation.sh vm           as `test`, and an emulator that builds images of another architecture
-#   sh bootstrap/workstation.sh bench        what `lab` installs, and .venv-bench with Ansible and Matplotlib
+#   sh bootstrap/workstation.sh bench        what `lab` installs, and .venv-bench with Ansible
 #   sh bootstrap/workstation.sh screenshots  what `lab` installs, Chromium, and .venv-screenshots with termtosvg
 #   sh bootstrap/workstation.sh lock         only .venv, which has uv
 #   sh bootstrap/workstation.sh stop         stops the Docker daemon, if it was this script that started it

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import platform
@@ -9,78 +10,97 @@ import shutil
 import subprocess
 import sys
 import time
+import traceback
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import click
 
 from rpiomega_lab import state
-from tests.bench import report
+from tests.bench import compose, evening, failover, idle, memory, report, setup_time, stack, update
 from tests.bench.meter import Meter, temporary_lab
-from tests.bench.sections import SECTIONS, Section
 
-# The other sections need blank nodes.
-ON_ANY_LAB = ("apps", "computing", "compose", "throughput", "update", "monitoring", "idle")
+# In their order. What each leaves on the cluster, such as a backup disk or apps, stays for the next ones.
+ON_ONE_CLUSTER = {
+    "memory": memory.measure,
+    "requests": stack.measure,
+    "redeploy": compose.measure_redeploy,
+    "update": update.measure,
+    "idle": idle.measure,
+    "power": compose.measure_power_cut,
+    "failover": failover.measure,
+}
+# `setup` is last, so that both of its sides have warm download caches.
+SECTIONS = ["evening", *ON_ONE_CLUSTER, "setup"]
 
 
 @click.command()
 @click.option("--only", default=",".join(SECTIONS), show_default=True, help="The sections to run.")
-@click.option("--nodes", type=click.IntRange(1), help="For a trial: the size of every lab. Needs --output.")
-@click.option("--output", type=click.Path(path_type=Path), help="For a trial: a folder for results, page and plots.")
-def main(only: str, nodes: int | None, output: Path | None) -> None:
+@click.option("--output", type=click.Path(path_type=Path), help="For a trial: a folder for the results and the page.")
+def main(only: str, output: Path | None) -> None:
     """Run the benchmarks. A section that fails does not stop the others; the exit code is then 1."""
     names = only.split(",")
     if unknown := set(names) - set(SECTIONS):
         raise click.UsageError(f"unknown section {', '.join(unknown)}: choose from {', '.join(SECTIONS)}")
-    if nodes and not output:
-        raise click.UsageError("--nodes needs --output, so that a trial does not replace the published results")
-    if os.environ.get("RPIOMEGA_LAB") and not set(names) <= set(ON_ANY_LAB):
-        raise click.UsageError(f"RPIOMEGA_LAB needs --only, with some of {', '.join(ON_ANY_LAB)}")
-    results_file, page = report.RESULTS, report.PAGE
+    if os.environ.get("RPIOMEGA_LAB") and not set(names) <= set(ON_ONE_CLUSTER):
+        raise click.UsageError(f"RPIOMEGA_LAB needs --only, with some of {', '.join(ON_ONE_CLUSTER)}")
+    results_file = report.RESULTS
+    page = report.PAGE
     if output:
         output.mkdir(parents=True, exist_ok=True)
-        results_file, page = output / results_file.name, Path(shutil.copy(page, output))
+        results_file = output / results_file.name
+        page = Path(shutil.copy(page, output))
     results = json.loads(results_file.read_text()) if results_file.exists() else {}
-    run = max((data["run"] for data in results.values()), default=0) + 1
-    failed = []
-    for name in (name for name in SECTIONS if name in names):
-        results[name] = {"run": run, **run_section(name, nodes)}
-        failed += [f"{name}: {measurement}" for measurement in results[name]["failed"]]
+    for name, result in run_sections(names):
+        results[name] = result
         results_file.write_text(json.dumps(results, indent=1) + "\n")
-    report.write(results, page)
+        report.write(results, page)
     click.echo(f"\n{report.goals_table(results)}\n\nAll results: {page}")
-    if failed:
-        sys.exit(f"Failed: {'; '.join(failed)}")
+    if failed := [name for name in names if not results[name]["values"]]:
+        sys.exit(f"Failed: {', '.join(failed)}")
 
 
-def run_section(name: str, nodes: int | None) -> dict:
-    """Run a section and return its data. The lab is the one that RPIOMEGA_LAB names, or a temporary one."""
-    function, default_nodes = SECTIONS[name]
-    existing = os.environ.get("RPIOMEGA_LAB")
-    if existing:
-        lab = state.existing(existing)
-    else:
-        lab = state.Lab(
-            f"bench{name}",
-            nodes=nodes or default_nodes,
-            salt=state.Lab.salt if name == "disk" else "pip",
-            ingress=name in ("apps", "compose", "throughput", "replication", "idle"),
-        )
-    section = Section(
-        date=time.strftime("%Y-%m-%d"),
-        commit=subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], text=True).strip(),
-        host=f"{os.cpu_count()} {platform.machine()} cores",
-        nodes=lab.nodes,
-    )
-    click.echo(f"{time.strftime('%H:%M:%S')} {name}: {function.__doc__} Logs: {lab.results}")
-    with section.attempt("setup"):
-        if existing:
-            function(Meter(lab), section)
-        elif not default_nodes:
-            function(section)
+def run_sections(names: list[str]) -> Iterator[tuple[str, dict]]:
+    """Run sections in the order of SECTIONS; yield the name and the result of each."""
+    if "evening" in names:
+        yield "evening", run_section("evening", evening.measure)
+    if shared := [name for name in ON_ONE_CLUSTER if name in names]:
+        with cluster() as meter:
+            for name in shared:
+                yield name, run_section(name, ON_ONE_CLUSTER[name], meter)
+    if "setup" in names:
+        yield "setup", run_section("setup", setup_time.measure)
+
+
+def run_section(name: str, measure: Callable[..., dict], *arguments: Meter) -> dict:
+    """Return a section's `date`, `commit`, `host` and `values`. If it fails, print the error; `values` is empty."""
+    click.echo(f"{time.strftime('%H:%M:%S')} {name}")
+    result = {
+        "date": time.strftime("%Y-%m-%d"),
+        "commit": subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], text=True).strip(),
+        "host": f"{os.cpu_count()} {platform.machine()} cores",
+        "values": {},
+    }
+    try:
+        result["values"] = measure(*arguments)
+    except Exception:  # noqa: BLE001 - the later sections still run
+        traceback.print_exc()
+    return result
+
+
+@contextlib.contextmanager
+def cluster() -> Iterator[Meter]:
+    """Yield three managers with the ingress: the lab that RPIOMEGA_LAB names, which stays, or a temporary one."""
+    with contextlib.ExitStack() as cleanup:
+        if name := os.environ.get("RPIOMEGA_LAB"):
+            meter = Meter(state.existing(name))
         else:
-            with temporary_lab(lab) as meter:
-                function(meter, section)
-    return section.data
+            meter = cleanup.enter_context(temporary_lab(state.Lab("bench", salt="pip", ingress=True)))
+        click.echo(f"{time.strftime('%H:%M:%S')} setting up the cluster; log: {meter.log}")
+        meter.rpiomega("up")
+        meter.rpiomega("ca", "--out", str(meter.lab.ca_file))
+        meter.on(meter.master, setup_time.CACHE_PLAYBOOK_PACKAGES)
+        yield meter
 
 
 if __name__ == "__main__":

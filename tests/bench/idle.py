@@ -7,16 +7,11 @@ import json
 import re
 import shlex
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from rpiomega_lab import sitefile
-from tests.bench.compose import SERVER, deploy
+from tests.bench.compose import deploy_servers
 from tests.bench.meter import Meter
-
-if TYPE_CHECKING:
-    from tests.bench.sections import Section
 
 APPS = 10
 REPLICATED_APPS = 2  # of these. The household would not do: it never stops writing
@@ -44,9 +39,11 @@ COMPONENTS = {
 }
 
 
-def idle(meter: Meter, section: Section) -> None:
-    """Measure each unit of three idle managers, with ten apps, monitoring and replication."""
-    _set_up(meter)
+def measure(meter: Meter) -> dict[str, dict[str, float]]:
+    """Return the `cpu` in percent and the MB `written` a day by each of COMPONENTS, with ten idle apps."""
+    sitefile.update(meter.lab, {"monitoring": {}, "replication": {"size": "1G"}})
+    meter.rpiomega("apply")
+    deploy_servers(meter, APPS, REPLICATED_APPS)
     time.sleep(SETTLE)
     nodes = meter.lab.node_names()
     before = {node: _counters(meter, node) for node in nodes}
@@ -59,8 +56,10 @@ def idle(meter: Meter, section: Section) -> None:
         cpu.update(node_cpu)
         written.update(node_written)
     seconds = WINDOW * len(nodes)
-    section.data["cpu"] = {name: round(100 * cpu[name] / seconds, 2) for name in COMPONENTS}
-    section.data["written"] = {name: round(written[name] / seconds * DAY / 1e6, 1) for name in COMPONENTS}
+    return {
+        "cpu": {name: round(100 * cpu[name] / seconds, 2) for name in COMPONENTS},
+        "written": {name: round(written[name] / seconds * DAY / 1e6, 1) for name in COMPONENTS},
+    }
 
 
 def usage(before: dict[str, list], after: dict[str, list]) -> tuple[dict[str, float], dict[str, int]]:
@@ -84,21 +83,3 @@ def usage(before: dict[str, list], after: dict[str, list]) -> tuple[dict[str, fl
 
 def _counters(meter: Meter, node: str) -> dict[str, list]:
     return json.loads(meter.on(node, f"python3 -c {shlex.quote(COUNTERS.read_text())}"))
-
-
-def _set_up(meter: Meter) -> None:
-    """Set up the cluster, and deploy the apps that it lacks."""
-    lab = meter.lab
-    sitefile.update(lab, {"monitoring": {}, "replication": {"size": "1G"}})
-    meter.rpiomega("apply" if meter.on(meter.master, "command -v salt || true") else "up")
-    deployed = meter.on(meter.master, "docker stack ls --format '{{.Name}}'").split()
-
-    def deploy_server(number: int) -> None:
-        name = f"idle{number}"
-        mode = "auto" if number >= APPS - REPLICATED_APPS else "off"
-        options = ["--node", lab.node_names()[number % lab.nodes], "--replicate", mode]
-        if name not in deployed:
-            deploy(meter, name, {"compose.yaml": SERVER.format(name=name, placement="{}")}, *options)
-
-    with ThreadPoolExecutor(lab.nodes) as pool:
-        list(pool.map(deploy_server, range(APPS)))

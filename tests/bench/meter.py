@@ -1,4 +1,4 @@
-"""Measures commands on a lab: wall time, CPU time, memory, and the load from outside the lab."""
+"""Measures commands on a lab: wall time, CPU time, and the load from outside the lab."""
 
 from __future__ import annotations
 
@@ -20,19 +20,10 @@ from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab
 
 TIMEOUT = 3600  # seconds for one command
-SLOW_CPUS = 0.2  # the quota of a node that is as slow as a Pi 3
-# One line for each process: proportional set size in kB (proc_pid_smaps(5)), cgroup, command line.
-PROCESSES = r"""cd /proc; for pid in [0-9]*; do
-    echo $(sed -n 's/^Pss: *//p' $pid/smaps_rollup) $(grep ^0:: $pid/cgroup) "$(tr '\0\n' '  ' <$pid/cmdline)"
-done 2>/dev/null"""
-# A process counts for the first name that its line contains: dockerd's arguments mention containerd.
-DAEMONS = ("salt-master", "salt-minion", "consul agent", "dockerd", "containerd")
 
 
 class Meter:
     """Runs and measures commands on a lab. Their output goes to `bench.log` in the lab's results folder."""
-
-    program = (sys.executable, "-m", "rpiomega")
 
     def __init__(self, lab: Lab) -> None:
         names = lab.node_names()
@@ -76,21 +67,12 @@ class Meter:
     def rpiomega(self, *arguments: str, **environment: str) -> list[tuple[float, str]]:
         """Run `rpiomega ARGUMENTS` for the lab, like `run`. The nodes' logs go to the lab's results folder."""
         options = ["--site", str(self.lab.site_file), "--log-dir", str(self.lab.results)]
-        return self.run([*self.program, *arguments, *options], **environment)
+        return self.run([sys.executable, "-m", "rpiomega", *arguments, *options], **environment)
 
-    def ssh(self, command: str, node: str = "") -> None:
-        """Run a command on a bootstrapped node, by default the master, without the lab's slower ProxyCommand."""
-        self.ssh_at(self.lab.node_address(node or self.master), command)
-
-    def ssh_at(self, address: str, command: str) -> None:
-        """Run a command on the node that has this address, like `ssh`."""
+    def ssh(self, command: str) -> None:
+        """Run a command on the bootstrapped master, without the lab's slower ProxyCommand."""
         options = ["-F", "none", "-i", str(self.lab.key), "-o", f'UserKnownHostsFile="{self.lab.known_hosts}"']
-        self.run(["ssh", *options, "-o", "BatchMode=yes", f"pi@{address}", command])
-
-    def ssh_all(self, command: str) -> None:
-        """Run a command on all nodes at once, like `ssh`."""
-        with ThreadPoolExecutor(self.lab.nodes) as pool:
-            list(pool.map(lambda node: self.ssh(command, node), self.lab.node_names()))
+        self.run(["ssh", *options, "-o", "BatchMode=yes", f"pi@{self.lab.node_address(self.master)}", command])
 
     def cut_power(self) -> float:
         """Switch all nodes off, and then on; return the monotonic time in between. Do not wait for their boot."""
@@ -105,28 +87,12 @@ class Meter:
         """Run a shell script on a node as root, without SSH; return its output."""
         return engine.run(self._containers[node], script, idle_timeout=TIMEOUT)
 
-    def measure(self, action: Callable[[], object], runs: int = 1, pause: float = 0) -> dict[str, float]:
-        """Call `action` `runs` times, each after `pause` seconds; return the median of each of these values, and
-        `runs`.
+    def measure(self, action: Callable[[], object]) -> dict[str, float]:
+        """Call `action`, and return these values.
 
         `seconds`: wall time. `master`, `others` (their mean), `workstation`: CPU seconds. `outside`: the mean number
         of cores that were busy with anything else, which includes the lab's stand-ins.
         """
-        samples = []
-        for _ in range(runs):
-            time.sleep(pause)
-            samples.append(self._sample(action))
-        return medians(samples)
-
-    def memory(self, node: str) -> dict[str, int]:
-        """Return the proportional set size in MiB of each of DAEMONS on a node."""
-        kilobytes = dict.fromkeys(DAEMONS, 0)
-        for size, process in re.findall(r"^(\d+) kB (.*)", self.on(node, PROCESSES), re.MULTILINE):
-            if daemon := next((name for name in DAEMONS if name in process), None):
-                kilobytes[daemon] += int(size)
-        return {daemon: round(size / 1024) for daemon, size in kilobytes.items()}
-
-    def _sample(self, action: Callable[[], object]) -> dict[str, float]:
         nodes_before = self._nodes_cpu()
         host_before, own_before, started = _host_cpu(), _own_cpu(), time.monotonic()
         action()
@@ -135,7 +101,7 @@ class Meter:
         return {
             "seconds": seconds,
             "master": master,
-            "others": statistics.mean(others or [0]),
+            "others": statistics.mean(others),
             "workstation": own,
             "outside": max(0, host - own - master - sum(others)) / seconds,
         }
@@ -157,12 +123,6 @@ def temporary_lab(lab: Lab) -> Iterator[Meter]:
         yield Meter(lifecycle.up(client, lab, lambda line: None))
     finally:
         lifecycle.down(client, lab.name)
-
-
-def medians(samples: list[dict[str, float]]) -> dict[str, float]:
-    """Return the median of each value of some measurements, and their number as `runs`."""
-    result = {key: round(statistics.median(sample[key] for sample in samples), 3) for key in samples[0]}
-    return result | {"runs": len(samples)}
 
 
 def _host_cpu() -> float:

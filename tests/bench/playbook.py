@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 from pathlib import Path
 
 from rpiomega import site
-from rpiomega_lab.engine import LabError
 from tests.bench.meter import Meter
 
 ANSIBLE = Path(__file__).with_name("ansible")
@@ -31,14 +29,9 @@ class Playbook:
         }
         meter.run([*self._command, "--syntax-check"], **self._environment)  # compiles Ansible's bytecode
 
-    def run(self) -> list[tuple[float, str]]:
+    def run(self) -> None:
         """Run the playbook; see `Meter.run`."""
-        return self._meter.run(self._command, **self._environment)
-
-    def run_without_changes(self) -> None:
-        """Run the playbook, and raise LabError if it changes anything."""
-        if any(re.search(r"changed=[1-9]", line) for _, line in self.run()):
-            raise LabError("the playbook is not idempotent", f"see {self._meter.log}")
+        self._meter.run(self._command, **self._environment)
 
 
 def _inventory(meter: Meter) -> dict:

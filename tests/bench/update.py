@@ -7,7 +7,6 @@ import json
 import shlex
 from collections.abc import Callable
 from statistics import median
-from typing import TYPE_CHECKING
 
 import yaml
 
@@ -16,24 +15,20 @@ from rpiomega_lab import usb_disk
 from tests.bench.meter import Meter
 from tests.lab import ledger
 
-if TYPE_CHECKING:
-    from tests.bench.sections import Section
-
 APP = "updated"
 NODE, DISK_NODE = "rpiomega-3", "rpiomega-2"
 PORT = 8320
 RUNS = 3
 PLAIN_FILE = "/tmp/plain-update.json"
-FILES = "for number in $(seq 500); do head -c 1000000 /dev/urandom > /data/photo$number; done"
 # The worst case: each write changes the one large file, so all of it is read again after the stop.
-DATABASE = """rm /data/photo*; python3 -c "import sqlite3
+DATABASE = """python3 -c "import sqlite3
 sqlite3.connect('/data/ledger.db', 60).execute('CREATE TABLE photos AS SELECT randomblob(500000000)')" """
 
 
-def update(meter: Meter, section: Section) -> None:
-    """Measure for how long an update keeps an app from taking writes. The backup disk is on another node."""
-    _set_up(meter)
-    values = section.data.setdefault("values", {})
+def measure(meter: Meter) -> dict[str, float]:
+    """Return for how many seconds an update keeps an app from taking writes. The backup disk is on another node."""
+    _enable_backups(meter)
+    values = {}
     repository = ledger.Repository(meter.lab, APP)
     web = {"image": repository.image, "init": True, "ports": [f"{PORT}:8000"], "volumes": ["data:/data"]}
     project = json.dumps({"name": APP, "services": {"web": web}, "volumes": {"data": {}}})
@@ -50,16 +45,14 @@ def update(meter: Meter, section: Section) -> None:
     file.write_text(project)
     meter.rpiomega("deploy", str(file), "--node", NODE)
     try:
-        for name, script in (("files", FILES), ("database", DATABASE)):
-            meter.on(NODE, f"docker exec {APP}-web-1 sh -c {shlex.quote(script)} && sync")
-            values[name] = _downtime(repository, lambda: meter.rpiomega("update", APP))
+        meter.on(NODE, f"docker exec {APP}-web-1 sh -c {shlex.quote(DATABASE)} && sync")
+        values["database"] = _downtime(repository, lambda: meter.rpiomega("update", APP))
     finally:
         meter.rpiomega("rm", APP, "--volumes", "--yes")
+    return values
 
 
-def _set_up(meter: Meter) -> None:
-    if not meter.on(meter.master, "command -v salt || true"):
-        meter.rpiomega("up")
+def _enable_backups(meter: Meter) -> None:
     if "disk" not in yaml.safe_load(meter.lab.site_file.read_text())["rpiomega"].get("backup", {}):
         usb_disk.attach(meter.lab, DISK_NODE)
         meter.rpiomega("backup", "init", "--disk", f"{DISK_NODE}:{usb_disk.MOUNT_POINT}")

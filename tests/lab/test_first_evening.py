@@ -1,4 +1,4 @@
-"""Runs the commands of docs/tutorial.md on blank boards. `make bench ONLY=evening` times them on slow ones.
+"""Runs the commands of docs/tutorial.md on blank boards. `make bench ONLY=evening` times them.
 
 Options stand in for the answers that an owner types. The site file also gets the addresses of the lab's stand-ins.
 """

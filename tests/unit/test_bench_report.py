@@ -1,48 +1,67 @@
-"""The report of `make bench`: goals are evaluated in the right direction, and missing results are never a success."""
+"""`make bench` without labs: goals are evaluated in the right direction, and missing results are never a success."""
 
+import contextlib
 import json
 
+from click.testing import CliRunner
+
+from tests.bench import __main__ as bench
 from tests.bench import report
 
+RECORDED = json.loads(report.RESULTS.read_text())
 
-def section(**seconds):
-    times = {name: dict.fromkeys(report.COLUMNS, number) for name, number in seconds.items()}
-    return {"run": 1, "date": "2026-01-01", "commit": "abc", "host": "2 cores", "failed": [], "times": times}
+
+def section(**values):
+    return {"date": "2026-01-01", "commit": "abc", "host": "2 cores", "values": values}
 
 
 def verdicts(results):
-    return [row.split("|")[-2].strip(" *") for row in report.goals_table(results).splitlines()[2:]]
+    """Return the verdicts of the goals that have one, in their order."""
+    cells = [row.split("|")[-2].strip(" *") for row in report.goals_table(results).splitlines()[2:]]
+    return list(filter(None, cells))
 
 
 def test_goals_are_met_missed_or_not_measured():
-    results = {
-        "cluster": section(setup=101, apply=2.1, **{"salt apply": 2, "ansible setup": 100, "ansible apply": 10}),
-        "slow": section(setup=899),
-    }
-    assert verdicts(results)[:5] == ["no", "yes", "no", "", "yes"]
-    assert not any(verdicts(results)[5:])
+    assert verdicts({}) == []
+    assert verdicts({"evening": section(init=1, **{"up --reboot": 180})}) == ["yes", "no"]
+    assert verdicts({"setup": section(ansible={"seconds": 100}, rpiomega={"seconds": 91})}) == ["no"]
+    assert verdicts({"requests": section(failed=0), "power": section(returned=19)}) == ["yes", "no"]
+    assert verdicts({"requests": section(failed=1), "power": section(returned=20)}) == ["no", "yes"]
 
 
-def test_a_ratio_of_two_runs_has_no_verdict():
-    results = {"cluster": section(setup=100), "scale": section(setup=110)}
-    assert verdicts(results)[5:7] == ["yes", "yes"]
-    results["cluster"]["run"] = 2
-    assert set(verdicts(results)) == {""}
+def test_sections_share_one_cluster_and_a_failed_one_has_no_verdict(tmp_path, monkeypatch):
+    events = []
 
+    @contextlib.contextmanager
+    def cluster():
+        events.append("cluster")
+        yield None
+        events.append("removed")
 
-def test_ps_has_half_a_second_extra_and_one_failed_request_misses_the_goal():
-    apps = section(deploy=16, ps=0.75, **{"stack deploy": 10, "service ls": 0.2})
-    apps["requests"] = {"redeploy": {"failed": 0}, "maintenance": {"failed": 1}}
-    assert list(filter(None, verdicts({"apps": apps}))) == ["no", "yes", "yes", "no"]
+    def stand_in(name):
+        def measure(*_):
+            events.append(name)
+            if name == "requests":
+                raise OSError("no answer")
+            return RECORDED.get(name, section(up=1))["values"]
 
+        return measure
 
-def test_a_failed_section_is_named_and_has_no_verdict_or_plot():
-    results = {"cluster": section() | {"failed": ["the measurement"]}}
-    assert set(verdicts(results)) == {""}
-    assert report.plots(results) == {}
-    assert "the measurement" in report.markdown(results)
+    monkeypatch.delenv("RPIOMEGA_LAB", raising=False)
+    monkeypatch.setattr(bench, "cluster", cluster)
+    monkeypatch.setattr(bench.evening, "measure", stand_in("evening"))
+    monkeypatch.setattr(bench.setup_time, "measure", stand_in("setup"))
+    monkeypatch.setattr(bench, "ON_ONE_CLUSTER", {name: stand_in(name) for name in bench.ON_ONE_CLUSTER})
+    done = CliRunner().invoke(bench.main, ["--output", str(tmp_path)])
+
+    assert events == ["evening", "cluster", *bench.ON_ONE_CLUSTER, "removed", "setup"]
+    assert done.exit_code == 1
+    results = json.loads((tmp_path / "results.json").read_text())
+    assert [name for name, result in results.items() if not result["values"]] == ["requests"]
+    assert len(verdicts(results)) == len(report.goals(results)) - 1
+    assert "`requests` (**failed**)" in (tmp_path / report.PAGE.name).read_text()
 
 
 def test_the_page_matches_the_committed_results():
     page = report.PAGE.read_text()
-    assert report.updated_page(json.loads(report.RESULTS.read_text()), page) == page
+    assert report.updated_page(RECORDED, page) == page
