@@ -1,6 +1,8 @@
 """Which port of an unchanged file gets a name, and when the owner is asked."""
 
+import functools
 import io
+import ipaddress
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -15,6 +17,7 @@ from rpiomega.actions.deploy.name_search import PortSearch
 from rpiomega.apps import names
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput, Refused
+from rpiomega.site.firewall import Firewall
 
 PAGE = WebPort("web", 3000)
 API = WebPort("web", 9090, is_page=False)
@@ -69,6 +72,46 @@ def test_a_port_that_the_file_keeps_private_needs_consent(search, service):
     assert not search(plan(service), [PAGE], typed="y", yes=True).web_port
     assert search(plan(service), [PAGE], typed="y").web_port == PAGE
     assert search(plan(service, "shop"), [PAGE]).web_port == PAGE
+
+
+LAN = "192.168.1.0/24"
+ANYWHERE = "0.0.0.0/0"
+
+
+def restriction(allow, **settings):
+    return functools.partial(Firewall(allow=allow, **settings).is_stricter_than_ingress, lan=ipaddress.ip_network(LAN))
+
+
+@pytest.mark.parametrize(
+    ("allow", "service", "needs_consent"),
+    [
+        ({"8080/tcp": []}, publishing("8080:3000"), True),
+        ({"8080/tcp": ["192.168.1.20"]}, publishing("8080:3000"), True),
+        ({"8080/tcp": [LAN, "::/0"]}, publishing("8080:3000"), True),  # the ingress also serves a VPN
+        ({"8080/tcp": []}, publishing("8079-8081:3000"), True),
+        ({"3000/tcp": []}, {"network_mode": "host"}, True),
+        ({"default": [], "443/tcp": [LAN]}, publishing("8080:3000"), True),
+        ({"default": [], "443/tcp": [LAN]}, publishing(":3000"), True),
+        ({"default": [], "443/tcp": [LAN]}, publishing("80:3000", "81:3000"), False),
+        ({"3000/tcp": [], "8080/udp": []}, publishing("8080:3000"), False),
+        ({"8080/tcp": [ANYWHERE]}, publishing("8080:3000"), False),
+        ({"8080/tcp": [LAN], "443/tcp": [LAN]}, publishing("8080:3000"), False),
+        ({"default": ["192.168.1.20"]}, publishing("8080:3000"), False),
+        ({"default": [LAN], "443/tcp": [ANYWHERE]}, publishing("8080:3000"), False),
+    ],
+)
+def test_a_name_gets_around_the_firewall_only_with_consent(search, allow, service, needs_consent):
+    name_plan = plan(service, is_restricted=restriction(allow))
+    assert search(name_plan, [PAGE], yes=True).web_port == (None if needs_consent else PAGE)
+    assert search(plan(service, "shop:3000", is_restricted=restriction(allow)), [PAGE]).web_port == PAGE
+    assert search(plan(service, is_restricted=restriction(allow, enabled=False)), [PAGE]).web_port == PAGE
+
+
+def test_a_stack_must_name_a_restricted_port():
+    facts = {"is_stack": True, "is_restricted": restriction({"8080/tcp": []})}
+    with pytest.raises(BadInput):
+        plan(publishing("8080:3000"), "shop", **facts)
+    assert plan(publishing("8080:3000"), "shop:8080", **facts).port.port == 3000
 
 
 def test_a_name_alone_does_not_open_a_private_port_beside_a_published_one(search):

@@ -8,6 +8,8 @@ from typing import Any
 
 from rpiomega import revision
 from rpiomega.actions import states
+from rpiomega.actions.deploy import records
+from rpiomega.apps.names import restricted_ports, restriction_of
 from rpiomega.errors import Refused, about_node
 from rpiomega.health.finding import up_hint
 from rpiomega.node.steps.master import Master
@@ -189,9 +191,22 @@ class Apply:
         warn_about_pool(self.session, membership)
         self._served = settings(membership.site)
         self._revocations = admins.new_revocations(self.site, membership.site)
+        self._warn_about_names()
         for name in self.site.cloud_nodes:
             if name in membership.accepted and name not in self.site.nodes:
                 self.session.say(f"{name}: skipped, because it has no instance; clear it: rpiomega cloud down {name}")
+
+    def _warn_about_names(self) -> None:
+        """After an edit of `firewall.allow`, name the apps that the ingress serves in spite of it."""
+        if not (self._served and self.site.ingress.address and self.site.firewall.allow):
+            return
+        if not changed_keys(self._served, _local_settings(self.session), ["firewall.*"]):
+            return
+        is_restricted = restriction_of(self.site)
+        for name, record in records.read(self.session).items():
+            if ports := restricted_ports(record, is_restricted):
+                cause = f"firewall.allow restricts port {ports[0]}, but the ingress serves it under the name of {name}"
+                self.session.warn(f"warning: {cause}; to end that, deploy {name} with `--ingress none`")
 
     def _connect(self, row: Row) -> Node:
         row.start("ssh")

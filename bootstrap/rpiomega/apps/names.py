@@ -7,11 +7,14 @@ Most files say only which ports they publish. Which of those speaks HTTP shows o
 from __future__ import annotations
 
 import copy
-from collections.abc import Mapping
+import functools
+import ipaddress
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.apps.naming import host_name
+from omega.apps.record_store import DeploymentRecord
 from omega.apps.version import WebPort
 from omega.apps.web_ports import ANY_PORT
 from omega.core import routes
@@ -19,10 +22,24 @@ from omega.core.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS
 from rpiomega.apps import ingress
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput
+from rpiomega.site import Site
 
 NONE = "none"  # `--ingress none`
 INGRESS_PORTS = (80, 443)
 ALL_ADDRESSES = ("", "0.0.0.0", "::")
+
+# Takes a TCP port of a node, or 0 for one that Docker chooses. Returns whether a name would get around the firewall.
+Restriction = Callable[[int], bool]
+
+
+def restriction_of(site: Site) -> Restriction:
+    """Return the Restriction of a site's `firewall.allow`."""
+    lan = ipaddress.IPv4Network(f"{site.master.address}/{site.network.prefix}", strict=False)
+    return functools.partial(site.firewall.is_stricter_than_ingress, lan=lan)
+
+
+def _unrestricted(_port: int) -> bool:
+    return False
 
 
 @dataclass(frozen=True)
@@ -52,7 +69,7 @@ class Candidate:
 
     :param port: in the container, or ANY_PORT
     :param published: on the node; 0 if the file names none
-    :param is_private: the file keeps it from the LAN, so a name needs the owner's consent
+    :param is_private: the file or the firewall keeps it from the LAN, so a name needs the owner's consent
     """
 
     service: str
@@ -63,6 +80,12 @@ class Candidate:
     def covers(self, found: WebPort) -> bool:
         """Return whether a port of the running app is this one."""
         return self.service == found.service and self.port in (ANY_PORT, found.port)
+
+    def as_found(self, found: WebPort, is_restricted: Restriction) -> Candidate:
+        """Return the candidate for a port that it `covers`. On the host network, that is a port of the node."""
+        if self.port == ANY_PORT and is_restricted(found.port):
+            return replace(self, is_private=True)
+        return self
 
 
 @dataclass(frozen=True)
@@ -81,6 +104,7 @@ class NameFacts:
     domain: str = ""
     is_stack: bool = False
     keeps_ingress_ports: bool = False
+    is_restricted: Restriction = _unrestricted
 
 
 @dataclass(frozen=True)
@@ -92,6 +116,7 @@ class NamePlan:
     :param candidates: otherwise those to probe; none if the project needs no name
     :param is_required: the deployment fails if none of them speaks HTTP
     :param option: to remember once one of them has the name
+    :param is_restricted: for the ports on the host network, which only the probe finds
     """
 
     project: Project
@@ -100,13 +125,14 @@ class NamePlan:
     candidates: list[Candidate] = field(default_factory=list)
     is_required: bool = False
     option: NameOption = NameOption()
+    is_restricted: Restriction = _unrestricted
 
 
 def plan_name(project: Project, facts: NameFacts) -> NamePlan:
     """Return how a project gets its name, in a site with an ingress. Raise BadInput if it needs one, and cannot."""
     option = facts.option
     name = option.name or host_name(project.name)
-    candidates = _candidates(project, option)
+    candidates = _candidates(project, facts)
     displaced = []  # without a name, nothing would reach these
     if not facts.keeps_ingress_ports:
         unrouted = [item for item in candidates if not ingress.is_routed(project, item.service)]
@@ -137,12 +163,12 @@ def _plan_route(
         return NamePlan(_with_note(project, f"{cause}; {hint}"))
 
     if port := _known_port(facts, candidates, displaced):
-        if all(item.is_private for item in candidates if item.covers(port)):
-            note = f"the file keeps port {port.port} from your network, but https://{name}.local serves it"
+        if all(item.as_found(port, facts.is_restricted).is_private for item in candidates if item.covers(port)):
+            note = f"the file or firewall.allow restricts port {port.port}, but https://{name}.local serves it"
             project = _with_note(project, f"{note}; `--ingress {NONE}` ends that")
         return NamePlan(with_route(project, name, port), name, port)
     if candidates and not facts.is_stack:
-        return NamePlan(project, name, candidates=candidates, is_required=is_required, option=facts.option)
+        return NamePlan(project, name, None, candidates, is_required, facts.option, facts.is_restricted)
     if is_required:
         hint = f"add `--ingress {name}:PORT` or `--ingress {NONE}`; or in its service, {routes.HINT}"
         raise BadInput(f"cannot tell which port of {project.name} gets the name {name}.local", hint)
@@ -192,10 +218,11 @@ def _known_port(facts: NameFacts, candidates: list[Candidate], displaced: list[C
     return WebPort(chosen.service, chosen.port, "https" if is_https else "http")
 
 
-def _candidates(project: Project, option: NameOption) -> list[Candidate]:
+def _candidates(project: Project, facts: NameFacts) -> list[Candidate]:
     """Return the ports that the name could lead to, the likeliest first."""
+    option = facts.option
     services = {key: service for key, service in project.services.items() if ingress.is_reachable(service)}
-    offered = _offered(services)
+    offered = _offered(services, facts)
     if option.port:
         candidates = [item for item in offered if item.published == option.port]
         candidates = candidates or [item for item in offered if item.port == option.port]
@@ -206,19 +233,45 @@ def _candidates(project: Project, option: NameOption) -> list[Candidate]:
     return candidates or [Candidate(key, ANY_PORT, is_private=True) for key in services]
 
 
-def _offered(services: Mapping[str, dict[str, Any]]) -> list[Candidate]:
-    offered = [candidate for key, service in services.items() for candidate in _offered_by(key, service)]
+def _offered(services: Mapping[str, dict[str, Any]], facts: NameFacts) -> list[Candidate]:
+    offered = [candidate for key, service in services.items() for candidate in _offered_by(key, service, facts)]
     backends = {key for service in services.values() for key in service.get("depends_on", {})}
     return sorted(offered, key=lambda item: (item.published not in INGRESS_PORTS, item.service in backends))
 
 
-def _offered_by(key: str, service: dict[str, Any]) -> list[Candidate]:
+def _offered_by(key: str, service: dict[str, Any], facts: NameFacts) -> list[Candidate]:
     if service.get("network_mode") == "host":
         return [Candidate(key, ANY_PORT)]
-    return [
-        Candidate(key, port["target"], _published(port), is_private=port.get("host_ip", "") not in ALL_ADDRESSES)
-        for port in _tcp_ports(service)
-    ]
+    return [Candidate(key, port["target"], _published(port), _is_private(port, facts)) for port in _tcp_ports(service)]
+
+
+def _is_private(port: dict[str, Any], facts: NameFacts) -> bool:
+    if port.get("host_ip", "") not in ALL_ADDRESSES:
+        return True
+    if _published(port) in INGRESS_PORTS and not facts.keeps_ingress_ports:  # the name replaces it
+        return False
+    return any(map(facts.is_restricted, _node_ports(port)))
+
+
+def _node_ports(port: dict[str, Any]) -> range:
+    """Return the ports of a node from which Docker takes one for an entry of `ports`; only 0 if it may take any."""
+    first, _, last = str(port.get("published") or 0).partition("-")
+    if not first.isdigit() or not (last or first).isdigit():  # Docker refuses it
+        return range(1)
+    return range(int(first), min(int(last or first), 65535) + 1)
+
+
+def restricted_ports(record: DeploymentRecord, is_restricted: Restriction) -> list[int]:
+    """Return the restricted ports of a node that a deployment also serves under the name that `deploy` has given it."""
+    if not record.web_port:
+        return []
+    services = record.version.services if record.version else record.compose["services"]
+    service = services.get(record.web_port.service, {})
+    ports = [record.web_port.port] if service.get("network_mode") == "host" else []
+    for port in _tcp_ports(service):
+        if port["target"] == record.web_port.port:
+            ports += _node_ports(port)
+    return [port for port in ports if port and is_restricted(port)]
 
 
 def _without_ingress_ports(project: Project) -> Project:

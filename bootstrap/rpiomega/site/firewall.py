@@ -14,6 +14,7 @@ CLUSTER_PORTS = {
     *(f"{port}/tcp" for port in (2377, 4505, 4506, 7946, 8300, 8301, 8302)),
     *(f"{port}/udp" for port in (4789, 7946, 8301, 8302)),
 }
+INGRESS_PORT = "443/tcp"
 
 
 class Firewall(Section):
@@ -37,6 +38,26 @@ class Firewall(Section):
         """
         networks = self.allow.get(port, self.allow.get("default"))
         return networks is None or self.trusts(address) or _within(address, [*networks, "127.0.0.0/8", "::1"])
+
+    def is_stricter_than_ingress(self, port: int, lan: ipaddress.IPv4Network) -> bool:
+        """Return whether a TCP port refuses IPv4 clients that a route of the ingress would serve.
+
+        :param lan: the home network. A `default` that admits it says nothing about a single port, so it does not count
+        """
+        key = f"{port}/tcp"
+        if not self.enabled:
+            return False
+        clients = self._sources(INGRESS_PORT)
+        if key not in self.allow:
+            clients = [lan if lan.subnet_of(network) else network for network in clients if network.overlaps(lan)]
+        admitted = self._sources(key)
+        return not all(any(network.subnet_of(source) for source in admitted) for network in clients)
+
+    def _sources(self, port: str) -> list[ipaddress.IPv4Network]:
+        """Return the IPv4 networks that may connect to a port such as ``22/tcp``, besides the nodes."""
+        networks = [*self.allow.get(port, self.allow.get("default", ["0.0.0.0/0"])), *self.trusted]
+        ipv4 = [ipaddress.IPv4Network(network, strict=False) for network in networks if ":" not in network]
+        return list(ipaddress.collapse_addresses(ipv4))
 
     def warnings(self) -> Iterator[str]:
         """Yield ``key.path: message`` for each entry that defeats the firewall or has no effect."""

@@ -31,7 +31,7 @@ class _Choice:
     def __str__(self) -> str:
         traits = [self.found.scheme.upper(), "a page" if self.found.is_page else "no page"]
         if self.candidate.is_private:
-            traits.append("the file keeps it from your network")
+            traits.append("restricted by the file or by firewall.allow")
         return f"port {self.number} of {self.found.service} ({', '.join(traits)})"
 
 
@@ -112,7 +112,7 @@ class PortSearch:
         for candidate in self.plan.candidates:
             for found in sorted(answer, key=lambda item: item.port):
                 if candidate.covers(found) and 0 < found.port < 65536:  # the node may lie
-                    choices.append(_Choice(found, candidate))
+                    choices.append(_Choice(found, candidate.as_found(found, self.plan.is_restricted)))
         choices.sort(key=lambda choice: not choice.found.is_page)
 
         distinct: dict[tuple[str, int], _Choice] = {}

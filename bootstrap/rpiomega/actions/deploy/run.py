@@ -213,6 +213,7 @@ def _plan_name(
         domain=site.ingress.domain,
         is_stack=kind == STACK,
         keeps_ingress_ports=avoids_managers and option.name in ("", names.NONE),
+        is_restricted=names.restriction_of(site),
     )
     return names.plan_name(project, facts)
 
