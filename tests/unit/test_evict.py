@@ -1,6 +1,7 @@
 """`rpiomega remove --compromised`: the order of the phases, resuming, the report, and the nodes' side of a rotation."""
 
 import json
+import re
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -10,11 +11,13 @@ from fake_node import FakeNode
 
 from omega.apps.replicas import PoolState, ReplicaState
 from omega.consul import discovery
+from omega.core import layout
 from omega.secrets.store import Store
 from omega.swarm import removal
 from omega.swarm.api import Node, SwarmError
 from omega.swarm.record import Membership as Published
 from rpiomega.actions import replication
+from rpiomega.actions.replace.run import Replacement, ReplaceRequest
 from rpiomega.cloud import driver
 from rpiomega.cloud.driver import CloudError, Instance
 from rpiomega.commands import cli
@@ -22,9 +25,11 @@ from rpiomega.errors import CallError
 from rpiomega.node.steps.eviction import BlockNode, ReadEviction, WriteEviction
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
+from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership, ReadMembership
 from rpiomega.node.steps.services import IsManager
 from rpiomega.remote import reach
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
 from rpiomega.site import load
 from rpiomega.site.document import comment_out
@@ -167,6 +172,37 @@ def test_who_had_the_dashboards_password_and_the_secrets_of_the_alerts(cluster, 
     cluster.served = site_file.read_text().replace("{alerts:", f"{{node: {monitor}, alerts:")
     output = evict(site_file, "--yes").output.partition("secret pw")[2]
     assert [path in output for path in ("dashboard.password", "secrets/monitoring")] == had
+
+
+DOMAIN = "  ingress: {address: 192.168.1.20, domain: example.org, acme: {provider: desec, email: a@example.org}}\n"
+
+
+def stolen_masters_report(site_file, *names):
+    session = Session()
+    session.site = load(site_file)
+    files = [MasterFile(f"{layout.SECRETS}/{name}", "file") for name in names]
+    files += [MasterFile(f"{layout.SECRETS}/consul", "folder"), MasterFile("/etc/salt/minion.d/a.conf", "file")]
+    report = Replacement(session, ReplaceRequest("m", compromised=True), files).eviction.report()
+    return set(re.findall(rf"{layout.SECRETS}/([^\s,]+)", " ".join(report)))
+
+
+def test_each_secret_of_a_stolen_master_is_named_unless_it_is_replaced(site_file):
+    replaced = ["consul/ca-key.pem", "backup/recovery", "local-ca/key.pem", "evicted.w", ".lock"]
+    others = ["acme/duckdns", "b2/unused.key", "future/token", "future.password"]
+    assert stolen_masters_report(site_file, *replaced, *others) == {*others, "b2/photos.key"}
+
+
+def test_the_dns_token_is_named_even_if_the_archive_is_older(site_file):
+    site_file.write_text(SITE + DOMAIN)
+    assert {"acme/desec", "certificates/example.org.pem"} <= stolen_masters_report(site_file)
+
+
+def test_a_manager_had_the_domains_key_but_not_the_dns_token(cluster, site_file):
+    cluster.served = SITE.replace("[worker]", "[manager]") + DOMAIN
+    site_file.write_text(cluster.served)
+    output = evict(site_file, "--yes").output
+    assert "certificates/example.org.pem" in output
+    assert "acme/desec" not in output
 
 
 @pytest.mark.parametrize("function", ["rpiomega.revoke", "swarm.evict", "rpiomega.rotate_consul"])

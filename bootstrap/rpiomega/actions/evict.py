@@ -7,10 +7,12 @@ for the worker token. Every phase can be repeated, so the same command resumes a
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import fnmatch
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 
-from omega.core import layout
+from omega.core import built_images, layout, wireguard
+from omega.core.service_data import within
 from rpiomega.actions import cloud, replication, states
 from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.managers import connect_manager
@@ -32,6 +34,24 @@ from rpiomega.site.document import TOP, comment_out, with_values
 from rpiomega.site.load import parse
 
 GUIDE = "`rpiomega help stolen-board`"
+# The files in layout.SECRETS that need nothing from the owner after a theft of the master. All others are reported.
+HANDLED_FILES = (
+    # rpiomega replaces these. The registry keeps its pull password, and admits only the nodes.
+    *("backup/*", "consul/*", f"{layout.LOCAL_CA}/*", "registry/*"),
+    # These have no secret.
+    *(".lock", "*/.lock", "certificates/*.json", f"{wireguard.RECORDS}/*", built_images.ENABLED),
+    layout.EVICTED.format("*"),
+)
+# What the entries of layout.SECRETS are to the owner.
+DESCRIPTIONS = {
+    "acme": "the token of your DNS provider",
+    "b2": "the B2 keys",
+    "certificates": "the key of your domain's certificate",
+    "lego": "the ACME account",
+    "monitoring": "the secrets of the alerts",
+    "stacks": "the passwords of the apps and stacks",
+    layout.DASHBOARD_PASSWORD: "the dashboard's password",
+}
 
 
 def evict(
@@ -67,12 +87,17 @@ class Eviction:
         self.problems: list[str] = []
         self._unreachable: set[str] = set()
         self._new_site_text = ""
+        self._master_files: Collection[str] = ()
 
     @classmethod
-    def of_master(cls, session: Session) -> Eviction:
-        """Return the eviction of the master's old board. Run its `rotation_phases` once the new board works."""
+    def of_master(cls, session: Session, files: Collection[str]) -> Eviction:
+        """Return the eviction of the master's old board. Run its `rotation_phases` once the new board works.
+
+        :param files: the paths of the files in its archive or backup
+        """
         eviction = cls(session, session.site.master.name)
         eviction.record = first_record(session.site, eviction.name)
+        eviction._master_files = files
         return eviction
 
     def phases(self) -> list[Phase]:
@@ -118,15 +143,11 @@ class Eviction:
         exposed += [f"possibly Docker {item}: the swarm keeps only recent tasks" for item in exposure.others]
         if exposure.services:
             exposed.append(f"passwords in the settings and data of these services: {', '.join(exposure.services)}")
-        exposed += [f"the B2 key in {file} (b2.credentials)" for file in self.record.b2_files]
+        exposed += describe_secrets(self._secret_files())
         if site.network.wifi:
             exposed.append("the Wi-Fi password")
         if site.backup.ping:
             exposed.append("the URL in backup.ping")
-        if self.record.manager and site.ingress.address:
-            exposed.append(f"the password in {layout.SECRETS}/{layout.DASHBOARD_PASSWORD} on the master")
-        if (self.record.manager or self.record.monitor) and site.monitoring.receivers:
-            exposed.append(f"the secrets in {layout.SECRETS}/monitoring, if it was the monitoring node or its deputy")
         exposed += [
             "registry logins: any `docker login` on the board, and those of stacks with `with_registry_auth`",
             "the board's login password, and any keys or passwords that you stored on it",
@@ -136,6 +157,25 @@ class Eviction:
             lines.append(f"These services are down, because {self.name} had the only copy of their data:")
             lines += [f"  {service}: {data}" for service, data in exposure.data.items()]
         return lines
+
+    def _secret_files(self) -> Iterator[str]:
+        """Yield the files below layout.SECRETS whose content the node had, or may have had."""
+        site = self.session.site
+        for path in self._master_files:
+            if within(path, layout.SECRETS):
+                yield path.removeprefix(f"{layout.SECRETS}/")
+        # From the site, also for the master: its archive may be older than a secret.
+        for file in self.record.b2_files:
+            yield f"b2/{file}"
+        if self.record.manager or self.record.monitor:
+            for file in site.monitoring.secret_files.values():
+                yield f"monitoring/{file}"
+        if self.record.manager and site.ingress.address:
+            yield layout.DASHBOARD_PASSWORD
+        if self.record.manager and site.ingress.acme.provider:
+            yield f"certificates/{site.ingress.domain}.pem"
+            if self.name == site.master.name:
+                yield f"acme/{site.ingress.acme.provider}"
 
     def next_steps(self) -> list[str]:
         """Return the commands that the user must run after the eviction, one per line."""
@@ -289,6 +329,24 @@ class Eviction:
         errors = self.session.run(names, apply, all_at_once=True).errors
         self.problems += [f"{name}: {', '.join(sls)} not applied: {error.message}" for name, error in errors.items()]
         return not (errors or self._unreachable)
+
+
+def describe_secrets(files: Iterable[str]) -> list[str]:
+    """Return a line for each entry of layout.SECRETS that has one of these files, unless it is in HANDLED_FILES.
+
+    :param files: relative to layout.SECRETS
+    """
+    entries: dict[str, list[str]] = {}
+    for file in sorted(set(files)):
+        if not any(fnmatch.fnmatchcase(file, pattern) for pattern in HANDLED_FILES):
+            entries.setdefault(file.partition("/")[0], []).append(file)
+    lines = []
+    for entry, found in entries.items():
+        description = DESCRIPTIONS.get(entry, "the secrets")
+        shown = [entry] if entry in ("lego", "stacks") else found  # their files mean nothing to the owner
+        paths = ", ".join(f"{layout.SECRETS}/{file}" for file in shown)
+        lines.append(f"{description}, on the master in {paths}")
+    return lines
 
 
 def first_record(site: Site, name: str) -> EvictionRecord:

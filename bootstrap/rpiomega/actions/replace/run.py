@@ -152,7 +152,8 @@ class Replacement:
         self.removal = Removal(session, RemovalRequest(self.name, replace=True))
         self.keys = KeyRevocation(session, [self.name], request.admin_key, stolen_master=request.compromised)
         self.resumed = False
-        self.eviction = Eviction.of_master(session) if request.compromised else None
+        paths = [item.path for item in files if item.kind != "folder"]
+        self.eviction = Eviction.of_master(session, paths) if request.compromised else None
 
     def phases(self) -> list[AnyPhase]:
         """Return the phases. The node joins the swarm in "Apply the states", so all data is restored before that."""
