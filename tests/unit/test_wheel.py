@@ -1,5 +1,6 @@
 """The package as `pip install` installs it: in a separate environment, without a checkout."""
 
+import email
 import json
 import shutil
 import socket
@@ -10,6 +11,7 @@ import commands
 import installed
 import pytest
 import yaml
+from packaging.requirements import Requirement
 
 from rpiomega import __version__, manual, revision
 from rpiomega.node import formula_tree
@@ -65,6 +67,23 @@ def test_the_wheel_has_one_package_with_all_its_files_the_formula_and_the_manual
         *(f"rpiomega/formula/{name}" for name in formula),
         *(f"rpiomega/{page.relative_to(ROOT)}" for page in ROOT.glob("docs/**/*.md")),
     }
+
+
+@pytest.mark.parametrize(
+    ("platform", "machine", "is_limited"),
+    [("darwin", "x86_64", True), ("darwin", "arm64", False), ("linux", "x86_64", False)],
+)
+def test_only_an_intel_mac_is_kept_at_its_last_wheel_of_cryptography(rpiomega, platform, machine, is_limited):
+    (wheel,) = (rpiomega.parents[2] / "wheels").iterdir()
+    metadata = email.message_from_bytes(zipfile.ZipFile(wheel).read(f"rpiomega-{__version__}.dist-info/METADATA"))
+    environment = {"sys_platform": platform, "platform_machine": machine, "extra": ""}
+    limits = [
+        requirement.specifier
+        for requirement in map(Requirement, metadata.get_all("Requires-Dist"))
+        if requirement.name == "cryptography" and (not requirement.marker or requirement.marker.evaluate(environment))
+    ]
+    assert all("48.0.1" in limit for limit in limits)
+    assert any("49.0.0" not in limit for limit in limits) == is_limited
 
 
 def test_the_master_gets_the_packaged_formula_as_a_reproducible_commit(python, tmp_path, monkeypatch):
