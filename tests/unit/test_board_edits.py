@@ -8,7 +8,7 @@ from hypothesis import strategies as some
 
 from rpiomega.node import kernel_line
 from rpiomega.node.boot_files import edit_armbian, edit_cmdline
-from rpiomega.node.kernel_line import FLAGS
+from rpiomega.node.kernel_line import MEMORY_FLAGS
 from rpiomega.node.steps.hostname import BEGIN, END, edit_hosts
 
 WORDS = some.text(some.characters(codec="ascii", min_codepoint=33, exclude_characters='"'), min_size=1, max_size=12)
@@ -33,13 +33,13 @@ def test_cmdline_gets_both_flags_on_its_first_line_and_keeps_the_rest(words, gap
     kept = [word for word in words if not word.startswith("cgroup_disable=")]
     assert line.startswith(gap.join(kept[: kept.index("--") if "--" in kept else None]))
     found = kernel_line.words(line)
-    assert [word for word in found if word not in FLAGS] == [word for word in kept if word not in FLAGS]
-    assert all(kernel_line.holds(found, flag) for flag in FLAGS)
+    assert [word for word in found if word not in MEMORY_FLAGS] == [word for word in kept if word not in MEMORY_FLAGS]
+    assert all(kernel_line.holds(found, flag) for flag in MEMORY_FLAGS)
     assert edit_cmdline(text) == text
 
 
 def test_cmdline_flags_are_added_once_and_understood_in_lists():
-    assert edit_cmdline("root=a") == f"root=a {' '.join(FLAGS)}\n"
+    assert edit_cmdline("root=a") == f"root=a {' '.join(MEMORY_FLAGS)}\n"
     assert edit_cmdline("cgroup_enable=cpuset,memory cgroup_memory=1").count("cgroup_enable") == 1
     assert edit_cmdline("cgroup_memory=0 cgroup_memory=1 cgroup_enable=memory").count("cgroup_memory=1") == 1
     # The last one counts for the kernel.
@@ -59,15 +59,15 @@ def test_cmdline_no_longer_switches_the_memory_cgroup_off():
 
 
 def test_cmdline_flags_do_not_become_part_of_an_unfinished_quote():
-    assert edit_cmdline('root=a note="b c') == f'root=a {" ".join(FLAGS)} note="b c\n'
+    assert edit_cmdline('root=a note="b c') == f'root=a {" ".join(MEMORY_FLAGS)} note="b c\n'
 
 
 def test_armbian_adds_to_extraargs_and_leaves_the_rest():
     old = "verbosity=1\nextraargs=net.ifnames=0\nrootdev=UUID=1\n"
     new = edit_armbian(old)
-    assert new.splitlines() == ["verbosity=1", f"extraargs=net.ifnames=0 {' '.join(FLAGS)}", "rootdev=UUID=1"]
+    assert new.splitlines() == ["verbosity=1", f"extraargs=net.ifnames=0 {' '.join(MEMORY_FLAGS)}", "rootdev=UUID=1"]
     assert edit_armbian(new) == new
-    assert edit_armbian("verbosity=1\n") == f"verbosity=1\nextraargs={' '.join(FLAGS)}\n"
+    assert edit_armbian("verbosity=1\n") == f"verbosity=1\nextraargs={' '.join(MEMORY_FLAGS)}\n"
 
 
 HOSTS = some.lists(

@@ -8,11 +8,11 @@ import pytest
 from rpiomega.node import boot_files
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.kernel_line import FLAGS
+from rpiomega.node.kernel_line import MEMORY_FLAGS
 from rpiomega.node.steps.cmdline import Cmdline
 
 LINE = "console=serial0,115200 console=tty1 root=PARTUUID=deadbeef-02 rootfstype=ext4 rootwait"
-WITH = f"{LINE} {' '.join(FLAGS)}"
+WITH = f"{LINE} {' '.join(MEMORY_FLAGS)}"
 MODEL = "Raspberry Pi 5 Model B Rev 1.0\0"
 OFF = {"sys/fs/cgroup/cgroup.controllers": "cpu io pids\n", "proc/device-tree/model": MODEL}
 UBUNTU = "[all]\narm_64bit=1\nkernel=vmlinuz\ncmdline=cmdline.txt\nos_prefix=current/\n\n[tryboot]\nos_prefix=new/\n"
@@ -64,9 +64,9 @@ def test_only_the_first_line_of_cmdline_txt_changes_and_a_copy_is_kept(board):
         (f"\n \n{LINE}\n", f"\n \n{WITH}\n"),
         (f"{LINE}\0\0\n", f"{WITH}\0\0\n"),
         (f"\t{LINE}  \n", f"\t{WITH}  \n"),
-        (f'{LINE} a="b  c"\n', f'{LINE} a="b  c" {" ".join(FLAGS)}\n'),
-        (f"{LINE} x\x0by\x85z\u2028\n", f"{LINE} x\x0by\x85z\u2028 {' '.join(FLAGS)}\n"),
-        (f"{LINE} cgroup_disable=memory cgroup_memory=0\n", f"{LINE} cgroup_memory=0 {' '.join(FLAGS)}\n"),
+        (f'{LINE} a="b  c"\n', f'{LINE} a="b  c" {" ".join(MEMORY_FLAGS)}\n'),
+        (f"{LINE} x\x0by\x85z\u2028\n", f"{LINE} x\x0by\x85z\u2028 {' '.join(MEMORY_FLAGS)}\n"),
+        (f"{LINE} cgroup_disable=memory cgroup_memory=0\n", f"{LINE} cgroup_memory=0 {' '.join(MEMORY_FLAGS)}\n"),
         (f"{WITH}", f"{WITH}"),
     ],
 )
@@ -108,7 +108,7 @@ def test_debians_generated_cmdline_txt_gets_the_flags_with_its_source(board):
     found = board({"boot/firmware/cmdline.txt": LINE, "etc/kernel/postinst.d/z50-raspi-firmware": hook})
     assert changed(found) == {
         "/boot/firmware/cmdline.txt": f"{WITH}\n",
-        "/etc/default/raspi-extra-cmdline": f"{' '.join(FLAGS)}\n",
+        "/etc/default/raspi-extra-cmdline": f"{' '.join(MEMORY_FLAGS)}\n",
     }
 
 
@@ -131,7 +131,7 @@ ARMBIAN = [
 
 @pytest.mark.parametrize(("old", "new"), ARMBIAN)
 def test_armbian_env_has_the_flags_in_the_line_that_is_effective(old, new):
-    new = new.format(" ".join(FLAGS))
+    new = new.format(" ".join(MEMORY_FLAGS))
     assert boot_files.edit_armbian(old) == new
     assert boot_files.edit_armbian(new) == new
 
@@ -146,7 +146,7 @@ def test_armbian_env_is_edited_only_while_the_memory_cgroup_is_off(board):
 def test_another_boot_loader_is_not_edited_and_the_flags_are_named(board, path):
     step = Cmdline().on(board({path: "text\n"}))
     assert not step.check() and not step.reboot
-    assert " ".join(FLAGS) in step.notes[0]
+    assert " ".join(MEMORY_FLAGS) in step.notes[0]
 
 
 @pytest.mark.parametrize(("path", "text"), [("boot/firmware/cmdline.txt", LINE), ("boot/armbianEnv.txt", "x=1\n")])
@@ -157,4 +157,38 @@ def test_a_boot_file_that_the_boot_loader_ignores_is_named_instead_of_another_re
     assert not step.check() and step.reboot
     shutil.rmtree(found.path("/run"))  # a reboot
     assert not step.check() and not step.reboot
-    assert path in step.notes[0] and " ".join(FLAGS) in step.notes[0]
+    assert path in step.notes[0] and " ".join(MEMORY_FLAGS) in step.notes[0]
+
+
+PI_KERNEL = {
+    "proc/sys/kernel/osrelease": "6.12.47+rpt-rpi-v8\n",
+    "boot/config-6.12.47+rpt-rpi-v8": "CONFIG_PSI=y\nCONFIG_PSI_DEFAULT_DISABLED=y\n",
+    "sys/fs/cgroup/cgroup.controllers": "cpu memory\n",
+}
+
+
+@pytest.mark.parametrize(("path", "old"), [("boot/firmware/cmdline.txt", WITH), ("boot/armbianEnv.txt", "extraargs=a")])
+def test_pressure_counters_cost_one_reboot_even_if_it_does_not_help(board, path, old):
+    found = board({**PI_KERNEL, path: f"{old}\n"})
+    assert changed(found) == {f"/{path}": f"{old} psi=1\n"}
+    step = Cmdline().on(found)
+    assert not step.check()
+    assert step.reboot
+    shutil.rmtree(found.path("/run"))
+    assert not step.check()
+    assert not step.reboot
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"boot/config-6.12.47+rpt-rpi-v8": "CONFIG_PSI=y\n# CONFIG_PSI_DEFAULT_DISABLED is not set\n"},
+        {"run/systemd/container": "docker\n"},
+        {"proc/cmdline": f"{WITH} psi=0\n"},
+    ],
+    ids=["on by default", "container", "switched off by the owner"],
+)
+def test_pressure_counters_are_left_alone_where_the_flag_is_useless_or_unwanted(board, files):
+    step = Cmdline().on(board({**PI_KERNEL, "boot/firmware/cmdline.txt": WITH, **files}))
+    assert not step.check()
+    assert not step.reboot

@@ -18,6 +18,8 @@ from rpiomega.node.steps import call
 from rpiomega.node.steps.cluster import ReadClusterStatus
 from rpiomega.remote.bulk import Row
 
+CORES = 4
+
 
 class FakeNode:
     """A clock, and the kernel's counters of a node that is busy for `share` of the time until `busy_until`."""
@@ -32,6 +34,7 @@ class FakeNode:
         self.now += seconds
         busy = round(min(self.now, self.busy_until) * self.share * 1e6)
         running, throttled, cpu, storage = (busy if name == self.counter else 0 for name in timer.COUNTERS)
+        running *= CORES
         (self.folder / "cpu.stat").write_text(f"usage_usec {running}\nuser_usec 7\nthrottled_usec {throttled}\n")
         for file, total in (("cpu.pressure", cpu), ("io.pressure", storage)):
             (self.folder / file).write_text(f"some avg10=0.00 avg60=0.00 avg300=0.00 total={total}\nfull total=7\n")
@@ -47,6 +50,7 @@ class FakeNode:
 @pytest.fixture
 def node(tmp_path, monkeypatch):
     monkeypatch.setattr(timer, "CGROUP", str(tmp_path))
+    monkeypatch.setattr(os, "cpu_count", lambda: CORES)
     return FakeNode(tmp_path)
 
 
@@ -61,6 +65,11 @@ def overloaded(monkeypatch):
 def test_only_a_busy_node_extends_a_wait_and_not_forever(node, counter, share, seconds):
     node.counter, node.share = counter, share
     assert node.time_out() == pytest.approx(seconds)
+
+
+def test_an_app_that_keeps_one_core_busy_extends_no_wait(node):
+    node.share = 1 / CORES
+    assert node.time_out() == 10
 
 
 def test_the_extension_ends_when_the_node_has_become_idle(node):

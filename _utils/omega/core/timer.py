@@ -8,6 +8,7 @@ where further waiting cannot help, and is extended while the node's CPU or stora
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import Callable
@@ -17,8 +18,8 @@ MAX_EXTENSION = 5  # the longest wait, as a multiple of the timeout; some nodes 
 BUSY_SHARE = 2 / 3  # of the elapsed time
 # The root cgroup is the whole board, or the whole container of a virtual Pi; /proc would show the container's host.
 CGROUP = "/sys/fs/cgroup"
-# Counter -> (file, pattern), in microseconds (the kernel's admin-guide/cgroup-v2.rst and accounting/psi.rst). Without
-# the kernel option psi=1, a board may have only the first.
+# Counter -> (file, pattern), in microseconds (the kernel's admin-guide/cgroup-v2.rst and accounting/psi.rst). A Pi
+# has the last two only with the kernel option psi=1, which the bootstrap adds.
 COUNTERS = {
     "running": ("cpu.stat", r"usage_usec (\d+)"),
     "throttled": ("cpu.stat", r"throttled_usec (\d+)"),
@@ -59,11 +60,11 @@ class Timer:
     def _busy_seconds(self) -> float:
         now = load_counters() if self._counters else {}
         increases = [now[name] - before for name, before in self._counters.items() if name in now]
-        return min(max(increases, default=0.0), self.elapsed())  # the CPU time of several cores adds up
+        return min(max(increases, default=0.0), self.elapsed())  # the throttled time of several cores adds up
 
 
 def load_counters() -> dict[str, float]:
-    """Return those of COUNTERS that this machine has, in seconds."""
+    """Return those of COUNTERS that this machine has, in seconds. The running time is the mean of all cores."""
     counters = {}
     for name, (file, pattern) in COUNTERS.items():
         try:
@@ -72,4 +73,6 @@ def load_counters() -> dict[str, float]:
             continue
         if match:
             counters[name] = int(match[1]) / 1e6
+    if "running" in counters:
+        counters["running"] /= os.cpu_count() or 1
     return counters

@@ -15,6 +15,7 @@ from typing import Callable
 from rpiomega.node import kernel_line
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
+from rpiomega.node.kernel_line import MEMORY_FLAGS
 
 CONFIG, CMDLINE = "config.txt", "cmdline.txt"
 ARMBIAN = "/boot/armbianEnv.txt"
@@ -27,12 +28,12 @@ MOVED = "DO NOT EDIT"  # bookworm leaves this text in place of a file that has m
 class BootFile:
     """A file that contains kernel arguments.
 
-    :param edit: returns the text with the cgroup flags added, or raises StepError
+    :param edit: takes the text and the flags, and returns the text with the flags added, or raises StepError
     :param line: whether the file is the complete command line (cmdline.txt) rather than an addition to it
     """
 
     path: str
-    edit: Callable[[str], str]
+    edit: Callable[[str, tuple[str, ...]], str]
     line: bool = False
 
 
@@ -67,21 +68,21 @@ def command_lines(read: Callable[[str], str | None]) -> list[str]:
     return [path for path in dict.fromkeys(paths) if ".." not in path and read(path) is not None]
 
 
-def edit_cmdline(text: str) -> str:
+def edit_cmdline(text: str, flags: tuple[str, ...] = MEMORY_FLAGS) -> str:
     """Return a cmdline.txt with the flags in the line the firmware passes on; raise StepError if there is none."""
     if not kernel_line.split(text)[1]:
         what = "contains NUL bytes where the command line should be" if "\0" in text else "is empty"
         hint = "restore the line from /proc/cmdline or a backup next to the file, or the board will not boot"
         raise StepError(what, hint)
-    return kernel_line.edit(text, kernel_line.add)
+    return edit_extra(text, flags)
 
 
-def edit_extra(text: str) -> str:
+def edit_extra(text: str, flags: tuple[str, ...] = MEMORY_FLAGS) -> str:
     """Return /etc/default/raspi-extra-cmdline with the flags; it may be empty."""
-    return kernel_line.edit(text, kernel_line.add)
+    return kernel_line.edit(text, lambda line: kernel_line.add(line, flags))
 
 
-def edit_armbian(text: str) -> str:
+def edit_armbian(text: str, flags: tuple[str, ...] = MEMORY_FLAGS) -> str:
     """Return armbianEnv.txt with the flags in the effective ``extraargs=``, which is added if missing.
 
     U-Boot uses the last assignment. Comments are preserved, as is ``extraargs =``, which is a different variable.
@@ -91,11 +92,7 @@ def edit_armbian(text: str) -> str:
     if given:
         key, _, value = lines[given[-1]].partition("=")
         end = "\r" if value.endswith("\r") else ""
-        lines[given[-1]] = f"{key}={kernel_line.add(value.rstrip())}{end}" if value.strip() else _extraargs(end)
+        lines[given[-1]] = f"{key}={kernel_line.add(value.rstrip(), flags)}{end}"
         return "\n".join(lines)
     end = "\r" if "\r\n" in text else ""
-    return text + ("" if not text or text.endswith("\n") else f"{end}\n") + f"{_extraargs(end)}\n"
-
-
-def _extraargs(end: str) -> str:
-    return f"extraargs={' '.join(kernel_line.FLAGS)}{end}"
+    return text + ("" if not text or text.endswith("\n") else f"{end}\n") + f"extraargs={' '.join(flags)}{end}\n"

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-FLAGS = ("cgroup_enable=memory", "cgroup_memory=1")
+MEMORY_FLAGS = ("cgroup_enable=memory", "cgroup_memory=1")
+PRESSURE_FLAG = "psi=1"
 _SPACE = " \t\n\v\f\r"
 
 
@@ -40,7 +41,7 @@ def holds(found: list[str], flag: str) -> bool:
     return any(value in item.split(",") for item in given) if key == "cgroup_enable" else given[-1:] == [value]
 
 
-def add(line: str, flags: tuple[str, ...] = FLAGS) -> str:
+def add(line: str, flags: tuple[str, ...] = MEMORY_FLAGS) -> str:
     """Return a command line that has `flags`; every other word and the space between them stay.
 
     ``memory`` is removed from ``cgroup_disable=``. What follows ``--`` is for init and stays there.

@@ -1,4 +1,8 @@
-"""Enables the memory cgroup, which Docker needs and the Raspberry Pi firmware disables (raspberrypi/linux#6980)."""
+"""Enables what a Raspberry Pi disables at boot.
+
+Docker needs the memory cgroup (raspberrypi/linux#6980). `omega.core.timer` needs the kernel's pressure counters to
+notice a busy card (accounting/psi.rst in the kernel's documentation).
+"""
 
 from __future__ import annotations
 
@@ -8,17 +12,17 @@ from omega.core.files import BACKUP_SUFFIX
 from rpiomega.node import boot_files, files, kernel_line
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.kernel_line import FLAGS
+from rpiomega.node.kernel_line import MEMORY_FLAGS, PRESSURE_FLAG
 from rpiomega.node.step import Diff, Step
 
 # Exists from our edit until the next boot. The file's time would not do: a board has no clock while it boots.
 PENDING = "/run/rpiomega-cmdline.pending"
-MANUAL_HINT = f"add {' '.join(FLAGS)} to the kernel command line in the boot loader's configuration, then reboot"
+MANUAL_HINT = f"add {' '.join(MEMORY_FLAGS)} to the kernel command line in the boot loader's configuration, then reboot"
 
 
 @dataclass
 class Cmdline(Step[None]):
-    """Enables the memory cgroup on the kernel's command line."""
+    """Enables the memory cgroup and the pressure counters on the kernel's command line."""
 
     step_name = "cmdline"
 
@@ -37,6 +41,9 @@ class Cmdline(Step[None]):
             diff += file.diff(self.board)
         if not self.effective():
             self._explain([file.path for file in desired], bool(diff))
+        is_edited = bool(diff) or self.board.exists(PENDING)
+        if is_edited and not self.reboot and self._needs_pressure_flag() and not self.board.exists("/proc/pressure"):
+            self.reboot = "to enable the kernel's pressure counters"
         return diff
 
     def _explain(self, paths: list[str], changes: bool) -> None:
@@ -71,13 +78,30 @@ class Cmdline(Step[None]):
         """Return the desired boot files. Raise StepError if a file is damaged."""
         desired = []
         for boot in boot_files.find(self.board):
-            if boot.path == boot_files.ARMBIAN and self.effective():
+            flags = self._flags(boot)
+            if not flags:
                 continue
             try:
-                desired.append(File(boot.path, boot.edit(self.board.read(boot.path) or "")))
+                desired.append(File(boot.path, boot.edit(self.board.read(boot.path) or "", flags)))
             except StepError as error:
                 raise StepError(f"{boot.path} {error.message}", error.hint) from None
         return desired
+
+    def _flags(self, boot: boot_files.BootFile) -> tuple[str, ...]:
+        flags: list[str] = []
+        if boot.path != boot_files.ARMBIAN or not self.effective():
+            flags += MEMORY_FLAGS
+        if self._needs_pressure_flag():
+            flags.append(PRESSURE_FLAG)
+        return tuple(flags)
+
+    def _needs_pressure_flag(self) -> bool:
+        """Return whether the board's own kernel has pressure counters only on request, and the owner permits them."""
+        if self.board.container() or kernel_line.holds(self._booted_words(), "psi=0"):
+            return False
+        release = (self.board.read("/proc/sys/kernel/osrelease") or "").strip()
+        config = self.board.read(f"/boot/config-{release}") or ""
+        return "CONFIG_PSI_DEFAULT_DISABLED=y" in config.splitlines()
 
     def effective(self) -> bool:
         """Return whether the running kernel has the memory controller."""
@@ -92,5 +116,7 @@ class Cmdline(Step[None]):
         return False
 
     def _booted_with_flags(self) -> bool:
-        booted = kernel_line.words((self.board.read("/proc/cmdline") or "").strip())
-        return all(kernel_line.holds(booted, flag) for flag in FLAGS)
+        return all(kernel_line.holds(self._booted_words(), flag) for flag in MEMORY_FLAGS)
+
+    def _booted_words(self) -> list[str]:
+        return kernel_line.words((self.board.read("/proc/cmdline") or "").strip())
