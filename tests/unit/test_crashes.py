@@ -12,6 +12,8 @@ from omega.core import dockerd, local_api
 
 JEMALLOC = "<jemalloc>: Unsupported system page size"
 LOADER = "libz.so.1: ELF load command address/offset not page-aligned"
+IPTABLES = "iptables v1.8.11 (legacy): can't initialize iptables table `nat': Table does not exist (do you need to"
+NOT_PERMITTED = "iptables v1.8.11 (legacy): can't initialize iptables table `nat': Permission denied"
 LONG = "OSError: " + "x" * 200  # its length is not valid UTF-8
 APP = {APP_LABEL: "shop", SERVICE_LABEL: "db"}
 TASK = {dockerd.SERVICE_NAME: "front_web"}
@@ -21,9 +23,11 @@ SUPERVISOR = {dockerd.SERVICE_NAME: "shop_supervisor", SUPERVISOR_LABEL: "shop"}
 @pytest.mark.parametrize(
     ("labels", "statuses", "line", "expected"),
     [
-        (APP, ["Restarting (134) 1 second ago"], JEMALLOC, Crashes(page_size=["shop_db"])),
+        (APP, ["Restarting (134) 1 second ago"], JEMALLOC, Crashes(causes={"shop_db": "page_size"})),
+        (APP, ["Exited (3)"], IPTABLES, Crashes(causes={"shop_db": "legacy_iptables"})),
+        (APP, ["Exited (3)"], NOT_PERMITTED, Crashes()),
         (APP, ["Exited (1)"], "wrong password: hunter2", Crashes()),
-        (TASK, ["Created", "Exited (127)"], LOADER, Crashes(page_size=["front_web"])),
+        (TASK, ["Created", "Exited (127)"], LOADER, Crashes(causes={"front_web": "page_size"})),
         (TASK, ["Exited (0)", "Exited (134)"], JEMALLOC, Crashes()),
         (SUPERVISOR, ["Up 1 second", "Exited (1)"], LONG, Crashes(supervisors={"shop": LONG})),
         (SUPERVISOR, ["Exited (255)"], "pulling nginx", Crashes()),
@@ -38,8 +42,9 @@ def test_only_the_last_crash_counts_and_only_a_supervisor_is_quoted(monkeypatch,
     assert crashes.read() == expected
 
 
-@pytest.mark.parametrize("line", [JEMALLOC, "no such table"])
-def test_a_deployment_that_fails_over_the_page_size_names_the_other_kernel(line):
+@pytest.mark.parametrize("line", [JEMALLOC, IPTABLES, "no such table"])
+def test_a_deployment_that_fails_over_the_kernel_names_the_remedy(line):
     cluster = SimpleNamespace(show_service_logs=print)
     error = not_deployed(cluster, "db has ended", "rolled back", {"db": [line, "Aborted"]})
     assert ("kernel=kernel8.img" in error.hint) == (line == JEMALLOC)
+    assert ("iptables-nft" in error.hint) == (line == IPTABLES)

@@ -7,14 +7,16 @@ import dataclasses
 import os
 import re
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 import yaml
 
+from omega.core import files
 from rpiomega import site as sites
 from rpiomega.actions import replication
-from rpiomega.apps import app, compose, ingress, names, permissions
+from rpiomega.apps import app, compose, ingress, permissions
 
 ROOT = Path(__file__).parents[2]
 SITE = """\
@@ -46,6 +48,7 @@ WG_EASY = {
         "wg": {"enable_ipv6": True, "ipam": {"config": [{"subnet": "10.42.42.0/24"}, {"subnet": "fdcc:ad94::/64"}]}}
     },
 }
+WG_EASY_OVERRIDE = ROOT / "examples/vpn/compose.override.yaml"
 
 
 def load(folder):
@@ -85,11 +88,21 @@ def test_an_example_can_be_replicated_with_the_permissions_of_its_guide(example,
     assert_deploys_replicated(load(folder), guide, heading)
 
 
-def test_wg_easy_can_be_replicated_unchanged_and_its_page_gets_the_name(tmp_path):
-    folder = tmp_path / "vpn"
-    folder.mkdir()
-    (folder / "compose.yaml").write_text(yaml.safe_dump(WG_EASY))
-    project = load(folder)
+def test_wg_easy_can_be_replicated_with_our_override_and_its_page_gets_the_name(tmp_path):
+    (tmp_path / "compose.yaml").write_text(yaml.safe_dump(WG_EASY))
+    paths = [tmp_path / "compose.yaml", WG_EASY_OVERRIDE]
+    project = compose.load(paths, name="vpn", environment={"PATH": os.environ["PATH"]})
     assert_deploys_replicated(project, "away.md", "WireGuard")
-    plan = names.plan_name(project, names.NameFacts())
-    assert (plan.name, [candidate.port for candidate in plan.candidates]) == ("vpn", [51821])
+    assert [route["name"] for route in ingress.Routes(project, {}).extension] == ["vpn"]
+
+
+def test_wg_easy_starts_with_iptables_nft(tmp_path):
+    (tmp_path / "sbin").mkdir()
+    for program in ("iptables", "ip6tables"):
+        (tmp_path / "sbin" / program).symlink_to(f"{program}-legacy")
+        (tmp_path / "sbin" / f"{program}-nft").write_text(f"{program} with nf_tables\n")
+    files.write(str(tmp_path / "bin/dumb-init"), "#!/bin/sh\ncat sbin/iptables sbin/ip6tables\n", 0o755)
+    *shell, script = yaml.safe_load(WG_EASY_OVERRIDE.read_text())["services"]["wg-easy"]["command"]
+    script = script.replace("$$", "$").replace("/usr/", f"{tmp_path}/")
+    output = subprocess.check_output([*shell, script], cwd=tmp_path, text=True)
+    assert output.splitlines() == ["iptables with nf_tables", "ip6tables with nf_tables"]

@@ -864,7 +864,7 @@ def test_a_node_without_apps_needs_the_supervisors_image_too(site, facts):
 )
 def test_a_crash_over_the_page_size_names_the_other_kernel(site, facts, service, apps, crashed):
     with_database(facts, **service)
-    facts["w"].update(apps=apps, crashes={"page_size": [crashed]})
+    facts["w"].update(apps=apps, crashes={"causes": {crashed: "page_size"}})
     assert "kernel=kernel8.img" in evaluate_facts(site, facts)[1]["w", "service"].hint
 
 

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any
 
 from omega.apps import runtime
 from omega.apps.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL, is_sealed
-from omega.core import dockerd, local_api, process
+from omega.core import dockerd, local_api, process, schema
 
 LOG_LINES = 20
 LOG_TIMEOUT = 5.0  # seconds
 MAX_ERROR = 500  # characters
-# The default kernel of a Pi 5 has 16K pages. Programs that were built for 4K pages end with these messages of jemalloc
-# and of glibc's loader; raspberrypi/bookworm-feedback#107 lists such programs.
-PAGE_SIZE_ERROR = re.compile(r"Unsupported system page size|ELF load command \S+ not (page-|properly )aligned")
-PAGE_SIZE_CAUSE = "its image does not support the kernel's page size"
 _EXIT_CODE = re.compile(r"(?:Exited|Restarting) \((\d+)\)")
 _KILLED = 128  # from this exit code on, a signal or a power cut has ended the container
 # Precedes each line: the stream, three zeros, and a length of four bytes (Engine API, ContainerAttach).
@@ -24,20 +21,57 @@ _FRAME_HEADER = re.compile("[\x01\x02]\0{5}..", re.DOTALL)
 
 
 @dataclass(frozen=True)
+class KnownCause:
+    """A conflict between an image and a board's kernel.
+
+    :param pattern: matches a line of the container's log
+    :param hint: the next step, with the placeholder ``{node}``
+    """
+
+    pattern: str
+    message: str
+    hint: str
+
+
+KNOWN_CAUSES = {
+    # The default kernel of a Pi 5 has 16K pages. Programs that were built for 4K pages end with these messages of
+    # jemalloc and of glibc's loader; raspberrypi/bookworm-feedback#107 lists such programs.
+    "page_size": KnownCause(
+        r"Unsupported system page size|ELF load command \S+ not (page-|properly )aligned",
+        "its image does not support the kernel's page size",
+        "if {node} is a Pi 5, add the line `kernel=kernel8.img` to its /boot/firmware/config.txt, and reboot it",
+    ),
+    # Raspberry Pi OS has none of these modules since Linux 6.18 (raspberrypi/linux#7220).
+    "legacy_iptables": KnownCause(
+        r"\(legacy\): can't initialize ip6?tables table \S+ Table does not exist",
+        "its image uses legacy iptables, which the kernel lacks or has not loaded",
+        "make it use iptables-nft, because {node} may have only that: `rpiomega help away wireguard` has an example",
+    ),
+}
+CauseName = Annotated[str, schema.Matches("|".join(KNOWN_CAUSES))]
+
+
+@dataclass(frozen=True)
 class Crashes:
     """The known causes of the last crashes on a node. It quotes no log of the owner's services, which may be private.
 
     :param supervisors: {app: the last line of its failed supervisor}
-    :param page_size: the services, as APP_SERVICE or STACK_SERVICE, that have ended with PAGE_SIZE_ERROR
+    :param causes: {APP_SERVICE or STACK_SERVICE: the key in KNOWN_CAUSES of what has ended it}
     """
 
     supervisors: dict[str, str] = field(default_factory=dict)
-    page_size: list[str] = field(default_factory=list)
+    causes: dict[str, CauseName] = field(default_factory=dict)
+
+    def explain(self, service: str, node: str) -> tuple[str, str]:
+        """Return the message and the hint for a service in `causes`. `node`: the name of the node that it runs on."""
+        cause = KNOWN_CAUSES[self.causes[service]]
+        return cause.message, cause.hint.format(node=node)
 
 
-def page_size_hint(node: str) -> str:
-    """Return how to give a Raspberry Pi 5 the kernel with 4K pages."""
-    return f"if {node} is a Pi 5, add the line `kernel=kernel8.img` to its /boot/firmware/config.txt, and reboot it"
+def find_cause(log_lines: Iterable[str]) -> CauseName | None:
+    """Return the key in KNOWN_CAUSES that a container's log shows, or None."""
+    log = "\n".join(log_lines)
+    return next((name for name, cause in KNOWN_CAUSES.items() if re.search(cause.pattern, log)), None)
 
 
 def read() -> Crashes:
@@ -54,8 +88,8 @@ def read() -> Crashes:
         if app := container["Labels"].get(SUPERVISOR_LABEL):
             if 0 < code < _KILLED:
                 crashes.supervisors[app] = process.last_line(_log(container), f"exit code {code}")[:MAX_ERROR]
-        elif code and PAGE_SIZE_ERROR.search(_log(container)):
-            crashes.page_size.append(service)
+        elif code and (cause := find_cause(_log(container).splitlines())):
+            crashes.causes[service] = cause
     return crashes
 
 

@@ -261,8 +261,8 @@ def not_deployed(
     """Show {failing service: its last log lines}, and return the error of a failed app or stack."""
     hint = ""
     for service, lines in logs.items():
-        if any(crashes.PAGE_SIZE_ERROR.search(line) for line in lines):
-            hint = crashes.page_size_hint(f"the node of {service}")
+        if known := crashes.find_cause(lines):
+            hint = crashes.KNOWN_CAUSES[known].hint.format(node=f"the node of {service}")
     cluster.show_service_logs(logs)
     error = Refused(kind, cause, hint)
     error.add_note(outcome)

@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps import crashes
 from omega.apps.state import FAILING, RUNNING, STOPPED, ServiceState
 from omega.core import service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
@@ -82,9 +81,9 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
             if state.state in FAILING:
                 hint = app.hint or f"rpiomega logs {name}_{key}, then rpiomega restart {name} {key}"
                 cause = app.problem or state.error
-                if f"{name}_{key}" in cluster.facts[node.name].crashes.page_size:
-                    cause = crashes.PAGE_SIZE_CAUSE
-                    hint = crashes.page_size_hint(node.name)
+                crashes = cluster.facts[node.name].crashes
+                if f"{name}_{key}" in crashes.causes:
+                    cause, hint = crashes.explain(f"{name}_{key}", node.name)
                 yield Finding(node.name, "service", "error", f"{name}_{key} is {state.state}: {cause}", hint)
             elif state.state == STOPPED and state.error:
                 hint = f"`rpiomega start {name}` pulls it; if no registry has it, load it on {node.name} again"
@@ -158,8 +157,8 @@ def _diagnose_tasks(cluster: ClusterView, name: str, service: Service) -> tuple[
             return node, *_diagnose_app(cluster, node, name, service)
         return manager, service.error, f"on {manager}: sudo docker node ls; the app's node must be ready and active"
     for node, facts in cluster.facts.items():
-        if CRASHED in service.error and name in facts.crashes.page_size:
-            return node, crashes.PAGE_SIZE_CAUSE, crashes.page_size_hint(node)
+        if CRASHED in service.error and name in facts.crashes.causes:
+            return node, *facts.crashes.explain(name, node)
     return manager, service.error, f"rpiomega logs {name}"
 
 
@@ -183,8 +182,9 @@ def _diagnose_app(cluster: ClusterView, node: str, name: str, supervisor: Servic
         return app.problem, app.hint
     if app.problem:  # an error of Compose
         for key in supervisor.app_services:
-            if f"{name}_{key}" in facts.crashes.page_size:
-                return f"service {key}: {crashes.PAGE_SIZE_CAUSE}", crashes.page_size_hint(node)
+            if f"{name}_{key}" in facts.crashes.causes:
+                cause, hint = facts.crashes.explain(f"{name}_{key}", node)
+                return f"service {key}: {cause}", hint
         return app.problem, f"fix that, then rpiomega restart {name}; if a service has failed: rpiomega logs {name}"
     if app.pulling:
         return "pulling its images", f"rpiomega ps {name}"
