@@ -112,7 +112,9 @@ site:
       email: ''
       server: https://acme-v02.api.letsencrypt.org/directory
       provider: ''
-      resolvers: []
+      resolvers:
+        - 9.9.9.9
+        - 1.1.1.1
       mirror: ''
     dashboard: private
     private_networks:

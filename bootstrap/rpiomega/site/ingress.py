@@ -28,7 +28,8 @@ class Acme(Section):
     )
     provider: DnsProvider = Field("", description="DNS provider of the domain, by its code in lego.")
     resolvers: list[Address] = Field(
-        [], description="Name servers that check the challenge; set them if your own DNS overrides the domain."
+        ["9.9.9.9", "1.1.1.1"],
+        description="Resolvers with which lego finds the domain's zone and name servers; empty: the master's own.",
     )
     mirror: Url = Field(
         "",
