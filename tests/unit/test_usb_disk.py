@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from omega.core import remount
+from omega.core import backup_disk, remount
 from rpiomega.actions.backup_disk import choose_disk
 from rpiomega.errors import Refused
 from rpiomega.node.board import Board
@@ -121,3 +121,66 @@ def test_a_failed_mount_leaves_fstab_as_it_was(step, fstab, monkeypatch):
     assert seen[:-1] == FSTAB.splitlines()
     assert seen[-1].split()[:3] == ["UUID=64A5-F009", "/mnt/usb", "exfat"]
     assert fstab.read_text() == FSTAB
+
+
+class Machine:
+    """The mounts and the automount unit of a board. Like systemd, it starts that unit only on a free mount point."""
+
+    def __init__(self, board, monkeypatch):
+        self.board = board
+        self.mounted = set()
+        self.has_autofs = True
+        self.unit = {"CanStart": "no", "ActiveState": "inactive"}
+        board.shell.run = self.run
+        board.units = lambda names, _properties: dict.fromkeys(names, self.unit)
+        monkeypatch.setattr(remount, "mount", self.mounted.add)
+        monkeypatch.setattr(backup_disk, "mount_problem", self.access)
+
+    def run(self, argv, **_):
+        if argv[0] == "umount":
+            self.mounted.remove(argv[1])
+        elif argv == ["systemctl", "daemon-reload"]:
+            if self.has_autofs and "x-systemd.automount" in self.board.read("/etc/fstab"):
+                self.unit["CanStart"] = "yes"
+        elif argv == ["systemctl", "start", "mnt-usb.automount"] and "/mnt/usb" not in self.mounted:
+            self.unit["ActiveState"] = "active"
+        else:
+            return Result(1, "refused")
+        return Result(0, "")
+
+    def access(self, _path="/mnt/usb"):
+        """Return why the disk is not there, or ""."""
+        if self.unit["ActiveState"] == "active":
+            self.mounted.add("/mnt/usb")
+        return "" if "/mnt/usb" in self.mounted else "not mounted"
+
+
+@pytest.fixture
+def machine(step, monkeypatch):
+    return Machine(step.board, monkeypatch)
+
+
+def test_the_disk_returns_after_a_replug_without_a_reboot(step, machine, fstab):
+    step.apply()
+    step.verify()
+    machine.mounted.clear()
+    assert not machine.access()
+    assert "x-systemd.device-timeout=" in fstab.read_text()
+
+
+def test_a_repeated_command_starts_the_automount_unit_of_a_mounted_disk(step, machine):
+    step.apply()
+    step.verify()
+    machine.unit["ActiveState"] = "inactive"
+    assert step.check()
+
+
+@pytest.mark.parametrize("is_container", [False, True], ids=["no autofs", "container"])
+def test_the_disk_stays_mounted_where_no_automount_can_work(step, machine, tmp_path, is_container):
+    if is_container:
+        (tmp_path / ".dockerenv").touch()
+    else:
+        machine.has_autofs = False
+    step.apply()
+    step.verify()
+    assert (machine.mounted, machine.unit["ActiveState"]) == ({"/mnt/usb"}, "inactive")

@@ -15,7 +15,9 @@ from rpiomega.node.step import Diff, Step
 MOUNT_POINT = "/mnt/usb"
 FSTAB = "/etc/fstab"
 MANUAL_HINT = "mount it yourself, and use --disk: `rpiomega help backup mount-a-disk`"
-_OPTIONS = "nofail,nodev,nosuid,x-systemd.automount"
+AUTOMOUNT_UNIT = "mnt-usb.automount"  # systemd-fstab-generator(8) derives it from the entry
+# Without the timeout, each access would block for 90 s while the disk is unplugged.
+_OPTIONS = "nofail,nodev,nosuid,x-systemd.automount,x-systemd.device-timeout=10"
 _OWNER = f"uid={backup_disk.SERVER_USER_ID},gid={backup_disk.SERVER_USER_ID}"  # for file systems without owners
 # File system -> the last fields of its entry in fstab(5).
 FILE_SYSTEMS = {
@@ -86,7 +88,9 @@ class ListUsbDisks(Step[list[UsbDisk]]):
 
 @dataclass
 class MountUsbDisk(Step[None]):
-    """Mounts a file system at MOUNT_POINT, now and after each boot. If that fails, /etc/fstab is unchanged.
+    """Mounts a file system at MOUNT_POINT, now and whenever it is plugged in.
+
+    If it cannot be mounted, /etc/fstab is unchanged.
 
     :param file_system: a key of FILE_SYSTEMS
     """
@@ -103,6 +107,8 @@ class MountUsbDisk(Step[None]):
             raise StepError(f"{MOUNT_POINT} is not empty", hint)
         if backup_disk.mount_problem(self.board.path(MOUNT_POINT)):
             diff.add(f"mount {MOUNT_POINT}")
+        if self._needs_automount():
+            diff.add(f"start {AUTOMOUNT_UNIT}")
         return diff
 
     def apply(self) -> None:
@@ -114,6 +120,17 @@ class MountUsbDisk(Step[None]):
             former.apply(self.board)
             raise StepError(f"the disk cannot be mounted: {error.message}", "see `dmesg` on the node") from None
         self.board.shell.must(["systemctl", "daemon-reload"], "see this node's log", timeout=120)
+        if self._needs_automount():
+            # systemd starts the unit only on a free mount point. The next access, by `verify`, mounts the disk again.
+            self.board.shell.must(["umount", MOUNT_POINT], f"stop what uses {MOUNT_POINT}, and run the command again")
+            self.board.shell.must(["systemctl", "start", AUTOMOUNT_UNIT], f"see `journalctl -u {AUTOMOUNT_UNIT}`")
+
+    def _needs_automount(self) -> bool:
+        """Return whether the unit that mounts the disk after a replug can run, and does not. A boot would start it."""
+        if self.board.container():  # without udev, systemd never sees the device
+            return False
+        unit = self.board.units([AUTOMOUNT_UNIT], ["CanStart", "ActiveState"])[AUTOMOUNT_UNIT]
+        return unit.get("CanStart") == "yes" and unit.get("ActiveState") != "active"
 
     def _fstab(self) -> File:
         """Return /etc/fstab with the disk's entry. Raise StepError if another entry has the disk, or its place."""
