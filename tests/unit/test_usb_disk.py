@@ -1,20 +1,27 @@
 """`backup init --usb` takes no disk that is in use, and damages neither /etc/fstab nor the files below /mnt/usb."""
 
 import json
+from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
+from omega.apps import needs
 from omega.core import backup_disk, remount
-from rpiomega.actions.backup_disk import choose_disk
+from rpiomega.actions import backup_disk as action
+from rpiomega.actions.backup_disk import choose_disk, passed_over
 from rpiomega.errors import Refused
+from rpiomega.node import api
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.shell import Result
-from rpiomega.node.steps.usb_disk import ListUsbDisks, MountUsbDisk, UsbDisk, unused_disks
+from rpiomega.node.steps.usb_disk import ListUsbDisks, MountUsbDisk, UsbDisk, parse_disks
 
 GB = 10**9
 FSTAB = "# /mnt/usb was my old disk\nPARTUUID=01 / ext4 defaults 0 1"
 PASSPORT = UsbDisk("/dev/sda2", "My Passport", 999 * GB, "exfat", "64A5-F009")
+MEDIA = "/media/pi/My Passport"
+ON_DESKTOP = replace(PASSPORT, desktop_mounts=(MEDIA,))
 
 
 def device(name, size, *children, **columns):
@@ -29,7 +36,7 @@ def passport(**columns):
     return device("sda", 1000 * GB, efi, data, tran="usb", model="My Passport  ")
 
 
-def test_only_the_largest_partition_of_an_unused_usb_disk_is_offered():
+def test_only_the_largest_partition_of_an_unused_usb_disk_is_offered_and_each_other_disk_has_its_reason():
     boot = device("sdb1", GB, mountpoint="/boot/firmware")
     encrypted = device("sdc1", GB, device("mapper/photos", GB, mountpoint="/srv/photos"))
     others = [
@@ -38,12 +45,19 @@ def test_only_the_largest_partition_of_an_unused_usb_disk_is_offered():
         device("sdc", GB, encrypted, tran="usb"),
         device("sdd", GB, tran="usb", mountpoint="[SWAP]"),
         device("sde", 0, tran="usb"),
+        device("sdf", GB, tran="usb", mountpoint="/media/pi/in fstab"),
+        device("sdg", GB, tran="usb", mountpoint="/media/pi/STICK"),
     ]
-    assert [disk.device for disk in unused_disks([*others, passport()])] == ["/dev/sda2"]
+    unnamed = [device("mmcblk0", GB, tran="mmc", mountpoint="/"), device("zram0", GB, mountpoint="[SWAP]")]
+    disks = parse_disks([*unnamed, *others, passport()], ["/media/pi/in fstab"])
+    assert [disk.device for disk in disks if not disk.obstacle] == ["/dev/sdg", "/dev/sda2"]
+    reasons = ["USB", "system", "/srv/photos", "swap", "medium", "/media/pi/in fstab", "/media/pi/STICK"]
+    for line, reason in zip(passed_over({"a": disks}), reasons, strict=True):
+        assert reason in line
 
 
 def test_a_repeated_command_finds_the_disk_that_it_has_mounted():
-    assert unused_disks([passport(mountpoint="/mnt/usb")]) == [UsbDisk("/dev/sda2", "My Passport", 999 * GB)]
+    assert parse_disks([passport(mountpoint="/mnt/usb")], []) == [UsbDisk("/dev/sda2", "My Passport", 999 * GB)]
     assert choose_disk({"a": [], "b": [PASSPORT]}) == ("b", PASSPORT)
 
 
@@ -51,6 +65,8 @@ def test_a_repeated_command_finds_the_disk_that_it_has_mounted():
     ("disks", "kind"),
     [
         ({"a": []}, "no_disk"),
+        ({"a": [replace(ON_DESKTOP, obstacle="an app uses it")]}, "no_disk"),
+        ({"a": [ON_DESKTOP], "b": [ON_DESKTOP]}, "several_disks"),
         ({"a": [PASSPORT], "b": [PASSPORT]}, "several_disks"),
         ({"a": [UsbDisk("/dev/sda", "", GB)]}, "file_system"),
     ],
@@ -61,9 +77,10 @@ def test_no_disk_is_guessed(disks, kind):
     assert refusal.value.kind == kind
 
 
-def list_passport(root, blkid_code):
+def list_passport(root, blkid_code, **columns):
     """Run `ListUsbDisks` on a board whose blkid prints nothing."""
-    results = {"lsblk": Result(0, json.dumps({"blockdevices": [passport()]})), "blkid": Result(blkid_code, "")}
+    listed = json.dumps({"blockdevices": [passport(**columns)]})
+    results = {"lsblk": Result(0, listed), "blkid": Result(blkid_code, "")}
     board = Board(str(root))
     board.shell.run = lambda argv, **_: results[argv[0]]
     return ListUsbDisks().on(board).result()
@@ -80,6 +97,42 @@ def test_only_a_disk_that_was_read_counts_as_blank(tmp_path):
     with pytest.raises(StepError):
         list_passport(tmp_path, two_signatures)
     assert [disk.file_system for disk in list_passport(tmp_path, nothing_found)] == [""]
+
+
+@pytest.mark.parametrize(
+    ("source", "need", "is_used"),
+    [
+        (f"{MEDIA}/films", "", True),
+        ("/media", "", True),
+        ("/srv", MEDIA, True),
+        ("/", "", False),
+        (f"{MEDIA}2", "", False),
+    ],
+)
+def test_a_desktops_disk_is_not_taken_from_an_app_or_a_container(tmp_path, monkeypatch, source, need, is_used):
+    (tmp_path / "dev").mkdir()
+    (tmp_path / "dev/sda2").touch()
+    monkeypatch.setattr(api, "docker", lambda *_: ([{"Names": ["/films"], "Mounts": [{"Source": source}]}], ""))
+    monkeypatch.setattr(needs, "registered_apps", lambda: ["films"])
+    monkeypatch.setattr(needs, "registered", lambda _app: [needs.Need(needs.DISK, need)])
+    (disk,) = list_passport(tmp_path, 0, mountpoint=MEDIA)
+    assert ("films" in disk.obstacle) == is_used
+
+
+@pytest.mark.parametrize("agrees", [False, True])
+def test_a_desktops_disk_is_taken_only_after_a_question_that_names_its_path(monkeypatch, agrees):
+    said = []
+    steps = []
+    session = SimpleNamespace(
+        site=SimpleNamespace(backup=SimpleNamespace(disk="")),
+        require_confirmable=lambda: None,
+        say=lambda *lines: said.extend(lines),
+        confirm=lambda: MEDIA in said[-1] and agrees,
+        node=lambda _name: SimpleNamespace(step=steps.append),
+    )
+    monkeypatch.setattr(action, "_list_usb_disks", lambda _session: {"a": [ON_DESKTOP]})
+    action.mount_usb_disk(session)
+    assert steps == ([MountUsbDisk("64A5-F009", "exfat", (MEDIA,))] if agrees else [])
 
 
 @pytest.fixture
@@ -129,6 +182,7 @@ class Machine:
     def __init__(self, board, monkeypatch):
         self.board = board
         self.mounted = set()
+        self.busy = set()
         self.has_autofs = True
         self.unit = {"CanStart": "no", "ActiveState": "inactive"}
         board.shell.run = self.run
@@ -137,7 +191,7 @@ class Machine:
         monkeypatch.setattr(backup_disk, "mount_problem", self.access)
 
     def run(self, argv, **_):
-        if argv[0] == "umount":
+        if argv[0] == "umount" and argv[1] not in self.busy:
             self.mounted.remove(argv[1])
         elif argv == ["systemctl", "daemon-reload"]:
             if self.has_autofs and "x-systemd.automount" in self.board.read("/etc/fstab"):
@@ -184,3 +238,16 @@ def test_the_disk_stays_mounted_where_no_automount_can_work(step, machine, tmp_p
     step.apply()
     step.verify()
     assert (machine.mounted, machine.unit["ActiveState"]) == ({"/mnt/usb"}, "inactive")
+
+
+def test_the_desktops_mount_is_released_unless_it_is_busy(step, machine, fstab):
+    step.desktop_mounts = (MEDIA,)
+    machine.mounted.add(MEDIA)
+    machine.busy.add(MEDIA)
+    with pytest.raises(StepError):
+        step.apply()
+    assert (machine.mounted, fstab.read_text()) == ({MEDIA}, FSTAB)
+    machine.busy.clear()
+    step.apply()
+    step.verify()
+    assert machine.mounted == {"/mnt/usb"}

@@ -194,10 +194,11 @@ def _idle_file(app: str) -> str:
 
 def current(app: str) -> list[Need]:
     """Return an app's registered needs; none while it is idle."""
-    return [] if os.path.exists(_idle_file(app)) else _registered(app)
+    return [] if os.path.exists(_idle_file(app)) else registered(app)
 
 
-def _registered(app: str) -> list[Need]:
+def registered(app: str) -> list[Need]:
+    """Return an app's registered needs, even while it is idle."""
     return _read(list[Need], f"{layout.APP_NEEDS}/{app}") or []
 
 
@@ -266,7 +267,7 @@ def unusable_mount(version: AppVersion) -> Failure | None:
 
 def hanging_shares() -> list[str]:
     """Return the mount points of the node's apps' shares that do not respond."""
-    shares = {need for app in registered_apps() for need in _registered(app) if need.kind == SHARE and not need.volume}
+    shares = {need for app in registered_apps() for need in registered(app) if need.kind == SHARE and not need.volume}
     faults = {need.path: _fault(need, QUICK_TIMEOUT) for need in shares}
     # An absent share may be an automount, which blocks too.
     return [path for path, fault in faults.items() if fault and fault.state in (HANGING, ABSENT)]

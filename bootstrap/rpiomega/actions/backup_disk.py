@@ -28,19 +28,25 @@ DISK_STATES = ("backup", "dashboard", "monitoring", "alerts")
 def mount_usb_disk(session: Session) -> DiskLocation | None:
     """Find the one unused USB disk of the nodes at home, ask, and mount it. Its files stay.
 
+    If no disk is unused, one that the desktop has mounted is offered.
+
     :return: where it is mounted; None after a dry run, or if the user has declined
     :raises Refused: ``no_disk``, ``several_disks``, or ``file_system``
     :raises NodeError: it cannot be mounted; NodesFailed if a node cannot be asked
     """
     session.require_confirmable()
-    node, disk = choose_disk(_list_usb_disks(session))
+    disks = _list_usb_disks(session)
+    session.say(*passed_over(disks))
+    node, disk = choose_disk(disks)
     session.say(f"To mount at {usb_disk.MOUNT_POINT} for the backups: {_describe(node, disk)}. Its files stay.")
+    if disk.desktop_mounts:
+        session.say(f"The desktop has mounted it. It will no longer be at {', '.join(disk.desktop_mounts)}.")
     if session.site.backup.disk:
         session.say(f"Until now, the backups go to {session.site.backup_node}:{session.site.backup.disk}.")
     if not session.confirm():
         return None
     with about_node(node):
-        session.node(node).step(MountUsbDisk(disk.uuid, disk.file_system))
+        session.node(node).step(MountUsbDisk(disk.uuid, disk.file_system, disk.desktop_mounts))
     return DiskLocation(usb_disk.MOUNT_POINT, node)
 
 
@@ -54,11 +60,32 @@ def _list_usb_disks(session: Session) -> dict[str, list[UsbDisk]]:
     return disks
 
 
+def _candidates(disks: dict[str, list[UsbDisk]]) -> list[tuple[str, UsbDisk]]:
+    """Return the unused disks with their nodes; if there are none, those that only the desktop has mounted."""
+    available = [(node, disk) for node in sorted(disks) for disk in disks[node] if not disk.obstacle]
+    unused = [(node, disk) for node, disk in available if not disk.desktop_mounts]
+    return unused or available
+
+
+def passed_over(disks: dict[str, list[UsbDisk]]) -> list[str]:
+    """Return a line with the reason for each disk in {node: its disks} that `choose_disk` does not consider."""
+    candidates = _candidates(disks)
+    lines = []
+    for node in sorted(disks):
+        for disk in disks[node]:
+            if (node, disk) not in candidates:
+                reason = disk.obstacle or f"the desktop has mounted it at {disk.desktop_mounts[0]}"
+                lines.append(f"Passed over {_describe(node, disk)}: {reason}.")
+    return lines
+
+
 def choose_disk(disks: dict[str, list[UsbDisk]]) -> tuple[str, UsbDisk]:
     """Return the only disk in {node: its disks}, with its node. Raise Refused unless there is one that can be used."""
-    candidates = [(node, disk) for node in sorted(disks) for disk in disks[node]]
+    candidates = _candidates(disks)
     if not candidates:
-        hint = "plug one in; for a disk that is mounted already, use --disk NODE:PATH"
+        hint = "plug one in"
+        if any(disks.values()):
+            hint = "plug another one in, or name a mounted disk with --disk: `rpiomega help backup mount-a-disk`"
         raise Refused("no_disk", "no node has an unused USB disk", hint)
     if len(candidates) > 1:
         listed = "; ".join(_describe(node, disk) for node, disk in candidates)
@@ -90,7 +117,10 @@ def set_up(session: Session, location: DiskLocation) -> bool:
     try:
         session.site = session.site.model_copy(update={"backup": parse(text, session.site_file).backup})
     except SiteError as error:
-        raise BadInput(f"--disk: {error.problems[0].message}", error.problems[0].hint) from None
+        hint = error.problems[0].hint
+        if " " in location.path:
+            hint = "use --usb, which takes a disk over from the desktop, or mount it at a path without spaces"
+        raise BadInput(f"--disk: {error.problems[0].message}", hint) from None
     apply = Apply(session, session.select_backed_up())
     check, send, _highstate = apply.phases()
 

@@ -198,7 +198,7 @@ def init(
     """Set up backups to a disk at home, or to the site file's bucket at Backblaze B2.
 
     --disk writes the disk to the site file, applies that, and makes the first backup. It also moves or replaces a disk.
-    --usb first mounts the one USB disk that no node uses; it asks, and erases nothing.
+    --usb first mounts the one USB disk that no node uses, or only a desktop; it asks, and erases nothing.
 
     Otherwise the command creates the bucket and its keys, and copies the keys to the master. It revokes the keys of
     removed nodes, and those that a replaced board or a former manager knows. Run it again after an interruption, and

@@ -34,7 +34,7 @@ def userland(node: str, facts: BootFacts) -> Iterator[Finding]:
     impact = "Docker's packages for it end with release 28, and Salt has none"
     if facts.machine in ("aarch64", "x86_64"):
         message = f"32-bit system ({facts.userland}) on a 64-bit kernel ({facts.machine}): {impact}"
-        hint = "write the 64-bit image to the SD card: `rpiomega help boards`"
+        hint = "write a 64-bit image, such as Raspberry Pi OS Lite, to the SD card: `rpiomega help boards`"
         yield Finding(node, "userland", "warning", message, hint)
     else:
         hint = "set `docker: {source: distribution}` in the site file; Salt is installed with pip"

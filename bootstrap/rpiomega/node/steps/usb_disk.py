@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.core import backup_disk, remount
+from omega.apps import needs
+from omega.core import backup_disk, mounts, remount
+from omega.core.service_data import within
+from rpiomega.node import api
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.step import Diff, Step
@@ -27,16 +31,20 @@ FILE_SYSTEMS = {
     "exfat": f"{_OPTIONS},{_OWNER} 0 0",
     "ntfs": f"{_OPTIONS},{_OWNER} 0 0",
 }
+_DESKTOP_MOUNT = re.compile(r"(/run)?/media/[^/]+/[^/]+")  # udisks(8) mounts at /media/USER/LABEL
+_SYSTEM_MOUNTS = {"/", "/boot", "/boot/firmware"}
 _NOTHING_FOUND = 2  # the exit code of blkid(8), also if it cannot read the device
 _SIGNATURE_BYTES = 1 << 20  # the superblocks of FILE_SYSTEMS are within these
 
 
 @dataclass(frozen=True)
 class UsbDisk:
-    """The largest partition of a USB disk, or the whole disk if it has none.
+    """The largest partition of a disk, or the whole disk if it has none.
 
     :param size: in bytes
-    :param file_system: as blkid(8) names it; "" if there is none
+    :param file_system: as blkid(8) names it; "" if there is none, or if the disk has an `obstacle`
+    :param desktop_mounts: where the desktop has mounted the disk's partitions
+    :param obstacle: why the disk cannot be taken, such as ``it holds the system``; "" if it can
     """
 
     device: str
@@ -44,33 +52,83 @@ class UsbDisk:
     size: int
     file_system: str = ""
     uuid: str = ""
+    desktop_mounts: tuple[str, ...] = ()
+    obstacle: str = ""
 
 
-def unused_disks(devices: list[dict[str, Any]]) -> list[UsbDisk]:
-    """Return the USB disks among lsblk's `devices`, except those that are mounted elsewhere than at MOUNT_POINT."""
+def parse_disks(devices: list[dict[str, Any]], fstab: Collection[str]) -> list[UsbDisk]:
+    """Return the disks among lsblk's `devices` that the owner may have plugged in for the backups.
+
+    :param fstab: the mount points in /etc/fstab, which are the owner's choice and never the desktop's
+    """
     disks = []
     for disk in devices:
-        if disk["tran"] != "usb" or not disk["size"] or _is_in_use(disk):  # an empty card reader has no size
-            continue
+        points = _mount_points(disk)
+        if disk["tran"] != "usb" and (not disk["tran"] or _SYSTEM_MOUNTS.intersection(points)):
+            continue  # the card, zram or a loop device
+        desktop_mounts = tuple(point for point in points if _DESKTOP_MOUNT.fullmatch(point) and point not in fstab)
+        other_mounts = [point for point in points if point not in (MOUNT_POINT, *desktop_mounts)]
         largest = max(disk.get("children") or [disk], key=lambda partition: partition["size"])
-        disks.append(UsbDisk(largest["name"], (disk["model"] or "").strip(), largest["size"]))
+        found = UsbDisk(largest["name"], (disk["model"] or "").strip(), largest["size"] or 0)
+        disks.append(replace(found, desktop_mounts=desktop_mounts, obstacle=_obstacle(disk, other_mounts)))
     return disks
 
 
-def _is_in_use(device: dict[str, Any]) -> bool:
-    return device["mountpoint"] not in (None, MOUNT_POINT) or any(map(_is_in_use, device.get("children", [])))
+def _mount_points(device: dict[str, Any]) -> list[str]:
+    points = [device["mountpoint"]] if device["mountpoint"] else []
+    for child in device.get("children", []):
+        points += _mount_points(child)
+    return points
+
+
+def _obstacle(disk: dict[str, Any], mount_points: list[str]) -> str:
+    if _SYSTEM_MOUNTS.intersection(mount_points):
+        return "it holds the system"
+    if "[SWAP]" in mount_points:
+        return "it is used as swap"
+    if mount_points:
+        return f"it is mounted at {mount_points[0]}"
+    if not disk["size"]:
+        return "it has no medium, or too little power"
+    if disk["tran"] != "usb":
+        return "it is not connected by USB"
+    return ""
 
 
 @dataclass
 class ListUsbDisks(Step[list[UsbDisk]]):
-    """Returns the board's `unused_disks`, with their file systems."""
+    """Returns the board's disks as `parse_disks` does, with the file systems of those that can be taken."""
 
     step_name = "usb_disks"
 
     def result(self) -> list[UsbDisk]:
         columns = "NAME,TRAN,SIZE,MODEL,MOUNTPOINT"
         listed = self.board.shell.must(["lsblk", "--json", "--bytes", "--paths", "--output", columns], MANUAL_HINT)
-        return [self._probe(disk) for disk in unused_disks(json.loads(listed.output)["blockdevices"])]
+        devices = json.loads(listed.output)["blockdevices"]
+        return [self._examine(disk) for disk in parse_disks(devices, mounts.fstab(self.board.path(FSTAB)))]
+
+    def _examine(self, disk: UsbDisk) -> UsbDisk:
+        if disk.obstacle:
+            return disk
+        for point in disk.desktop_mounts:
+            if user := self._user_of(point):
+                return replace(disk, obstacle=f"{user} uses it at {point}")
+        return self._probe(disk)
+
+    def _user_of(self, point: str) -> str:
+        """Return an app or container that would lose its files with a mount, or "". umount does not notice them."""
+        for app in needs.registered_apps():
+            if any(need.path == point for need in needs.registered(app)):
+                return f"the app {app}"
+        containers, error = api.docker(self.board, "/containers/json?all=true")
+        if error and self.board.exists(api.DOCKER):
+            raise StepError(f"Docker does not say whether a container uses {point}: {error}", "run the command again")
+        for container in containers or []:
+            for mount in container["Mounts"] or []:
+                source = mount.get("Source") or "/"  # node_exporter and the like mount all of the host
+                if source != "/" and (within(source, point) or within(point, source)):
+                    return f"the container {container['Names'][0].lstrip('/')}"
+        return ""
 
     def _probe(self, disk: UsbDisk) -> UsbDisk:
         """Read the disk itself. lsblk asks udev, and calls a disk blank that udev has not read yet."""
@@ -93,12 +151,14 @@ class MountUsbDisk(Step[None]):
     If it cannot be mounted, /etc/fstab is unchanged.
 
     :param file_system: a key of FILE_SYSTEMS
+    :param desktop_mounts: the mount points to unmount first
     """
 
     step_name = "usb_disk"
 
     uuid: str
     file_system: str
+    desktop_mounts: tuple[str, ...] = ()
 
     def check(self) -> Diff:
         diff = self._fstab().diff(self.board)
@@ -112,6 +172,9 @@ class MountUsbDisk(Step[None]):
         return diff
 
     def apply(self) -> None:
+        for point in self.desktop_mounts:
+            # Never lazy or forced: a program may still be writing there.
+            self.board.shell.must(["umount", point], "close the programs that use the disk, and run the command again")
         former = File(FSTAB, self.board.read(FSTAB))
         self._fstab().apply(self.board)
         try:
