@@ -18,6 +18,7 @@ from rpiomega.provision import admins, keys, secrets, upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.preflight import Preflight, require_not_evicted, warn_about_pool
+from rpiomega.remote import sudo
 from rpiomega.remote.bulk import Log, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase, run_phases
@@ -70,6 +71,7 @@ def up(session: Session, names: Sequence[str], reboot: bool) -> dict[str, states
     if session.site.backup_node:
         admitting.append(session.site.backup_node)
     run = Apply(session, session.select([*boards, *admitting]))
+    sudo.offer_passwordless_on_nodes(session, boards)
     if secrets.required(session.site, run.names):
         secrets.require_present(session, run.names, _probe_master(session))
     check, _send, highstate = run.phases()  # the bootstrap sends the site file and the formula

@@ -22,7 +22,7 @@ from rpiomega.errors import BadInput, Refused
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision import preflight, upload
-from rpiomega.remote import reach
+from rpiomega.remote import reach, sudo
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, run_phases
 from rpiomega.remote.session import Session
@@ -84,6 +84,7 @@ def restore_cluster(session: Session, request: ClusterRestoreRequest) -> tuple[l
         require_former_manager(session.site, archive.site)
     if not session.dry_run:
         upload.check_workstation(session)
+    sudo.offer_passwordless_on_nodes(session, session.select())
     keys = KeyRevocation(session, session.select(), request.admin_key)
     completed = run_phases(
         session, phases(recovery, keys, files_for_new_boards(archive), request.new_swarm, request.force)

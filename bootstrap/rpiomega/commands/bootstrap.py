@@ -12,7 +12,7 @@ from rpiomega.commands import options
 from rpiomega.commands.cli import exit_code
 from rpiomega.errors import Stopped
 from rpiomega.provision.bootstrap import Bootstrap, Options
-from rpiomega.remote import report, terminal
+from rpiomega.remote import report, sudo, terminal
 from rpiomega.remote.bulk import Bulk
 from rpiomega.remote.session import Session
 
@@ -34,6 +34,7 @@ def bootstrap(session: Session, nodes: tuple[str, ...], limit: tuple[str, ...], 
     again to resume an interrupted run. --json prints one event per line.
     """
     bulk = session.bulk(session.select(nodes + limit))
+    sudo.offer_passwordless_on_nodes(session, list(bulk.rows))
     if session.as_json:
         bulk.on_event = _print_event
     run = Bootstrap(session, Options(**flags))

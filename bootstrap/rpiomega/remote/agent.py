@@ -213,8 +213,7 @@ def launch_error(code: int, stderr: str, remote: Remote) -> SshError:
     if code == NO_SUDO:
         right = f"echo '{user} ALL=(ALL) NOPASSWD: ALL'"
         file = f"/etc/sudoers.d/{user}"
-        # Since April 2026 Raspberry Pi OS asks for a password (pi-gen, release notes; do_sudo_pass 1 in 01-sys-tweaks).
-        hint = f"on the board: {right} | sudo tee {file}; or (Raspberry Pi OS): sudo raspi-config nonint do_sudo_pass 1"
+        hint = f"for a new board, `rpiomega up` asks for it in a terminal; or on the board: {right} | sudo tee {file}"
         if "not found" in last:
             hint = f"on the board, as root: apt-get install sudo && {right} > {file}"
         return SshError("sudo", f"user {user} cannot use sudo without a password ({last})", hint)

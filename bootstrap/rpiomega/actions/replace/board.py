@@ -12,7 +12,7 @@ from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.mark import Mark
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision import preflight
-from rpiomega.remote import known_hosts, reach, ssh_config
+from rpiomega.remote import known_hosts, reach, ssh_config, sudo
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Pool, Remote, SshError, shell
 from rpiomega.site import Node, Site
@@ -65,11 +65,13 @@ def probe(session: Session, name: str) -> NewBoard:
             if error.kind in ("unreachable", "silent", "timeout", "refused"):
                 error.hint = "switch the new board on; find its address with `rpiomega scan`, and add --host ADDRESS"
             raise
+        fingerprint = known_hosts.fingerprint(file)
+        sudo.offer_passwordless(session, {f"{remote.at} (host key {fingerprint})": remote})
         membership = preflight.membership(remote)
         marker = remote.run(shell("cat", "--", MARKER)).stdout.decode(errors="replace")
         alias = ssh_config.known_as(remote.effective())
         keys = sorted(" ".join(pair) for pair in known_hosts.keys(alias, [str(file)]))
-    return NewBoard(remote.at, keys, known_hosts.fingerprint(file), membership, marker)
+    return NewBoard(remote.at, keys, fingerprint, membership, marker)
 
 
 def marker_text(site: Site, name: str, now: float) -> str:
