@@ -10,9 +10,7 @@ def __virtual__():
     return "swarm"
 
 
-def cluster(
-    name, task_history=None, election_tick=None, dispatcher_heartbeat=None, cert_expiry=None, default_addr_pool=None
-):
+def cluster(name, task_history=None, dispatcher_heartbeat=None, cert_expiry=None, default_addr_pool=None):
     """
     Ensure that the swarm has these settings. All other settings keep their values.
 
@@ -24,7 +22,6 @@ def cluster(
 
     :param name: name of the cluster; informational. Docker always names the swarm `default`
     :param task_history: number of finished tasks to keep per service slot; -1 keeps all
-    :param election_tick: seconds without a heartbeat of the Raft leader before an election; at least 2
     :param dispatcher_heartbeat: interval of the nodes' heartbeats, such as "5s"
     :param cert_expiry: lifetime of node certificates, such as "90d"; at least one hour
     :param default_addr_pool: as for `swarm.initialized`; immutable, so a difference is only a warning
@@ -40,7 +37,6 @@ def cluster(
     """
     desired = {
         "task_history": task_history,
-        "election_tick": election_tick,
         "dispatcher_heartbeat": dispatcher_heartbeat,
         "cert_expiry": cert_expiry,
     }

@@ -91,6 +91,7 @@ consul:
   container: rpiomega-consul
   marker: /etc/rpiomega/secrets/consul/bootstrapped   # beside the secrets: restored or lost together with them
   volume: rpiomega-consul
+  ready_timeout: 900   # seconds: other nodes may still be installing Docker
   programs: /usr/local/lib/rpiomega
   snapshot_dir: /var/lib/rpiomega/consul-snapshots
   management_token: /etc/rpiomega/secrets/consul/management.token

@@ -54,7 +54,6 @@ site:
     snapshots:
       every: 24
       keep: 14
-    ready_timeout: 900
     raft_multiplier: 5
   b2:
     enabled: true
@@ -101,7 +100,6 @@ site:
     default_addr_pool: []
     spec:
       task_history: null
-      election_tick: null
       dispatcher_heartbeat: null
       cert_expiry: null
     labels: merge

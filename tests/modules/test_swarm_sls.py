@@ -15,7 +15,7 @@ NODES = {
     "pi1": {"address": "192.0.2.1", "roles": ["master", "manager"]},
     "pi2": {"address": "192.0.2.2", "roles": ["worker"]},
 }
-EVERY_SETTING = {"task_history": 3, "election_tick": 20, "dispatcher_heartbeat": "9s", "cert_expiry": "30d"}
+EVERY_SETTING = {"task_history": 3, "dispatcher_heartbeat": "9s", "cert_expiry": "30d"}
 
 
 @pytest.fixture(scope="module")

@@ -53,7 +53,7 @@ def test_json_reports_each_nodes_outcome_and_the_exit_code(run):
     assert result.exit_code == 1
 
 
-@pytest.mark.parametrize("arguments", [["pi-*"], ["--limit", "pi-*"], ["--limit", "pi-2", "--limit", "pi-master"]])
+@pytest.mark.parametrize("arguments", [["pi-*"], ["pi-2", "pi-master"]])
 def test_nodes_are_chosen_by_name_or_pattern(run, arguments):
     ends = [event["node"] for event in events(run("--json", *arguments)) if event["event"] == "end"]
     assert sorted(ends) == ["pi-2", "pi-master"]
@@ -72,7 +72,7 @@ def test_an_unknown_check_is_rejected_before_contacting_nodes(run, tmp_path, onl
 
 
 def test_an_unmatched_name_is_rejected(run):
-    result = run("--limit", "pi-3")
+    result = run("pi-3")
     assert result.exit_code == 2
     assert "pi-3" in result.stderr
 

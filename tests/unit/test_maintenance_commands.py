@@ -136,12 +136,3 @@ def test_times_are_local_in_text_and_utc_in_json(call, monkeypatch):
 def test_bad_input_contacts_no_node(call, arguments):
     done, calls = call("maintenance", *arguments)
     assert (done.exit_code, calls) == (2, [])
-
-
-def test_status_watch_reports_at_once_that_it_queries_the_nodes(call, monkeypatch):
-    def stopped(*_arguments, **_options):
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr("rpiomega.commands.status.gather", stopped)
-    done, _ = call("status", "--watch")
-    assert (done.exit_code, "3 nodes" in done.stderr) == (130, True), done.output

@@ -16,7 +16,6 @@ from omega.swarm.record import Store
 # {setting: (section, key) in the engine's spec}
 PATHS = {
     "task_history": ("Orchestration", "TaskHistoryRetentionLimit"),
-    "election_tick": ("Raft", "ElectionTick"),
     "dispatcher_heartbeat": ("Dispatcher", "HeartbeatPeriod"),
     "cert_expiry": ("CAConfig", "NodeCertExpiry"),
 }

@@ -23,17 +23,16 @@ from rpiomega.remote.session import Session
 @options.dry_run
 @options.as_json
 @click.option("--new-master", is_flag=True, help="Let minions of another master switch to this site's master.")
-@click.option("--limit", multiple=True, type=options.NODE, help="Only this node or shell pattern. The same as NODE.")
 @click.option("--renew-identity", is_flag=True, help="Renew the identity of a cloned card, even on a swarm member.")
 @click.option("--reboot", is_flag=True, help="Reboot the boards that need it, and wait for them.")
 @options.pass_session
-def bootstrap(session: Session, nodes: tuple[str, ...], limit: tuple[str, ...], **flags: bool) -> None:
+def bootstrap(session: Session, nodes: tuple[str, ...], **flags: bool) -> None:
     """Prepare the boards and install Salt.
 
     Sets the hostname, boot flags, clock and address of all nodes, or of those named. The command is idempotent: run it
     again to resume an interrupted run. --json prints one event per line.
     """
-    bulk = session.bulk(session.select(nodes + limit))
+    bulk = session.bulk(session.select(nodes))
     sudo.offer_passwordless_on_nodes(session, list(bulk.rows))
     if session.as_json:
         bulk.on_event = _print_event

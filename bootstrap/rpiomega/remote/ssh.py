@@ -127,7 +127,7 @@ class Pool:
         ends = {}
         for remote in self._remotes:
             remote.kill()
-            ends[remote.control_path(remote.at)] = remote  # with --watch many Remotes share one connection
+            ends[remote.control_path(remote.at)] = remote  # several Remotes may share one connection
         with ThreadPoolExecutor() as workers:
             list(workers.map(Remote.end_master, ends.values()))
         shutil.rmtree(self.folder, ignore_errors=True)

@@ -134,12 +134,6 @@ class Consul(Section):
         description="Allow a downgrade, or an upgrade across more releases than HashiCorp supports.",
     )
     snapshots: Snapshots = Snapshots()
-    ready_timeout: int = Field(
-        900,
-        ge=30,
-        le=3600,
-        description="Seconds to wait for Consul, while other nodes may still be installing Docker.",
-    )
     raft_multiplier: int = Field(
         5,
         ge=1,

@@ -22,8 +22,5 @@ class SwarmSpec(Section):
     task_history: int | None = Field(
         None, ge=-1, le=10000, description="Finished tasks to retain per service slot; -1: all."
     )
-    election_tick: int | None = Field(
-        None, ge=2, le=600, description="Seconds without a heartbeat of the leader before an election."
-    )
     dispatcher_heartbeat: Duration | None = Field(None, description="Interval of the nodes' heartbeats.")
     cert_expiry: Duration | None = Field(None, description="Validity of node certificates; at least one hour.")
