@@ -89,6 +89,17 @@ def test_rm_with_volumes_deletes_only_the_apps_own_data(site, deployed):
     assert pi1.run(f"cat /srv/photos/file {archive}/file").split() == ["photo", "letter"]
 
 
+def test_the_volume_of_plain_compose_outlasts_a_deployment_and_rm_with_volumes(site, app):
+    pi1 = site["pi1"]
+    volume = pi1.docker.create_volume(f"{app.name}_data")
+    pi1.run(f"echo earlier > {volume['Mountpoint']}/log")
+    original = f"{app.name}_data.before-rpiomega"
+    assert original in app.deploy("--node=pi1").output
+    assert app.log() == ["earlier", "start 1 a"]
+    assert original in app.command("rm", "--volumes", "--yes").output
+    assert pi1.run(f"cat {pi1.docker.inspect_volume(original)['Mountpoint']}/log") == "earlier"
+
+
 # -- move ---------------------------------------------------------------------------------------------------
 
 

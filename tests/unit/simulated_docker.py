@@ -124,6 +124,9 @@ class SimulatedNode:
         if method == "POST":
             if kind == "networks":
                 self._change_network(name, body)
+            elif kind == "volumes":
+                (self.add_volume(body["Name"], body["Labels"]) / "rows").unlink()
+                return SimpleNamespace(status=201, data=self.volumes[body["Name"]])
             return SimpleNamespace(status=200, data=None)
         data = self._inspect(kind, name) if name else self._list(kind, query)
         return SimpleNamespace(status=404 if data is None else 200, data=data)

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from simulated_docker import version_of
@@ -189,3 +190,44 @@ def test_a_rollback_returns_the_data_on_the_disks_that_it_has_saved(node):
         film.unlink()
     assert not update("old", binds, restore=checkpoint).error
     assert all(film.exists() for film in on_disks)
+
+
+# -- volumes from before rpiomega --------------------------------------------------------------------------
+
+
+def volumes_with(node, text):
+    files_of = {name: Path(volume["Mountpoint"]).glob("rows") for name, volume in node.volumes.items()}
+    return [name for name, found in files_of.items() if text in [path.read_text() for path in found]]
+
+
+def test_the_original_of_an_adopted_volume_outlasts_rm_with_volumes(node):
+    node.add_volume("shop_db")
+    node.add_volume("shop_db.before-rpiomega")  # of an earlier attempt
+    report = preflight.inspect(version_of())
+    assert not update("old").error
+    (node.folder / "volumes/db/rows").write_text("converted")
+    storage.delete("shop", [])
+    (original,) = volumes_with(node, "shop_db")
+    assert report.adopted == {"shop_db": original}
+    assert storage.find_originals("shop") == [original]
+    assert volumes_with(node, "shop_db.before-rpiomega")
+
+
+@pytest.mark.parametrize("obstacle", ["driver", "mount", "link"])
+def test_a_volume_whose_original_cannot_be_kept_is_not_adopted(node, obstacle):
+    data = node.add_volume("shop_db")
+    if obstacle == "driver":
+        node.volumes["shop_db"]["Driver"] = "rclone"
+    elif obstacle == "mount":
+        mount_disk(node, data / "disk")
+    else:
+        data.symlink_to(data.rename(node.root / "elsewhere"))
+    assert preflight.inspect(version_of()).problems
+    assert update("old").error
+    assert volumes_with(node, "shop_db") == ["shop_db"]
+
+
+def test_rm_with_volumes_leaves_the_volume_that_a_stack_has_from_plain_compose(node):
+    node.add_volume("shop_db", {"com.docker.compose.project": "shop"})
+    storage.delete("shop", ["shop_db"])
+    assert volumes_with(node, "shop_db") == ["shop_db"]

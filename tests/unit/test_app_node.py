@@ -600,7 +600,7 @@ def test_the_volume_of_a_compose_project_is_adopted_also_after_an_interrupted_co
     (node.folder / "volumes").mkdir()
     activate(version_of())
     assert (node.folder / "volumes/db/rows").read_text() == "shop_db"
-    assert not node.volumes
+    assert "shop_db" not in node.volumes
 
 
 def test_a_volume_is_kept_if_the_folder_has_data_too(node):

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from omega.apps import needs, replicas, runtime, storage
 from omega.apps.address import claims, interface
-from omega.apps.naming import APP_LABEL, SUPERVISOR_LABEL, incoming_of
+from omega.apps.naming import APP_LABEL, PROJECT_LABEL, SUPERVISOR_LABEL, incoming_of
 from omega.apps.runtime import App, engine
 from omega.apps.transfer import tree
 from omega.apps.version import ALWAYS, ONCE, AppVersion, ProjectFile
@@ -41,6 +41,7 @@ class NodeReport:
     :param installed: the ID of the app's version on the node
     :param free: bytes, where the app's folder is; with those of an interrupted upload, which the next one deletes
     :param memory: the node's total, in bytes
+    :param adopted: {a volume from before that the app will copy: the volume that will keep the original}
     """
 
     problems: list[str] = field(default_factory=list)
@@ -54,6 +55,7 @@ class NodeReport:
     installed: Name = ""
     free: int = 0
     memory: int = 0
+    adopted: dict[str, str] = field(default_factory=dict)
 
 
 def inspect(version: AppVersion) -> NodeReport:
@@ -71,6 +73,7 @@ def inspect(version: AppVersion) -> NodeReport:
     problems += _software_problems(version)
     problems += _data_problems(app, version)
     problems += [str(violation) for violation in app.violations(version)]
+    problems += filter(None, map(storage.PlainVolume.problem, storage.plain_volumes(version)))
     problems += _conflicts(version, others)
     problems += _replication_problems(app, version)
 
@@ -90,7 +93,13 @@ def inspect(version: AppVersion) -> NodeReport:
         installed=installed.id if installed else "",
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+        adopted=_adopted_volumes(version),
     )
+
+
+def _adopted_volumes(version: AppVersion) -> dict[str, str]:
+    volumes = storage.plain_volumes(version)
+    return {volume.name: volume.name_of_original() for volume in volumes if has_content(volume.directory)}
 
 
 def _mounts_in_the_way(replaced: list[str]) -> Iterator[str]:
@@ -190,7 +199,7 @@ def _conflicts(version: AppVersion, others: list[dict[str, Any]]) -> Iterator[st
     container_names = {f"/{service.get('container_name')}" for service in version.services.values()}
     plain_volumes = {volume.name for volume in storage.plain_volumes(version)}
     for container in others:
-        if container["Labels"].get("com.docker.compose.project") == version.name:
+        if container["Labels"].get(PROJECT_LABEL) == version.name:
             yield f"Compose already runs {version.name} there; stop it: docker compose -p {version.name} down"
         elif container_names & set(container["Names"]):
             yield f"another container has the name {_name_of(container)}; change `container_name`"

@@ -28,6 +28,18 @@ class PlainVolume:
     name: str
     directory: str
     target: str
+    driver: str
+
+    def problem(self) -> str:
+        """Return why `adopt_volumes` could not keep the original, with a hint; or ""."""
+        if self.driver != "local" or os.path.islink(self.directory) or mounts.inside(self.directory):
+            return f"volume {self.name} has a driver, a link or a mount point of its own; declare it as `external`"
+        return ""
+
+    def name_of_original(self) -> str:
+        """Return an unused name for the volume that keeps the original."""
+        name = self.name + files.BACKUP_SUFFIX
+        return files.free_name(name, exists=lambda candidate: bool(engine("GET", f"/volumes/{quote(candidate)}")))
 
 
 def plain_volumes(version: AppVersion) -> list[PlainVolume]:
@@ -36,15 +48,19 @@ def plain_volumes(version: AppVersion) -> list[PlainVolume]:
     for volume in version.own_volumes():
         existing = engine("GET", f"/volumes/{quote(volume['name'])}")
         if existing and not existing["Options"]:
-            found.append(PlainVolume(volume["name"], existing["Mountpoint"], volume["driver_opts"]["device"]))
+            target = volume["driver_opts"]["device"]
+            found.append(PlainVolume(volume["name"], existing["Mountpoint"], target, existing.get("Driver", "local")))
     return found
 
 
 def adopt_volumes(app: App, version: AppVersion) -> None:
-    """Move the data of the `plain_volumes` into the app's folder. Raise Failure if both places have data."""
+    """Copy the `plain_volumes` into the app's folder, and keep the originals under other names. Raise Failure."""
     for volume in plain_volumes(version):
+        if problem := volume.problem():
+            raise Failure(problem)
         if has_content(volume.directory):
             _copy_volume(app, volume)
+            _keep_original(app, volume)
         engine("DELETE", f"/volumes/{quote(volume.name)}")
 
 
@@ -60,6 +76,21 @@ def _copy_volume(app: App, volume: PlainVolume) -> None:
         raise Failure(f"cannot copy volume {volume.name} to {volume.target}", "check the free space")
     os.sync()
     os.rename(partial, volume.target)
+
+
+def _keep_original(app: App, volume: PlainVolume) -> None:
+    """Move a volume's files to a new volume. The app needs its name, and Docker cannot rename a volume."""
+    request = {"Name": volume.name_of_original(), "Labels": {naming.ORIGINAL_LABEL: app.name}}
+    original = engine("POST", "/volumes/create", request)
+    os.rename(volume.directory, original["Mountpoint"])
+    os.mkdir(volume.directory)
+    os.sync()
+
+
+def find_originals(name: str) -> list[str]:
+    """Return the volumes in which `adopt_volumes` has kept the data from before an app. Only the owner deletes them."""
+    volumes = engine("GET", "/volumes")["Volumes"] or []
+    return sorted(volume["Name"] for volume in volumes if (volume["Labels"] or {}).get(naming.ORIGINAL_LABEL) == name)
 
 
 def create_directories(app: App, version: AppVersion) -> None:
@@ -154,7 +185,9 @@ def _stack_volumes(name: str, volumes: list[str]) -> dict[str, str]:
     """Return {volume: its directory}. A volume with options is a path or a share, which is not the stack's own."""
     found = {}
     for volume in engine("GET", "/volumes")["Volumes"] or []:
-        is_own = volume["Name"] in volumes or (volume["Labels"] or {}).get(dockerd.STACK_NAME) == name
-        if is_own and not volume["Options"]:
+        labels = volume["Labels"] or {}
+        is_own = volume["Name"] in volumes or labels.get(dockerd.STACK_NAME) == name
+        is_older = naming.PROJECT_LABEL in labels or naming.ORIGINAL_LABEL in labels  # than the stack: from Compose
+        if is_own and not is_older and not volume["Options"]:
             found[volume["Name"]] = volume["Mountpoint"]
     return found

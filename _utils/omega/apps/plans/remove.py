@@ -24,6 +24,7 @@ class RemovalFacts:
     :param mounts: {a place with its data, such as "volume shop_db": the nodes that have it}
     :param volumes: the names of a stack's own volumes
     :param data: {node: its result of `storage.find`}
+    :param originals: {node: its result of `storage.find_originals`}
     """
 
     name: str
@@ -33,6 +34,7 @@ class RemovalFacts:
     mounts: Mapping[str, list[str]] = field(default_factory=dict)
     volumes: list[str] = field(default_factory=list)
     data: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+    originals: Mapping[str, list[str]] = field(default_factory=dict)
 
 
 def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
@@ -60,6 +62,9 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
         plan.operations.append(RemoveContainers(name, facts.holder))
 
     kept = {mount: nodes for mount, nodes in facts.mounts.items() if mount.rpartition(" ")[2] not in deleted}
+    for node, volumes in sorted(facts.originals.items()):
+        for volume in volumes:
+            kept.setdefault(f"the data from before rpiomega in volume {volume}", []).append(node)
     plan.follow_up.append(ReportRemoval(name, kept, with_data))
     return plan
 

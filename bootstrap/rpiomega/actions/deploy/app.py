@@ -245,6 +245,8 @@ class AppDeployment:
             yield f"note: {note}"
         for path in report.new_paths:
             yield f"note: {path} does not exist on {node}, and starts as an empty directory"
+        for volume, original in report.adopted.items():
+            yield f"note: the app gets a copy of volume {volume}; {node} keeps the original as volume {original}"
 
         directories = {path for path, file in self.version.files.items() if file.policy == ONCE}
         if directories - set(report.files_to_send):

@@ -132,6 +132,7 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
             cluster.warn(f"warning: {cause}; run the same command again when it is back")
         volumes = _stack_volumes(cluster, name, record)
         facts = replace(facts, volumes=volumes, data=cluster.query_all(nodes, storage.find, name, volumes))
+        facts = replace(facts, originals=cluster.query_all(nodes, storage.find_originals, name))
 
     try:
         preview = cluster.preview_removal(name)
