@@ -98,6 +98,7 @@ class Node:
     checkpoints: list = field(default_factory=list)  # (version ID, data)
     uploads: dict = field(default_factory=dict)
     images: set = field(default_factory=set)
+    restore: object = None
     has_rsync: bool = False
     is_reachable: bool = True
 
@@ -365,7 +366,8 @@ class SimulatedCluster(Cluster):
     def control_read_state(self, node, app):
         if not node.installed:
             return None
-        return AppState(node.installed.id, {"web": ServiceState(STOPPED if node.stopped else RUNNING)})
+        services = {"web": ServiceState(STOPPED if node.stopped else RUNNING)}
+        return AppState(node.installed.id, services, is_restoring=bool(node.restore))
 
     def control_check_requirements(self, node, app):
         if FOLDER not in node.data:
@@ -373,6 +375,16 @@ class SimulatedCluster(Cluster):
 
     def control_suspend(self, node, app):
         node.running = None
+
+    def control_begin_restore(self, node, restore):
+        node.running = None
+        node.restore = restore
+
+    def control_allow_start(self, node, app):
+        return True
+
+    def journal_read_restore(self, node, app):
+        return node.restore
 
     def control_resume(self, node, app, timeout):
         assert node.installed
@@ -432,6 +444,7 @@ class SimulatedCluster(Cluster):
         return "rolled back"
 
     def release_install(self, node, version):
+        node.restore = None
         node.installed = version
 
     def release_uninstall(self, node, app):

@@ -1,21 +1,32 @@
 """No command loses the owner's files. Directories, rsync and restic are real; Docker and the mount table are not."""
 
+import shutil
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from simulated_apps import SimulatedCluster, record_of
 from simulated_docker import version_of
-from test_app_checkpoints import create_node, set_up_backups, update
+from test_app_checkpoints import PowerCut, create_node, set_up_backups, update
 from test_app_node import with_upload
 
-from omega.apps import preflight, release, storage
+from omega.apps import control, naming, preflight, release, storage, supervisor
 from omega.apps.checkpoints import store
 from omega.apps.checkpoints.model import BACKUP, COPY
+from omega.apps.plans import move
+from omega.apps.plans.restore import plan_restore
 from omega.apps.release import ReleaseOptions
+from omega.apps.stays import AppBackup
 from omega.apps.transfer import directory
-from omega.core import dockerd, files, service_data
+from omega.backup import save
+from omega.backup.groups import BackupGroup
+from omega.core import dockerd, files, routes, service_data
 from omega.core.errors import Failure
+from rpiomega.actions import app_backups
+from rpiomega.actions.deploy import restore as restore_action
 
 
 @pytest.fixture
@@ -231,3 +242,104 @@ def test_rm_with_volumes_leaves_the_volume_that_a_stack_has_from_plain_compose(n
     node.add_volume("shop_db", {"com.docker.compose.project": "shop"})
     storage.delete("shop", ["shop_db"])
     assert volumes_with(node, "shop_db") == ["shop_db"]
+
+
+# -- an interrupted restore --------------------------------------------------------------------------------
+
+MONDAY = AppBackup("a", "a", "disk", 100.0, ["monday"], 1, [])
+FRIDAY = replace(MONDAY, time=500.0, snapshots=["friday"])
+
+
+class RestoreCluster(SimulatedCluster):
+    """The node a runs the real code up to the start of the restored version. `cut` is raised between two paths."""
+
+    def __init__(self, node, monkeypatch):
+        self.node = node
+        self.photos = node.root / "photos"
+        self.cut = None
+        self.session = Mock()
+        update("old", [self.photos])
+        record = record_of(node.app.installed())
+        record.compose["services"][naming.SUPERVISOR][routes.EXTENSION] = []
+        super().__init__(record)
+        monkeypatch.setattr(app_backups, "list_all", lambda *_: {"shop": [MONDAY, FRIDAY]})
+
+    def call(self, node, function, /, *args):
+        if node == "a" and function.__module__.rpartition(".")[2] in ("control", "journal", "release"):
+            return function(*args)
+        return super().call(node, function, *args)
+
+    query = call
+
+    def restore_data(self, node, record, snapshots):
+        (self.node.folder / "day").write_text(snapshots[0])
+        if self.cut:
+            raise self.cut()
+        (self.photos / "day").write_text(snapshots[0])
+
+    def restore(self, at=0):
+        facts = restore_action.gather(self, restore_action.AppRestoreRequest("shop", at, 0))
+        plan_restore(facts, 0).run(self)
+
+    def boot(self):
+        """Return the error of a command whose node has booted meanwhile."""
+        shutil.rmtree(self.node.app.runtime)
+        return Failure("the connection was lost")
+
+
+def back_up(monkeypatch, path):
+    monkeypatch.setattr(save, "_save_group", lambda *arguments: {"saved": True})
+    return save.save_group(None, BackupGroup(f"volume:{path}", "pause", (str(path),)))
+
+
+@pytest.fixture(params=["the command dies", "the node boots"])
+def interrupted(request, node, monkeypatch):
+    cluster = RestoreCluster(node, monkeypatch)
+    cluster.cut = cluster.boot if request.param == "the node boots" else PowerCut
+    with pytest.raises((PowerCut, Failure)):
+        cluster.restore(MONDAY.time)
+    cluster.cut = None
+    return cluster
+
+
+def test_nothing_starts_saves_or_moves_half_restored_data(node, interrupted, monkeypatch):
+    commands = [
+        lambda: supervisor.start_once(node.app),
+        lambda: control.start("shop", [], 0),
+        lambda: update("new"),
+        lambda: back_up(monkeypatch, node.folder),
+        lambda: back_up(monkeypatch, interrupted.photos),
+        lambda: move.prepare(interrupted, "shop", "b", 0),
+    ]
+    for command in commands:
+        with pytest.raises(Failure, match="rpiomega restore app shop"):
+            command()
+    assert not node.running
+    assert back_up(monkeypatch, node.root / "other")
+
+
+def test_the_command_in_the_status_completes_the_restore_from_the_same_backup(node, interrupted, monkeypatch):
+    control.stop("shop", [])
+    assert control.read_state("shop").hint == "rpiomega restore app shop"
+    interrupted.restore()
+    assert [(path / "day").read_text() for path in (node.folder, interrupted.photos)] == ["monday", "monday"]
+    assert node.running == {"db", "old"}
+    assert not control.read_state("shop").problem
+    assert back_up(monkeypatch, interrupted.photos)
+
+
+def test_after_a_restore_that_has_reported_its_failure_only_the_owner_starts_the_app(node, monkeypatch):
+    cluster = RestoreCluster(node, monkeypatch)
+    cluster.cut = lambda: Failure("the backup is damaged")
+    with pytest.raises(Failure):
+        cluster.restore()
+    with pytest.raises(Failure):
+        supervisor.start_once(node.app)
+    control.start("shop", [], 0)
+    assert node.running == {"db", "old"}
+    assert back_up(monkeypatch, cluster.photos)
+
+
+def test_rm_with_volumes_ends_an_unfinished_restore(node, interrupted):
+    storage.delete("shop", [])
+    assert not update("new").error

@@ -448,7 +448,7 @@ def test_no_failure_starts_the_newer_version_on_restored_data(fault):
         assert_runs(cluster, OLD)
 
 
-@pytest.mark.parametrize(("function", "is_stopped"), [("control_suspend", False), ("restore_data", True)])
+@pytest.mark.parametrize(("function", "is_stopped"), [("control_begin_restore", False), ("restore_data", True)])
 def test_a_failed_restore_says_how_to_start_the_app_that_it_has_stopped(function, is_stopped):
     cluster = updated()
     cluster.faults[Call("a", function)] = ERROR

@@ -6,6 +6,7 @@ All functions raise Failure. `services`: empty for all but the finished jobs. `t
 
 from __future__ import annotations
 
+import os
 from typing import Any, Optional
 
 from omega.apps import inspection, journal, naming, needs, replicas
@@ -19,6 +20,9 @@ from omega.core.polling import NotYet
 from omega.core.schema import Name
 
 BUSY_TIMEOUT = 600  # seconds for a replicated app to finish starting
+# Files in `App.runtime`, which a boot empties: a restore has begun; its command has told the owner that it has failed.
+RESTORE_BEGUN = "restore-begun"
+RESTORE_FAILED = "restore-failed"
 
 
 def read_state(name: str) -> Optional[AppState]:
@@ -53,6 +57,8 @@ def start(name: str, services: list[str], timeout: float, restart: bool = False)
     with app.locked():
         version = _require_version(app)
         selected = _select(app, version, services)
+        if os.path.exists(f"{app.runtime}/{RESTORE_FAILED}"):
+            journal.end_restore(name)
         if restart:
             journal.take_over(name)
             app.stop(version, selected)
@@ -69,9 +75,32 @@ def suspend(name: str) -> None:
     """Stop a whole app until `resume`, or until its supervisor's next start."""
     app = App(name)
     with app.locked():
-        journal.take_over(name)
-        if version := app.installed():
-            app.stop(version)
+        _suspend(app)
+
+
+def _suspend(app: App) -> None:
+    journal.take_over(app.name)
+    if version := app.installed():
+        app.stop(version)
+
+
+def begin_restore(restore: journal.Restore) -> None:
+    """Stop a whole app until `release.install`, also across a power cut. Until then, no backup saves its data."""
+    app = App(restore.app)
+    with app.locked():
+        _suspend(app)
+        files.remove(f"{app.runtime}/{RESTORE_FAILED}")
+        files.write(f"{app.runtime}/{RESTORE_BEGUN}", "")
+        journal.begin_restore(restore)
+
+
+def allow_start(name: str) -> bool:
+    """After a restore has failed, let `start` accept the data as it is. Return False if a boot has interrupted it."""
+    app = App(name)
+    if not os.path.exists(f"{app.runtime}/{RESTORE_BEGUN}"):
+        return False
+    files.write(f"{app.runtime}/{RESTORE_FAILED}", "")
+    return True
 
 
 def resume(name: str, timeout: float) -> None:

@@ -55,6 +55,9 @@ def _full_state(app: App, version: AppVersion) -> AppState:
         is_outdated=sightings.is_outdated(version),
         address=version.address,
     )
+    if restore := journal.read_restore(app.name):
+        unfinished = restore.failure()
+        return replace(result, problem=unfinished.message, hint=unfinished.hint, is_restoring=True)
     pull_lock = f"{app.runtime}/pulling"
     if files.locked(pull_lock):
         return replace(result, pulling=os.path.getmtime(pull_lock))

@@ -6,6 +6,8 @@ A phase is written before its work begins, and that work can be repeated::
     SAVING -> STARTING -> (ready)
        |         '-> KEEPING -> RETURNING -> RESUMING -> (rolled back)
        '---------------------------------------^
+
+`restore app` has a record of its own, which only the owner's command finishes: see `Restore`.
 """
 
 from __future__ import annotations
@@ -19,8 +21,9 @@ from typing import Optional
 
 from omega.apps.checkpoints.model import Checkpoint
 from omega.apps.version import AppVersion, WebPort
-from omega.core import files, layout, schema
+from omega.core import files, layout, rfc3339, schema
 from omega.core.errors import Failure
+from omega.core.schema import Name, Timestamp
 
 SAVING = "saving"  # the new version has not run yet
 STARTING = "starting"  # it is installed, and the data is its own
@@ -58,6 +61,49 @@ class Journal:
         return entered
 
 
+@dataclass(frozen=True)
+class Restore:
+    """
+    A `restore app` that has begun. Until it ends, some of its `paths` may be from the backup, and others not.
+
+    :param time: the Unix time of that backup
+    :param source: the command's ``--from``, if it had one
+    """
+
+    app: Name
+    time: Timestamp
+    paths: list[str]
+    source: Name = ""
+
+    def failure(self) -> Failure:
+        """Return why the app's data must neither be used nor saved."""
+        cause = f"the restore of its backup of {rfc3339.local(self.time)} has not finished"
+        option = f" --from {self.source}" if self.source else ""
+        return Failure(cause, f"rpiomega restore app {self.app}{option}")
+
+
+def begin_restore(restore: Restore) -> None:
+    """Record a restore durably."""
+    files.write(_restore_path(restore.app), json.dumps(asdict(restore)), 0o600)
+
+
+def read_restore(app: str) -> Optional[Restore]:
+    """Return an app's unfinished restore, if it has one."""
+    text = files.read(_restore_path(app))
+    return schema.decode(Restore, json.loads(text), _restore_path(app)) if text else None
+
+
+def restores() -> list[Restore]:
+    """Return the unfinished restores of all apps."""
+    names = [os.path.basename(path).split(".")[1] for path in glob.glob(_restore_path("*"))]
+    return [restore for name in names if (restore := read_restore(name))]
+
+
+def end_restore(app: str) -> None:
+    """Durably undo `begin_restore`."""
+    _remove(_restore_path(app))
+
+
 def read(app: str) -> Journal | None:
     """Return an app's journal; None unless a release is in progress."""
     text = files.read(_path(app))
@@ -77,9 +123,14 @@ def apps() -> list[str]:
 def close(app: str) -> None:
     """Durably end an app's release, if there is one."""
     free_reserve(app)
-    if os.path.exists(_path(app)):
-        files.remove(_path(app))
-        files.sync_folder(layout.APP_RELEASES)
+    _remove(_path(app))
+
+
+def unusable_data(app: str) -> Failure | None:
+    """Return why no version may start on an app's data: a restore or a rollback has replaced only a part of it."""
+    if restore := read_restore(app):
+        return restore.failure()
+    return unfinished_rollback(app)
 
 
 def unfinished_rollback(app: str) -> Failure | None:
@@ -109,6 +160,16 @@ def free_reserve(app: str) -> None:
 
 def _path(app: str) -> str:
     return f"{layout.APP_RELEASES}/{app}"
+
+
+def _remove(path: str) -> None:
+    if os.path.exists(path):
+        files.remove(path)
+        files.sync_folder(layout.APP_RELEASES)
+
+
+def _restore_path(app: str) -> str:
+    return _path(f".{app}.restore")  # hidden, so that it does not start `omega.apps.recovery`
 
 
 def _reserve_path(app: str) -> str:

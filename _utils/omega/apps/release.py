@@ -84,11 +84,13 @@ def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
 
     A version that is still starting stays, also if the caller disconnects. So does a first version that fails.
 
-    :raises Failure: an earlier rollback is unfinished; or Docker or the lease is gone, and the node goes on later
+    :raises Failure: a rollback or restore is unfinished; or Docker or the lease is gone, and the node goes on later
     """
     app = App(version.name)
     with app.locked():
-        if problem := journal.unfinished_rollback(app.name):
+        if problem := journal.unusable_data(app.name):
+            if not app.installed():  # after `rm`; `restore app` needs a deployed app
+                problem.hint = f"run `rpiomega rm {app.name} --volumes`, deploy it, then: {problem.hint}"
             raise problem
         entry = journal.read(app.name)
         if entry and entry.phase == STARTING and entry.version == version and not options.restore:
@@ -278,6 +280,7 @@ def install(version: AppVersion) -> None:
     """Make a version the one that the app's supervisor starts on this node, for data that was restored or moved."""
     _write_version(version)
     journal.close(version.name)
+    journal.end_restore(version.name)
 
 
 def _write_version(version: AppVersion) -> None:

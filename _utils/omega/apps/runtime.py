@@ -251,8 +251,8 @@ class App:
 
     def missing_requirement(self, version: AppVersion) -> Failure | None:
         """Return the first lease, disk, data, device or volume that the app lacks, or one of its `violations`."""
-        if rollback := journal.unfinished_rollback(self.name):
-            return rollback
+        if mixture := journal.unusable_data(self.name):
+            return mixture
         if unusable := needs.unusable_mount(version):
             return unusable
         if version.replicate and not self.is_leased():

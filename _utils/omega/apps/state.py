@@ -46,6 +46,7 @@ class AppState:
     :param is_outdated: a registry had a newer image at the last check
     :param phase: of a release that is in progress; see `omega.apps.journal`
     :param address: as `AppVersion.address`
+    :param is_restoring: the `problem` is an unfinished `journal.Restore`
     """
 
     version: str = ""
@@ -60,6 +61,7 @@ class AppState:
     phase: str = ""
     address: str = ""
     fault: str = ""
+    is_restoring: bool = False
 
     def service(self, name: str) -> ServiceState:
         """Return the state of a service; DOWN if the node has not reported it."""

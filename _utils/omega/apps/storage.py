@@ -8,7 +8,7 @@ import os
 from dataclasses import dataclass
 from urllib.parse import quote
 
-from omega.apps import naming, replicas
+from omega.apps import journal, naming, replicas
 from omega.apps.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files, layout, mounts, process
@@ -157,6 +157,7 @@ def delete(name: str, volumes: list[str]) -> None:
         app.remove(app.installed())
     for folder in _folders(name):
         files.remove_tree(folder)
+    journal.end_restore(name)
 
     for volume in _stack_volumes(name, volumes):
         delete_volume = functools.partial(engine, "DELETE", f"/volumes/{quote(volume)}")

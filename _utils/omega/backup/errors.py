@@ -29,7 +29,7 @@ class ResticError(ClassifiedFailure):
 
     `kind` is one of: missing, no_repository, locked, wrong_password, denied, unreachable, busy, capped, clock,
     no_space, unreadable, missing_path, dump_failed, damaged, killed, bad_request, future (a snapshot is dated in the
-    future).
+    future), updating, restoring (an app is).
 
     `events` holds restic's output, including a summary with a `snapshot_id` if it created an incomplete snapshot.
     """

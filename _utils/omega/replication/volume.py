@@ -13,7 +13,7 @@ import os
 import shutil
 import threading
 
-from omega.apps import lease, naming, replicas
+from omega.apps import journal, lease, naming, replicas
 from omega.apps.replicas import ReplicationError
 from omega.apps.runtime import STATE_FILE, App
 from omega.core import files, layout, mounts, service_data
@@ -185,6 +185,7 @@ class Volume:
         if version := self.pool.version(record.base):
             files.write(self.app.version_file, version, 0o600)
         self.pool.clone(self.pool.path(record.base), f"live-{record.epoch}", read_only=False)
+        journal.end_restore(self.app.name)  # the data that it was replacing is no longer the app's
 
     def _mount(self) -> None:
         if os.path.isdir(naming.gate_of(self.app.name)):  # the app runs on a plain folder

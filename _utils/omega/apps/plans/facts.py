@@ -118,8 +118,10 @@ def read_app_record(cluster: Cluster, name: str) -> DeploymentRecord:
 
 
 def read_running_state(cluster: Cluster, node: str, version: AppVersion) -> AppState:
-    """Return the state of an app. Raise Refused (``other_version``) unless its node has this version."""
+    """Return the state of an app. Raise Refused: ``other_version`` if its node has another, or ``restoring``."""
     state = cluster.query(node, control.read_state, version.name)
+    if state and state.is_restoring:
+        raise Refused("restoring", state.problem, state.hint, version.name)
     if not state or state.version != version.id:
         cause = f"{node} runs another version than the master has recorded, as after an interrupted deployment"
         raise Refused("other_version", cause, "run `rpiomega deploy` in the project's folder")

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import time
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from omega.apps import control, history, images, naming, preflight, release, storage
+from omega.apps import control, history, images, journal, naming, preflight, release, storage
 from omega.apps.cluster import Cluster
 from omega.apps.plans.attempt import Attempt
 from omega.apps.plans.base import Operation, Plan
@@ -29,12 +30,14 @@ class RestoreFacts:
     :param record: from `choose_node`
     :param is_data_missing: the node does not have the app's label yet, so its supervisor does not start there
     :param lost_node: the node that the app leaves, if any
+    :param source: the node whose backups the owner has chosen, if any
     """
 
     record: DeploymentRecord
     backup: AppBackup
     is_data_missing: bool = False
     lost_node: str = ""
+    source: str = ""
 
 
 def choose_node(cluster: Cluster, record: DeploymentRecord, requested: str) -> DeploymentRecord:
@@ -83,7 +86,7 @@ def plan_restore(facts: RestoreFacts, timeout: int) -> Plan:
         notes.append(f"the app leaves {facts.lost_node}; what it has written there since that backup stays behind")
         notes.append(f"if {facts.lost_node} is only cut off, switch it off: it runs the app until it reaches a manager")
     return Plan(
-        operations=[RestoreData(facts.record, facts.backup, facts.is_data_missing)],
+        operations=[RestoreData(facts.record, facts.backup, facts.is_data_missing, facts.source)],
         # No rollback: the newer version must not start on the older data.
         follow_up=[StartRestoredVersion(facts.record, timeout, facts.is_data_missing)],
         notes=notes,
@@ -99,6 +102,7 @@ class RestoreData(Operation):
     record: DeploymentRecord
     backup: AppBackup
     is_data_missing: bool
+    source: str
     _is_stopped: bool = field(default=False, init=False)
 
     def describe(self) -> list[str]:
@@ -117,7 +121,8 @@ class RestoreData(Operation):
     def run(self, cluster: Cluster) -> None:
         app = self.record.app_version.name
         snapshots = cluster.provide_backup(self.record.node, app, self.backup)  # may take hours, while the app runs
-        cluster.call(self.record.node, control.suspend, app)
+        restore = journal.Restore(app, self.backup.time, self.record.app_version.data_roots(), self.source)
+        cluster.call(self.record.node, control.begin_restore, restore)
         self._is_stopped = True
         cluster.restore_data(self.record.node, self.record, snapshots)
 
@@ -126,7 +131,10 @@ class RestoreData(Operation):
         if self.is_data_missing or not self._is_stopped:
             return ""
         app = self.record.app_version.name
-        return f"{app} is stopped; to start it with the data that it has now: rpiomega start {app}"
+        with contextlib.suppress(Failure):  # the node may have lost its power
+            if cluster.call(self.record.node, control.allow_start, app):
+                return f"{app} is stopped; to start it with the data that it has now: rpiomega start {app}"
+        return f"{app} stays stopped until the same command has finished its restore"
 
 
 @dataclass

@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
-from omega.apps import naming, record_store, stays
+from omega.apps import journal, naming, record_store, stays
 from omega.apps.plans.restore import RestoreFacts, choose_node, plan_restore
 from omega.apps.record_store import DeploymentRecord
 from omega.apps.stays import AppBackup
@@ -26,7 +26,7 @@ from rpiomega.remote.session import Session
 class AppRestoreRequest:
     """The arguments of `rpiomega restore app`.
 
-    :param at: use the newest backup up to this Unix time; 0: the newest
+    :param at: use the newest backup up to this Unix time; 0: that of an unfinished restore, or else the newest
     :param timeout: seconds for the services to become ready
     :param node: the new node of an app whose node is lost
     :param source: use this node's backups, even from a time when it did not have the app
@@ -66,10 +66,16 @@ def gather(cluster: SshCluster, request: AppRestoreRequest) -> RestoreFacts:
     if holder == record.node and recorded.home != record.home and not request.source:
         cause = f"the move of {name} from {recorded.node} is unfinished, so either node may have its newest backup"
         raise Refused("unfinished_move", cause, f"rpiomega move {name} --to {holder}; or add --from NODE")
-    backup = app_backups.find(cluster.session, name, request.at, request.source)
+    at = request.at
+    if not at and (unfinished := cluster.query(record.node, journal.read_restore, name)):
+        cluster.say(f"{name}: continuing an unfinished restore; --at chooses another backup")
+        at = unfinished.time
+    backup = app_backups.find(cluster.session, name, at, request.source)
     if holder != record.node:
-        return RestoreFacts(record, backup, is_data_missing=True, lost_node=holder or recorded.node)
-    return RestoreFacts(record, backup, cluster.placement.is_data_missing(name))
+        return RestoreFacts(
+            record, backup, is_data_missing=True, lost_node=holder or recorded.node, source=request.source
+        )
+    return RestoreFacts(record, backup, cluster.placement.is_data_missing(name), source=request.source)
 
 
 def select_file_backup(app: DeployedApp, request: RestoreRequest) -> RestoreRequest | None:

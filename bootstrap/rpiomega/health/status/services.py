@@ -73,7 +73,7 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
         return
     for node in cluster.nodes_of(service):
         app = cluster.app_on(node.name, name)
-        if app.fault:
+        if app.fault or app.is_restoring:
             yield Finding(node.name, "service", "error", f"{name}: {app.problem}", app.hint)
             continue
         for key in service.app_services:
