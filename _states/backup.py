@@ -6,8 +6,9 @@ Secrets are read from the node's pillar and never appear in an SLS file, a retur
 
 import os
 
+from omega.apps import mounts, needs, runtime
 from omega.backup import config_files, install, repositories, restic
-from omega.core import apt, layout, pillar, restic_release
+from omega.core import apt, backup_disk, layout, pillar, restic_release
 from omega.core import files as core_files
 from omega.core.errors import Failure
 
@@ -114,6 +115,30 @@ def unconfigured(name=FOLDER):
         return _pending(ret, f"would remove {len(ret['changes'])} files in {name}")
     config_files.apply(name, {}, ret["changes"])
     return {**ret, "comment": f"removed {len(ret['changes'])} files in {name}; the repositories are kept"}
+
+
+@core_files.disk_errors_returned
+def folder_protected(name, cluster):
+    """Fail if an app of this node has a writable mount of the backups' folder, or of a parent. Changes nothing.
+
+    :param name: the site's ``backup.disk``
+    :param cluster: the cluster's name
+
+    .. code-block:: yaml
+
+        backup.server.folder:
+          backup.folder_protected:
+            - name: /mnt/usb
+            - cluster: home
+    """
+    ret = _ret(name, "no app can write to the backups")
+    folder = backup_disk.folder(name, cluster)
+    hanging = needs.hanging_shares()
+    problems = []
+    for app, mounted in sorted(runtime.installed_mounts().items()):
+        for problem in mounts.backup_problems(mounted, folder, hanging):
+            problems.append(f"{app}: {problem}; deploy it, then apply again")
+    return _failed(ret, "\n".join(problems)) if problems else ret
 
 
 @core_files.disk_errors_returned

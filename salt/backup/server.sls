@@ -40,6 +40,11 @@ backup.server.program:
         connect the disk to a node with a 64-bit system or Debian 13, and set backup.node
   {% endif %}
 
+backup.server.folder:
+  backup.folder_protected:
+    - name: {{ omega.backup.disk | json }}
+    - cluster: {{ omega.cluster | json }}
+
 backup.server.settings:
   file.serialize:
     - name: {{ server.settings }}
@@ -48,6 +53,8 @@ backup.server.settings:
     - show_changes: False
     - mode: '0600'
     - makedirs: True
+    - require:
+      - backup: backup.server.folder
 
 backup.server.unit:
   file.managed:
@@ -63,6 +70,7 @@ backup.server.unit:
     - require:
       - rpiomega_library: rpiomega.library
       - backup.server.program
+      - backup: backup.server.folder
 
 backup.server.service:
   systemd_unit.running:

@@ -143,6 +143,7 @@ def test_the_disks_node_gets_its_server_from_the_distribution_or_the_vendor(rend
     found = render("pi1", system={"oscodename": release, "osarch": architecture}, bucket="", disk="/mnt/usb")
     assert ("backup.server.program", state) in found
     assert {"backup.server.service", "rpiomega-backup.timer"} <= running(found)
+    assert {"backup": "backup.server.folder"} in found["backup.server.unit", "file"]["require"]
 
 
 @pytest.mark.usefixtures("units_installed")

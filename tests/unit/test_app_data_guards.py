@@ -1,5 +1,7 @@
 """No command loses the owner's files. Directories, rsync and restic are real; Docker and the mount table are not."""
 
+import json
+import runpy
 import shutil
 import subprocess
 import sys
@@ -23,7 +25,7 @@ from omega.apps.stays import AppBackup
 from omega.apps.transfer import directory
 from omega.backup import save
 from omega.backup.groups import BackupGroup
-from omega.core import dockerd, files, routes, service_data
+from omega.core import dockerd, files, layout, routes, service_data
 from omega.core.errors import Failure
 from rpiomega.actions import app_backups
 from rpiomega.actions.deploy import restore as restore_action
@@ -343,3 +345,47 @@ def test_after_a_restore_that_has_reported_its_failure_only_the_owner_starts_the
 def test_rm_with_volumes_ends_an_unfinished_restore(node, interrupted):
     storage.delete("shop", [])
     assert not update("new").error
+
+
+# -- the backups' folder -----------------------------------------------------------------------------------
+
+
+def use_backup_disk(disk):
+    (disk / "rpiomega-home").mkdir(parents=True)
+    Path(layout.BACKUP_SETTINGS).write_text(json.dumps({"disk": str(disk), "cluster": "home"}))
+
+
+@pytest.mark.parametrize(
+    ("path", "read_only", "starts"),
+    [
+        ("mnt/usb", False, False),
+        ("mnt", False, False),
+        ("link", False, False),
+        ("mnt/usb/rpiomega-home/a.1", False, False),
+        ("mnt/usb", True, True),
+        ("mnt/usb/films", False, True),
+    ],
+)
+def test_an_app_gets_no_writable_mount_of_the_backups(node, path, read_only, starts):
+    use_backup_disk(node.root / "mnt/usb")
+    (node.root / "link").symlink_to("mnt/usb")
+    mount = {"type": "bind", "source": str(node.root / path), "target": "/media", "read_only": read_only}
+    version = version_of(service={"volumes": [mount]})
+    release.activate(version, ReleaseOptions(0))
+    assert bool(node.starts) == starts
+    assert bool(preflight.inspect(version).problems) != starts
+
+
+def test_the_same_path_is_writable_on_a_node_without_the_backups(node):
+    use_backup_disk(node.root / "usb")
+    (node.root / "usb/rpiomega-home").rmdir()
+    assert not update("old", [node.root / "usb"]).error
+
+
+def test_a_disk_that_an_app_can_write_does_not_become_the_backup_disk(node):
+    state = runpy.run_path(str(Path(__file__).parents[2] / "_states/backup.py"))["folder_protected"]
+    update("old", [node.root / "usb"])
+    assert state(str(node.root / "other"), "home")["result"]
+    refusal = state(str(node.root / "usb"), "home")
+    assert refusal["result"] is False
+    assert "shop" in refusal["comment"]

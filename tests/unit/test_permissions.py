@@ -240,6 +240,15 @@ def test_what_a_stack_wants_of_the_swarm_is_listed(project, site):
     assert list(wanted(loaded, site, True)) == ["cap_add:NET_RAW", "network:rpiomega-apps", "port:8300", "secret:key"]
 
 
+@pytest.mark.parametrize(
+    ("source", "asks"), [("/mnt/usb:/m", True), ("/mnt/usb:/m:ro", False), ("/mnt/usb/a:/m", False)]
+)
+def test_a_stack_needs_a_permission_to_write_where_the_backups_are(project, site, source, asks):
+    site = site.model_copy(update={"backup": site.backup.model_copy(update={"disk": "/mnt/usb"})})
+    loaded = project(f"volumes: ['{source}']")
+    assert ("backups:/mnt/usb" in wanted(loaded, site, is_stack=True)) == asks
+
+
 def bound(device, flags="bind", kind="none"):
     return f"volumes: {{vol: {{driver_opts: {{type: {kind}, o: '{flags}', device: '{device}'}}}}}}"
 

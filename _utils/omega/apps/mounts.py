@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.apps import naming
-from omega.core import files, layout
+from omega.core import backup_disk, files, layout
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, is_system_path, within
 
@@ -189,6 +189,28 @@ def link_problems(
                 continue
             if problem := _neighbour_problem(mount, neighbour):
                 yield problem
+
+
+def backup_folder() -> str:
+    """Return the directory of the cluster's backups, which only the disk's node has; "" in a site without a disk."""
+    try:
+        settings = json.loads(files.read(layout.BACKUP_SETTINGS) or "{}")
+    except (OSError, ValueError):
+        settings = {}
+    return backup_disk.folder(settings["disk"], settings["cluster"]) if settings.get("disk") else ""
+
+
+def backup_problems(own: Sequence[Mount], folder: str, hanging: Sequence[str] = ()) -> Iterator[Failure]:
+    """
+    Yield the mounts with which an app could delete the backups, except those that the owner has allowed as root access.
+
+    :param folder: the directory of the backups
+    :param hanging: as for `link_problems`
+    """
+    for mount in own:
+        if folder and mount.writable and not mount.is_system and overlap(real_path(mount.path, hanging), folder):
+            cause = f"with {mount.path}, the app could delete the cluster's backups in {folder}"
+            yield Failure(cause, "add `:ro` to that mount, or mount another directory of the disk")
 
 
 def resolve_trusted(path: str, installed: Sequence[Mount]) -> str:

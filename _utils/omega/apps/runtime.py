@@ -289,6 +289,11 @@ class App:
             elif directory := service_data.bound_folder(options):
                 own.append(app_mounts.Mount(directory, writable=True))
 
+        backups = app_mounts.backup_folder()
+        for exposure in app_mounts.backup_problems(own, backups):
+            if os.path.lexists(backups):  # on the other nodes, that path is another disk
+                yield exposure
+
         by_app = installed_mounts()
         installed = by_app.pop(self.name, [])
         others = [mount for of_app in by_app.values() for mount in of_app]

@@ -19,7 +19,7 @@ from omega.apps import mounts, naming
 from omega.apps.mounts import Access, Mount
 from omega.apps.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
 from omega.apps.version import DEFAULT_CAPABILITIES, devices_of
-from omega.core import layout, routes, service_data
+from omega.core import backup_disk, layout, routes, service_data
 from omega.core.service_data import within
 from rpiomega.apps import ingress, node_ports
 from rpiomega.apps.compose import CLOCK_FILES, Project, all_labels, without_extensions
@@ -106,6 +106,8 @@ def wanted(
         if is_stack:
             found += _of_mesh_ports(service, site)
     found += _of_paths(name, own_mounts, site, is_stack)
+    if is_stack:  # the node of an app refuses these mounts
+        found += _of_backups(own_mounts, site)
     found += _of_nested_mounts(name, own_mounts, deployed.get(name, []))
     found += _of_shared_data(name, own_mounts, deployed)
     for volume in converted["volumes"].values():
@@ -335,6 +337,15 @@ def _can_plant_code(mount: Mount) -> bool:
     """Return whether root would run what a container writes to a mount, such as /json/__init__.py."""
     match = _IN_ROOTS_FOLDER.fullmatch(mount.path)
     return mount.writable and match is not None and match["name"] in _LOADED_NAMES
+
+
+def _of_backups(own: Sequence[Mount], site: Site) -> Iterator[Permission]:
+    if not site.backup.disk:
+        return
+    folder = backup_disk.folder(site.backup.disk, site.cluster)
+    for mount in own:
+        if mount.writable and not mount.is_system and mounts.overlap(mount.path, folder):
+            yield Permission(f"backups:{mount.path}", "can delete the cluster's backups")
 
 
 def _app_data_effect(name: str, mount: Mount) -> str:

@@ -13,7 +13,7 @@ from omega.apps import mounts as app_mounts
 from omega.apps import naming, runtime
 from omega.apps.checkpoints.model import Tree
 from omega.apps.version import AppVersion
-from omega.core import backup_disk, files, layout, mounts, service_data
+from omega.core import files, layout, mounts, service_data
 from omega.core.service_data import within
 
 BACKUP_LABEL = "rpiomega.backup"  # see omega.backup.modes
@@ -95,9 +95,8 @@ def foreign_paths(app: str) -> dict[str, str]:
     for configuration, pattern in FILE_SERVERS.items():
         for path in re.findall(pattern, files.read(configuration) or ""):
             found[path.strip()] = f"{configuration} shares it"
-    settings = _backup_settings()
-    if settings.get("disk"):
-        found[backup_disk.folder(settings["disk"], settings["cluster"])] = "it holds the cluster's backups"
+    if backups := app_mounts.backup_folder():
+        found[backups] = "it holds the cluster's backups"
     return {os.path.realpath(path): who for path, who in found.items() if not service_data.is_system_path(path)}
 
 
