@@ -124,7 +124,7 @@ def paths_left(name: str, checkpoint_id: str) -> list[str]:
     checkpoint = find(app, checkpoint_id)
     _require_own_paths(app, checkpoint)
     returned = {tree.path: tree for tree in limited(app, checkpoint).trees}
-    left = []
+    left: list[str] = []
     for tree in checkpoint.trees:
         if tree.path in returned:
             left += filter(tree.covers, returned[tree.path].excluded_paths)
