@@ -840,6 +840,14 @@ def test_an_app_that_has_not_started_shows_the_error_of_its_supervisor(site, fac
     assert hint in finding.hint
 
 
+def test_an_unfinished_restore_is_an_error_even_if_the_owner_has_stopped_the_app(site, facts):
+    with_database(facts, app_services=["web"], pins=[PIN])
+    restore = {"is_restoring": True, "problem": "unfinished", "hint": "rpiomega restore app shop_db"}
+    facts["w"]["apps"] = {"shop_db": {"services": {"web": {"state": "stopped"}}, **restore}}
+    finding = evaluate_facts(site, facts)[1]["w", "service"]
+    assert (finding.severity, finding.hint) == ("error", restore["hint"])
+
+
 def test_an_app_is_counted_by_its_services_without_the_finished_jobs(site, facts):
     states = {"web": {"state": "running"}, "agent": {"state": "restarting"}, "migrate": {"state": "finished"}}
     with_database(facts, app_services=list(states), pins=[PIN])
