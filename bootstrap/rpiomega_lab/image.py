@@ -29,7 +29,9 @@ from rpiomega_lab.engine import LabError
 
 RELEASES = ("trixie", "bookworm")
 # The network stack of a virtual Pi: NetworkManager by default; provision-stack.sh installs the others.
-STACKS = ("networkmanager", "netplan", "netplan-nm", "networkd", "dhcpcd")
+STACKS = ("networkmanager", "netplan", "networkd", "dhcpcd")
+# The default: Raspberry Pi OS after its first boot, with wlan0 and the rewrite of /etc/netplan (provision-pi-os.sh).
+PI_OS = (RELEASES[0], STACKS[0])
 # Stand-ins for Armbian's minimal and full image, each with its own network stack (provision-armbian.sh).
 ARMBIAN = ("armbian", "armbian-nm")
 FILES = Path(__file__).parent / "files"
@@ -41,13 +43,23 @@ _EMULATORS = {"amd64": "qemu-x86_64", "arm64": "qemu-aarch64"}
 EMULATED_CPU = {"arm64": {"QEMU_CPU": "cortex-a72"}}
 
 
+def ensure_plain_pi(client: docker.DockerClient, release: str, report: Report) -> str:
+    """Return the tag of the image on which all virtual Pis are based: one port, with a NetworkManager keyfile."""
+    return _ensure(client, "pi", release, ["pi-init", *_package_lists(release)], report)
+
+
 def ensure_pi(client: docker.DockerClient, release: str, report: Report, stack: str = STACKS[0]) -> str:
     """Return the tag of the virtual Pi's image with a network stack, building it if necessary."""
-    tag = _ensure(client, "pi", release, ["pi-init", *_package_lists(release)], report)
-    if stack == STACKS[0]:
+    tag = ensure_plain_pi(client, release, report)
+    if (release, stack) == PI_OS:
+        script = "provision-pi-os.sh"
+        parts = ["lab-wlan", "netplan_rewrite.py"]
+    elif stack == STACKS[0]:
         return tag
-    script = "provision-armbian.sh" if stack in ARMBIAN else "provision-stack.sh"
-    payload = {name: (FILES / name).read_bytes() for name in (script, "common.sh")}
+    else:
+        script = "provision-armbian.sh" if stack in ARMBIAN else "provision-stack.sh"
+        parts = []
+    payload = {name: (FILES / name).read_bytes() for name in (script, "common.sh", *parts)}
     digest = hashlib.sha256(tag.encode() + b"".join(payload.values()))
     stack_tag = f"{REPOSITORY}:{stack}-{release}-{digest.hexdigest()[:10]}"
     if not _exists(client, stack_tag):

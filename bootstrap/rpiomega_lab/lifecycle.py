@@ -185,7 +185,7 @@ def _start_cloud(
     client: docker.DockerClient, lab: Lab, home_nodes: list[Container], report: Report
 ) -> dict[str, Container]:
     """Start the Internet and the providers' stand-ins. Return name -> container of the VPS, if the lab has one."""
-    pi_image = image.ensure_pi(client, lab.release, report)
+    pi_image = image.ensure_plain_pi(client, lab.release, report)
     internet.ensure(client, lab, pi_image)
     report(f"stand-ins for the Internet, AWS and Google Cloud on {lab.internet}")
     for container in home_nodes:

@@ -1,7 +1,7 @@
 """The lab's network: a Docker bridge on a free private subnet, with a container that serves DHCP and DNS.
 
 A board gets its first address from the router at home; so does a virtual Pi. The router's leases are fixed:
-each slot of the network has one MAC address.
+each slot of the network has one MAC address for eth0, and one for wlan0.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import docker.errors
 from rpiomega_lab import engine
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.image import archive
-from rpiomega_lab.state import FIRST_HOST, Lab
+from rpiomega_lab.state import FIRST_HOST, FIRST_WLAN, Lab
 
 SLOTS = 40
 TIME_HOST = 7
@@ -76,8 +76,8 @@ def ensure_router(client: docker.DockerClient, lab: Lab, image: str) -> None:
         f"--address=/pool.ntp.org/{lab.address(TIME_HOST)}",  # Debian's default time servers
     ]  # fmt: skip
     for slot in range(1, SLOTS + 1):
-        address = lab.address(FIRST_HOST + slot)
-        command.append(f"--dhcp-host={mac(address)},{address},12h")
+        for address in (lab.address(FIRST_HOST + slot), lab.address(FIRST_WLAN + slot)):
+            command.append(f"--dhcp-host={mac(address)},{address},12h")
     start_service(client, lab, name, image, command, lab.address(2), cap_add=["NET_ADMIN", "NET_RAW"])
 
 

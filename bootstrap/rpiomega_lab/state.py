@@ -16,7 +16,7 @@ from rpiomega_lab.engine import LabError
 ROOT = Path(os.environ.get("RPIOMEGA_LAB_DIR") or Path(__file__).resolve().parents[2] / ".lab")
 _NAME = re.compile(r"[a-z][a-z0-9]{0,15}")
 _DIAL = Path(__file__).with_name("dial.py")
-FIRST_HOST, FIRST_STATIC = 10, 110
+FIRST_HOST, FIRST_WLAN, FIRST_STATIC = 10, 60, 110
 VPS, VPS_HOST = "vps", 10
 # For ssh_config and sshd_config. The default of OpenSSH 9.0 to 9.8, sntrup761, costs a slow client half a second of CPU
 # time for each login, and tests log in thousands of times.
@@ -152,6 +152,10 @@ class Lab:
     def leased_address(self, name: str) -> str:
         """Return the address that DHCP gives the named node, until the bootstrap sets its static address."""
         return self.address(FIRST_HOST + 1 + self.node_names().index(name))
+
+    def wlan_address(self, name: str) -> str:
+        """Return the address that DHCP gives wlan0 of the named node, if its image has that interface."""
+        return self.address(FIRST_WLAN + 1 + self.node_names().index(name))
 
     def node_address(self, name: str) -> str:
         """Return the static address that the site file has for the named node."""

@@ -16,32 +16,17 @@ use_networkd() {
     printf 'L+ /etc/resolv.conf - - - - ../run/systemd/resolve/stub-resolv.conf\n' > /etc/tmpfiles.d/lab-resolv.conf
 }
 
-netplan() {
-    install_packages netplan.io
-    install -m 600 /dev/stdin /etc/netplan/50-cloud-init.yaml
-}
-
 case $STACK in
     netplan)        # Ubuntu: netplan in front of systemd-networkd
         use_networkd
-        netplan <<'YAML'
+        install_packages netplan.io
+        install -m 600 /dev/stdin /etc/netplan/50-cloud-init.yaml <<'YAML'
 network:
   version: 2
   ethernets:
     eth0:
       dhcp4: true
       optional: true
-YAML
-        ;;
-    netplan-nm)     # Raspberry Pi OS trixie, Ubuntu desktop: netplan in front of NetworkManager
-        rm -f "$profile"
-        netplan <<'YAML'
-network:
-  version: 2
-  renderer: NetworkManager
-  ethernets:
-    eth0:
-      dhcp4: true
 YAML
         ;;
     networkd)       # Armbian minimal, Debian's cloud images
