@@ -1,4 +1,4 @@
-"""How scan parses packets and network interfaces; a full scan is in tests/lab/test_scan_boards.py."""
+"""How scan parses packets and network interfaces; a full scan is in tests/lab/test_bare_boards.py."""
 
 import os
 import socket
@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from rpiomega.commands import cli
 from rpiomega.provision.scan import hosts, mdns
-from rpiomega.provision.scan.run import ScannedHost, SshLogin, _gather_facts
+from rpiomega.provision.scan.run import ScannedHost, SshLogin, _gather_facts, scan
 
 
 def test_a_query_has_the_names_as_labels():
@@ -132,6 +132,43 @@ sh -c "$(printf %s "$last" | sed 's#/etc/#{tmp_path}/#g; s#/proc/device-tree#{tm
     machine, name = subprocess.run("uname -m; hostname", shell=True, capture_output=True, text=True).stdout.split()
     assert (board.model, board.system, board.machine) == ("Orange Pi 5", "Armbian 26.2 trixie", machine)
     assert board.names == [name]
+
+
+def test_a_board_with_cable_and_wifi_is_one_board_at_the_cables_address(tmp_path, monkeypatch):
+    """The boards are copies of one card. The first one's Wi-Fi has the lower address, and the third has no cable."""
+    boards = [
+        {"wlan0": "10.0.0.2", "eth0": "10.0.0.9"},
+        {"end0": "10.0.0.3", "wlx0": "10.0.0.4"},
+        {"wlan0": "10.0.0.5"},
+    ]
+    for number, interfaces in enumerate(boards):
+        listing = "".join(f"2: {name}    inet {address}/24 scope global\n" for name, address in interfaces.items())
+        for address in interfaces.values():
+            (tmp_path / address).mkdir()
+            (tmp_path / address / "boot_id").write_text(f"boot-{number}\n")
+            (tmp_path / address / "listing").write_text(listing)
+    # It runs the script here, with the files of the board. Two more boards have none, and refuse the login.
+    (tmp_path / "ssh").write_text(f"""#!/bin/sh
+for word; do address=$script; script=$word; done
+cd "{tmp_path}/$address" || exit 255
+ip() {{ cat listing; }}
+eval "$(printf %s "$script" | sed 's#/proc/sys/kernel/random/##')"
+""")
+    (tmp_path / "ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    macs = {f"10.0.0.{number}": f"dc:a6:32:00:00:0{number}" for number in (2, 3, 4, 5, 6, 7, 9)}
+    monkeypatch.setattr(hosts, "interfaces", lambda _: [("en0", IPv4Interface("10.0.0.100/24"))])
+    monkeypatch.setattr(hosts, "fill_arp_table", lambda _: None)
+    monkeypatch.setattr(hosts, "neighbours", lambda _: macs)
+    monkeypatch.setattr(hosts, "banners", lambda addresses, _: dict.fromkeys(addresses, ("open", "OpenSSH")))
+    monkeypatch.setattr(mdns, "lookup", lambda *_: mdns.Answers())
+    assert [(host.address, host.other_addresses) for host in scan([], 1, SshLogin("pi"), None)] == [
+        ("10.0.0.3", ["10.0.0.4"]),
+        ("10.0.0.5", []),
+        ("10.0.0.6", []),
+        ("10.0.0.7", []),
+        ("10.0.0.9", ["10.0.0.2"]),
+    ]
 
 
 def test_a_site_file_with_mistakes_does_not_stop_the_scan(tmp_path):

@@ -116,6 +116,9 @@ def _discover(network: IPv4Network | None, user: str) -> list[str]:
     boards = [host for host in scanned if host.board and host.ssh == "open"]
     for board in boards:
         click.echo(printable(f"  {board.address:15}  {' '.join(board.names)}  {board.model or board.vendor}"))
+    if len(boards) > 1 and not all(board.boot_id for board in boards):
+        hint = "a board with cable and Wi-Fi may be listed twice: keep only its cable's address"
+        click.echo(f"warning: {user} could not log in to every board with a key, so {hint}", err=True)
     return [board.address for board in boards]
 
 

@@ -21,10 +21,15 @@ _BOARD_NAME = re.compile(r"^(raspberrypi|rpi|pi\d|odroid|armbian|rock|nanopi|ora
 _BOARD_BANNER = re.compile(r"raspbian|\+rpt|\+rpi|armbian", re.IGNORECASE)
 FACTS_TIMEOUT = 12.0
 MAX_FACTS_BYTES = 1 << 20
+# One line for each fact, then the mark. The kernel and udev give Wi-Fi interfaces names that begin with wl.
+FACT_LINES = 7
 FACTS_SCRIPT = (
     "tr -d '\\000' </proc/device-tree/model 2>/dev/null; echo; "
     "sed -n 's/^BOARD_NAME=//p' /etc/armbian-release 2>/dev/null | tr -d '\"\\n'; echo; "
-    f'. /etc/os-release; echo "$PRETTY_NAME"; uname -m; hostname; {marks.SHOW}'
+    '. /etc/os-release; echo "$PRETTY_NAME"; uname -m; hostname; '
+    "cat /proc/sys/kernel/random/boot_id; "
+    """ip -o -4 address | awk '$2 ~ /^wl/ { sub("/.*", "", $4); printf "%s ", $4 }'; echo; """
+    f"{marks.SHOW}"
 )
 
 
@@ -33,7 +38,8 @@ class ScannedHost:
     """A discovered host.
 
     `ssh` is a state from `hosts.banners`. `login` is "key", "key refused", "failed", "no answer", or "" if not tried.
-    `node` is the host's name in the site file, if any.
+    `node` is the host's name in the site file, if any. `wireless` says whether `address` is on Wi-Fi, and
+    `other_addresses` are those at which the same board has answered too. These two and `boot_id` need a login.
     """
 
     address: str
@@ -47,6 +53,9 @@ class ScannedHost:
     system: str = ""
     machine: str = ""
     node: str = ""
+    boot_id: str = ""
+    wireless: bool = False
+    other_addresses: list[str] = field(default_factory=list)
 
     @property
     def board(self) -> bool:
@@ -69,7 +78,7 @@ class SshLogin:
 
 
 def scan(networks: list[str], timeout: float, login: SshLogin, site: Site | None) -> list[ScannedHost]:
-    """Return all discovered hosts, sorted by address.
+    """Return all discovered hosts, sorted by address. A board with cable and Wi-Fi is one host, if the login works.
 
     :param networks: networks in CIDR notation; empty for all local networks
     :param timeout: seconds to listen for mDNS responses
@@ -111,7 +120,22 @@ def scan(networks: list[str], timeout: float, login: SshLogin, site: Site | None
     boards = [host for host in discovered if host.ssh == "open" and host.board]
     with ThreadPoolExecutor(max_workers=16) as pool:
         list(pool.map(lambda board: _gather_facts(board, login, site), boards))
-    return discovered
+    return _merge_boards(discovered)
+
+
+def _merge_boards(discovered: list[ScannedHost]) -> list[ScannedHost]:
+    """Return the hosts with one entry for each boot ID, preferably the cable's.
+
+    The machine ID and the host keys would not do: the copies of a card share them.
+    """
+    boards: dict[str, ScannedHost] = {}
+    for host in sorted(discovered, key=lambda host: host.wireless):
+        board = boards.setdefault(host.boot_id or host.address, host)
+        if board is not host:
+            board.other_addresses.append(host.address)
+            board.names += [name for name in host.names if name not in board.names]
+            board.node = board.node or host.node
+    return sorted(boards.values(), key=lambda host: ipaddress.ip_address(host.address))
 
 
 def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) -> None:
@@ -143,12 +167,15 @@ def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) 
         host.login = "key refused" if "Permission denied" in process.stderr else "failed"
         return
     host.login = "key"
-    lines = [*(line.strip() for line in process.stdout.splitlines()), "", "", "", "", ""]
-    mark = marks.parse("\n".join(lines[5:]))
+    lines = [line.strip() for line in process.stdout.splitlines()] + [""] * FACT_LINES
+    model, armbian_model, system, machine, hostname, boot_id, wireless_addresses = lines[:FACT_LINES]
+    mark = marks.parse("\n".join(lines[FACT_LINES:]))
     if site and mark.node in site.nodes and mark.of(site, mark.node):
         host.node = mark.node
-    host.model = lines[0] or lines[1]
-    host.system = lines[2]
-    host.machine = lines[3]
-    if lines[4] and lines[4] not in host.names:
-        host.names.append(lines[4])
+    host.model = model or armbian_model
+    host.system = system
+    host.machine = machine
+    host.boot_id = boot_id
+    host.wireless = host.address in wireless_addresses.split()
+    if hostname and hostname not in host.names:
+        host.names.append(hostname)
