@@ -41,7 +41,7 @@ write /usr/lib/systemd/system/NetworkManager.service.d/lab.conf <<'UNIT'
 ExecStartPre=+/usr/local/sbin/lab-netplan-rewrite
 UNIT
 lab-netplan-rewrite
-rm -rf /run/NetworkManager /run/udev
+rm -rf /run/NetworkManager /run/udev /run/systemd # with the last, systemctl would look for a running systemd
 
 # --- wlan0 ----------------------------------------------------------------------------------------------------
 install -m 755 "$here/lab-wlan" /usr/local/sbin/lab-wlan
@@ -74,5 +74,16 @@ route-metric=600
 [ipv6]
 method=link-local
 NM
-printf '[device-wlan0]\nmatch-device=interface-name:wlan0\nmanaged=1\n' >> /etc/NetworkManager/conf.d/lab.conf
+# netplan tells NetworkManager to manage every Ethernet device. As on a board, that includes Docker's veth devices; only
+# those that tests create under other names are exempt.
+write /etc/NetworkManager/conf.d/lab.conf <<'NM'
+[main]
+plugins=keyfile
+[device-ports]
+match-device=interface-name:eth0,interface-name:wlan0
+managed=1
+[device-tests]
+match-device=driver:veth,except:interface-name:veth*
+managed=0
+NM
 clean_up
