@@ -366,7 +366,8 @@ def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
         ipv4, *ipv6 = port_scan.addresses(cluster, node)
         always = {"22/tcp", "80/tcp", "443/tcp", *["8081/tcp"] * (node == MONITOR)}  # the app's port, on its node
         assert port_scan.open_ports(cluster, node, ipv4) == (always | {web} if node in with_web else always)
-        for address in ipv6:
+        wlan = [cluster.lab.wlan_address(node)] if cluster.lab.release == "trixie" else []
+        for address in ipv6 + wlan:
             assert {"22/tcp"} <= port_scan.open_ports(cluster, node, address) <= always | {web}
 
     with ThreadPoolExecutor() as pool:
