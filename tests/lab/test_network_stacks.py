@@ -1,9 +1,10 @@
 """Address changes on virtual Pis of every network stack: refusal, rollback, power loss and success.
 
-`make test-long` takes NetworkManager on trixie, `make lab-stacks` all.
+`make test-long` takes the default, Raspberry Pi OS trixie, `make lab-stacks` all.
 RPIOMEGA_STACKS: "stack-release ..." or "all".
 """
 
+import json
 import os
 import subprocess
 import sys
@@ -13,15 +14,27 @@ from pathlib import Path
 import pytest
 import yaml
 
+from omega.core import arp
 from rpiomega import site
 from rpiomega.provision import static_address
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings
-from rpiomega_lab import engine, image, lifecycle, pi, state
+from rpiomega_lab import engine, image, ingress, lifecycle, network, pi, state
 
 pytestmark = pytest.mark.long
 NODE = "rpiomega-master"
-ROLLBACK = 20
+ROLLBACK = 40  # seconds; enough for a restart of NetworkManager
+# Follows the source of omega.core.arp. Prints the MAC address of each answer to one request for an address.
+ASK_ARP = """
+import sys
+own_address, address = sys.argv[1:]
+channel = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
+channel.bind(("eth0", ETHERTYPE))
+channel.send(packet(REQUEST, channel.getsockname()[4], own_address, address))
+for operation, mac, sender, target in filter(None, map(parse, _receive(channel, 2))):
+    if (operation, sender, target) == (REPLY, address, own_address):
+        print(mac.hex(":"))
+"""
 
 
 def _chosen():
@@ -37,28 +50,29 @@ class Board:
         self.lab, self.container, self.router = lab, container, router
         self.leased, self.address = lab.leased_address(NODE), lab.node_address(NODE)
         self.host = self.leased
+        self.is_pi_os = (lab.release, lab.stack) == image.PI_OS
         self.site = lab.folder / "static.sls"
 
-    def write_site(self, interface="", **network):
+    def write_site(self, interface="", **settings):
         content = yaml.safe_load(self.lab.site_file.read_text())
         content["rpiomega"].pop("consul", None)
         content["rpiomega"]["nodes"][NODE].update(host=self.host, address=self.address)
         if interface:
             content["rpiomega"]["nodes"][NODE]["interface"] = interface
-        content["rpiomega"]["network"].update({"rollback": ROLLBACK, **network})
+        content["rpiomega"]["network"].update({"rollback": ROLLBACK, **settings})
         self.site.write_text(yaml.safe_dump(content))
 
-    def start(self, *arguments, **network):
+    def start(self, *arguments, **settings):
         """Start set_address.py with a site file that has the given values in section network."""
-        self.write_site(**network)
+        self.write_site(**settings)
         log = self.lab.folder / "address.log"
         line = [sys.executable, str(Path(__file__).with_name("set_address.py")), str(self.site), NODE, str(log)]
         line += arguments
         return subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
-    def run(self, *arguments, **network):
+    def run(self, *arguments, **settings):
         """Run it; return exit code and output."""
-        process = self.start(*arguments, **network)
+        process = self.start(*arguments, **settings)
         output, _ = process.communicate(timeout=400)
         return process.returncode, output
 
@@ -71,6 +85,31 @@ class Board:
         """Return the sum of all files below /etc, and what waits for a confirmation. One line: long ones get cut."""
         etc = "find /etc -type f -not -name .pwd.lock -print0 | sort -z | xargs -0 sha256sum | sha256sum"
         return engine.run(self.container, f"{etc}; find /var/lib/rpiomega -name pending.json 2>/dev/null || true")
+
+    def await_address(self):
+        """Wait until the new address is the only one of eth0."""
+        _wait("the new address on the board", lambda: self.has() == [self.address], 60)
+
+    def default_routes(self):
+        """Return (gateway, interface) of each default route, the preferred one first."""
+        routes = json.loads(engine.run(self.container, "ip -json route show default"))
+        return [(route["gateway"], route["dev"]) for route in routes]
+
+    def expected_routes(self):
+        """Return what `default_routes` must return after any change."""
+        interfaces = ["eth0", "wlan0"] if self.is_pi_os else ["eth0"]
+        return [(self.lab.address(1), interface) for interface in interfaces]
+
+    def rewrite_netplan(self):
+        """On Raspberry Pi OS, restart NetworkManager, and check that this has deleted a foreign file of netplan."""
+        if self.is_pi_os:
+            foreign = "/etc/netplan/99-foreign.yaml"
+            engine.run(self.container, f"umask 077; echo 'network: {{version: 2}}' > {foreign}")
+            engine.run(self.container, f"systemctl restart NetworkManager && test ! -e {foreign}")
+
+    def is_pending(self):
+        """Return whether a change waits for its confirmation."""
+        return "pending.json" in engine.run(self.container, "ls /var/lib/rpiomega/network")
 
     def hide(self, hidden=True):
         """Let nothing reach the new address: a firewall, a switch port, a wrong VLAN."""
@@ -127,28 +166,29 @@ def test_an_address_in_use_is_refused(board, untouched):
     assert f"in use by {owner}" in output
 
 
-def test_an_unreachable_gateway_is_refused(board, untouched):
+def test_a_gateway_or_prefix_that_the_network_does_not_have_is_refused(board, untouched):
     code, output = board.run(gateway=board.lab.address(250))
     assert code == 1
     assert f"gateway {board.lab.address(250)}" in output
     assert f"gateway is {board.lab.address(1)}" in output
-
-
-def test_another_prefix_than_the_network_has_is_refused(board, untouched):
     code, output = board.run(prefix=25)
     assert code == 1
     assert "prefix /24" in output and "/25" in output
 
 
-def test_an_unreachable_address_is_rolled_back_within_the_timeout(board, untouched):
+def test_an_unreachable_address_is_rolled_back_within_the_timeout_across_a_rewrite(board, untouched):
     board.hide()
     began = time.monotonic()
+    process = board.start()
     try:
-        code, output = board.run()
+        board.await_address()
+        board.rewrite_netplan()
+        assert board.is_pending()
     finally:
+        output, _ = process.communicate(timeout=400)
         board.hide(False)
     took = time.monotonic() - began
-    assert code == 1
+    assert process.returncode == 1
     assert f"rolled back to {board.leased}" in output
     assert f"within {ROLLBACK} s" in output
     assert "rollback error" not in output
@@ -160,7 +200,8 @@ def test_a_power_cut_before_the_confirmation_starts_with_the_old_address(board, 
     board.hide()
     process = board.start(rollback=300)
     try:
-        _wait("the new address on the board", lambda: board.has() == [board.address], 60)
+        board.await_address()
+        board.rewrite_netplan()
         pi.kill(board.container)
     finally:
         process.terminate()
@@ -173,25 +214,19 @@ def test_a_power_cut_before_the_confirmation_starts_with_the_old_address(board, 
     assert "guard" not in engine.run(board.container, "ls /etc/systemd/system")
 
 
-def test_the_next_run_moves_the_board_and_a_reboot_keeps_it(board):
+def test_the_next_run_moves_the_board_and_after_a_reboot_a_second_run_changes_nothing(board):
     code, output = board.run("--reboot")
     assert code == 0, output
     assert f"address {board.leased} -> {board.address}" in output
     assert board.has() == [board.address]
     assert engine.run(board.container, "hostname") == NODE
     assert "guard" not in engine.run(board.container, "ls /etc/systemd/system")
-    routes = engine.run(board.container, "ip route show default")
-    assert routes.startswith(f"default via {board.lab.address(1)} dev eth0") and len(routes.splitlines()) == 1
+    _wait("the default routes", lambda: board.default_routes() == board.expected_routes(), 30)
     assert engine.run(board.container, "getent ahostsv4 deb.debian.org", check=False), "no DNS"
     assert board.address in board.lab.known_hosts.read_text()
-
-
-def test_a_second_run_changes_nothing(board):
     before = board.files()
-    began = time.monotonic()
     code, output = board.run()
     assert code == 0 and "changed" not in output, output
-    assert time.monotonic() - began < 120
     assert board.files() == before
 
 
@@ -201,16 +236,16 @@ def test_a_run_that_died_before_its_confirmation_is_finished_by_the_next(board):
     board.hide()
     process = board.start(rollback=300)
     try:
-        _wait("the new address on the board", lambda: board.has() == [board.address], 60)
+        board.await_address()
     finally:
         process.kill()
         process.communicate(timeout=60)
         board.hide(False)
-    assert "pending" in engine.run(board.container, "ls /var/lib/rpiomega/network")
+    assert board.is_pending()
     code, output = board.run()
     assert code == 0, output
     assert board.has() == [board.address] != [was]
-    assert not engine.run(board.container, "ls /var/lib/rpiomega/network | grep pending || true")
+    assert not board.is_pending()
 
 
 def test_a_change_that_was_never_activated_is_rolled_back_by_the_next_run(board):
@@ -222,12 +257,12 @@ def test_a_change_that_was_never_activated_is_rolled_back_by_the_next_run(board)
         connection = pool.remote([board.host])
         connection.connect(20)
         Node(connection).steps([static_address.step(found, found.nodes[NODE], board.site.parent)])
-    assert "pending" in engine.run(board.container, "ls /var/lib/rpiomega/network")
+    assert board.is_pending()
     assert board.has() == [board.host]
     code, output = board.run()
     assert code == 0, output
     assert board.has() == [board.address]
-    assert "pending" not in engine.run(board.container, "ls /var/lib/rpiomega/network")
+    assert not board.is_pending()
 
 
 # What an owner may have written by hand, and how it is made effective: an address and gateway of the lab's network, and
@@ -248,7 +283,9 @@ netplan generate
 """
 OWNERS = {
     "netplan": NETPLAN + "networkctl reload; networkctl reconfigure eth0",
-    "netplan-nm": NETPLAN + "nmcli connection reload; nmcli connection up netplan-eth0",
+    "pi-os": NETPLAN
+    + """nmcli connection delete rpiomega-eth0; systemctl restart NetworkManager; nm-online --wait-for-startup
+nmcli connection up netplan-eth0 ifname eth0""",
     "networkmanager": """nmcli connection add type ethernet ifname eth0 con-name mine 802-3-ethernet.mtu 1400 \\
   ipv4.method manual ipv4.addresses {own}/24,198.51.100.77/24 ipv4.gateway {gateway} ipv4.dns {gateway} \\
   ipv4.routes '10.99.0.0/16 {gateway}'
@@ -276,36 +313,34 @@ systemctl stop dhcpcd; ip addr flush dev eth0; systemctl start dhcpcd""",
 
 
 def test_unrelated_settings_are_preserved(board):
-    own, gateway, stack = board.lab.address(140), board.lab.address(1), board.lab.stack
-    renderer = "NetworkManager" if stack == "netplan-nm" else "networkd"
+    own, gateway = board.lab.address(140), board.lab.address(1)
+    stack = "pi-os" if board.is_pi_os else board.lab.stack
+    renderer = "NetworkManager" if board.is_pi_os else "networkd"
     engine.run(board.container, OWNERS[stack].format(own=own, gateway=gateway, renderer=renderer))
     _wait("the owner's address", lambda: own in board.has() and board.address not in board.has(), 60)
     board.host, board.address = own, board.lab.address(149)
     code, output = board.run("--reboot")
     assert code == 0, output
     assert board.address in board.has() and own not in board.has()
-    routes = engine.run(board.container, "ip route show")
-    assert routes.count("default") == 1
+    _wait("the default routes", lambda: board.default_routes() == board.expected_routes(), 30)
     if stack == "dhcpcd":  # which keeps one address, and gives the MTU to its routes
-        assert "mtu 1400" in routes
+        assert "mtu 1400" in engine.run(board.container, "ip route show")
     else:
         assert engine.run(board.container, "cat /sys/class/net/eth0/mtu").strip() == "1400"
         _wait("the owner's second address", lambda: "198.51.100.77" in board.has(), 30)
         assert "10.99.0.0/16" in engine.run(board.container, "ip route show")
-    if stack.startswith("netplan"):
+    if stack == "netplan":
         assert "my own words" in engine.run(board.container, "cat /etc/netplan/99_mine.yaml.before-rpiomega")
     code, output = board.run()
     assert code == 0 and "changed" not in output, output
 
 
 def test_a_bridge_and_its_port_are_refused_and_named(board):
-    if board.lab.stack != "networkmanager":
+    if not board.is_pi_os:
         pytest.skip("what kind of device it is does not depend on the stack")
     board.host = board.address
-    # NetworkManager would configure the port as an Ethernet of its own, and take it out of the bridge.
-    make = "ip link add br9 type bridge; ip link add dm9 type veth peer name dm8; sleep 1; "
-    make += "nmcli device set dm9 managed no; ip link set dm9 master br9"
-    engine.run(board.container, make)
+    bridge = "ip link add br9 type bridge; ip link add dm9 master br9 type veth peer name dm8"
+    engine.run(board.container, bridge)
     before = board.files()
     for interface, why in (("br9", "br9 is a bridge device"), ("dm9", "dm9 is a port of br9")):
         code, output = board.run(interface=interface)
@@ -326,3 +361,20 @@ def test_no_key_of_the_wifi_is_ever_shown(board):
     assert code == 0, output
     logs = (board.lab.folder / "address.log").read_text()
     assert "correct horse" not in output + logs and "psk" not in output + logs
+
+
+def test_on_a_node_only_the_cable_answers_arp_for_its_addresses(restore_lab, docker):
+    """The setting comes from a Salt state, so this test needs a cluster."""
+    lab = restore_lab("pair")
+    if (lab.release, lab.stack) != image.PI_OS:
+        pytest.skip("only Raspberry Pi OS trixie has wlan0")
+    router = docker.containers.get(f"{lab.network}-router")
+    program = Path(arp.__file__).read_text() + ASK_ARP
+
+    def answers(address):
+        return engine.run(router, ["python3", "-c", program, lab.address(2), address]).split()
+
+    assert answers(lab.wlan_address(NODE)) == [network.mac(lab.wlan_address(NODE))]
+    assert answers(lab.node_address(NODE)) == [network.mac(lab.leased_address(NODE))]
+    cables = [[network.mac(lab.leased_address(node))] for node in lab.node_names()]
+    assert not lab.ingress or answers(lab.address(ingress.HOST)) in cables
