@@ -166,3 +166,10 @@ def test_password_logins_come_back_where_a_new_login_hangs(monkeypatch):
     with pytest.raises(NodeError, match="they are on again"):
         prepare.harden(node)
     assert [step.passwords for step in node.sent] == ["off", "keep"]
+
+
+def test_the_copy_that_is_a_swarm_member_is_not_the_one_to_change():
+    identities = prepare.Identities()
+    identities.claim("a", Identity("1", {}, swarm=False))
+    with pytest.raises(NodeError, match="rpiomega bootstrap a"):
+        identities.claim("b", Identity("1", {}, swarm=True))
