@@ -132,7 +132,7 @@ def cluster(restore_lab, docker):
     cluster.must("apply")
     cluster.must("ca", "--out", str(cluster.lab.ca_file))
     nodes = [pi.find(docker, cluster.lab, node) for node in MANAGERS]
-    internet.ensure(docker, cluster.lab, image.ensure_pi(docker, cluster.lab.release, print))
+    internet.ensure(docker, cluster.lab, image.ensure_plain_pi(docker, cluster.lab.release, print))
     for node in nodes:
         internet.connect_node(cluster.lab, node)
     return cluster
