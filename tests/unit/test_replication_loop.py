@@ -605,6 +605,15 @@ def test_a_failover_during_an_update_has_the_old_versions_last_write(cluster, a,
     assert b.data() == {"first", LAST_WRITE}
 
 
+def test_the_standby_gets_no_copy_of_half_restored_data(cluster, a, b, monkeypatch):
+    monkeypatch.setattr(journal, "read_restore", lambda app: journal.Restore(app, 1.0, []))
+    a.write("half restored")
+    cluster.run(2 * TIMING.copy)
+    a.unreachable = {"consul", "b", "c"}
+    cluster.seconds_until(lambda: cluster.writer() is b)
+    assert b.data() == {"first"}
+
+
 @pytest.mark.parametrize(("label", "is_adopted"), [("a", True), (None, True), ("c", False)])
 def test_a_reset_of_all_managers_costs_no_data(cluster, a, b, c, label, is_adopted):
     a.write("unsent")
