@@ -135,7 +135,7 @@ sh -c "$(printf %s "$last" | sed 's#/etc/#{tmp_path}/#g; s#/proc/device-tree#{tm
 
 
 def test_a_board_with_cable_and_wifi_is_one_board_at_the_cables_address(tmp_path, monkeypatch):
-    """The boards are copies of one card. The first one's Wi-Fi has the lower address, and the third has no cable."""
+    """The first board's Wi-Fi has the lower address. The third has no cable, and shares a kernel with the second."""
     boards = [
         {"wlan0": "10.0.0.2", "eth0": "10.0.0.9"},
         {"end0": "10.0.0.3", "wlx0": "10.0.0.4"},
@@ -145,14 +145,15 @@ def test_a_board_with_cable_and_wifi_is_one_board_at_the_cables_address(tmp_path
         listing = "".join(f"2: {name}    inet {address}/24 scope global\n" for name, address in interfaces.items())
         for address in interfaces.values():
             (tmp_path / address).mkdir()
-            (tmp_path / address / "boot_id").write_text(f"boot-{number}\n")
+            (tmp_path / address / "boot_id").write_text("boot-b\n" if number else "boot-a\n")
+            (tmp_path / address / "net").symlink_to("net:[2]" if number == 2 else "net:[1]")
             (tmp_path / address / "listing").write_text(listing)
     # It runs the script here, with the files of the board. Two more boards have none, and refuse the login.
     (tmp_path / "ssh").write_text(f"""#!/bin/sh
 for word; do address=$script; script=$word; done
 cd "{tmp_path}/$address" || exit 255
 ip() {{ cat listing; }}
-eval "$(printf %s "$script" | sed 's#/proc/sys/kernel/random/##')"
+eval "$(printf %s "$script" | sed 's#/proc/sys/kernel/random/##; s#/proc/self/ns/##')"
 """)
     (tmp_path / "ssh").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")

@@ -27,7 +27,8 @@ FACTS_SCRIPT = (
     "tr -d '\\000' </proc/device-tree/model 2>/dev/null; echo; "
     "sed -n 's/^BOARD_NAME=//p' /etc/armbian-release 2>/dev/null | tr -d '\"\\n'; echo; "
     '. /etc/os-release; echo "$PRETTY_NAME"; uname -m; hostname; '
-    "cat /proc/sys/kernel/random/boot_id; "
+    # Containers, such as the lab's Pis, share their host's boot ID, but not a network namespace.
+    'echo "$(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)"; '
     """ip -o -4 address | awk '$2 ~ /^wl/ { sub("/.*", "", $4); printf "%s ", $4 }'; echo; """
     f"{marks.SHOW}"
 )
