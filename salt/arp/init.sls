@@ -19,5 +19,6 @@ arp.config:
 arp.in_force:
   cmd.run:
     - name: echo 1 > {{ settings }}/arp_ignore && echo 2 > {{ settings }}/arp_announce
-    - unless: grep -qx 1 {{ settings }}/arp_ignore && grep -qx 2 {{ settings }}/arp_announce
+    - onchanges:
+      - file: arp.config
 {% endif %}
