@@ -19,10 +19,10 @@ GENERATED = Path("/run/NetworkManager/system-connections")
 GENERATOR = "/usr/libexec/netplan/generate"
 
 
-def complete(keyfile):
+def complete(keyfile: Path) -> str:
     """Add what NetworkManager adds to a profile that it loads, and return the profile's UUID."""
     profile = configparser.ConfigParser(interpolation=None, delimiters="=")
-    profile.optionxform = str
+    profile.optionxform = str  # type: ignore[assignment, method-assign]
     profile.read(keyfile)
     connection = profile["connection"]
     connection.setdefault("uuid", str(uuid.uuid3(uuid.NAMESPACE_URL, keyfile.name)))
@@ -33,7 +33,7 @@ def complete(keyfile):
     return connection["uuid"]
 
 
-def to_yaml(keyfile):
+def to_yaml(keyfile: Path) -> str:
     """Return netplan's definition of a profile."""
     parser = netplan.Parser()
     parser.load_keyfile(str(keyfile))
@@ -44,7 +44,7 @@ def to_yaml(keyfile):
     return text.getvalue()
 
 
-def main():
+def main() -> None:
     os.umask(0o077)
     subprocess.run([GENERATOR], check=True)
     written = []
