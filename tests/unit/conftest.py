@@ -14,15 +14,11 @@ from pathlib import Path
 import claims
 import psutil
 import pytest
-from hypothesis import HealthCheck, settings
 
 from rpiomega.remote.ssh import Pool, Settings
 from rpiomega_lab.state import FAST_KEY_EXCHANGE
 
 SSHD = "/usr/sbin/sshd"
-# The machine may be busy, so the duration of an example is meaningless.
-settings.register_profile("busy", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("busy")
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as some
 from pydantic import ValidationError
 from site_problems import kinds, on_master
@@ -139,6 +139,7 @@ KEYS.append(("nodes", "pi3"))
 
 @settings(max_examples=200)
 @given(key=some.sampled_from(KEYS), value=VALUES)
+@example(key=("monitoring", "node"), value="pi")
 def test_master_and_workstation_agree(key, value):
     """Covers single values; only the workstation checks rules that span keys or read files."""
     site = {"cluster": "omega", "nodes": dict(NODES)}
@@ -149,7 +150,8 @@ def test_master_and_workstation_agree(key, value):
         refused = None
     except ValidationError as error:
         refused = error
-    violations = [problem for problem in on_master(site) if problem.kind not in ("swarm_role", "duplicate")]
+    spanning = ("swarm_role", "duplicate", "unknown_node")
+    violations = [problem for problem in on_master(site) if problem.kind not in spanning]
     # Only a node at home needs an address, so on the workstation that is a rule that spans keys.
     violations = [problem for problem in violations if problem[:2] != ("rpiomega.nodes.pi3.address", "missing")]
     assert bool(violations) == bool(refused), (site, refused)
