@@ -9,7 +9,6 @@ import tempfile
 
 import commands
 import pytest
-from hypothesis import HealthCheck, settings
 
 from tests import last_green, steps
 
@@ -18,11 +17,6 @@ sys.path.insert(0, str(ROOT / "_utils"))
 # yamllint's rules make `0o10` a number for every YAML loader of the process, and Salt's loader imports them where
 # yamllint is installed: a linter of this checkout, of no minion.
 sys.modules["yamllint"] = None
-
-# A commit gets the same examples in each run; `--hypothesis-profile=default` draws others. The machine may be busy,
-# so the duration of an example is meaningless.
-settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("repeatable")
 
 
 pytest_runtest_makereport = commands.pytest_runtest_makereport

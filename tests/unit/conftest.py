@@ -14,11 +14,15 @@ from pathlib import Path
 import claims
 import psutil
 import pytest
+from hypothesis import HealthCheck, settings
 
 from rpiomega.remote.ssh import Pool, Settings
 from rpiomega_lab.state import FAST_KEY_EXCHANGE
 
 SSHD = "/usr/sbin/sshd"
+# A commit gets the same examples in each run. The machine may be busy, so the duration of an example is meaningless.
+settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("repeatable")
 
 
 @pytest.fixture(autouse=True)
