@@ -11,7 +11,6 @@ ingress.clean.proxy:
       - {{ omega.ingress.dynamic_dir }}/middlewares.yml
       - {{ omega.ingress.dynamic_dir }}/access.yml
       - {{ omega.ingress.dynamic_dir }}/acme.yml
-      - /var/lib/rpiomega/ingress/services.json
       - /etc/systemd/system/rpiomega-docker-proxy.service
       - {{ omega.ingress.proxy_config }}
       - {{ omega.ingress.proxy_script }}

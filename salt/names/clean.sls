@@ -1,5 +1,5 @@
-{#- Withdraws the names, and deletes this node's certificates and its copy of the CA. Avahi is kept: most images have it.
--#}
+{#- Withdraws the names, and deletes this node's certificates and its copies of the CA and of the routes. Avahi is kept:
+most images have it. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 
 names.clean.service:
@@ -19,6 +19,7 @@ names.clean.files:
     - names:
       - /etc/systemd/system/rpiomega-names.service
       - /etc/rpiomega/local-ca
+      - /var/lib/rpiomega/ingress/services.json
     - require:
       - service: names.clean.service
   module.run:

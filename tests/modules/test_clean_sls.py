@@ -6,6 +6,7 @@ import formula_minion
 import pytest
 import salt.loader
 
+from omega.apps import saved_routes
 from omega.core.lego import AcmeSettings
 from rpiomega.actions.reset import state_files
 from rpiomega.node.board import Board
@@ -94,6 +95,12 @@ def test_clean_reverts_the_files_and_services_of_the_other_states(functions, cle
     started = {name.removesuffix(".service") for name in names(states, "systemd_unit.running", "service.enabled")}
     stopped = {name.removesuffix(".service") for name in names(clean, "service.dead", "service.disabled")}
     assert started - stopped <= SYSTEM_SERVICES
+
+
+def test_the_saved_routes_are_removed_after_the_daemon_that_writes_them_has_stopped(clean):
+    (removal,) = [chunk for chunk in clean if chunk["name"] == saved_routes.PATH]
+    (stop,) = [chunk for chunk in clean if chunk["name"] == "rpiomega-names"]
+    assert {"service": stop["__id__"]} in removal["require"]
 
 
 def test_the_renewal_timer_can_read_its_settings(functions):
