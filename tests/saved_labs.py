@@ -17,14 +17,20 @@ LAB_CODE = Path(rpiomega_lab.__file__).parent
 BAKED_IN = ("files/*", "b2/*.py", "pi.py", "network.py", "saves.py")
 
 
+def defaults():
+    """Return the fields of `state.Lab` that the environment chooses for all tests."""
+    return {
+        "release": os.environ.get("RPIOMEGA_RELEASE", "trixie"),
+        "cpus": float(os.environ.get("RPIOMEGA_CPUS") or 0),
+    }
+
+
 def blank(name, number, **settings):
     """Return a lab that does not exist yet, and prefers the subnet `number`, from 0 to 9, of those for saves.
 
     A save cannot change its subnet, so it must not take one of the first, which other labs get.
     """
-    settings.setdefault("release", os.environ.get("RPIOMEGA_RELEASE", "trixie"))
-    settings.setdefault("cpus", float(os.environ.get("RPIOMEGA_CPUS") or 0))
-    return state.Lab(name, subnet=f"192.168.{230 + number}.0/24", **settings)
+    return state.Lab(name, subnet=f"192.168.{230 + number}.0/24", **defaults() | settings)
 
 
 def recipe_of(lab, *files):
@@ -67,7 +73,12 @@ def reserved(name):
         try:
             yield
         finally:
-            if not os.environ.get("RPIOMEGA_KEEP_LAB"):
-                client = engine.connect()
-                lifecycle.down(client, name)
-                assert lifecycle.leftovers(client, name) == []
+            tear_down(name)
+
+
+def tear_down(name):
+    """Remove a lab, which must leave nothing behind, unless RPIOMEGA_KEEP_LAB is set."""
+    if not os.environ.get("RPIOMEGA_KEEP_LAB"):
+        client = engine.connect()
+        lifecycle.down(client, name)
+        assert lifecycle.leftovers(client, name) == []

@@ -5,7 +5,6 @@ A file takes its labs down as it ends.
 """
 
 import contextlib
-import functools
 import logging
 import os
 from pathlib import Path
@@ -14,7 +13,7 @@ import pytest
 import shapes
 from lab_cluster import poll
 
-from rpiomega_lab import engine, lifecycle, remote, state
+from rpiomega_lab import engine, lifecycle, state
 from tests import restic_program, saved_labs
 
 logging.getLogger("urllib3").setLevel(logging.WARNING)
@@ -37,14 +36,11 @@ def make_lab(docker):
     def make(name, nodes, **more):
         lifecycle.down(docker, name)
         made.append(name)
-        more.setdefault("release", os.environ.get("RPIOMEGA_RELEASE", "trixie"))
-        more.setdefault("cpus", float(os.environ.get("RPIOMEGA_CPUS") or 0))
-        return lifecycle.up(docker, state.Lab(name, nodes=nodes, **more), print)
+        return lifecycle.up(docker, state.Lab(name, nodes=nodes, **saved_labs.defaults() | more), print)
 
     yield make
-    for name in [] if os.environ.get("RPIOMEGA_KEEP_LAB") else made:
-        lifecycle.down(docker, name)
-        assert lifecycle.leftovers(docker, name) == []
+    for name in made:
+        saved_labs.tear_down(name)
 
 
 @pytest.fixture(scope="module")
@@ -71,19 +67,6 @@ def restore_lab():
 def wait():
     """`wait(what, timeout, look)`: poll until `look()` is true; fail naming what was waited for."""
     return poll
-
-
-@pytest.fixture(scope="session")
-def minions_answer():
-    """`minions_answer(lab)`: wait until the master gets an answer from every node's minion."""
-
-    def wait(lab):
-        command = "sudo salt --out=txt --timeout=5 '*' test.ping"
-        wanted = {f"{name}: True" for name in lab.node_names()}
-        ping = functools.partial(remote.run, lab, lab.node_names()[0], command, check=False)
-        poll("all minions to answer their master", lab.timeout(90), lambda: wanted <= set(ping().splitlines()))
-
-    return wait
 
 
 @pytest.fixture

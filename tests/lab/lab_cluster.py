@@ -117,9 +117,7 @@ class Cluster:
 
     def resume(self):
         """Wait until a restored cluster is in service, and bring it the checkout's formula if that has changed."""
-        everyone = dict.fromkeys(self.names, True)
-        ping = "sudo salt --out=json --static --timeout=3 '*' test.ping"
-        self.wait("all minions", lambda: json.loads(self.on_master(ping)) == everyone)
+        self.wait_for_minions()
         self.wait_in_service()
         if (self.lab.folder / "formula-digest").read_text() != revision.digest():
             self.must("up", timeout=3000)
@@ -213,6 +211,12 @@ class Cluster:
         """Return the names of the nodes to which the site file gives that role."""
         nodes = yaml.safe_load(self.lab.site_file.read_text())["rpiomega"]["nodes"]
         return [name for name, node in nodes.items() if "manager" in node.get("roles", [])]
+
+    def wait_for_minions(self):
+        """Wait until the master gets an answer from each node's minion."""
+        ping = "sudo salt --out=txt --timeout=3 '*' test.ping"
+        answers = {f"{name}: True" for name in self.names}
+        self.wait("all minions to answer", lambda: answers <= set(self.on_master(ping).splitlines()))
 
     def wait_for_voters(self):
         """Wait until all managers are healthy voters of Consul."""

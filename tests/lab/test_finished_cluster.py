@@ -192,7 +192,7 @@ def master(lab):
     return Master(lab)
 
 
-def test_the_job_that_has_the_master_restarted_returns_first(master, wait, minions_answer):
+def test_the_job_that_has_the_master_restarted_returns_first(master, wait):
     before = master.pid()
     commit = master.push({**PROBE, "_utils/omega_probe.py": "ANSWER = 1\n"})
     states = master.apply()
@@ -201,20 +201,20 @@ def test_the_job_that_has_the_master_restarted_returns_first(master, wait, minio
     assert "salt-master restarts" in states["repo.formula"]["comment"]
     assert master.head() == commit
     wait("salt-master to be restarted", 120, lambda: master.pid() not in (before, "0"))
-    minions_answer(master.lab)
+    Cluster(master.lab).wait_for_minions()
     others = master.lab.node_names()
     answers = json.loads(master.run(f"salt --out=json --static -L {','.join(others)} probe.answer"))
     assert answers == dict.fromkeys(others, 1), "minions that have applied nothing since"
 
 
-def test_a_commit_is_followed_by_the_schedule_alone(master, wait, minions_answer):
+def test_a_commit_is_followed_by_the_schedule_alone(master, wait):
     master.site({"every": 1})
     assert master.apply()["repo.schedule"]["result"] is True
     before = master.pid()
     commit = master.push({"_utils/omega_probe.py": "ANSWER = 2\n"})
     wait(f"the schedule to bring {commit[:12]}", SCHEDULED, lambda: master.head() == commit)
     wait("salt-master to be restarted", 120, lambda: master.pid() not in (before, "0"))
-    minions_answer(master.lab)
+    Cluster(master.lab).wait_for_minions()
     assert json.loads(master.run(f"salt --out=json {master.name} probe.answer"))[master.name] == 2
 
     def returned():
