@@ -2,6 +2,7 @@
 
 import json
 import re
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -34,6 +35,7 @@ from rpiomega.remote.ssh import SshError
 from rpiomega.site import load
 from rpiomega.site.document import comment_out
 
+STATES = Path(__file__).parents[2] / "salt"
 SITE = """\
 rpiomega:
   cluster: omega
@@ -159,7 +161,17 @@ def test_a_manager_or_consul_server_gets_both_authorities_replaced(cluster, site
     assert evict(site_file, "--yes").exit_code == 0
     assert ("rpiomega.rotate_consul", {"rebuild": True}) in cluster.sent
     assert cluster.changes[-1] == "swarm.rotate_ca"
-    assert {"registry on m", "registry on w"} <= set(cluster.changes[cluster.changes.index("rpiomega.rotate_consul") :])
+
+
+@pytest.mark.parametrize("secret", ["local_ca", "dashboard", "registry"])
+def test_each_state_that_installs_a_managers_rotated_secret_is_applied_on_all_nodes(cluster, site_file, secret):
+    cluster.served = SITE.replace("[worker]", "[manager]")
+    assert evict(site_file, "--yes").exit_code == 0
+    paths = [path for path in STATES.rglob("*.sls") if f"rpiomega_secrets:{secret}:" in path.read_text()]
+    names = {".".join(path.relative_to(STATES).with_suffix("").parts).removesuffix(".init") for path in paths}
+    names.discard("registry.server")  # `registry` includes it
+    after_the_rotation = cluster.changes[cluster.changes.index("rpiomega.rotate_consul") :]
+    assert names and {f"{name} on {node}" for name in names for node in ("m", "w")} <= set(after_the_rotation)
 
 
 @pytest.mark.parametrize(

@@ -34,6 +34,8 @@ from rpiomega.site.document import TOP, comment_out, with_values
 from rpiomega.site.load import parse
 
 GUIDE = "`rpiomega help stolen-board`"
+# The states that install the secrets which are replaced after the theft of a manager, besides Consul's.
+MANAGER_SECRET_STATES = ("registry", "names.resolver", "names", "dashboard")
 # The files in layout.SECRETS that need nothing from the owner after a theft of the master. All others are reported.
 HANDLED_FILES = (
     # rpiomega replaces these. The registry keeps its pull password, and admits only the nodes.
@@ -284,8 +286,8 @@ class Eviction:
         self.record.rotating = True
         self._save()
         self.session.master().call("rpiomega.rotate_consul", rebuild=self.record.manager, detach=True)
-        # In one run, because `registry` and `names` have no states for some nodes, and an empty run is a failure.
-        applied = self._apply("consul", "registry", "names") if self.record.manager else self._apply("consul")
+        # In one run, because the others have no states for some nodes, and an empty run is a failure.
+        applied = self._apply("consul", *MANAGER_SECRET_STATES) if self.record.manager else self._apply("consul")
         if self.record.manager and self.session.site.ingress.address:
             self.session.warn(
                 "The CA for .local names was exposed, and has been replaced: delete it from all your devices, "
