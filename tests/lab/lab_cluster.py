@@ -212,11 +212,11 @@ class Cluster:
         nodes = yaml.safe_load(self.lab.site_file.read_text())["rpiomega"]["nodes"]
         return [name for name, node in nodes.items() if "manager" in node.get("roles", [])]
 
-    def wait_for_minions(self):
+    def wait_for_minions(self, timeout=120):
         """Wait until the master gets an answer from each node's minion."""
         ping = "sudo salt --out=txt --timeout=3 '*' test.ping"
         answers = {f"{name}: True" for name in self.names}
-        self.wait("all minions to answer", lambda: answers <= set(self.on_master(ping).splitlines()))
+        self.wait("all minions to answer", lambda: answers <= set(self.on_master(ping).splitlines()), timeout)
 
     def wait_for_voters(self):
         """Wait until all managers are healthy voters of Consul."""

@@ -201,7 +201,7 @@ def test_the_job_that_has_the_master_restarted_returns_first(master, wait):
     assert "salt-master restarts" in states["repo.formula"]["comment"]
     assert master.head() == commit
     wait("salt-master to be restarted", 120, lambda: master.pid() not in (before, "0"))
-    Cluster(master.lab).wait_for_minions()
+    Cluster(master.lab).wait_for_minions(timeout=90)
     others = master.lab.node_names()
     answers = json.loads(master.run(f"salt --out=json --static -L {','.join(others)} probe.answer"))
     assert answers == dict.fromkeys(others, 1), "minions that have applied nothing since"
@@ -214,7 +214,7 @@ def test_a_commit_is_followed_by_the_schedule_alone(master, wait):
     commit = master.push({"_utils/omega_probe.py": "ANSWER = 2\n"})
     wait(f"the schedule to bring {commit[:12]}", SCHEDULED, lambda: master.head() == commit)
     wait("salt-master to be restarted", 120, lambda: master.pid() not in (before, "0"))
-    Cluster(master.lab).wait_for_minions()
+    Cluster(master.lab).wait_for_minions(timeout=90)
     assert json.loads(master.run(f"salt --out=json {master.name} probe.answer"))[master.name] == 2
 
     def returned():
