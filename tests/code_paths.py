@@ -109,7 +109,12 @@ LONG_FILES = {
         "tests/lab/verify_breaks.py",
     ],
     "lab/test_firewall_lab.py": ["salt/firewall", "bootstrap/*/firewall.py"],
-    "lab/test_first_evening.py": ["docs/tutorial.md", "bootstrap/*/commands/init.py", "bootstrap/*/steps/usb_disk.py"],
+    "lab/test_first_evening.py": [
+        "docs/tutorial.md",
+        "bootstrap/*/commands/init.py",
+        "bootstrap/*/remote/sudo.py",
+        "bootstrap/*/steps/usb_disk.py",
+    ],
     "lab/test_home_assistant.py": ["examples/homeassistant", "bootstrap/*/name_search.py"],
     "lab/test_hostile_worker.py": [
         "bootstrap/*/remote/agent.py",

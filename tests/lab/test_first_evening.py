@@ -1,12 +1,16 @@
 """Runs the commands of docs/tutorial.md on blank boards. `make bench ONLY=evening` times them.
 
-Options stand in for the answers that an owner types. The site file also gets the addresses of the lab's stand-ins.
+Options stand in for the answers that an owner types, except for the boards' password. The site file also gets the
+addresses of the lab's stand-ins.
 """
 
 import contextlib
 import json
+import os
+import pty
 import re
 import shlex
+import subprocess
 import time
 from pathlib import Path
 
@@ -21,6 +25,9 @@ from rpiomega_lab import ingress, usb_disk
 pytestmark = pytest.mark.long
 TUTORIAL = Path(__file__).parents[2] / "docs/tutorial.md"
 DOMAIN = "evening.test"
+PASSWORD = "raspberry $pie"
+# Imager's default.
+REQUIRE_PASSWORD = f"echo {shlex.quote(f'pi:{PASSWORD}')} | chpasswd && rm /etc/sudoers.d/010_pi-nopasswd"
 # The tutorial's file, with an image that the lab has.
 COMPOSE_FILE = """\
 services:
@@ -44,14 +51,40 @@ class Evening:
         self.remaining = [shlex.split(line) for block in blocks for line in block.splitlines()]
         self.seconds = {}
 
-    def run_next(self, *answers):
-        """Run the next command, which must succeed; return its output."""
+    def run_next(self, *answers, password=""):
+        """Run the next command, which must succeed; return its output. With a `password`, it must ask for that."""
         program, *arguments = self.remaining.pop(0)
         assert program == "rpiomega"
         started = time.monotonic()
-        output = self.cluster.must(*arguments, *answers, timeout=3000)
+        if password:
+            output = type_password(self.cluster, arguments, password)
+        else:
+            output = self.cluster.must(*arguments, *answers, timeout=3000)
         self.seconds[shlex.join(arguments)] = round(time.monotonic() - started, 1)
         return output
+
+
+def type_password(cluster, arguments, password):
+    """Run a command in a terminal, and answer its only question; return its output."""
+    keyboard, terminal = pty.openpty()
+    streams = {"stdin": terminal, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    # In a session of its own, the command cannot ask at the terminal of pytest.
+    process = subprocess.Popen(cluster.command(*arguments), env=cluster.environment, start_new_session=True, **streams)
+    try:
+        output = b""
+        while b"Password of pi" not in output:  # getpass discards what is typed before
+            chunk = os.read(process.stdout.fileno(), 4096)
+            assert chunk, f"it has not asked: {output.decode()}"
+            output += chunk
+        os.write(keyboard, f"{password}\n\x04".encode())  # Ctrl-D ends a second question
+        output += process.communicate(timeout=cluster.lab.timeout(3000))[0]
+    finally:
+        process.kill()
+        os.close(keyboard)
+        os.close(terminal)
+    print(output.decode())
+    assert process.returncode == 0
+    return output.decode()
 
 
 def init(evening):
@@ -83,6 +116,8 @@ def get_certificate(evening, folder):
 def test_eight_commands_give_an_app_that_a_phone_opens_and_a_passed_drill(make_lab, tmp_path, monkeypatch):
     cluster = InstalledCluster(make_lab("evening", 3, ingress=True), installed.install(tmp_path / "installed"))
     usb_disk.plug_in(cluster.lab, "rpiomega-2")
+    for node in cluster.names:
+        cluster.on(node, REQUIRE_PASSWORD)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "web").mkdir()
     (tmp_path / "web/compose.yaml").write_text(COMPOSE_FILE)
@@ -91,7 +126,7 @@ def test_eight_commands_give_an_app_that_a_phone_opens_and_a_passed_drill(make_l
     assert evening.remaining.pop(0) == ["uv", "tool", "install", "."]  # `installed` has done the same
 
     init(evening)
-    evening.run_next()  # up
+    assert PASSWORD not in evening.run_next(password=PASSWORD)  # up
     root = get_certificate(evening, tmp_path)
     assert f"https://web.{DOMAIN}" in evening.run_next()  # deploy
     assert ingress.get(cluster.lab.address(ingress.HOST), f"web.{DOMAIN}", root) == b"welcome\n"
