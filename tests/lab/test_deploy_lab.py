@@ -2,6 +2,8 @@
 
 First the life of one stack, then the Git hook of docs/how-to/ci.md, then built images (docs/how-to/build.md). At last
 the master's card burns, and with it the only manager and Consul's only server.
+
+tests/modules/test_swarm_stack_records.py has a stack's updates, crashes and outdated records.
 """
 
 import base64
@@ -36,12 +38,6 @@ services:
     configs: [{source: app, target: /app.py}]
     volumes: ["/srv/shop:/data"]
     deploy: {endpoint_mode: dnsrr, placement: {constraints: [node.hostname == rpiomega-2]}}
-  extra:
-    image: python:3-slim
-    command: python -m http.server 8091
-    init: true
-    profiles: [extra]
-    deploy: {endpoint_mode: dnsrr}
 configs:
   app: {file: app.py}
 secrets:
@@ -55,27 +51,24 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_response(200)
         self.end_headers()
         passwords = [sys.argv[1], os.environ["PASSWORD"], open("/run/secrets/password").read()]
-        answer = {"version": "VERSION", "passwords": passwords, "history": open("/data/versions").read().split()}
+        answer = {"version": "VERSION", "passwords": passwords}
         self.wfile.write(json.dumps(answer).encode())
 http.server.HTTPServer(("", 8000), Handler).serve_forever()
 """
 ALLOW = "--allow=path:/srv/shop"  # later deployments do not repeat it
-CRASH = "raise SystemExit('no such table: orders')"
 
 
 class Shop(Cluster):
     """A cluster, and the project `shop` in the lab's folder."""
 
-    def project(self, app):
-        """Write the project with this program; return its Compose file."""
+    def version(self, name):
+        """Write a version of the project; return its Compose file."""
+        app = APP.replace("VERSION", name)
         folder = self.lab.folder / "project"
         folder.mkdir(exist_ok=True)
-        for name, text in {"compose.yaml": COMPOSE, "app.py": app, ".env": f"PASSWORD='{PASSWORD}'\n"}.items():
-            (folder / name).write_text(text)
+        for file, text in {"compose.yaml": COMPOSE, "app.py": app, ".env": f"PASSWORD='{PASSWORD}'\n"}.items():
+            (folder / file).write_text(text)
         return str(folder / "compose.yaml")
-
-    def version(self, name):
-        return self.project(APP.replace("VERSION", name))
 
     def web_node(self):
         return self.on(self.master, "docker service ps shop_web -f desired-state=running --format '{{.Node}}'").strip()
@@ -94,44 +87,21 @@ def cluster(restore_lab):
     return shop
 
 
-def test_a_first_deployment_that_crashes_is_removed(cluster):
-    done = cluster.rpiomega("deploy", cluster.project(CRASH), ALLOW, "--timeout", "3000", timeout=400)
-    assert done.returncode == 1
-    assert "no such table: orders" in done.stderr
-    assert cluster.objects("service") + cluster.objects("config") + cluster.objects("secret") == []
-    cluster.on(cluster.master, f"test ! -e {RECORD}")
-
-
 def test_a_deployment_prints_a_url_that_answers(cluster):
-    output = cluster.must("deploy", cluster.version("one"), ALLOW, "--profile", "extra")
+    output = cluster.must("deploy", cluster.version("one"), ALLOW)
     assert f"http://{cluster.lab.node_address(cluster.web_node())}:8090" in output
     assert cluster.answer()["passwords"] == [PASSWORD] * 3
-    assert len(cluster.objects("service")) == 2
     assert cluster.on(cluster.master, f"stat -c %a {RECORD}").strip() == "600"
 
 
-def test_a_dry_run_shows_the_diff_and_changes_nothing(cluster):
-    before = cluster.on(cluster.master, f"sha256sum {RECORD}; docker config ls -q")
-    output = cluster.must("deploy", cluster.version("two"), "--dry-run")
-    assert {"~ service shop_web", "- service shop_extra"} <= set(output.splitlines())
-    assert cluster.on(cluster.master, f"sha256sum {RECORD}; docker config ls -q") == before
-
-
-def test_an_update_prunes_services_and_old_configs(cluster):
-    cluster.on(cluster.master, f"cp -p {RECORD} /root/old-record")
-    cluster.must("deploy", cluster.version("two"))
-    assert cluster.answer()["history"][-2:] == ["one", "two"]
-    assert [len(cluster.objects(kind)) for kind in ("service", "config", "secret")] == [1, 1, 1]
-
-
 def test_an_interrupted_update_is_rolled_back(cluster):
-    command = cluster.command("deploy", cluster.version("three"))
+    command = cluster.command("deploy", cluster.version("two"))
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         next(line for line in process.stdout if line.startswith("waiting"))
         process.send_signal(signal.SIGINT)
         assert process.wait(cluster.lab.timeout(300)) == 130
     cluster.wait("the rollback", lambda: len(cluster.objects("config")) == 1)
-    assert cluster.answer()["version"] == "two"
+    assert cluster.answer()["version"] == "one"
 
 
 def apply_stack(cluster):
@@ -139,15 +109,6 @@ def apply_stack(cluster):
     (result,) = cluster.salt(cluster.master, "state.single", "swarm.stack", "name=shop").values()
     assert result["result"], result
     return result
-
-
-def test_an_outdated_record_does_not_undo_a_deployment(cluster):
-    cluster.on(cluster.master, f"cp -p {RECORD} /root/new-record && cp -p /root/old-record {RECORD}")
-    try:
-        result = apply_stack(cluster)
-    finally:
-        cluster.on(cluster.master, f"cp -p /root/new-record {RECORD}")
-    assert (result["changes"], len(result["warnings"])) == ({}, 1)
 
 
 def test_an_apply_reverts_a_manual_change_without_showing_a_secret(cluster):

@@ -27,6 +27,7 @@ class Minion:
         files = {"cp.get_file": self._copied, "publish.publish": self._published, **own}
         module.__opts__ = {**self.options, "test": test}
         module.__pillar__ = self.site.pillar
+        module.__grains__ = {}
         module.__context__ = {}
         module.__salt__ = files
         spec.loader.exec_module(module)
