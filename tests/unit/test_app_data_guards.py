@@ -25,7 +25,7 @@ from omega.apps.stays import AppBackup
 from omega.apps.transfer import directory
 from omega.backup import save
 from omega.backup.groups import BackupGroup
-from omega.core import dockerd, files, layout, routes, service_data
+from omega.core import dockerd, files, layout, mounts, routes, service_data
 from omega.core.errors import Failure
 from rpiomega.actions import app_backups
 from rpiomega.actions.deploy import restore as restore_action
@@ -374,6 +374,32 @@ def test_an_app_gets_no_writable_mount_of_the_backups(node, path, read_only, sta
     release.activate(version, ReleaseOptions(0))
     assert bool(node.starts) == starts
     assert bool(preflight.inspect(version).problems) != starts
+
+
+@pytest.mark.parametrize(
+    ("device", "root", "path", "starts"),
+    [
+        ("8:1", "/", "srv/my media", False),
+        ("8:1", "/", "srv", False),
+        ("8:1", "/rpiomega-home/a.1", "srv/my media/data", False),
+        ("8:1", "/", "srv/my media/films", True),
+        ("8:1", "/films", "srv/my media", True),
+        ("8:17", "/", "srv/my media", True),
+    ],
+)
+def test_an_app_gets_no_second_mount_of_the_backups(node, monkeypatch, device, root, path, starts):
+    use_backup_disk(node.root / "mnt/usb")
+    table = node.root / "mountinfo"
+    table.write_text(
+        "20 1 179:2 / / rw - ext4 /dev/mmcblk0p2 rw\n"
+        f"21 20 0:40 / {node.root}/mnt/usb rw - autofs systemd-1 rw\n"
+        f"22 21 8:1 / {node.root}/mnt/usb rw - ext4 /dev/sda1 rw\n"
+        f"23 20 {device} {root} {node.root}/srv/my\\040media rw - ext4 /dev/disk rw\n"
+    )
+    monkeypatch.setattr(mounts, "MOUNTINFO", str(table))
+    (node.root / path).mkdir(parents=True)
+    assert bool(update("old", [node.root / path]).error) != starts
+    assert bool(node.starts) == starts
 
 
 def test_the_same_path_is_writable_on_a_node_without_the_backups(node):

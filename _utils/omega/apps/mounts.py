@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.apps import naming
-from omega.core import backup_disk, files, layout
+from omega.core import backup_disk, files, layout, mounts
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, is_system_path, within
 
@@ -207,8 +207,14 @@ def backup_problems(own: Sequence[Mount], folder: str, hanging: Sequence[str] = 
     :param folder: the directory of the backups
     :param hanging: as for `link_problems`
     """
+    if not folder:
+        return
+    aliases = mounts.aliases(folder)
     for mount in own:
-        if folder and mount.writable and not mount.is_system and overlap(real_path(mount.path, hanging), folder):
+        if not mount.writable or mount.is_system:
+            continue
+        real = real_path(mount.path, hanging)
+        if any(overlap(real, alias) for alias in aliases):
             cause = f"with {mount.path}, the app could delete the cluster's backups in {folder}"
             yield Failure(cause, "add `:ro` to that mount, or mount another directory of the disk")
 

@@ -6,7 +6,9 @@ import os
 import re
 
 from omega.core.errors import Failure
+from omega.core.service_data import within
 
+MOUNTINFO = "/proc/self/mountinfo"
 AUTOMOUNT = "x-systemd.automount"
 # Options of a mount that refuses writes without being `ro`: ext4 after an error (fs/ext4/super.c, since Linux 6.15).
 REFUSING = {"emergency_ro", "shutdown"}
@@ -27,6 +29,33 @@ def device_number(point: str) -> str:
     with open("/proc/1/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
         numbers = {plain(fields[4]): fields[2] for fields in map(str.split, file)}
     return numbers.get(point, "")
+
+
+def aliases(directory: str) -> set[str]:
+    """
+    Return a directory, and each path at which a bind mount or a second mount of its disk shows it or a part of it.
+
+    Only the mount table is read (proc_pid_mountinfo(5): fields 3 to 5), so no link is followed and no disk is woken.
+    """
+    with open(MOUNTINFO, encoding="utf-8", errors="surrogateescape") as file:
+        # The later of two mounts at one point covers the earlier one.
+        table = {plain(fields[4]): (fields[2], plain(fields[3])) for fields in map(str.split, file)}
+    found = {directory}
+    own_point = max((point for point in table if within(directory, point)), key=len, default="")
+    if not own_point:
+        return found
+    own_device, own_root = table[own_point]
+    on_disk = _moved(directory, own_point, own_root)
+    for point, (device, root) in table.items():
+        if device == own_device and within(on_disk, root):
+            found.add(_moved(on_disk, root, point))
+        elif device == own_device and within(root, on_disk):
+            found.add(point)
+    return found
+
+
+def _moved(path: str, old_parent: str, new_parent: str) -> str:
+    return os.path.normpath(os.path.join(new_parent, os.path.relpath(path, old_parent)))
 
 
 def below(path: str) -> list[str]:
