@@ -212,10 +212,10 @@ class Cluster:
         nodes = yaml.safe_load(self.lab.site_file.read_text())["rpiomega"]["nodes"]
         return [name for name, node in nodes.items() if "manager" in node.get("roles", [])]
 
-    def wait_for_minions(self, timeout=120):
-        """Wait until the master gets an answer from each node's minion."""
+    def wait_for_minions(self, timeout=120, names=None):
+        """Wait until the master gets an answer from the minions of `names`, by default of all boards."""
         ping = "sudo salt --out=txt --timeout=3 '*' test.ping"
-        answers = {f"{name}: True" for name in self.names}
+        answers = {f"{name}: True" for name in names or self.names}
         self.wait("all minions to answer", lambda: answers <= set(self.on_master(ping).splitlines()), timeout)
 
     def wait_for_voters(self):

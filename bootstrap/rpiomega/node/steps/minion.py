@@ -39,6 +39,9 @@ request_channel_timeout: 180
 request_channel_tries: 2
 return_retry_timer: 20
 return_retry_timer_max: 40
+# The master drops a minion that is silent for 30 s. By default the minion would miss all jobs for five minutes.
+tcp_keepalive_idle: 20
+tcp_keepalive_intvl: 10
 """
 
 
