@@ -20,6 +20,7 @@ from omega.apps.stays import AppBackup
 from omega.apps.version import AppVersion
 from omega.core import routes
 from omega.core.errors import BadInput, Failure, Refused
+from omega.core.service_data import within
 
 
 @dataclass(frozen=True)
@@ -156,6 +157,7 @@ class StartRestoredVersion(Operation):
             cluster.warn("warning: the master no longer has the version that wrote this data: starting the current one")
             earlier = self.current
         record = prepare_record(cluster, earlier, self.current, self.timeout)
+        self._name_paths_left(cluster, record.app_version)
 
         # First, so that neither the supervisor nor the node's own rollback starts the newer version.
         cluster.call(node, release.install, record.app_version)
@@ -165,6 +167,14 @@ class StartRestoredVersion(Operation):
         start = Release(record, deployed=self.current, fallback=None, outcome="was restored")
         known = self._pull(cluster, start)
         Plan([Attempt(start, history.RESTORE, known)]).run(cluster)
+
+    def _name_paths_left(self, cluster: Cluster, restored: AppVersion) -> None:
+        """A restore replaces only the data of the version that it finds. The restored version may have had more."""
+        replaced = self.current.app_version.data_roots()
+        for path in restored.data_roots():
+            if not any(within(path, root) for root in replaced):
+                cause = f"{path} was not restored, because it was no longer the data of {restored.name}"
+                cluster.warn(f"warning: {cause}; it is again now, so the same command would restore it too")
 
     def _pull(self, cluster: Cluster, start: Release) -> dict[str, images.ImageFacts]:
         """Pull the images. If one is unavailable, still save the record, from which `update` and `start` continue."""
