@@ -457,11 +457,12 @@ class SimulatedCluster(Cluster):
     def storage_last_writer(self, node, app):
         return self.restored_version
 
-    def storage_delete(self, node, app, volumes):
+    def storage_delete(self, node, app):
         assert not self.supervisor, "the data of a deployed app would be deleted"
         self.release_uninstall(node, app)
-        for item in (FOLDER, *volumes):
-            node.data.pop(item, None)
+        for item in list(node.data):
+            if item == FOLDER or item.startswith(f"{app}_"):
+                del node.data[item]
 
     def rsync_install_packages(self, node):
         node.has_rsync = True

@@ -254,7 +254,7 @@ def test_checkpoints_are_limited_by_number_and_age_and_deleted_with_the_data(nod
     monkeypatch.setattr(store, "LIFETIME", 0)
     store.expire()
     assert not os.listdir(naming.checkpoints_of("shop"))
-    storage.delete("shop", [])
+    storage.delete("shop")
     assert not os.listdir(layout.APP_DATA)
 
 

@@ -75,7 +75,7 @@ def test_rm_with_volumes_is_refused_while_a_disk_is_mounted_in_the_data(node, po
     film = mount_disk(node, node.root / point)
     for function in (storage.delete, storage.find):
         with pytest.raises(Failure, match=point):
-            function("shop", [])
+            function("shop")
     assert film.exists()
     assert node.running == {"db", "old"}
 
@@ -205,6 +205,20 @@ def test_a_rollback_returns_the_data_on_the_disks_that_it_has_saved(node):
     assert all(film.exists() for film in on_disks)
 
 
+def test_rm_with_volumes_leaves_and_names_what_a_rollback_has_taken_from_a_host_path(node):
+    films = node.root / "films"
+    update("old", [films])
+    checkpoint = update("new", [films]).checkpoint
+    add_film(films)
+    assert not update("old", [films], restore=checkpoint).error
+    (only_copy,) = node.root.rglob("film")
+    assert naming.checkpoints_of("shop") not in storage.find("shop")
+    storage.delete("shop")
+    assert only_copy.exists()
+    assert not node.folder.exists()
+    assert any(only_copy.is_relative_to(line.split()[-1]) for line in storage.find_kept("shop"))
+
+
 # -- volumes from before rpiomega --------------------------------------------------------------------------
 
 
@@ -219,10 +233,10 @@ def test_the_original_of_an_adopted_volume_outlasts_rm_with_volumes(node):
     report = preflight.inspect(version_of())
     assert not update("old").error
     (node.folder / "volumes/db/rows").write_text("converted")
-    storage.delete("shop", [])
+    storage.delete("shop")
     (original,) = volumes_with(node, "shop_db")
     assert report.adopted == {"shop_db": original}
-    assert storage.find_originals("shop") == [original]
+    assert [original in line for line in storage.find_kept("shop")] == [True]
     assert volumes_with(node, "shop_db.before-rpiomega")
 
 
@@ -240,9 +254,10 @@ def test_a_volume_whose_original_cannot_be_kept_is_not_adopted(node, obstacle):
     assert volumes_with(node, "shop_db") == ["shop_db"]
 
 
-def test_rm_with_volumes_leaves_the_volume_that_a_stack_has_from_plain_compose(node):
-    node.add_volume("shop_db", {"com.docker.compose.project": "shop"})
-    storage.delete("shop", ["shop_db"])
+@pytest.mark.parametrize("labels", [{"com.docker.compose.project": "shop"}, {}], ids=["compose", "by hand"])
+def test_rm_with_volumes_leaves_a_volume_that_is_older_than_the_stack(node, labels):
+    node.add_volume("shop_db", labels)
+    storage.delete("shop")
     assert volumes_with(node, "shop_db") == ["shop_db"]
 
 
@@ -343,7 +358,7 @@ def test_after_a_restore_that_has_reported_its_failure_only_the_owner_starts_the
 
 
 def test_rm_with_volumes_ends_an_unfinished_restore(node, interrupted):
-    storage.delete("shop", [])
+    storage.delete("shop")
     assert not update("new").error
 
 

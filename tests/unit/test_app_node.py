@@ -288,7 +288,7 @@ def cancel(seconds):
         lambda: rpc.Request.of(release.activate, version_of("new"), ReleaseOptions(NO_WAIT)),
         lambda: rpc.Request.of(release.roll_back, version_of("older"), [], NO_WAIT, ""),
         lambda: rpc.Request.of(release.uninstall, "shop"),
-        lambda: rpc.Request.of(storage.delete, "shop", []),
+        lambda: rpc.Request.of(storage.delete, "shop"),
         lambda: rpc.Request.of(control.stop, "shop", []),
         lambda: rpc.Request.of(control.start, "shop", [], NO_WAIT),
         lambda: rpc.Request.of(control.suspend, "shop"),
@@ -628,17 +628,16 @@ def test_exactly_the_announced_data_is_deleted(node, tmp_path):
     others = [node.folder.with_name(name) for name in ("shop2", "shop2.moved")]
     for path in copies + others:
         path.mkdir()
-    node.add_volume("named")
     node.add_volume("labelled", {dockerd.STACK_NAME: "shop"})
     node.add_volume("share", {dockerd.STACK_NAME: "shop"}, {"type": "nfs"})
     node.add_volume("shop_2_db", {dockerd.STACK_NAME: "shop_2"})
 
     paths = {str(path) for path in (node.folder, node.live_volume.parent, *copies)}
-    assert storage.find("shop", ["named"]).keys() == paths | {"named", "labelled"}
-    assert storage.find("shop", ["named"])["named"] > 0
-    storage.delete("shop", ["named"])
+    assert storage.find("shop").keys() == paths | {"labelled"}
+    assert storage.find("shop")["labelled"] > 0
+    storage.delete("shop")
 
-    assert not storage.find("shop", ["named"])
+    assert not storage.find("shop")
     assert not node.containers
     assert list(node.volumes) == ["share", "shop_2_db"]
     assert sorted(node.folder.parent.iterdir()) == others
@@ -648,10 +647,10 @@ def test_exactly_the_announced_data_is_deleted(node, tmp_path):
 def test_a_volume_in_use_fails_the_deletion(node, monkeypatch):
     monkeypatch.setattr(storage, "VOLUME_TIMEOUT", NO_WAIT)
     node.pool = None
-    node.add_volume("shop_db")
+    node.add_volume("shop_db", {dockerd.STACK_NAME: "shop"})
     node.add_container("other", Mounts=[{"Name": "shop_db"}])
     with pytest.raises(Failure, match="in use"):
-        storage.delete("shop", ["shop_db"])
+        storage.delete("shop")
 
 
 # -- preflight ---------------------------------------------------------------------------------------------

@@ -419,6 +419,16 @@ def test_a_restore_starts_the_version_that_wrote_the_data(is_new_card):
     assert not cluster.warnings
 
 
+@pytest.mark.parametrize("photos", [[], [bind(PHOTOS) | {"read_only": True}]], ids=["removed", "read-only"])
+def test_a_restore_names_a_path_that_it_has_left_because_the_newer_version_did_not_write_it(photos):
+    cluster = deployed()
+    cluster.back_up(["a"])
+    deploy(cluster, record_of(version_of(NEW, [bind(f"{FOLDER}/db"), *photos])))
+    restore(cluster)
+    assert_runs(cluster, OLD)
+    assert [PHOTOS in warning for warning in cluster.warnings] == [True]
+
+
 def test_a_restore_without_that_version_starts_the_current_one_with_a_warning():
     cluster = updated()
     cluster.history.clear()
@@ -546,7 +556,7 @@ def test_the_volumes_of_a_stack_are_deleted_with_their_labels():
     for volume in ("shop_db", "blog_db"):
         cluster.nodes["a"].data[volume] = []
         cluster.labels[Data(VOLUME, volume).label] = "a"
-    facts = RemovalFacts(APP, is_deployed=False, volumes=["shop_db"], data={"a": {"shop_db": 1}})
+    facts = RemovalFacts(APP, is_deployed=False, data={"a": {"shop_db": 1}})
     plan_removal(facts, True, TIMEOUT).run(cluster)
     assert list(cluster.nodes["a"].data) == ["blog_db"]
     assert list(cluster.labels) == [Data(VOLUME, "blog_db").label]

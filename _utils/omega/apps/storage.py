@@ -9,9 +9,11 @@ from dataclasses import dataclass
 from urllib.parse import quote
 
 from omega.apps import journal, naming, replicas
+from omega.apps.checkpoints import store
+from omega.apps.checkpoints.model import LIFETIME, Checkpoint
 from omega.apps.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
-from omega.core import dockerd, files, layout, mounts, process
+from omega.core import dockerd, files, layout, mounts, process, rfc3339
 from omega.core.errors import Failure
 from omega.core.polling import until_clear
 from omega.core.service_data import has_content, within
@@ -87,12 +89,6 @@ def _keep_original(app: App, volume: PlainVolume) -> None:
     os.sync()
 
 
-def find_originals(name: str) -> list[str]:
-    """Return the volumes in which `adopt_volumes` has kept the data from before an app. Only the owner deletes them."""
-    volumes = engine("GET", "/volumes")["Volumes"] or []
-    return sorted(volume["Name"] for volume in volumes if (volume["Labels"] or {}).get(naming.ORIGINAL_LABEL) == name)
-
-
 def create_directories(app: App, version: AppVersion) -> None:
     """Create the directories that a version mounts for the first time. The preflight has ruled out lost data."""
     for path in version.paths():
@@ -129,25 +125,37 @@ def _size(path: str) -> int:
     return int(result.stdout.split()[0]) if result.stdout else UNKNOWN_SIZE
 
 
-def find(name: str, volumes: list[str]) -> dict[str, int]:
+def find(name: str) -> dict[str, int]:
     """
     Return {path or volume: bytes} of the data that this node keeps of an app or stack.
 
-    :param volumes: of a stack, besides those that have its label
     :raises Failure: a disk is mounted in that data, so `delete` would refuse
     """
-    _require_no_mounts(name, volumes)
+    _require_no_mounts(name)
     found = measure(_folders(name))
     for path in glob.glob(f"{layout.POOL}/{name}") + glob.glob(f"{layout.POOL}/{name}/kept-*"):
         found[path] = UNKNOWN_SIZE  # snapshots share their blocks
-    for volume, directory in _stack_volumes(name, volumes).items():
+    for volume, directory in _stack_volumes(name).items():
         found[volume] = _size(directory)
     return found
 
 
-def delete(name: str, volumes: list[str]) -> None:
+def find_kept(name: str) -> list[str]:
+    """Describe the copies of the owner's files that this node has made for an app, and that `delete` leaves."""
+    kept = []
+    for volume in engine("GET", "/volumes")["Volumes"] or []:
+        if (volume["Labels"] or {}).get(naming.ORIGINAL_LABEL) == name:
+            kept.append(f"the data from before rpiomega in volume {volume['Name']}")
+    for checkpoint in _checkpoints_of_host_paths(name):
+        paths = ", ".join(tree.path for tree in checkpoint.trees[1:])
+        expiry = rfc3339.local(checkpoint.created + LIFETIME)
+        kept.append(f"until {expiry} a checkpoint of {paths} in {checkpoint.location}")
+    return sorted(kept)
+
+
+def delete(name: str) -> None:
     """Remove an app from this node, and delete all that `find` returns. Raise Failure if a volume is in use."""
-    _require_no_mounts(name, volumes)
+    _require_no_mounts(name)
     pool = replicas.read_status() or replicas.PoolState()
     if name in pool.apps or os.path.isdir(f"{layout.POOL}/{name}"):
         replicas.call("", "delete", name)
@@ -159,14 +167,14 @@ def delete(name: str, volumes: list[str]) -> None:
         files.remove_tree(folder)
     journal.end_restore(name)
 
-    for volume in _stack_volumes(name, volumes):
+    for volume in _stack_volumes(name):
         delete_volume = functools.partial(engine, "DELETE", f"/volumes/{quote(volume)}")
         if error := until_clear(delete_volume, VOLUME_TIMEOUT, AppError):
             raise Failure(error, "remove the containers that use it, then run the same command again")
 
 
-def _require_no_mounts(name: str, volumes: list[str]) -> None:
-    paths = [*_folders(name), *_stack_volumes(name, volumes).values()]
+def _require_no_mounts(name: str) -> None:
+    paths = [*_folders(name), *_stack_volumes(name).values()]
     if replicas.is_mounted(name):  # the folder itself is a mount of the pool
         folder = naming.folder_of(name)
         paths = [path for path in paths if path != folder] + mounts.below(os.path.realpath(folder))
@@ -178,17 +186,23 @@ def _folders(name: str) -> list[str]:
     """Return an app's folder, and the copies that moves, restores and updates have left."""
     folder = naming.folder_of(name)
     patterns = [folder, f"{folder}.moved*", f"{folder}.before-restore-*", naming.move_directory_of(folder)]
-    patterns.append(naming.checkpoints_of(name))
+    if not _checkpoints_of_host_paths(name):
+        patterns.append(naming.checkpoints_of(name))
     return [path for pattern in patterns for path in glob.glob(pattern)]
 
 
-def _stack_volumes(name: str, volumes: list[str]) -> dict[str, str]:
-    """Return {volume: its directory}. A volume with options is a path or a share, which is not the stack's own."""
+def _checkpoints_of_host_paths(name: str) -> list[Checkpoint]:
+    """After a rollback, these have the only copy of the files that it has removed from a host path."""
+    return [checkpoint for checkpoint in store.read_all(name) if len(checkpoint.trees) > 1]
+
+
+def _stack_volumes(name: str) -> dict[str, str]:
+    """Return {volume: its directory} of the volumes that a stack has created, except for paths and shares.
+
+    Docker labels a volume only as it creates it, so one that is older than the stack lacks the label.
+    """
     found = {}
     for volume in engine("GET", "/volumes")["Volumes"] or []:
-        labels = volume["Labels"] or {}
-        is_own = volume["Name"] in volumes or labels.get(dockerd.STACK_NAME) == name
-        is_older = naming.PROJECT_LABEL in labels or naming.ORIGINAL_LABEL in labels  # than the stack: from Compose
-        if is_own and not is_older and not volume["Options"]:
+        if (volume["Labels"] or {}).get(dockerd.STACK_NAME) == name and not volume["Options"]:
             found[volume["Name"]] = volume["Mountpoint"]
     return found

@@ -22,9 +22,8 @@ class RemovalFacts:
     :param resources: what goes, such as "app shop" or "service shop_web"
     :param holder: the node of an app's folder; "" for a stack
     :param mounts: {a place with its data, such as "volume shop_db": the nodes that have it}
-    :param volumes: the names of a stack's own volumes
     :param data: {node: its result of `storage.find`}
-    :param originals: {node: its result of `storage.find_originals`}
+    :param copies: {node: its result of `storage.find_kept`}
     """
 
     name: str
@@ -32,9 +31,8 @@ class RemovalFacts:
     resources: list[str] = field(default_factory=list)
     holder: str = ""
     mounts: Mapping[str, list[str]] = field(default_factory=dict)
-    volumes: list[str] = field(default_factory=list)
     data: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
-    originals: Mapping[str, list[str]] = field(default_factory=dict)
+    copies: Mapping[str, list[str]] = field(default_factory=dict)
 
 
 def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
@@ -53,7 +51,7 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
     if with_data:
         for node, sizes in sorted(facts.data.items()):
             if sizes or node == facts.holder:
-                plan.operations.append(DeleteData(name, node, facts.volumes, sizes))
+                plan.operations.append(DeleteData(name, node, sizes))
                 deleted.update(sizes)
         plan.operations.append(DeleteHistory(name))
         volume_labels = [Data(VOLUME, item).label for item in sorted(deleted) if not item.startswith("/")]
@@ -62,9 +60,9 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
         plan.operations.append(RemoveContainers(name, facts.holder))
 
     kept = {mount: nodes for mount, nodes in facts.mounts.items() if mount.rpartition(" ")[2] not in deleted}
-    for node, volumes in sorted(facts.originals.items()):
-        for volume in volumes:
-            kept.setdefault(f"the data from before rpiomega in volume {volume}", []).append(node)
+    for node, copies in sorted(facts.copies.items()):
+        for copy in copies:
+            kept.setdefault(copy, []).append(node)
     plan.follow_up.append(ReportRemoval(name, kept, with_data))
     return plan
 
@@ -107,7 +105,6 @@ class DeleteData(Operation):
 
     name: str
     node: str
-    volumes: list[str]
     sizes: Mapping[str, int]
 
     def describe(self) -> list[str]:
@@ -118,7 +115,7 @@ class DeleteData(Operation):
         return phrases
 
     def run(self, cluster: Cluster) -> None:
-        cluster.call(self.node, storage.delete, self.name, self.volumes)
+        cluster.call(self.node, storage.delete, self.name)
         for item in self.sizes:
             cluster.say(f"deleted {item} on {self.node}")
 

@@ -12,9 +12,7 @@ from omega.apps.plans.operations import STILL_STARTING
 from omega.apps.plans.remove import RemovalFacts, plan_removal
 from omega.apps.plans.rollback import ListedVersion, RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.apps.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
-from omega.apps.record_store import DeploymentRecord
 from omega.core.errors import Failure
-from omega.core.service_data import VOLUME
 from rpiomega.actions.build import collect_images
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
@@ -130,9 +128,8 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
         for node in sorted(cluster.site.addresses.keys() - nodes):
             cause = f"{node} is not in service, and keeps any older copy of {name}"
             cluster.warn(f"warning: {cause}; run the same command again when it is back")
-        volumes = _stack_volumes(cluster, name, record)
-        facts = replace(facts, volumes=volumes, data=cluster.query_all(nodes, storage.find, name, volumes))
-        facts = replace(facts, originals=cluster.query_all(nodes, storage.find_originals, name))
+        facts = replace(facts, data=cluster.query_all(nodes, storage.find, name))
+        facts = replace(facts, copies=cluster.query_all(nodes, storage.find_kept, name))
 
     try:
         preview = cluster.preview_removal(name)
@@ -147,14 +144,3 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
     for path in record.version.host_data():
         mounts[f"host path {path}"] = [holder or record.node]
     return replace(facts, is_deployed=True, resources=[f"app {name}"], mounts=mounts)
-
-
-def _stack_volumes(cluster: SshCluster, name: str, record: DeploymentRecord | None) -> list[str]:
-    """Return the volumes that a stack's services mount under the stack's prefix, except external ones."""
-    volumes = set()
-    for service in cluster.swarm.services.values():
-        if service.state.stack == name:
-            volumes |= {data.source for data in service.state.data if data.kind == VOLUME}
-    if record:
-        volumes -= {entry["name"] for entry in record.compose.get("volumes", {}).values() if entry.get("external")}
-    return sorted(volume for volume in volumes if volume.startswith(f"{name}_"))
