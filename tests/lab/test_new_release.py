@@ -1,6 +1,7 @@
-"""Upgrade from Debian 12 to 13: a node gets a new SD card and its data from the backup (docs/how-to/upgrade.md).
+"""Upgrade from Debian 12 to 13: each node gets a new SD card and its data from the backup (docs/how-to/upgrade.md).
 
-The second of the three managers stays on Debian 12, because its steps would repeat those of the third.
+The lab's Debian 12 has only Docker 20.10. While that leads the swarm, a newer manager cannot look for a volume that it
+does not have, so the app is on the manager that comes last.
 """
 
 import bz2
@@ -48,7 +49,7 @@ def publish_restic(lab, folder, port):
     return {"version": version, "mirror": f"http://{gateway}:{port}", "sha256": sums}
 
 
-def test_a_manager_and_the_master_get_the_new_release_and_their_data(make_lab, mirror):
+def test_each_node_gets_the_new_release_and_its_data(make_lab, mirror):
     lab = make_lab("newrelease", 3, b2=True, release=OLD, docker="distribution", salt="pip")
     cluster = Cluster(lab)
     cluster.edit_site(backup={"restic": publish_restic(lab, *mirror)})
@@ -56,9 +57,9 @@ def test_a_manager_and_the_master_get_the_new_release_and_their_data(make_lab, m
     for node in cluster.names:  # Debian 12 has no Compose 2
         remote.send(lab, node, Path(sys.executable).with_name("docker-compose"), "/tmp/docker-compose")
         cluster.on(node, "install -D -t /usr/local/lib/docker/cli-plugins /tmp/docker-compose")
-    cluster.deploy(cluster.names[-1])
+    cluster.deploy(cluster.master)
     swarm, lab.release = cluster.swarm_id(), NEW
-    for node in (cluster.names[-1], cluster.master):
+    for node in reversed(cluster.names):
         cluster.must("maintenance", node, "--stop", "--reason", f"{OLD} to {NEW}")
         cluster.must("backup", "now", node)
         options = ()
@@ -74,4 +75,5 @@ def test_a_manager_and_the_master_get_the_new_release_and_their_data(make_lab, m
     assert cluster.swarm_id() == swarm
     assert failed(cluster.apply()) == {}
     cluster.assert_converged()
+    cluster.must("backup", "now")
     cluster.wait_healthy()
