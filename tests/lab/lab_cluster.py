@@ -214,9 +214,16 @@ class Cluster:
 
     def wait_for_minions(self, timeout=120, names=None):
         """Wait until the master gets an answer from the minions of `names`, by default of all boards."""
-        ping = "sudo salt --out=txt --timeout=3 '*' test.ping"
-        answers = {f"{name}: True" for name in names or self.names}
-        self.wait("all minions to answer", lambda: answers <= set(self.on_master(ping).splitlines()), timeout)
+        # Salt itself would wait for a silent minion for the master's gather_job_timeout, half a minute.
+        ping = f"sudo timeout {self.lab.timeout(15):.0f} salt --out=txt '*' test.ping"
+
+        def all_answer():
+            answers = self.on_master(ping).splitlines()
+            if silent := [name for name in names or self.names if f"{name}: True" not in answers]:
+                raise polling.NotYet(f"no answer from {', '.join(silent)}")
+            return True
+
+        self.wait("all minions to answer", all_answer, timeout)
 
     def wait_for_voters(self):
         """Wait until all managers are healthy voters of Consul."""

@@ -186,7 +186,8 @@ def test_b4_b16_the_link_returns_without_an_election(cluster, docker):
     finally:
         internet.set_link(docker, cluster.lab, "up")
     everywhere.check(cluster.lab, AWS, everyone, timeout=180)
-    cluster.wait_for_minions(timeout=60, names=everyone)  # the master has dropped their connections meanwhile
+    # The master has dropped their connections meanwhile. With Salt's default keepalive, they would miss this timeout.
+    cluster.wait_for_minions(timeout=120, names=everyone)
     cluster.wait("`status` to find nothing", lambda: not findings(cluster))
     assert identities(cluster) == before
 
