@@ -81,11 +81,12 @@ def _ownership(status: os.stat_result) -> dict[str, int]:
 
 def _read_secrets(pid: int) -> Iterator[dict[str, Any]]:
     """Yield a task's secrets and configs. Docker does not list them as mounts; they are single files on a tmpfs."""
-    for line in (files.read(f"/proc/{pid}/mountinfo") or "").splitlines():
-        fields = line.split()
-        kind = line.partition(" - ")[2].split()[0]
-        target = mounts.plain(fields[4])
-        if kind != "tmpfs" or target.startswith(("/proc/", "/sys/", "/dev/")):
+    try:
+        mounted = mounts.table(str(pid))
+    except FileNotFoundError:  # the task has ended
+        return
+    for target, mount in mounted.items():
+        if mount.kind != "tmpfs" or target.startswith(("/proc/", "/sys/", "/dev/")):
             continue
         path = f"/proc/{pid}/root{target}"
         if not os.path.isfile(path):
@@ -93,7 +94,7 @@ def _read_secrets(pid: int) -> Iterator[dict[str, Any]]:
         with open(path, "rb") as file:
             status = os.fstat(file.fileno())
             # Check the device: a symlink created by the container could point to a file on the node.
-            if f"{os.major(status.st_dev)}:{os.minor(status.st_dev)}" == fields[2]:
+            if f"{os.major(status.st_dev)}:{os.minor(status.st_dev)}" == mount.device:
                 yield {"target": target, "content": base64.b64encode(file.read()).decode(), **_ownership(status)}
 
 

@@ -4,53 +4,75 @@ from __future__ import annotations
 
 import os
 import re
+from typing import NamedTuple
 
 from omega.core.errors import Failure
 from omega.core.service_data import within
 
-MOUNTINFO = "/proc/self/mountinfo"
+MOUNTINFO = "/proc/{pid}/mountinfo"
 AUTOMOUNT = "x-systemd.automount"
 # Options of a mount that refuses writes without being `ro`: ext4 after an error (fs/ext4/super.c, since Linux 6.15).
 REFUSING = {"emergency_ro", "shutdown"}
 
 
+class MountedFileSystem(NamedTuple):
+    """A line of the mount table: the directory `root` of the file system on `device` (MAJOR:MINOR) is at `point`."""
+
+    device: str
+    root: str
+    point: str
+    kind: str
+    options: frozenset[str]
+
+
+def table(pid: str = "self") -> dict[str, MountedFileSystem]:
+    """
+    Return a process's mounts by their mount point; of two at one point, the later, which covers the other.
+
+    No file system is accessed, so no link is followed and no disk is woken. The format is proc_pid_mountinfo(5).
+
+    :raises OSError: there is no such process, or no /proc
+    """
+    with open(MOUNTINFO.format(pid=pid), encoding="utf-8", errors="surrogateescape") as file:
+        return {mount.point: mount for mount in map(_parse, file)}
+
+
+def _parse(line: str) -> MountedFileSystem:
+    of_mount, _, of_file_system = line.partition(" - ")
+    device, root, point, mount_options = of_mount.split()[2:6]
+    kind, *_source, file_system_options = of_file_system.split()
+    options = frozenset(f"{mount_options},{file_system_options}".split(","))
+    return MountedFileSystem(device, plain(root), plain(point), kind, options)
+
+
+def _containing(path: str, mounted: dict[str, MountedFileSystem]) -> MountedFileSystem | None:
+    return mounted.get(max((point for point in mounted if within(path, point)), key=len, default=""))
+
+
 def known(pid: str = "self") -> dict[str, str]:
-    """Return a process's mounts as {mount point: type} (proc_pid_mountinfo(5): fields 5 and, after the dash, 1)."""
-    mounts = {}
-    with open(f"/proc/{pid}/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        for line in file:
-            before, _, after = line.partition(" - ")
-            mounts[plain(before.split()[4])] = after.split()[0]
-    return mounts
+    """Return a process's mounts as {mount point: type}."""
+    return {point: mount.kind for point, mount in table(pid).items()}
 
 
 def device_number(point: str) -> str:
     """Return MAJOR:MINOR of the file system that the node has mounted at a point, without accessing it; or ""."""
-    with open("/proc/1/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-        numbers = {plain(fields[4]): fields[2] for fields in map(str.split, file)}
-    return numbers.get(point, "")
+    mount = table("1").get(point)
+    return mount.device if mount else ""
 
 
 def aliases(directory: str) -> set[str]:
-    """
-    Return a directory, and each path at which a bind mount or a second mount of its disk shows it or a part of it.
-
-    Only the mount table is read (proc_pid_mountinfo(5): fields 3 to 5), so no link is followed and no disk is woken.
-    """
-    with open(MOUNTINFO, encoding="utf-8", errors="surrogateescape") as file:
-        # The later of two mounts at one point covers the earlier one.
-        table = {plain(fields[4]): (fields[2], plain(fields[3])) for fields in map(str.split, file)}
+    """Return a directory, and each path where a bind mount or a second mount of its disk shows it or a part of it."""
+    mounted = table()
     found = {directory}
-    own_point = max((point for point in table if within(directory, point)), key=len, default="")
-    if not own_point:
+    own = _containing(directory, mounted)
+    if not own:
         return found
-    own_device, own_root = table[own_point]
-    on_disk = _moved(directory, own_point, own_root)
-    for point, (device, root) in table.items():
-        if device == own_device and within(on_disk, root):
-            found.add(_moved(on_disk, root, point))
-        elif device == own_device and within(root, on_disk):
-            found.add(point)
+    on_disk = _moved(directory, own.point, own.root)
+    for mount in mounted.values():
+        if mount.device == own.device and within(on_disk, mount.root):
+            found.add(_moved(on_disk, mount.root, mount.point))
+        elif mount.device == own.device and within(mount.root, on_disk):
+            found.add(mount.point)
     return found
 
 
@@ -105,20 +127,13 @@ def is_read_only(path: str) -> bool:
     return bool(os.statvfs(path).f_flag & os.ST_RDONLY or _options(path) & REFUSING)
 
 
-def _options(path: str) -> set[str]:
+def _options(path: str) -> frozenset[str]:
     """Return the options of the mount that contains a path; empty if they cannot be read."""
-    path = os.path.realpath(path)
-    found = ("", set[str]())
     try:
-        with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as stream:
-            table = [line.split() for line in stream]
+        mount = _containing(os.path.realpath(path), table())
     except OSError:
-        return set()
-    for _device, point, _kind, options, *_ in table:
-        # The later of two mounts at one point covers the earlier one.
-        if len(point) >= len(found[0]) and os.path.commonpath([point, path]) == point:
-            found = point, set(options.split(","))
-    return found[1]
+        return frozenset()
+    return mount.options if mount else frozenset()
 
 
 def plain(text: str) -> str:
