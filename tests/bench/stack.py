@@ -18,7 +18,7 @@ from tests.bench.meter import Meter
 RATE = 50  # requests per second
 CLIENTS = 10  # without a limit, a busy host collapses under the requests that it has not answered yet
 SETTLE = 3  # seconds of requests after a command has returned
-NAME = "bench.local"
+NAME = "stack.local"  # bench.local is the dashboard of the lab
 COMPOSE = """\
 version: "3.8"
 services:
@@ -27,7 +27,7 @@ services:
     command: python -m http.server -d /tmp 8000
     init: true
     environment: {VERSION: "${VERSION}"}
-    x-ingress: {name: bench, port: 8000}
+    x-ingress: {name: stack, port: 8000}
     healthcheck:
       test: [CMD, python, -Sc, "import socket; socket.create_connection(('127.0.0.1', 8000))"]
       interval: 2s
