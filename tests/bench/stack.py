@@ -18,7 +18,7 @@ from tests.bench.meter import Meter
 RATE = 50  # requests per second
 CLIENTS = 10  # without a limit, a busy host collapses under the requests that it has not answered yet
 SETTLE = 3  # seconds of requests after a command has returned
-NAME = "stack.local"  # bench.local is the dashboard of the lab
+NAME = "stack.local"  # the route of COMPOSE; bench.local is the dashboard of the lab
 COMPOSE = """\
 version: "3.8"
 services:

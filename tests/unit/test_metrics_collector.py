@@ -12,6 +12,7 @@ import pytest
 
 from omega.apps.state import UNHEALTHY, AppState, ServiceState
 from omega.backup import state as backup_state
+from omega.core import mounts
 from omega.core.urls import Answer
 from omega.monitoring.settings import MonitoringSettings
 
@@ -19,15 +20,20 @@ ROOT = Path(__file__).resolve().parents[2]
 PINNED = "node.labels.rpiomega.volume.db==here"
 
 
+def mount_root(options):
+    Path(mounts.MOUNTINFO).write_text(f"25 1 179:2 / / rw,noatime shared:1 - ext4 /dev/mmcblk0p2 {options}\n")
+
+
 @pytest.fixture
-def collector(tmp_path):
+def collector(tmp_path, monkeypatch):
     """The module, on a machine without sensors, whose files are below `tmp_path`."""
     spec = importlib.util.spec_from_file_location("collector", ROOT / "_utils/omega/monitoring/collector.py")
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
-    for name in ("SYS", "MOUNTS", "BACKUP_STATE", "REBOOT_REQUIRED", "DOCKER_PID_FILE"):
+    for name in ("SYS", "BACKUP_STATE", "REBOOT_REQUIRED", "DOCKER_PID_FILE"):
         setattr(module, name, tmp_path / name)
-    module.MOUNTS.write_text("/dev/mmcblk0p2 / ext4 rw,noatime,errors=remount-ro 0 0\n")
+    monkeypatch.setattr(mounts, "MOUNTINFO", str(tmp_path / "mountinfo"))
+    mount_root("rw,errors=remount-ro")
     module.shutil = SimpleNamespace(which=lambda program: None)
     return module
 
@@ -66,9 +72,9 @@ def test_without_vcgencmd_the_kernel_reports_under_voltage(collector):
     assert metrics(collector)['throttled{condition="under_voltage"}'] == 1
 
 
-@pytest.mark.parametrize("options", ["ro,noatime", "rw,emergency_ro"])
+@pytest.mark.parametrize("options", ["ro", "rw,emergency_ro"])
 def test_a_root_that_refuses_writes_is_read_only(collector, options):
-    collector.MOUNTS.write_text(f"/dev/mmcblk0p2 / ext4 {options} 0 0\n")
+    mount_root(options)
     assert metrics(collector)["root_read_only"] == 1
 
 

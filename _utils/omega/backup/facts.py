@@ -13,6 +13,7 @@ from omega.apps import naming, replicas
 from omega.core import dockerd, service_data
 from omega.core.mounts import fstab as read_fstab
 from omega.core.mounts import known as mounted
+from omega.core.mounts import mount_point
 from omega.docker import engine
 
 if TYPE_CHECKING:
@@ -214,11 +215,6 @@ def unsupported_reason(kind: str) -> str:
 def paths_below(folder: str, paths: Iterable[str]) -> list[str]:
     """Return those of `paths` that are inside `folder`, sorted."""
     return sorted({path for path in paths if path != folder and service_data.within(path, folder)})
-
-
-def mount_point(path: str, mounts: Iterable[str]) -> str:
-    """Return the mount point of the file system that contains `path`."""
-    return max((point for point in mounts if service_data.within(path, point)), key=len, default="")
 
 
 def _bind_mounts(

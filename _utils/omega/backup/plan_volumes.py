@@ -14,7 +14,6 @@ from omega.backup.facts import (
     Volume,
     is_bind,
     is_remote,
-    mount_point,
     paths_below,
     remote_reason,
     unsupported_reason,
@@ -36,6 +35,7 @@ from omega.backup.groups import (
 from omega.backup.modes import LABEL, managed_by_rpiomega, mode_of, opt_out_reason
 from omega.backup.restic import escape_pattern
 from omega.core import dockerd, layout
+from omega.core.mounts import mount_point
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, belongs_to_docker, bound_folder, is_anonymous, within
 
 _Database = tuple[tuple[str, ...], str, str]  # see `_database_key`

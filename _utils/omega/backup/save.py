@@ -17,7 +17,7 @@ from omega.apps.runtime import BACKUP_LOCK, App
 from omega.backup import catalog, confinement, container_config, dump, manifest, quiesce, raft, restic
 from omega.backup.catalog import PRECOPY_TAG
 from omega.backup.errors import ResticError
-from omega.backup.facts import Volume, mount_point, paths_below, unsupported_reason, volume_path
+from omega.backup.facts import Volume, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
@@ -132,7 +132,7 @@ def _sources(item: BackupGroup) -> set[tuple[str, str]]:
     disks = [point for point, kind in mounts.known().items() if not unsupported_reason(kind)]
     sources = set()
     for path in filter(os.path.exists, item.paths):
-        sources.add((path, mount_point(path, disks)))
+        sources.add((path, mounts.mount_point(path, disks)))
         sources.update((point, point) for point in paths_below(path, disks) if not excluded(point))
     return sources
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from omega.core.errors import Failure
@@ -45,8 +46,9 @@ def _parse(line: str) -> MountedFileSystem:
     return MountedFileSystem(device, plain(root), plain(point), kind, options)
 
 
-def _containing(path: str, mounted: dict[str, MountedFileSystem]) -> MountedFileSystem | None:
-    return mounted.get(max((point for point in mounted if within(path, point)), key=len, default=""))
+def mount_point(path: str, points: Iterable[str]) -> str:
+    """Return which of these mount points has the file system that contains `path`; "" if none does."""
+    return max((point for point in points if within(path, point)), key=len, default="")
 
 
 def known(pid: str = "self") -> dict[str, str]:
@@ -64,7 +66,7 @@ def aliases(directory: str) -> set[str]:
     """Return a directory, and each path where a bind mount or a second mount of its disk shows it or a part of it."""
     mounted = table()
     found = {directory}
-    own = _containing(directory, mounted)
+    own = mounted.get(mount_point(directory, mounted))
     if not own:
         return found
     on_disk = _moved(directory, own.point, own.root)
@@ -130,9 +132,10 @@ def is_read_only(path: str) -> bool:
 def _options(path: str) -> frozenset[str]:
     """Return the options of the mount that contains a path; empty if they cannot be read."""
     try:
-        mount = _containing(os.path.realpath(path), table())
+        mounted = table()
     except OSError:
         return frozenset()
+    mount = mounted.get(mount_point(os.path.realpath(path), mounted))
     return mount.options if mount else frozenset()
 
 

@@ -24,7 +24,7 @@ from typing import Any
 from omega.apps import inspection, journal, naming, replicas
 from omega.apps.placement import MAINTENANCE_LABEL
 from omega.apps.state import FAILING
-from omega.core import backup_state, constraints, consul_agent, disk_health, dockerd, local_api, quorum, urls
+from omega.core import backup_state, constraints, consul_agent, disk_health, dockerd, local_api, mounts, quorum, urls
 from omega.monitoring import watchdog
 from omega.monitoring.settings import MonitoringSettings, read_settings
 
@@ -34,7 +34,6 @@ TIMEOUT = 10.0
 # Prometheus rejects a scrape with a longer label value, and a worker chooses its own hostname.
 MAX_LABEL_LENGTH = 100
 SYS = Path("/sys")
-MOUNTS = Path("/proc/self/mounts")
 BACKUP_STATE = Path("/var/lib/rpiomega/backup/state.json")
 REBOOT_REQUIRED = Path("/run/reboot-required")
 DOCKER_PID_FILE = Path(dockerd.PID_FILE)
@@ -96,10 +95,7 @@ def power(settings: MonitoringSettings) -> Iterator[Sample]:
 def system(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield whether a reboot is pending, and the state of the root file system."""
     yield "reboot_required", {}, REBOOT_REQUIRED.exists()
-    mounts = [line.split() for line in MOUNTS.read_text(errors="replace").splitlines()]
-    options = [fields[3] for fields in mounts if fields[1] == "/"][-1].split(",")
-    # Since Linux 6.15, ext4 stays "rw" after an error, and shows one of the other two options.
-    yield "root_read_only", {}, any(option in options for option in ("ro", "emergency_ro", "shutdown"))
+    yield "root_read_only", {}, bool(mounts.table()["/"].options & {"ro", *mounts.REFUSING})
     number = os.stat("/").st_dev
     device = (SYS / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
     if device.exists():

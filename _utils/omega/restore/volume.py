@@ -23,7 +23,7 @@ from urllib.parse import quote, unquote
 from omega.apps import naming
 from omega.backup import catalog, container_config, history, quiesce, state
 from omega.backup.errors import RestoreError, disk_errors
-from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount_name, mount_point, volume_path
+from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount_name, volume_path
 from omega.backup.lock import run_lock
 from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
@@ -444,7 +444,7 @@ def _install(
         finish(client, name, dirs)
     if is_bind(name):  # record it, so that backups include it even before a container uses it
         known = state.read(dirs.state_file).get("binds", {})
-        state.update(dirs.state_file, binds={**known, name: mount_point(data, mounts.known())})
+        state.update(dirs.state_file, binds={**known, name: mounts.mount_point(data, mounts.known())})
     return data
 
 
