@@ -21,10 +21,12 @@ echo ready && exec cat
 @pytest.fixture
 def task(tmp_path, monkeypatch):
     """A Docker client whose one container is a process with the mounts of `TASK`."""
-    command = ["unshare", "--map-root-user", "--mount", "sh", "-ec", TASK]
+    unshare = ["unshare", "--map-root-user", "--mount"]
+    if subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("needs a mount namespace")
+    command = [*unshare, "sh", "-ec", TASK]
     with subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        if not process.stdout.readline():
-            pytest.skip("needs a mount namespace")
+        assert process.stdout.readline() == b"ready\n"
         monkeypatch.setattr(container_config, "pid_of", lambda info: process.pid)
         info = {"Name": "/db", "Image": "sha256:0", "Config": {"Image": "postgres"}, "HostConfig": {}, "Mounts": []}
         yield Mock(**{"api.inspect_container.return_value": info})
