@@ -171,7 +171,8 @@ def test_every_node_is_upgraded_without_a_failed_request(cluster, wait):
         first = ""
         for line in run.stdout:
             first += line
-            finished = [action for action, _ in executed(line)]
+            # Not on the master: the workstation reboots that, so it would stay drained until the next run.
+            finished = [action for action, node in executed(line) if node != cluster.master]
             if "drain" in finished:
                 other = cluster.rpiomega("upgrade", "docker")
                 assert other.returncode == 1
