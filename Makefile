@@ -130,7 +130,7 @@ lint-others:
 	.venv/bin/ruff format --check .
 	.venv/bin/python -m tests.plain_code
 	.venv/bin/lint-imports --no-logo --no-cache
-	.venv/bin/python -m pytest -qq --noconftest tests/unit/test_import_rules.py
+	.venv/bin/python -m pytest -qq --noconftest tests/unit/project/test_import_rules.py
 	.venv/bin/yamllint --strict .
 	.venv/bin/salt-lint $$(git ls-files '*.sls' ':!pillar/site.example.sls')
 	.venv/bin/mkdocs build --strict

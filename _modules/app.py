@@ -1,5 +1,5 @@
 """
-Operate the apps that `rpiomega deploy` has deployed, with the same code as the commands (`omega.apps`).
+Operate the apps that `rpiomega deploy` has deployed, with the same code as the commands (`omega.plans`).
 
 `list`, `status`, `start`, `stop`, `restart` and `kept_list` act on the minion that runs them. The others run on the
 master's minion, and reach the other nodes by themselves. No function takes or returns an app's settings or logs,
@@ -10,14 +10,17 @@ import contextlib
 import os
 from dataclasses import asdict
 
-from omega.apps import channel, control, inspection, kept, master, record_store, rpc, runtime
-from omega.apps.cluster import SiteFacts
-from omega.apps.plans.rollback import RollbackRequest, read_versions
-from omega.apps.plans.update import UpdateOptions
-from omega.apps.unattended.run import UnattendedRun, UpdateSettings
-from omega.core import execution, files, job, layout
+from omega.apps.node import control, inspection, kept, runtime
+from omega.apps.records import record_store
+from omega.core import execution, files, job, layout, rpc
 from omega.core import pillar as salt_pillar
 from omega.core.errors import BadInput
+from omega.master import channel
+from omega.master import cluster as master
+from omega.master.unattended.run import UnattendedRun, UpdateSettings
+from omega.plans.cluster import SiteFacts
+from omega.plans.rollback import RollbackRequest, read_versions
+from omega.plans.update import UpdateOptions
 from omega.site import nodes as site_nodes
 from omega.upgrade import minions
 from omega.upgrade.journal import upgrade_lock

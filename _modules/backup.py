@@ -9,13 +9,14 @@ from dataclasses import asdict, replace
 
 from salt.exceptions import CommandExecutionError
 
-from omega.backup import catalog, checkpoint, history, plan_volumes, restic, retention, save
+from omega.backup import checkpoint, history, plan_volumes, retention, save
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
 from omega.backup.app_catalog import AppCatalog
-from omega.backup.errors import disk_errors
 from omega.core import execution, layout
 from omega.core.errors import Failure
+from omega.repository import catalog, restic
+from omega.repository.errors import disk_errors
 
 __virtualname__ = "backup"
 __func_alias__ = {"list_": "list"}

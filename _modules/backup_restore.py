@@ -6,13 +6,14 @@ All functions work with ``salt-call --local``, without a Salt master.
 import contextlib
 import os
 
-from omega.apps import file_access
+from omega.apps.node import file_access
 from omega.apps.version import AppVersion
-from omega.backup import history, restic, settings
+from omega.backup import history, settings
 from omega.backup.app_catalog import AppCatalog
 from omega.backup.lock import run_lock
 from omega.core import execution
 from omega.docker import engine
+from omega.repository import restic
 from omega.restore import app_copy
 from omega.restore import drill as drills
 from omega.restore import file as restore_file

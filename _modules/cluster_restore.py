@@ -4,13 +4,14 @@
 Salt master.
 """
 
-from omega.backup import restic, settings
+from omega.backup import settings
 from omega.consul import client as consul_client
 from omega.core import execution
 from omega.core import pillar as salt_pillar
 from omega.core.errors import Failure
 from omega.recovery import consul as recovery_consul
 from omega.recovery import swarm as recovery_swarm
+from omega.repository import restic
 from omega.restore.common import RestoreOptions
 from omega.site import nodes as site_nodes
 from omega.swarm import minion

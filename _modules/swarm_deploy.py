@@ -26,7 +26,7 @@ def deploy_stack(name, record, test=False, wait=True):
     Only `rpiomega deploy` calls this: it keeps the record out of the job cache, and saves it on the master when asked.
 
     :param name: the stack's name
-    :param record: `omega.apps.record_store.DeploymentRecord` as text
+    :param record: `omega.apps.records.record_store.DeploymentRecord` as text
     :param test: only return the changes
     :param wait: False: do not wait for the services, as for the supervisor of an app that is still starting
     :return: dict: changes (as for the state `swarm.stack`), warnings, and unless `test` services ({service: {nodes,

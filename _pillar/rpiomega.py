@@ -29,8 +29,9 @@ if sys.path[0] != (_UTILS := os.path.join(os.path.dirname(os.path.dirname(os.pat
 
 from salt.exceptions import SaltRenderError
 
-from omega.apps import record_store
-from omega.core import layout, package, wireguard
+from omega.apps.records import record_store
+from omega.core import layout, package
+from omega.network import wireguard
 from omega.secrets import store as secrets_store
 from omega.site import check, file
 from omega.site import nodes as site_nodes

@@ -6,11 +6,13 @@ Secrets are read from the node's pillar and never appear in an SLS file, a retur
 
 import os
 
-from omega.apps import mounts, needs, runtime
-from omega.backup import config_files, install, repositories, restic
-from omega.core import apt, backup_disk, layout, pillar, restic_release
+from omega.apps import mounts
+from omega.apps.node import requirements, runtime
+from omega.backup import config_files, install, repositories
+from omega.core import apt, layout, pillar
 from omega.core import files as core_files
 from omega.core.errors import Failure
+from omega.repository import backup_disk, restic, restic_release
 
 FOLDER = layout.BACKUP_CONFIG
 
@@ -133,7 +135,7 @@ def folder_protected(name, cluster):
     """
     ret = _ret(name, "no app can write to the backups")
     folder = backup_disk.folder(name, cluster)
-    hanging = needs.hanging_shares()
+    hanging = requirements.hanging_shares()
     problems = []
     for app, mounted in sorted(runtime.installed_mounts().items()):
         for problem in mounts.backup_problems(mounted, folder, hanging):

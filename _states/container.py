@@ -6,8 +6,9 @@ Salt 3008 has no Docker states, and those of earlier releases could not predict 
 
 import os
 
-from omega.core import image_archive, image_pull, job
-from omega.docker import containers, engine
+from omega.apps.node.images import image_pull
+from omega.core import job
+from omega.docker import containers, engine, image_archive
 
 
 def image_present(name, archive=None):

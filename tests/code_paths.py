@@ -14,9 +14,9 @@ MAIN_BRANCHES = ("origin/main", "main")
 # The journey's rare stories.
 STORIES = {
     "faults": [
-        "_utils/omega/apps/needs.py",
-        "_utils/omega/apps/watcher.py",
-        "_utils/omega/core/remount.py",
+        "_utils/omega/apps/node/requirements.py",
+        "_utils/omega/apps/node/watcher.py",
+        "_utils/omega/apps/node/remount.py",
         "_utils/omega/monitoring/probe*",
         "_utils/omega/replication/resignation.py",
     ],
@@ -53,7 +53,7 @@ _CONSUL = ["salt/consul", "_utils/omega/consul", "_states/consul_*"]
 _MEMBERSHIP = ["salt/swarm", "_states/swarm.py", "_utils/omega/swarm/member", "_utils/omega/swarm/nodes"]
 _REPLICATION = ["salt/replication", "_utils/omega/replication"]
 _MASTER_REPLACEMENT = ["bootstrap/*/actions/replace/*", "bootstrap/*/master_restore.py", "_utils/omega/recovery"]
-_BACKUP_DISK = ["*/backup_disk.py", "*/disk_retention.py", "_utils/omega/core/disk_health.py"]
+_BACKUP_DISK = ["*/backup_disk.py", "*/disk_retention.py", "_utils/omega/repository/disk_health.py"]
 
 # The rows of tests/faults/faults.yaml, by their `layer`.
 FAULT_LAYERS = {
@@ -70,21 +70,25 @@ FAULT_LAYERS = {
 
 # The files with long tests, by patterns of their paths below tests/. Each lab file needs an entry.
 LONG_FILES = {
-    "lab/test_app_address_lab.py": ["_utils/omega/apps/address", "bootstrap/*/apps/address.py", "examples/dnsmasq"],
+    "lab/test_app_address_lab.py": [
+        "_utils/omega/apps/node/address",
+        "bootstrap/*/apps/address.py",
+        "examples/dnsmasq",
+    ],
     "lab/test_apps.py": [
         "salt/apps",
         "_utils/omega/apps/mounts.py",
-        "_utils/omega/apps/needs.py",
-        "_utils/omega/apps/startup.py",
-        "_utils/omega/apps/supervisor.py",
-        "_utils/omega/apps/web_ports.py",
+        "_utils/omega/apps/node/requirements.py",
+        "_utils/omega/apps/node/startup.py",
+        "_utils/omega/apps/node/supervisor.py",
+        "_utils/omega/apps/node/web_ports.py",
         "_utils/omega/restore/transfer.py",
         "bootstrap/*/apps/ingress.py",
     ],
     "lab/test_armbian.py": ["salt/journal", "salt/upgrades", "bootstrap/*/boot_files.py", "bootstrap/*-armbian.sh"],
     "lab/test_backup.py": [
         "salt/backup",
-        "_utils/omega/apps/sealed",
+        "_utils/omega/apps/node/sealed",
         "_utils/omega/backup/run.py",
         "_utils/omega/restore/app_*",
         "_utils/omega/secrets/backup.py",
@@ -135,7 +139,7 @@ LONG_FILES = {
         "salt/ingress",
         "salt/keepalived",
         "salt/names",
-        "_utils/omega/core/lego*",
+        "_utils/omega/names/lego*",
         "_utils/omega/names",
         "bootstrap/*/certificate.py",
     ],
@@ -157,31 +161,41 @@ LONG_FILES = {
     "lab/test_stolen_board.py": ["bootstrap/*/evict*.py", "docs/how-to/stolen-board.md", "tests/lab/thief.py"],
     "lab/test_unattended_updates.py": [
         "salt/updates",
-        "_utils/omega/apps/checkpoints",
-        "_utils/omega/apps/recovery.py",
-        "_utils/omega/apps/release.py",
-        "_utils/omega/apps/unattended",
+        "_utils/omega/apps/node/checkpoints",
+        "_utils/omega/apps/node/recovery.py",
+        "_utils/omega/apps/node/release.py",
+        "_utils/omega/master/unattended",
     ],
     "lab/test_upgrade.py": STORIES["upgrade"],
     "lab/test_vendor_packages.py": ["salt/docker", "_utils/omega/docker/packages.py", "_states/docker_engine.py"],
     "lab/test_verify_options.py": ["salt/image_cache", "salt/packages", "salt/swap", "salt/time", "salt/upgrades"],
     "lab/test_without_master.py": ["masterless", "bootstrap/*/roster.py"],
     "lab/test_bare_boards.py": ["bootstrap/*/doctor/*", "bootstrap/*/scan/*", "bootstrap/*/provision/prepare.py"],
-    "modules/test_app_*": ["_utils/omega/apps", "bootstrap/*/actions/deploy/*"],
-    "modules/test_b2_*": ["salt/b2", "_utils/omega/b2"],
-    "modules/test_backup_*": ["_utils/omega/backup", "_utils/omega/restore", "bootstrap/rpiomega/backup"],
-    "modules/test_cluster_restore.py": ["_utils/omega/recovery"],
-    "modules/test_consul_*": _CONSUL,
-    "modules/test_docker_engine.py": ["_utils/omega/docker"],
-    "modules/test_drain.py": ["_utils/omega/services"],
-    "modules/test_eviction.py": ["_utils/*/removal*"],
-    "modules/test_formula_followed.py": ["_utils/omega/formula", "_states/formula.py"],
-    "modules/test_sealed_copy.py": ["_utils/omega/apps/sealed"],
-    "modules/test_swarm_*": ["_utils/omega/swarm"],
-    "modules/test_upgrade_facts.py": ["_utils/omega/upgrade"],
-    "unit/test_cloud_drivers.py": ["bootstrap/rpiomega/cloud"],
-    "unit/test_replication_protocol.py": ["_utils/omega/replication/protocol.py"],
-    "unit/test_restore.py": ["_utils/omega/restore"],
+    "modules/*/test_app_*": [
+        "_utils/omega/apps",
+        "_utils/omega/plans",
+        "_utils/omega/master",
+        "bootstrap/*/actions/deploy/*",
+    ],
+    "modules/*/test_b2_*": ["salt/b2", "_utils/omega/b2"],
+    "modules/*/test_backup_*": [
+        "_utils/omega/backup",
+        "_utils/omega/repository",
+        "_utils/omega/restore",
+        "bootstrap/rpiomega/backup",
+    ],
+    "modules/restore/test_cluster_restore.py": ["_utils/omega/recovery"],
+    "modules/*/test_consul_*": _CONSUL,
+    "modules/docker/test_docker_engine.py": ["_utils/omega/docker"],
+    "modules/swarm/test_drain.py": ["_utils/omega/services"],
+    "modules/swarm/test_eviction.py": ["_utils/*/removal*"],
+    "modules/formula/test_formula_followed.py": ["_utils/omega/formula", "_states/formula.py"],
+    "modules/apps/test_sealed_copy.py": ["_utils/omega/apps/node/sealed"],
+    "modules/*/test_swarm_*": ["_utils/omega/swarm"],
+    "modules/upgrade/test_upgrade_facts.py": ["_utils/omega/upgrade"],
+    "unit/cloud/test_cloud_drivers.py": ["bootstrap/rpiomega/cloud"],
+    "unit/replication/test_replication_protocol.py": ["_utils/omega/replication/protocol.py"],
+    "unit/restore/test_restore.py": ["_utils/omega/restore"],
 }
 
 

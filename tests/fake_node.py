@@ -3,7 +3,7 @@
 import json
 import pkgutil
 
-from omega.apps import rpc
+from omega.core import rpc
 from rpiomega.node.step import Step
 from rpiomega.node.steps.apps import ChangeApps, QueryApps
 from rpiomega.remote.node import Node, Outcome, Outcomes

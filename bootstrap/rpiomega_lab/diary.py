@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from omega.apps import replicas
+from omega.apps.node import replicas
 from omega.core.polling import until
 from rpiomega_lab import household, ingress, pi, usb_disk
 from rpiomega_lab.engine import LabError

@@ -36,8 +36,8 @@ apps.supervisor:
 {#- The first two are for the dashboard. A board without a clock knows the time of its boot only once it has
     reached a time server. #}
 {% for job, module, after_boot, interval in [
-    ('boot-event', 'core.events', '3min', ''), ('update-check', 'apps.update_check', '20min', '12h'),
-    ('checkpoint-expiry', 'apps.checkpoints.store', '30min', '12h')] %}
+    ('boot-event', 'core.events', '3min', ''), ('update-check', 'apps.node.images.update_check', '20min', '12h'),
+    ('checkpoint-expiry', 'apps.node.checkpoints.store', '30min', '12h')] %}
 apps.{{ job }}:
   file.managed:
     - names:
@@ -68,7 +68,7 @@ apps.sealed:
             StartLimitIntervalSec=0
 
             [Service]
-            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.sealed.expiry
+            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.node.sealed.expiry
             Restart=on-failure
             RestartSec=1min
       - /etc/systemd/system/rpiomega-sealed.path:

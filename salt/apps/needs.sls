@@ -1,4 +1,4 @@
-{#- Watches the apps' disks, shares and devices, on a node whose apps have any. See _utils/omega/apps/watcher.py. -#}
+{#- Watches the apps' disks, shares and devices, on a node whose apps have any. See _utils/omega/apps/node/watcher.py. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 
 include:
@@ -19,7 +19,7 @@ apps.needs:
 
             [Service]
             # No option here may create a mount namespace.
-            ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.watcher
+            ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.node.watcher
             Environment=MALLOC_ARENA_MAX=1
             RuntimeDirectory=rpiomega-needs
             Restart=on-failure

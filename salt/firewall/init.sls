@@ -13,7 +13,7 @@
 {% do pools.append({'network': '%#x' % (number - number % size), 'mask': '%#x' % (2 ** 32 - size)}) %}
 {% endfor %}
 {#- The routing mesh would publish every port on a remote node's public address, so its default is to drop. SSH stays
-    open to all, because the address at home changes. 51900 is omega.core.wireguard.PORT. #}
+    open to all, because the address at home changes. 51900 is omega.network.wireguard.PORT. #}
 {% set remote = true if node.get('remote') or node.get('cloud') else false %}
 {% set firewall = dict(omega.firewall) %}
 {% if remote %}

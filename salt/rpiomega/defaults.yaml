@@ -51,7 +51,7 @@ docker:
       vendor: [docker.io, docker-cli, containerd, runc, podman-docker]
       distribution: [docker-ce, docker-ce-cli, docker-ce-rootless-extras, containerd.io]
 
-# omega.core.layout, omega.apps.naming and omega.apps.channel have the same values.
+# omega.core.layout, omega.apps.naming and omega.master.channel have the same values.
 apps:
   data: /srv/rpiomega-data
   versions: /var/lib/rpiomega/apps
@@ -59,14 +59,14 @@ apps:
   supervisor_image: localhost:1/rpiomega/supervisor:1   # no registry can have this name
   compose: {vendor: docker-compose-plugin, Debian: docker-compose, Ubuntu: docker-compose-v2}
 
-# omega.core.layout, omega.apps.replicas and salt/replication/files/pool.sh have the same values.
+# omega.core.layout, omega.apps.node.replicas and salt/replication/files/pool.sh have the same values.
 replication:
   port: 5492
   image: /srv/rpiomega-data/rpiomega.pool
   pool: /srv/rpiomega-pool
   settings: /etc/rpiomega/replication.json
 
-# restic's REST server for the backup disk. omega.core.backup_disk has the same ports.
+# restic's REST server for the backup disk. omega.repository.backup_disk has the same ports.
 rest_server:
   ports: {nodes: 5497, maintenance: 5498}
   settings: /etc/rpiomega/backup/server.json
@@ -106,7 +106,7 @@ ingress:
   entry_points: {web: 8000, websecure: 8001, public-http: 8002, public: 8003}
   acme_settings: /etc/rpiomega/acme.json
 
-# The resolver of the apps on each node at home. omega.apps.local_names has the same address and path.
+# The resolver of the apps on each node at home. omega.apps.node.local_names has the same address and path.
 names:
   resolver: 169.254.53.53
   resolver_port: 5493

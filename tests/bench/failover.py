@@ -6,7 +6,7 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from omega.apps import lease, replicas
+from omega.apps.node import lease, replicas
 from omega.core.polling import until
 from omega.replication.protocol import Timing
 from rpiomega_lab import diary, engine, pi, sitefile

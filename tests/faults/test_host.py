@@ -202,7 +202,7 @@ def test_f44_no_memory_cgroup_or_no_vxlan(fault, cluster):
     result = cluster.member(node)
     assert result["result"] is True, result["comment"]
     # runc requires the real cgroup files, and a virtual Pi gets no advice about boot flags.
-    fault.measured["no memory cgroup"] = "not testable here; see tests/modules/test_swarm_check.py, -k f44"
+    fault.measured["no memory cgroup"] = "not testable here; see tests/modules/swarm/test_swarm_check.py, -k f44"
 
 
 def test_g12_an_sd_card_becomes_read_only(fault, cluster):

@@ -15,7 +15,7 @@ import replicated
 from replica_lab import FAILOVER, FOLDER, containers, cut, fail_over, runs_on
 from replicated import POOL, TIMING, await_protection, entries, record, with_live
 
-from omega.apps import replicas
+from omega.apps.node import replicas
 from omega.core import layout
 from omega.replication import records
 from omega.replication.pool import SNAPSHOT

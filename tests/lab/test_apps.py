@@ -1,4 +1,7 @@
-"""The tests of apps that need a reboot, the ingress, Salt or real backups. tests/modules/test_app_*.py has the others.
+"""
+The tests of apps that need a reboot, the ingress, Salt or real backups.
+
+tests/modules/*/test_app_*.py has the others.
 
 Each test has an app of its own.
 """

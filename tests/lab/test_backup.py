@@ -1,6 +1,6 @@
 """Backups of real programs to B2: the timer, the secrets, and the sealed copies of the drill and `try`.
 
-The tests are steps, in their order. tests/modules/test_backup_*.py has the groups, restores and damaged buckets.
+The tests are steps, in their order. tests/modules/*/test_backup_*.py has the groups, restores and damaged buckets.
 """
 
 import base64
@@ -14,7 +14,7 @@ import pytest
 from lab_cluster import Cluster, reboot
 
 from omega.apps import naming
-from omega.apps.sealed import copies, definition
+from omega.apps.node.sealed import copies, definition
 from rpiomega_lab import engine, household, ingress, registry, remote
 
 pytestmark = pytest.mark.long

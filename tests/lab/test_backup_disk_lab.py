@@ -1,6 +1,6 @@
 """Backups to a disk at home, without a bucket: an absent or full disk, retention, a move and new boards.
 
-The tests are steps, in their order. tests/modules/test_backup_disk_server.py has a read-only disk.
+The tests are steps, in their order. tests/modules/backup/test_backup_disk_server.py has a read-only disk.
 """
 
 import contextlib
@@ -9,7 +9,9 @@ import json
 import pytest
 from lab_cluster import Cluster
 
-from omega.core import backup_disk, layout, silence
+from omega.core import layout
+from omega.monitoring import silence
+from omega.repository import backup_disk
 from rpiomega_lab import remote, usb_disk
 from rpiomega_lab.usb_disk import MOUNT_POINT
 

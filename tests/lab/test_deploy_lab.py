@@ -3,7 +3,7 @@
 First the life of one stack, then the Git hook of docs/how-to/ci.md, then built images (docs/how-to/build.md). At last
 the master's card burns, and with it the only manager and Consul's only server.
 
-tests/modules/test_swarm_stack_records.py has a stack's updates, crashes and outdated records.
+tests/modules/swarm/test_swarm_stack_records.py has a stack's updates, crashes and outdated records.
 """
 
 import base64

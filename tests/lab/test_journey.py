@@ -452,7 +452,7 @@ def test_a_failed_update_returns_the_image_and_the_data(cluster):
 @needs_shop
 @needs_programs
 def test_the_internet_reaches_only_the_public_app(cluster):
-    """tests/modules/test_ingress_access.py has labels, port 80 and IPv6."""
+    """tests/modules/ingress/test_ingress_access.py has labels, port 80 and IPv6."""
     private = [household.HOST_NAME, "household-api.local", "miniflux.local", f"{cluster.lab.name}.local"]
     expected = dict.fromkeys(private, 403) | {"shop.local": 200}
     assert internet_client.statuses(cluster.lab, expected) == expected
@@ -579,7 +579,7 @@ def test_an_app_moves_with_its_data(cluster):
 @needs_shop
 @needs_programs
 def test_salt_operates_apps_without_the_workstation(cluster):
-    """tests/modules/test_app_salt.py has the failures."""
+    """tests/modules/apps/test_app_salt.py has the failures."""
     assert cluster.salt_all("*", "app.list")[MONITOR]["mosquitto"] == {"broker": "running"}
     assert cluster.salt(MONITOR, "app.restart", "mosquitto") == {"broker": "running"}
 

@@ -16,8 +16,8 @@ import yaml
 from lab_cluster import Cluster
 from ntfy import TOPIC, Ntfy
 
-from omega.apps import record_store
-from omega.apps.runtime import App
+from omega.apps.node.runtime import App
+from omega.apps.records import record_store
 from omega.apps.version import AppVersion
 from omega.core import layout
 from rpiomega_lab import diary, engine, household, ingress, pi, registry, usb_disk

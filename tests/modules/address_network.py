@@ -14,7 +14,7 @@ TIMEOUT = 60  # seconds; an idle machine needs less than one
 # The loop is a stand-in for systemd's path unit.
 DAEMON = """
 import sys, time
-from omega.apps.address import claims, daemon
+from omega.apps.node.address import claims, daemon
 claims.SETTINGS = sys.argv[1]
 daemon.INTERVAL = 0.05
 daemon.PROBE_TIME = 0.09

@@ -100,7 +100,7 @@ class Host:
 
     def finish_releases(self):
         """A stand-in for systemd, which starts rpiomega-releases.service."""
-        self.run(f"python3 -I {PROGRAMS}/omega/run.py omega.apps.recovery")
+        self.run(f"python3 -I {PROGRAMS}/omega/run.py omega.apps.node.recovery")
 
     def containers(self, label, stopped_too=False):
         return self.docker.containers(all=stopped_too, filters={"label": label})

@@ -5,8 +5,8 @@ import time
 from dataclasses import asdict, dataclass
 
 from omega.apps import naming
-from omega.apps.record_store import DeploymentRecord
-from omega.apps.stays import AppBackup
+from omega.apps.records.placement_history import AppBackup
+from omega.apps.records.record_store import DeploymentRecord
 from omega.core import layout
 from omega.core.dockerd import STACK_NAME
 from rpiomega.backup import runs

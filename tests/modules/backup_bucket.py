@@ -7,7 +7,8 @@ import pathlib
 import backup_master
 import restic_program
 
-from omega.backup import restic, run, settings
+from omega.backup import run, settings
+from omega.repository import restic
 from omega.restore import drill
 from rpiomega_lab.b2 import server
 

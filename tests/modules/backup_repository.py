@@ -10,9 +10,9 @@ import restic_program
 import restic_repository
 import tiny_image
 
-from omega.backup import restic
-from omega.backup.errors import RestoreError
 from omega.docker import engine as docker_engine
+from omega.repository import restic
+from omega.repository.errors import RestoreError
 
 # Version 2; then tag, permissions and id of each entry: user::rw-, user:1234:rwx, group::r--, mask::rwx, other::---
 ACL = struct.pack("<I", 2) + b"".join(

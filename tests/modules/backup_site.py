@@ -15,9 +15,10 @@ import restic_repository
 import tiny_image
 from dockerds import Dockerds, Unsupported
 
-from omega.backup import restic, settings
 from omega.backup import run as backup_run
+from omega.backup import settings
 from omega.backup import state as backup_state
+from omega.repository import restic
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PASSWORD = "a password of the tests"

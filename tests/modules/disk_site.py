@@ -14,9 +14,9 @@ import backup_master
 import restic_program
 import restic_repository
 
-from omega.backup import config_files, restic, run, settings
-from omega.core import backup_disk
+from omega.backup import config_files, run, settings
 from omega.core.polling import until
+from omega.repository import backup_disk, restic
 from omega.secrets.store import Store
 from rpiomega.backup import phrase
 from rpiomega.node.board import Board

@@ -6,15 +6,15 @@ import pathlib
 import socket
 import sys
 
-from omega.apps import lease
+from omega.apps.node import lease
 from omega.replication import fence
 
 
 def run_daemon(folder):
     import fake_app
 
-    from omega.apps import replicas
-    from omega.apps.runtime import App
+    from omega.apps.node import replicas
+    from omega.apps.node.runtime import App
     from omega.core import consul_agent, events, layout
     from omega.replication import daemon, host, records
 

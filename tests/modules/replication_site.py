@@ -21,11 +21,13 @@ import claims
 import fake_app
 from fake_app import APP
 
-from omega.apps import naming, replicas
-from omega.apps.replicas import ReplicaState, ReplicationError
-from omega.core import files, layout, pki
+from omega.apps import naming
+from omega.apps.node import replicas
+from omega.apps.node.replicas import ReplicaState, ReplicationError
+from omega.core import files, layout
 from omega.core.polling import until
 from omega.replication import daemon, fence
+from omega.secrets import pki
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 ADDRESSES = {"a": "127.0.0.11", "b": "127.0.0.12", "c": "127.0.0.13"}

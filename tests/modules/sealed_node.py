@@ -6,10 +6,11 @@ import time
 
 import docker
 
-from omega.apps.runtime import App
-from omega.apps.sealed import copies, expiry
-from omega.backup import history, restic, run
+from omega.apps.node.runtime import App
+from omega.apps.node.sealed import copies, expiry
+from omega.backup import history, run
 from omega.backup.settings import BackupDirs, BackupSettings
+from omega.repository import restic
 from omega.restore import app_copy
 from omega.restore.drill import Drill
 

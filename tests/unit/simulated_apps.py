@@ -1,5 +1,5 @@
 """
-A cluster in memory, for the plans of `omega.apps.plans`: the manager m, and the workers a and b, with the app shop.
+A cluster in memory, for the plans of `omega.plans`: the manager m, and the workers a and b, with the app shop.
 
 A running app writes to all its directories before each call, and any call can fail in each way of `FAULTS`.
 """
@@ -11,22 +11,23 @@ import copy
 import functools
 from dataclasses import dataclass, field
 
-from omega.apps import history, naming
-from omega.apps.checkpoints.model import COPY, Checkpoint, Proposal
-from omega.apps.cluster import Cluster, SiteFacts
-from omega.apps.images import ImageFacts, Resolution
-from omega.apps.placement import NodeDetails, Placement, SwarmListing
-from omega.apps.preflight import NodeReport
-from omega.apps.record_store import DeploymentRecord
-from omega.apps.release import Activation
-from omega.apps.replicas import Replicas
+from omega.apps import naming
+from omega.apps.node.checkpoints.model import COPY, Checkpoint, Proposal
+from omega.apps.node.images.images import ImageFacts, Resolution
+from omega.apps.node.placement import NodeDetails, Placement, SwarmListing
+from omega.apps.node.preflight import NodeReport
+from omega.apps.node.release import Activation
+from omega.apps.node.replicas import Replicas
+from omega.apps.node.transfer.directory import DirectoryState
+from omega.apps.node.transfer.tree import Changes, Checksum
+from omega.apps.records import history
+from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.state import RUNNING, STOPPED, AppState, ServiceState
-from omega.apps.transfer.directory import DirectoryState
-from omega.apps.transfer.tree import Changes, Checksum
 from omega.apps.version import AppVersion, Forward
 from omega.core import routes, service_data
 from omega.core.errors import Failure
 from omega.core.urls import Answer
+from omega.plans.cluster import Cluster, SiteFacts
 
 APP = "shop"
 FOLDER = naming.folder_of(APP)
@@ -353,7 +354,7 @@ class SimulatedCluster(Cluster):
     def images_inspect(self, node, images, logins):
         return {image: ImageFacts(self.declared_volumes.get(image, []), []) for image in images}
 
-    def endpoints_request_all(self, node, urls, ingress, timeout):
+    def url_probe_request_all(self, node, urls, ingress, timeout):
         works = bool(set(self.running.values()) - self.silent_images)
         return dict.fromkeys(urls, Answer(works, is_rejected=bool(set(self.running.values()) & self.rejecting_images)))
 

@@ -4,19 +4,10 @@ import shutil
 from pathlib import Path
 from types import SimpleNamespace
 
-from omega.apps import (
-    journal,
-    lease,
-    local_names,
-    logs,
-    naming,
-    preflight,
-    readiness,
-    registry,
-    replicas,
-    runtime,
-)
-from omega.apps.runtime import App, AppError
+from omega.apps import naming
+from omega.apps.node import journal, lease, local_names, logs, preflight, readiness, replicas, runtime
+from omega.apps.node.images import registry
+from omega.apps.node.runtime import App, AppError
 from omega.apps.version import AppVersion, keep_in_folder
 from omega.core import events, layout, mounts, service_data
 

@@ -2,7 +2,7 @@
 Three replication daemons in one thread, on a clock that only the test advances, with the real `Timing`.
 
 Consul is a dictionary, a subvolume is a directory, a mount is a symbolic link, and a request is a function call.
-tests/modules/test_replication_daemons.py has the real ones.
+tests/modules/replication/test_replication_daemons.py has the real ones.
 """
 
 import base64
@@ -18,9 +18,9 @@ from urllib.parse import parse_qs, urlsplit
 import fake_app
 from fake_app import APP
 
-from omega.apps import lease, node_health, replicas
-from omega.apps.replicas import ReplicationError
-from omega.apps.runtime import STATE_FILE, App
+from omega.apps.node import lease, node_health, replicas
+from omega.apps.node.replicas import ReplicationError
+from omega.apps.node.runtime import STATE_FILE, App
 from omega.core import events, files, layout, local_api, polling
 from omega.core.errors import Failure
 from omega.replication import daemon, fence, host, member, pool, records, replica, space, standby

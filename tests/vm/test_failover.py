@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from omega.apps import replicas
+from omega.apps.node import replicas
 from omega.core import layout
 from omega.replication.protocol import Timing
 from rpiomega_lab import diary, engine, lifecycle, pi, state

@@ -1,27 +1,23 @@
 """
 What an app is and does. Standard library only, so that steps, Salt functions and daemons share it.
 
-What an app is:
-    `version` (a resolved Compose file), `record_store` (the master's records), `naming` (labels and paths), `state`,
-    `history`, `placement` (its node). `validation` and `mounts` limit what it gets.
+The modules in this folder are the model, which every machine imports: `version` (a resolved Compose file), `naming`
+(labels and paths), `state` and `memory`. `validation` and `mounts` limit what an app gets.
 
-What a command does:
-    `plans` has a module for each of deploy, update, rollback, move, rm and restore. A plan reaches the nodes through a
-    `cluster.Cluster` and `rpc`: from the workstation, or from Salt (`master`, `channel`).
+`records` is on the master: `record_store`, `history`, `placement_history` and `in_progress`.
 
-What happens on the app's node:
-    `preflight`, `images`, `release` (start a version, or roll back), `readiness`, `endpoints`, `control` (stop and
-    start), `web_ports`, `storage`, `transfer` and the `supervisor`. They build on `runtime`, which drives Compose,
-    and gets its images with `registry` and `tags`. `file_access` reads and writes the files in its mounts.
-    `remote_image`, `image_space`, `image_versions` and `data_paths` tell what a new image would bring.
+`node` runs on the nodes:
+    `preflight`, `release` (start a version, or roll back), `readiness`, `url_probe`, `control` (stop and start),
+    `web_ports`, `storage`, `transfer` and the `supervisor` build on `runtime`, which drives Compose. `images` gets an
+    app's images, and tells what a new one would bring. `file_access` reads and writes the files in an app's mounts.
 
-A release also uses `checkpoints` (the saved data), `startup` and `activity` (how long to wait), and a `journal`, from
-which `recovery` finishes it.
+    A release also uses `checkpoints` (the saved data), `startup` and `activity` (how long to wait), and a `journal`,
+    from which `recovery` finishes it.
 
-`address` holds the address that follows an app.
-`needs` are an app's disks, shares and devices, which the `watcher` keeps checking. `inspection` reports an app's state.
+    `requirements` are an app's disks, shares and devices, which the `watcher` keeps checking. `inspection` reports an
+    app's state, and `placement` its node. `address` holds the address that follows an app. `sealed` runs an isolated
+    copy, for `rpiomega try` and the drill. `replicas` and `lease` are the interface to `omega.replication`.
 
-`sealed` runs an isolated copy of an app, for `rpiomega try` and the drill.
-
-For a replicated app, `replicas` and `lease` are the interface to `omega.replication`.
+The commands are in `omega.plans`. A plan calls the nodes with `omega.core.rpc`: from the workstation, or from Salt
+(`omega.master`).
 """

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.apps.placement import Placement
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.node.placement import Placement
+from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import AppVersion
 from omega.core import units
 

@@ -16,9 +16,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.apps import naming
-from omega.core import backup_disk, files, layout, mounts
+from omega.core import files, layout, mounts
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, is_system_path, within
+from omega.repository import backup_disk
 
 MAX_LINKS = 40  # path_resolution(7)
 

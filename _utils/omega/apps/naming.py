@@ -22,7 +22,7 @@ SERVICE_LABEL = "com.docker.compose.service"
 SUPERVISOR = "supervisor"  # the only service in the stack of an app
 SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
 GATE = "/.rpiomega"  # where the containers mount `gate_of`
-INTERRUPTED = ".interrupted-"  # in the name of a gate that `omega.apps.watcher` has closed
+INTERRUPTED = ".interrupted-"  # in the name of a gate that `omega.apps.node.watcher` has closed
 FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
 # With an app's name: the Compose projects of its sealed copies, and the name under which the owner knows the first.
 TRY_PREFIX = "rpiomega-try-"
@@ -61,7 +61,7 @@ def gate_of(app: str) -> str:
 
 
 def error_file_of(app: str) -> str:
-    """Return the file of `omega.apps.start_failure`."""
+    """Return the file of `omega.apps.node.start_failure`."""
     return f"{layout.APP_RUNTIME}/{app}/error"
 
 

@@ -38,13 +38,14 @@ class AppState:
     An app on its node.
 
     :param problem: what keeps it from starting, with a `hint`
-    :param fault: disk, share or device, if the `problem` is with one of its `omega.apps.needs`; it may still run
+    :param fault: disk, share or device, if the `problem` is with one of its `omega.apps.node.requirements`; it may
+        still run
     :param pulling: since which Unix time
     :param is_busy: a command is changing it, or a backup has paused it
     :param release: the image of its main service, with a version number if it has one
     :param deployed: the Unix time of the last deployment or update
     :param is_outdated: a registry had a newer image at the last check
-    :param phase: of a release that is in progress; see `omega.apps.journal`
+    :param phase: of a release that is in progress; see `omega.apps.node.journal`
     :param address: as `AppVersion.address`
     :param is_restoring: the `problem` is an unfinished `journal.Restore`
     """

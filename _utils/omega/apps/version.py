@@ -64,10 +64,10 @@ class AppVersion:
     :param forwards: the supervisor listens on consecutive ports from FIRST_FORWARD_PORT, one for each
     :param disks: {path of the node: the mount point of its disk}, unless that is the root file system
     :param logins: `auths` of Docker's config.json, for the images that need a login
-    :param replicate: "" or a mode of `omega.apps.replicas`: the app starts only under a lease
+    :param replicate: "" or a mode of `omega.apps.node.replicas`: the app starts only under a lease
     :param fixed_images: those that the project itself names with a digest
     :param rejected: the digests that the owner has rolled back, which are not installed again unasked
-    :param address: follows the app, see `omega.apps.address`; or "". Like `replicate`, it is not part of the `id`
+    :param address: follows the app, see `omega.apps.node.address`; or "". Like `replicate`, it is not part of the `id`
     """
 
     compose: dict[str, Any] = field(repr=False)
@@ -281,7 +281,7 @@ class AppVersion:
         return replace(self, disks=current.disks, replicate=current.replicate, address=current.address)
 
     def without_settings(self) -> AppVersion:
-        """Return what `omega.apps.preflight` needs. A node that is only a candidate must not see the passwords."""
+        """Return what `omega.apps.node.preflight` needs. A node that is only a candidate must not see the passwords."""
         keys = ("configs", "container_name", "devices", "network_mode", "networks", "ports", "secrets", "volumes")
         compose = copy.deepcopy(self.compose)
         for name, service in self.services.items():

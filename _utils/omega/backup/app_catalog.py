@@ -7,14 +7,16 @@ import time
 from collections.abc import Collection
 from typing import Any
 
-from omega.apps import naming, record_store, stays
-from omega.apps.stays import MANAGERS, AppBackup, Stay
-from omega.backup import catalog, history, repositories, restic
-from omega.backup.errors import ResticError
-from omega.backup.restic import Repository
+from omega.apps import naming
+from omega.apps.records import placement_history, record_store
+from omega.apps.records.placement_history import MANAGERS, AppBackup, Assignment
+from omega.backup import history, repositories
 from omega.core import job, layout
 from omega.core.errors import BadInput
-from omega.core.generations import GenerationRecord
+from omega.repository import catalog, restic
+from omega.repository.errors import ResticError
+from omega.repository.generations import GenerationRecord
+from omega.repository.restic import Repository
 
 CLOCK_SKEW = 60  # seconds; a snapshot further in the future would hide all later backups
 
@@ -62,14 +64,14 @@ class AppCatalog:
 
         :param source: return all that this node has made instead, on the owner's word
         """
-        app_stays = [Stay(source)] if source else self._stays(app)
-        nodes = {stay.node for stay in app_stays}
+        app_stays = [Assignment(source)] if source else self._stays(app)
+        nodes = {assignment.node for assignment in app_stays}
         managers = {name for name, entry in self._nodes.items() if entry.role != "worker"}
         if MANAGERS in nodes:
             nodes |= managers
 
         def had_app(node: str, snapshot: dict[str, Any]) -> bool:
-            holder = stays.node_at(app_stays, catalog.time_of(snapshot))
+            holder = placement_history.node_at(app_stays, catalog.time_of(snapshot))
             if holder != MANAGERS:
                 return holder == node
             has_folder = catalog.has_volume(snapshot, naming.folder_of(app))
@@ -98,10 +100,10 @@ class AppCatalog:
                     moved.setdefault(backup.node, set()).update(self.volumes(app))
         return moved
 
-    def _stays(self, app: str) -> list[Stay]:
-        recorded = stays.read(record_store.stays_path(self._secrets, app))
+    def _stays(self, app: str) -> list[Assignment]:
+        recorded = placement_history.read(record_store.placement_history_path(self._secrets, app))
         if not recorded and app in self._records:
-            return [Stay(self._records[app].home)]
+            return [Assignment(self._records[app].home)]
         return recorded
 
     def _snapshots(self, node: str) -> list[dict[str, Any]]:

@@ -1,5 +1,5 @@
 """
-`run.py omega.backup.checkpoint ACTION [CHECKPOINT]`: restic for `omega.apps.checkpoints.backends.BackupSnapshot`.
+`run.py omega.backup.checkpoint ACTION [CHECKPOINT]`: restic for `omega.apps.node.checkpoints.backends.BackupSnapshot`.
 
 The last line of the output is a snapshot's ID, or the error. Unlike a backup, a checkpoint has a database's files in
 place of its dump, and ignores `backup.exclude`: the app must find its data exactly as it left it.
@@ -15,14 +15,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from omega.apps.checkpoints.model import Checkpoint, Tree
-from omega.backup import manifest, restic
-from omega.backup.catalog import CHECKPOINT_TAG, PRECOPY_TAG, time_of
-from omega.backup.errors import ResticError
-from omega.backup.restic import Repository, escape_pattern
+from omega.apps.node.checkpoints.model import Checkpoint, Tree
 from omega.core import files, schema
 from omega.core.errors import Failure
 from omega.core.service_data import within
+from omega.repository import manifest, restic
+from omega.repository.catalog import CHECKPOINT_TAG, PRECOPY_TAG, time_of
+from omega.repository.errors import ResticError
+from omega.repository.restic import Repository, escape_pattern
 
 PROBE_TIMEOUT = 60  # seconds
 # {a bit of Go's fs.FileMode, which restic prints: that bit of chmod(2)}
@@ -73,7 +73,7 @@ def restore(repository: Repository, checkpoint: Checkpoint) -> str:
         try:
             restic.run(repository, command)
         except ResticError as error:
-            _remove_obstacles(tree, error.events)
+            _remove_conflicting_paths(tree, error.events)
             restic.run(repository, command)  # restic deletes last, so a full disk has space only now
         _restore_attributes(tree.path, entry)
     return checkpoint.snapshot
@@ -106,7 +106,7 @@ def _selection(snapshot: str, tree: Tree, is_directory: bool) -> list[str]:
     return [f"{snapshot}:{tree.path}", "--target", tree.path, "--delete", *excludes]
 
 
-def _remove_obstacles(tree: Tree, events: list[dict[str, Any]]) -> None:
+def _remove_conflicting_paths(tree: Tree, events: list[dict[str, Any]]) -> None:
     """restic cannot replace a directory that has files with a link, not even with --delete."""
     for event in events:
         if not event.get("error", {}).get("message", "").endswith(": directory not empty"):

@@ -17,8 +17,8 @@ from typing import Any
 from omega.backup.history import EARLIER
 from omega.backup.settings import BackupSettings
 from omega.core import built_images, files
-from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
+from omega.repository.backup_targets import DISK
 from omega.site import nodes as site_nodes
 
 MAINTENANCE = "maintenance"

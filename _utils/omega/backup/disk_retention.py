@@ -11,11 +11,11 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from omega.backup import catalog, restic
-from omega.backup.errors import ResticError
-from omega.backup.restic import Repository
 from omega.core import files
-from omega.core.snapshots import is_transferred, validated
+from omega.repository import catalog, restic
+from omega.repository.errors import ResticError
+from omega.repository.restic import Repository
+from omega.repository.snapshots import is_transferred, validated
 
 MAX_CLOCK_SKEW = 3600  # seconds
 

@@ -10,9 +10,9 @@ import re
 import time
 from typing import IO, TYPE_CHECKING, Any
 
-from omega.backup.errors import ResticError
 from omega.core.files import private
 from omega.docker.engine import api_errors
+from omega.repository.errors import ResticError
 
 if TYPE_CHECKING:
     from docker import DockerClient

@@ -9,7 +9,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import naming, replicas
+from omega.apps import naming
+from omega.apps.node import replicas
 from omega.core import dockerd, service_data
 from omega.core.mounts import fstab as read_fstab
 from omega.core.mounts import known as mounted

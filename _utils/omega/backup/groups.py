@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from omega.backup import manifest
 from omega.backup.facts import BackupFacts, Container, Volume, is_remote, paths_below, unsupported_reason
 from omega.backup.settings import BackupSettings
 from omega.core import layout
 from omega.core.service_data import RUNTIME_MOUNT_TREES, within
+from omega.repository import manifest
 
 # Backed up on the master as the group `salt`.
 MASTER_PATHS = ("/etc/salt", "/var/lib/salt", layout.SECRETS, "/srv/rpiomega")

@@ -1,4 +1,5 @@
-"""Reads a node's snapshots from all generations of its repository that it may open (see `omega.core.generations`)."""
+"""Reads a node's snapshots from all generations of its repository that it may open (see
+`omega.repository.generations`)."""
 
 from __future__ import annotations
 
@@ -7,11 +8,11 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
-from omega.backup import catalog, restic
-from omega.backup.errors import ResticError, RestoreError
-from omega.backup.restic import Repository
-from omega.core import backup_targets, generations, job, layout
+from omega.core import job, layout
 from omega.core.errors import Failure
+from omega.repository import backup_targets, catalog, generations, restic
+from omega.repository.errors import ResticError, RestoreError
+from omega.repository.restic import Repository
 
 EARLIER = "earlier"  # in the configuration directory: GENERATION/repository and GENERATION/password
 

@@ -8,11 +8,12 @@ import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from omega.core import apt, files, restic_release
+from omega.core import apt, files
 from omega.core.files import BACKUP_SUFFIX
-from omega.core.restic_release import ARCHITECTURES, OLDEST, SHA256
 from omega.core.vendor import InstallError, parse_version
 from omega.docker import packages
+from omega.repository import restic_release
+from omega.repository.restic_release import ARCHITECTURES, OLDEST, SHA256
 
 PROGRAM = "/usr/local/bin/restic"
 STAMP = "/usr/local/lib/rpiomega/restic.json"  # version and checksums of the binary that this module installed

@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from omega.backup.errors import RestoreError
 from omega.backup.settings import BackupDirs
 from omega.core import files, job
+from omega.repository.errors import RestoreError
 
 LOCK_TIMEOUT = 60.0
 

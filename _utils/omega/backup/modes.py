@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from omega.backup import manifest
 from omega.backup.facts import BackupFacts, Container, Volume, is_bind, volume_path
 from omega.backup.settings import BackupSettings
 from omega.core import dockerd, service_data
 from omega.core.service_data import is_anonymous
 from omega.docker.containers import LABEL as MANAGED_LABEL
+from omega.repository import manifest
 
 LABEL = "rpiomega.backup"
 MODES = ("dump", "pause", "hot")  # in order of precedence, if the containers of a volume disagree

@@ -19,10 +19,11 @@ from omega.backup.groups import (
 )
 from omega.backup.modes import DEFAULT_MODE
 from omega.backup.plan_volumes import plan_volumes
-from omega.backup.restic import escape_pattern
 from omega.backup.settings import BackupSettings
-from omega.core import backup_disk, layout
+from omega.core import layout
 from omega.core.service_data import within
+from omega.repository import backup_disk
+from omega.repository.restic import escape_pattern
 
 
 def paths_to_probe(settings: BackupSettings) -> tuple[str, ...]:

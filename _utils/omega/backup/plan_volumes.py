@@ -7,7 +7,6 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
 from omega.apps.naming import APP_LABEL, SUPERVISOR_LABEL
-from omega.backup import catalog
 from omega.backup.facts import (
     BackupFacts,
     Container,
@@ -33,10 +32,11 @@ from omega.backup.groups import (
     mount_hint,
 )
 from omega.backup.modes import LABEL, managed_by_rpiomega, mode_of, opt_out_reason
-from omega.backup.restic import escape_pattern
 from omega.core import dockerd, layout
 from omega.core.mounts import mount_point
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, belongs_to_docker, bound_folder, is_anonymous, within
+from omega.repository import catalog
+from omega.repository.restic import escape_pattern
 
 _Database = tuple[tuple[str, ...], str, str]  # see `_database_key`
 _Users = dict[str, tuple[Container, ...]]  # {volume name: the containers that mount it}

@@ -9,12 +9,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from omega.backup import restic
 from omega.backup.config_files import MAINTENANCE
-from omega.backup.errors import ResticError
-from omega.backup.restic import Repository
 from omega.core import files, polling
-from omega.core.backup_targets import DISK
+from omega.repository import restic
+from omega.repository.backup_targets import DISK
+from omega.repository.errors import ResticError
+from omega.repository.restic import Repository
 
 RECORD = "repositories.json"  # in the configuration directory: URLs of the repositories known to have existed
 TIMEOUT = 120  # seconds per restic call; restic itself would retry an unreachable store for 15 minutes

@@ -14,18 +14,19 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from omega.apps.checkpoints.model import LIFETIME
-from omega.backup import catalog, repositories, restic
+from omega.apps.node.checkpoints.model import LIFETIME
+from omega.backup import repositories
 from omega.backup.app_catalog import AppCatalog
-from omega.backup.catalog import CHECKPOINT_TAG, PRECOPY_TAG, TAG
 from omega.backup.disk_retention import MAX_CLOCK_SKEW, DiskRetention
-from omega.backup.errors import ResticError
-from omega.backup.restic import Repository
 from omega.core import files
-from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
 from omega.core.service_data import is_anonymous
-from omega.core.snapshots import is_transferred
+from omega.repository import catalog, restic
+from omega.repository.backup_targets import DISK
+from omega.repository.catalog import CHECKPOINT_TAG, PRECOPY_TAG, TAG
+from omega.repository.errors import ResticError
+from omega.repository.restic import Repository
+from omega.repository.snapshots import is_transferred
 
 PRECOPY_MAX_AGE = 86400  # seconds after which a pre-copy snapshot is considered abandoned
 

@@ -14,9 +14,8 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, plan, quiesce, restic, save, state
 from omega.backup import facts as node_facts
-from omega.backup.errors import ResticError, RestoreError
+from omega.backup import plan, quiesce, save, state
 from omega.backup.groups import BackupGroup, BackupPlan
 from omega.backup.lock import run_lock
 from omega.backup.progress import Progress
@@ -24,6 +23,8 @@ from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import clock, polling
 from omega.core.errors import Failure, line, steps
 from omega.docker import engine
+from omega.repository import catalog, restic
+from omega.repository.errors import ResticError, RestoreError
 
 if TYPE_CHECKING:
     from docker import DockerClient

@@ -11,20 +11,22 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import journal as release_journal
-from omega.apps import lease, naming, replicas, runtime
-from omega.apps.runtime import BACKUP_LOCK, App
-from omega.backup import catalog, confinement, container_config, dump, manifest, quiesce, raft, restic
-from omega.backup.catalog import PRECOPY_TAG
-from omega.backup.errors import ResticError
+from omega.apps import naming
+from omega.apps.node import journal as release_journal
+from omega.apps.node import lease, replicas, runtime
+from omega.apps.node.runtime import BACKUP_LOCK, App
+from omega.backup import container_config, dump, quiesce, raft
 from omega.backup.facts import Volume, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import files, layout, mounts, process
-from omega.core.backup_targets import BUCKET
 from omega.core.polling import until
 from omega.core.service_data import within
+from omega.repository import catalog, confinement, manifest, restic
+from omega.repository.backup_targets import BUCKET
+from omega.repository.catalog import PRECOPY_TAG
+from omega.repository.errors import ResticError
 
 if TYPE_CHECKING:
     from docker import DockerClient

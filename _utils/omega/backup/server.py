@@ -20,9 +20,8 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from omega.backup import confinement
-from omega.core import backup_disk
 from omega.core.errors import Failure
+from omega.repository import backup_disk, confinement
 
 POLL_INTERVAL = 10  # seconds; a change of the mount table is noticed at once
 HANG_TIMEOUT = 120  # seconds

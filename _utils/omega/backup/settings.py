@@ -6,9 +6,9 @@ import json
 import os
 from dataclasses import dataclass, field
 
-from omega.backup.errors import ResticError
 from omega.core import files, layout
 from omega.docker.engine import SOCKET
+from omega.repository.errors import ResticError
 
 _HINT = "apply the state `backup` on this node"
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from omega.core import files
-from omega.core.backup_state import invalid_keys
+from omega.repository.backup_state import invalid_keys
 
 VERSION = 1
 HISTORY_SECONDS = 31 * 86400  # of `history`, which `rpiomega dashboard` shows
@@ -67,7 +67,7 @@ def record_start(path: str, run: str, repositories: Mapping[str, str]) -> None:
 
 
 def read_target(path: str, target: str) -> dict[str, Any]:
-    """Return the record of one target, or {}; see `omega.core.backup_state.TargetState`."""
+    """Return the record of one target, or {}; see `omega.repository.backup_state.TargetState`."""
     return dict((read(path).get("targets") or {}).get(target) or {})
 
 

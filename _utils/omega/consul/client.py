@@ -98,7 +98,7 @@ def denied(error: BaseException) -> bool:
     return isinstance(error, ConsulError) and error.kind == "denied"
 
 
-class Entry(NamedTuple):
+class KeyValueEntry(NamedTuple):
     """An entry of the key/value store."""
 
     key: str
@@ -107,7 +107,7 @@ class Entry(NamedTuple):
     session: str | None = None  # the session that holds the lock on this key
 
     @classmethod
-    def from_api(cls, item: Mapping[str, Any]) -> Entry:
+    def from_api(cls, item: Mapping[str, Any]) -> KeyValueEntry:
         """Build an Entry from an item of Consul's response."""
         value = item.get("Value") or b""
         if isinstance(value, str):
@@ -470,7 +470,7 @@ class Client:
             raise ConsulError("bad_request", f"Consul key {key!r} must not be empty or start with a slash")
         return text
 
-    def get(self, key: str, stale: bool = False) -> Entry | None:
+    def get(self, key: str, stale: bool = False) -> KeyValueEntry | None:
         """
         Read a key; return None if it does not exist.
 
@@ -480,13 +480,13 @@ class Client:
         """
         mode = "stale" if stale else "consistent"
         _, item = self.call(f"reading key {key}", self.api.kv.get, self._key(key), consistency=mode)
-        return Entry.from_api(item) if item else None
+        return KeyValueEntry.from_api(item) if item else None
 
-    def list(self, prefix: str, stale: bool = False) -> builtins.list[Entry]:
+    def list(self, prefix: str, stale: bool = False) -> builtins.list[KeyValueEntry]:
         """Read all keys with `prefix`, sorted. Consul omits keys that the token may not read."""
         mode = "stale" if stale else "consistent"
         _, items = self.call(f"listing {prefix}", self.api.kv.get, prefix, recurse=True, consistency=mode)
-        return [Entry.from_api(item) for item in items or []]
+        return [KeyValueEntry.from_api(item) for item in items or []]
 
     def put(
         self, key: str, value: object, flags: int | None = None, acquire: str | None = None, release: str | None = None
@@ -507,7 +507,7 @@ class Client:
         action = f"deleting key {key}"
         return bool(self.call(action, self.api.kv.delete, self._key(key), recurse=recurse or None, cas=index))
 
-    def txn(self, ops: Sequence[dict[str, Any]]) -> builtins.list[Entry]:
+    def txn(self, ops: Sequence[dict[str, Any]]) -> builtins.list[KeyValueEntry]:
         """
         Apply up to 64 operations atomically.
 
@@ -523,7 +523,9 @@ class Client:
         action = "transaction on " + ", ".join(sorted({str(op["key"]) for op in ops}))
         code, response = self.request("put", "/v1/txn", params, body, action, accept=(200, 409))
         if code == 200:
-            return [Entry.from_api(item["KV"]) for item in (response or {}).get("Results") or [] if item.get("KV")]
+            return [
+                KeyValueEntry.from_api(item["KV"]) for item in (response or {}).get("Results") or [] if item.get("KV")
+            ]
         errors = response.get("Errors") or [] if isinstance(response, dict) else []
         details = [(ops[item["OpIndex"]], item.get("What", "")) for item in errors]
         cause = "; ".join(f"{op['verb']} {op['key']}: {text}" for op, text in details) or str(response)

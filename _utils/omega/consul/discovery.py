@@ -109,7 +109,7 @@ def cluster_mismatch(config_dir: str, secrets: Mapping[str, Any]) -> str:
 
 
 def _same_authority(first: str, second: str) -> bool:
-    from omega.core import pki  # needs cryptography, which is slow to import
+    from omega.secrets import pki
 
     with contextlib.suppress(ValueError):
         return pki.same_authority(first, second)

@@ -33,7 +33,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple, cast
 
-from omega.consul.client import MIN_TTL, SLOW_WRITE_TIMEOUT, Client, ConsulError, Entry, encode
+from omega.consul.client import MIN_TTL, SLOW_WRITE_TIMEOUT, Client, ConsulError, KeyValueEntry, encode
 from omega.core.polling import PAUSE, NotYet, until
 
 log = logging.getLogger(__name__)
@@ -387,7 +387,7 @@ def holder(client: Client, key: str, stale: bool = False) -> str | None:
     return holder_name(client, entry) if entry and entry.session else None
 
 
-def holder_name(client: Client, entry: Entry) -> str:
+def holder_name(client: Client, entry: KeyValueEntry) -> str:
     """Return the holder of a locked key: from its value or, if that was overwritten, from its session."""
     try:
         return entry.json()["node"]

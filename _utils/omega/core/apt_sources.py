@@ -26,7 +26,7 @@ _FIELD = re.compile(r"([^\s:#]+)[ \t]*:(.*)")
 
 
 @dataclass
-class Entry:
+class SourceEntry:
     """A source entry on the lines ``first:end`` of its file. The keys of `fields` are lower case."""
 
     first: int
@@ -78,12 +78,12 @@ def _names(folder: str) -> list[str]:
     return [name for name in names if re.fullmatch(r"[A-Za-z0-9_.-]+\.(list|sources)", name)]
 
 
-def entries(path: str, text: str) -> list[Entry]:
+def entries(path: str, text: str) -> list[SourceEntry]:
     """Return the entries of a source file, including stanzas with ``Enabled: no``."""
     return _stanzas(text) if path.endswith(".sources") else _lines(text)
 
 
-def _lines(text: str) -> list[Entry]:
+def _lines(text: str) -> list[SourceEntry]:
     result = []
     for number, line in enumerate(text.splitlines(keepends=True)):
         match = _LINE.match(line)
@@ -91,7 +91,7 @@ def _lines(text: str) -> list[Entry]:
             kind, options, uri, suite, _ = match.groups()
             pairs = (word.partition("=") for word in (options or "").split())
             fields = {name.rstrip("+-").lower(): value for name, _, value in pairs}
-            result.append(Entry(number, number + 1, [kind], [_unquote(uri)], [_unquote(suite)], fields))
+            result.append(SourceEntry(number, number + 1, [kind], [_unquote(uri)], [_unquote(suite)], fields))
     return result
 
 
@@ -99,8 +99,8 @@ def _unquote(word: str) -> str:
     return unquote(word.strip('"')) if word.startswith('"') else word
 
 
-def _stanzas(text: str) -> list[Entry]:
-    result = list[Entry]()
+def _stanzas(text: str) -> list[SourceEntry]:
+    result = list[SourceEntry]()
     fields = dict[str, str]()
     name = ""
     first = 0
@@ -122,10 +122,10 @@ def _stanzas(text: str) -> list[Entry]:
     return result
 
 
-def _stanza(first: int, end: int, fields: dict[str, str]) -> Entry:
+def _stanza(first: int, end: int, fields: dict[str, str]) -> SourceEntry:
     split = {name: fields.get(name, "").split() for name in ("types", "uris", "suites")}
     enabled = fields.get("enabled", "yes").lower() not in _OFF
-    return Entry(first, end, split["types"], split["uris"], split["suites"], fields, enabled)
+    return SourceEntry(first, end, split["types"], split["uris"], split["suites"], fields, enabled)
 
 
 def normal(uri: str) -> str:
@@ -224,7 +224,7 @@ def _edit(
             change.remarks.append(f"the entry for {source} is removed from {name}, and the old file is kept as {copy}")
 
 
-def _is_unmodified(entry: Entry, stanza: str | None) -> bool:
+def _is_unmodified(entry: SourceEntry, stanza: str | None) -> bool:
     """Return whether an entry has the same fields as `stanza`, and none that the owner has added."""
     if not stanza:
         return True

@@ -70,7 +70,7 @@ class CopySummary:
 
 
 @dataclass(frozen=True)
-class Entry:
+class StreamEntry:
     """A name in an open directory. It need not exist. `path` is only for messages."""
 
     directory: int
@@ -99,9 +99,9 @@ class Entry:
             raise CopyError("wrong_type", f"{self.path} is a link to {target}", "name its target: no link is followed")
         raise CopyError("wrong_type", f"{self.path} is a {found}, not a {kinds[0]}", "name another path")
 
-    def child(self, descriptor: int, name: str) -> Entry:
+    def child(self, descriptor: int, name: str) -> StreamEntry:
         """Return an entry of this directory. `descriptor`: that of `open_directory`."""
-        return Entry(descriptor, name, os.path.join(self.path, name))
+        return StreamEntry(descriptor, name, os.path.join(self.path, name))
 
     @contextlib.contextmanager
     def open_directory(self) -> Iterator[int]:
@@ -154,10 +154,10 @@ class Entry:
 class StagedFile:
     """An open file under a temporary name."""
 
-    entry: Entry
+    entry: StreamEntry
     file: IO[bytes]
 
-    def rename(self, target: Entry) -> None:
+    def rename(self, target: StreamEntry) -> None:
         """Give the file its final name, atomically, and only once its content is on the disk."""
         self.file.flush()
         os.fsync(self.file.fileno())
@@ -165,12 +165,12 @@ class StagedFile:
 
 
 @contextlib.contextmanager
-def open_entry(root: str, relative: str) -> Iterator[Entry]:
+def open_entry(root: str, relative: str) -> Iterator[StreamEntry]:
     """Yield the entry at a normalized path below a trusted directory. Raise CopyError for a link on the way."""
     first, *others = relative.split("/")
     with contextlib.ExitStack() as stack:
         top = stack.enter_context(_closing(os.open(root, os.O_RDONLY | os.O_DIRECTORY)))
-        entry = Entry(top, first, os.path.join(root, first))
+        entry = StreamEntry(top, first, os.path.join(root, first))
         for name in others:
             entry = entry.child(stack.enter_context(entry.open_directory()), name)
         yield entry
@@ -188,11 +188,11 @@ def _kind_of(status: os.stat_result) -> str:
     return _KINDS.get(stat.S_IFMT(status.st_mode), SPECIAL)
 
 
-def _changed(entry: Entry) -> CopyError:
+def _changed(entry: StreamEntry) -> CopyError:
     return CopyError("changed", f"{entry.path} changed while it was read", "try again, or stop what writes it")
 
 
-def _check_depth(entry: Entry, depth: int) -> None:
+def _check_depth(entry: StreamEntry, depth: int) -> None:
     if depth > MAX_DEPTH:
         raise CopyError("too_large", f"{entry.path} is more than {MAX_DEPTH} directories deep", "copy it by itself")
 
@@ -200,7 +200,7 @@ def _check_depth(entry: Entry, depth: int) -> None:
 # -- sending -----------------------------------------------------------------------------------------------
 
 
-def pack(entry: Entry, depth: int = 0) -> Iterator[bytes]:
+def pack(entry: StreamEntry, depth: int = 0) -> Iterator[bytes]:
     """Yield the stream of a file or tree, without entries that vanish meanwhile. Raise CopyError or OSError."""
     _check_depth(entry, depth)
     status = entry.status()
@@ -221,7 +221,7 @@ def pack(entry: Entry, depth: int = 0) -> Iterator[bytes]:
         yield header.encode()
 
 
-def _pack_file(entry: Entry) -> Iterator[bytes]:
+def _pack_file(entry: StreamEntry) -> Iterator[bytes]:
     with entry.open_file() as file:
         header = _header(entry, os.fstat(file.fileno()))
         yield header.encode()
@@ -231,7 +231,7 @@ def _pack_file(entry: Entry) -> Iterator[bytes]:
             raise _changed(entry) from None
 
 
-def _header(entry: Entry, status: os.stat_result) -> Header:
+def _header(entry: StreamEntry, status: os.stat_result) -> Header:
     mode = status.st_mode & PERMISSIONS
     return Header(_kind_of(status), entry.name, mode, status.st_uid, status.st_gid, status.st_mtime, status.st_size)
 
@@ -303,18 +303,18 @@ class Unpacker:
         self._stream = stream
         self._summary = CopySummary()
 
-    def unpack(self, target: Entry) -> CopySummary:
+    def unpack(self, target: StreamEntry) -> CopySummary:
         """Write the stream's file or tree as `target`, whatever name the sender gives. Raise CopyError or OSError."""
         self._write(target, read_header(self._stream), depth=0)
         return self._summary
 
-    def set_attributes(self, descriptor: int, target: Entry, header: Header, old: os.stat_result | None) -> None:
+    def set_attributes(self, descriptor: int, target: StreamEntry, header: Header, old: os.stat_result | None) -> None:
         """Set the owner and mode of a new file or directory. `old`: the file that it will replace."""
         if old:
             with if_supported():
                 os.fchmod(descriptor, old.st_mode & PERMISSIONS)
 
-    def commit(self, staged: StagedFile, target: Entry) -> None:
+    def commit(self, staged: StagedFile, target: StreamEntry) -> None:
         """Put a complete file in its place."""
         staged.rename(target)
 
@@ -325,7 +325,7 @@ class Unpacker:
         # After a name, which may be a link itself, ".." could lead anywhere.
         return names[0] != "" and ups < depth and ".." not in names[ups:]
 
-    def _write(self, target: Entry, header: Header, depth: int) -> None:
+    def _write(self, target: StreamEntry, header: Header, depth: int) -> None:
         _check_depth(target, depth)
         if header.kind == FILE:
             self._write_file(target, header)
@@ -340,7 +340,7 @@ class Unpacker:
             if self._summary.skipped <= MAX_SKIPPED:
                 self._summary.skipped_paths.append(target.path)
 
-    def _write_directory(self, target: Entry, header: Header, depth: int) -> None:
+    def _write_directory(self, target: StreamEntry, header: Header, depth: int) -> None:
         is_new = not target.kind()
         if is_new:
             os.mkdir(target.name, header.mode | stat.S_IRWXU, dir_fd=target.directory)
@@ -350,7 +350,7 @@ class Unpacker:
             while (child := read_header(self._stream)).kind != END:
                 self._write(target.child(descriptor, child.name), child, depth + 1)
 
-    def _write_file(self, target: Entry, header: Header) -> None:
+    def _write_file(self, target: StreamEntry, header: Header) -> None:
         target.require(FILE)
         _require_space(target, header.size)
         old = target.status()
@@ -375,7 +375,7 @@ def if_supported() -> Iterator[None]:
             raise
 
 
-def _require_space(target: Entry, size: int) -> None:
+def _require_space(target: StreamEntry, size: int) -> None:
     space = os.fstatvfs(target.directory)
     free = space.f_bavail * space.f_frsize
     if space.f_blocks and size > free:  # some FUSE file systems report no size

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.core import plain_yaml
+from omega.site import plain_yaml
 
 # Log options are valid only for their driver, so these two keys are resolved together.
 LOG_KEYS = ("log-driver", "log-opts")

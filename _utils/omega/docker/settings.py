@@ -7,8 +7,8 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from omega.core import containerd, engine_compatibility, files, layout, mask
-from omega.docker import choice, config, data, engine, store
+from omega.core import containerd, files, layout, mask
+from omega.docker import choice, config, data, engine, engine_compatibility, store
 
 if TYPE_CHECKING:
     from omega.docker.service import Service

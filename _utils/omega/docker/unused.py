@@ -15,9 +15,11 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import journal, naming, registry, replicas, runtime, tags
+from omega.apps import naming
+from omega.apps.node import journal, replicas, runtime
+from omega.apps.node.images import registry, registry_errors, tags
 from omega.apps.version import AppVersion
-from omega.core import built_images, clock, files, image_names, registry_errors
+from omega.core import built_images, clock, files, image_names
 from omega.docker import engine
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import sys
 
 from omega.core import git, process
 from omega.core.git import FormulaError
-from omega.core.releases import SNAPSHOT_AUTHOR, Releases
+from omega.formula.releases import SNAPSHOT_AUTHOR, Releases
 
 RENDER_TIMEOUT = 3600  # seconds; nodes are rendered in sequence, and 60 take about 15 minutes on a Pi 3
 MAX_LISTED = 3

@@ -21,12 +21,14 @@ from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
-from omega.apps import inspection, journal, naming, replicas
-from omega.apps.placement import MAINTENANCE_LABEL
+from omega.apps import naming
+from omega.apps.node import inspection, journal, replicas
+from omega.apps.node.placement import MAINTENANCE_LABEL
 from omega.apps.state import FAILING
-from omega.core import backup_state, constraints, consul_agent, disk_health, dockerd, local_api, mounts, quorum, urls
+from omega.core import constraints, consul_agent, dockerd, local_api, mounts, quorum, urls
 from omega.monitoring import watchdog
 from omega.monitoring.settings import MonitoringSettings, read_settings
+from omega.repository import backup_state, disk_health
 
 INTERVAL = 15.0  # seconds
 PROBE_INTERVAL = 60.0  # each request may add a line to the log of its app

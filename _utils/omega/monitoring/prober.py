@@ -13,8 +13,8 @@ import threading
 import time
 from collections.abc import Callable
 
-from omega.apps import lease, node_health
-from omega.apps.node_health import NodeHealth, Verdict
+from omega.apps.node import lease, node_health
+from omega.apps.node.node_health import NodeHealth, Verdict
 from omega.core import files
 from omega.core.timer import Timer
 from omega.monitoring import probes

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import naming, needs, start_failure
+from omega.apps import naming
+from omega.apps.node import requirements, start_failure
 from omega.core import dockerd, files, layout, local_api, mount_health, netns, routes
 
 TIMEOUT = 10.0  # seconds
@@ -83,7 +84,7 @@ class DockerProbes:
     def supervisor(self, app: str) -> str:
         """Probe the supervisor of an app that belongs on this node. It runs also while the app is stopped."""
         if not os.path.isdir(naming.gate_of(app)):  # it may wait for a disk or share that the standby has
-            fault = needs.worst_fault(needs.current(app), needs.QUICK_TIMEOUT)
+            fault = requirements.worst_fault(requirements.current(app), requirements.QUICK_TIMEOUT)
             if fault and fault.blocks_data:
                 return fault.message
         elif problem := _start_problem(app):

@@ -16,8 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from omega.apps import replicas
-from omega.core import events, files, local_api, process, prometheus
+from omega.apps.node import replicas
+from omega.core import events, files, local_api, process
+from omega.monitoring import prometheus
 from omega.monitoring.settings import DeputySettings, MonitoringSettings
 
 INTERVAL = 15.0  # seconds, like all times here
@@ -178,7 +179,7 @@ class Deputy:
         self.request([{"labels": alert["labels"], "annotations": alert["annotations"], **times} for alert in alerts])
 
     def is_planned(self, node: str, works: bool) -> bool:
-        """Return whether a node is in maintenance, or was silenced (omega.core.silence) and has not returned."""
+        """Return whether a node is in maintenance, or was silenced (omega.monitoring.silence) and has not returned."""
         metrics = files.read(str(self.metrics)) or ""
         silence = self.metrics.with_name(f"silence-{node}.prom")
         if 'rpiomega_quorum_voters{raft="swarm"}' in metrics:  # without a leader, the last answer holds

@@ -24,7 +24,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from omega.apps import naming, saved_routes
+from omega.apps import naming
+from omega.apps.node import saved_routes
 from omega.core import dockerd, files, layout, local_api, routes
 from omega.names import certificates, mdns
 

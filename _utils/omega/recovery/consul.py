@@ -11,14 +11,15 @@ import os
 import tempfile
 from typing import Any
 
-from omega.backup import catalog, history
-from omega.backup.errors import RestoreError
-from omega.backup.restic import Repository
+from omega.backup import history
 from omega.backup.settings import BackupDirs
 from omega.consul import snapshot
 from omega.consul.client import Client
 from omega.core.polling import until
 from omega.recovery import source
+from omega.repository import catalog
+from omega.repository.errors import RestoreError
+from omega.repository.restic import Repository
 from omega.restore import fetch
 from omega.restore.common import RestoreOptions
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.backup import catalog, history, state
-from omega.backup.restic import Repository
+from omega.backup import history, state
 from omega.backup.settings import BackupDirs
+from omega.repository import catalog
+from omega.repository.restic import Repository
 from omega.restore import node as restore_node
 from omega.restore.common import RestoreOptions
 

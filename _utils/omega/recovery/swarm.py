@@ -11,17 +11,18 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.apps import record_store
-from omega.backup import catalog, history
-from omega.backup.errors import RestoreError, disk_errors
+from omega.apps.records import record_store
+from omega.backup import history
 from omega.backup.lock import run_lock
-from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
 from omega.core import files
 from omega.core.dockerd import autolocked
 from omega.core.polling import NotYet, until
 from omega.docker.service import Service
 from omega.recovery import source
+from omega.repository import catalog
+from omega.repository.errors import RestoreError, disk_errors
+from omega.repository.restic import Repository
 from omega.restore import fetch, swap
 from omega.restore.common import RestoreOptions, progress_callback
 from omega.swarm import check, data_labels

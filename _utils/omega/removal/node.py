@@ -13,10 +13,11 @@ from omega.backup import config_files
 from omega.consul import acl, policies, servers, transfer
 from omega.consul import client as consul_client
 from omega.consul.client import Client, ConsulError
-from omega.core import consul_agent, files, layout, quorum, wireguard
+from omega.core import consul_agent, files, layout, quorum
 from omega.core import pillar as salt_pillar
 from omega.core.polling import until_clear
 from omega.docker import containers, engine
+from omega.network import wireguard
 from omega.site import nodes as site_nodes
 
 if TYPE_CHECKING:

@@ -17,8 +17,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from typing import IO, Any
 
-from omega.apps import lease, needs, record_store, replicas, runtime
-from omega.apps.replicas import UPGRADE_HINT, PoolState, ReplicaState, ReplicationError
+from omega.apps.node import lease, replicas, requirements, runtime
+from omega.apps.node.replicas import UPGRADE_HINT, PoolState, ReplicaState, ReplicationError
+from omega.apps.records import record_store
 from omega.core import files, layout, process, systemd
 from omega.core.errors import Failure
 from omega.replication import host, memory, pool, records, space
@@ -208,7 +209,7 @@ def _repeat(
 
 
 def _blocks(reader: IO[bytes]) -> Iterator[bytes]:
-    """Yield the stream of `omega.apps.replicas.call`. btrfs would take one that ends early for complete."""
+    """Yield the stream of `omega.apps.node.replicas.call`. btrfs would take one that ends early for complete."""
     while len(header := reader.read(4)) == 4:
         if not (length := int.from_bytes(header, "big")):
             return
@@ -277,7 +278,7 @@ def main() -> None:
         systemd.notify()
         stop.wait(WATCHDOG_INTERVAL)
     server.daemon.shut_down()
-    needs.register(needs.REPLICATION, [])  # the owner may now unmount the pool's disk
+    requirements.register(requirements.REPLICATION, [])  # the owner may now unmount the pool's disk
 
 
 if __name__ == "__main__":

@@ -15,8 +15,9 @@ import socket
 import subprocess
 from typing import Any
 
-from omega.apps import naming, replicas, runtime, saved_routes
-from omega.apps.runtime import App, engine
+from omega.apps import naming
+from omega.apps.node import replicas, runtime, saved_routes
+from omega.apps.node.runtime import App, engine
 from omega.apps.version import AppVersion
 from omega.core import files, netns, routes
 

@@ -7,8 +7,10 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps import images, lease, naming, needs, placement, preflight, replicas, runtime
-from omega.apps.runtime import App, AppError, engine
+from omega.apps import naming
+from omega.apps.node import lease, placement, preflight, replicas, requirements, runtime
+from omega.apps.node.images import images
+from omega.apps.node.runtime import App, AppError, engine
 from omega.apps.version import AppVersion
 from omega.core import dockerd, layout, swarm_conflicts
 from omega.core.service_data import HERE, within
@@ -18,7 +20,7 @@ DOCKER_STOPPED = "Docker is not running"
 
 
 def problem() -> str:
-    """Return why this node can run no replicated app, or "". What may hang is in `omega.apps.node_health`."""
+    """Return why this node can run no replicated app, or "". What may hang is in `omega.apps.node.node_health`."""
     if pool_problem := pool.problem():
         return pool_problem
     if not fence.is_running():
@@ -36,7 +38,7 @@ def prepare(app: App, version: AppVersion) -> str:
 
 
 def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
-    if unusable := needs.unusable_mount(version):
+    if unusable := requirements.unusable_mount(version):
         yield unusable.message
     for path in (*version.paths(), *version.devices()):
         if not (within(path, app.folder) or os.path.exists(path)):
@@ -59,7 +61,7 @@ def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
 
 
 def register_needs() -> None:
-    """Have `omega.apps.watcher` keep the pool's disk mounted, and the shares that a takeover would need."""
+    """Have `omega.apps.node.watcher` keep the pool's disk mounted, and the shares that a takeover would need."""
     paths = {layout.POOL_IMAGE: True}
     primaries = replicas.primaries()
     for text in replicas.versions():
@@ -67,7 +69,7 @@ def register_needs() -> None:
             version = AppVersion.from_text(text)
             if version.name not in primaries:
                 paths |= dict.fromkeys(version.paths(), False)
-    needs.register(needs.REPLICATION, needs.mounts_for(paths))
+    requirements.register(requirements.REPLICATION, requirements.mounts_for(paths))
 
 
 def is_pinned_here(app: str) -> bool | None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from omega.apps import lease
-from omega.apps.replicas import ReplicationError
+from omega.apps.node import lease
+from omega.apps.node.replicas import ReplicationError
 from omega.core import events
 from omega.core.polling import until
 from omega.replication import memory, peers, protocol

@@ -11,8 +11,8 @@ import threading
 from collections.abc import Callable
 from dataclasses import asdict, replace
 
-from omega.apps import lease, replicas
-from omega.apps.replicas import ReplicationError
+from omega.apps.node import lease, replicas
+from omega.apps.node.replicas import ReplicationError
 from omega.core import files, layout, schema
 from omega.core.errors import Failure
 from omega.replication import fence, memory, protocol, records

@@ -12,7 +12,7 @@ import logging
 import os
 from dataclasses import asdict
 
-from omega.apps import record_store
+from omega.apps.records import record_store
 from omega.core import files, layout, schema
 from omega.replication.protocol import Record
 

@@ -12,9 +12,10 @@ import os
 import secrets
 from dataclasses import replace
 
-from omega.apps import naming, supervisor
-from omega.apps.replicas import ReplicationError
-from omega.apps.runtime import App, engine
+from omega.apps import naming
+from omega.apps.node import supervisor
+from omega.apps.node.replicas import ReplicationError
+from omega.apps.node.runtime import App, engine
 from omega.core import events
 from omega.core.polling import until
 from omega.replication import host, memory, peers

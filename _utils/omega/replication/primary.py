@@ -9,8 +9,9 @@ import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from omega.apps import journal, lease, naming, replicas
-from omega.apps.replicas import ReplicationError
+from omega.apps import naming
+from omega.apps.node import journal, lease, replicas
+from omega.apps.node.replicas import ReplicationError
 from omega.core import files
 from omega.core.errors import Failure
 from omega.replication import fence, pool, protocol, space

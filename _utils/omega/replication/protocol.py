@@ -1,6 +1,6 @@
 """
-Decide which manager may run a replicated app. Pure functions; tests/unit/test_replication_protocol.py searches all
-their interleavings.
+Decide which manager may run a replicated app. Pure functions; tests/unit/replication/test_replication_protocol.py
+searches all their interleavings.
 
 The app's `Record` is a key in Consul, which is read consistently and written only by check-and-set. The primary renews
 its lease by such a read, or by the answer to a ping: from the standby, or else from a witness, which is any other
@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Optional
 
-from omega.apps.replicas import MAX_LAG
+from omega.apps.node.replicas import MAX_LAG
 
 
 @dataclass(frozen=True)

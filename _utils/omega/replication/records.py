@@ -8,7 +8,7 @@ import json
 from dataclasses import asdict
 from typing import Any
 
-from omega.apps.replicas import UPGRADE_HINT, ReplicationError
+from omega.apps.node.replicas import UPGRADE_HINT, ReplicationError
 from omega.core import consul_agent, local_api, schema
 from omega.replication.protocol import Record
 

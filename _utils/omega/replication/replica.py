@@ -8,9 +8,9 @@ import os
 import time
 from dataclasses import dataclass
 
-from omega.apps import lease, replicas
-from omega.apps.replicas import ReplicaState
-from omega.apps.runtime import App
+from omega.apps.node import lease, replicas
+from omega.apps.node.replicas import ReplicaState
+from omega.apps.node.runtime import App
 from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.replication import fence, host, protocol

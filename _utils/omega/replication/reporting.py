@@ -6,9 +6,9 @@ import contextlib
 import time
 from dataclasses import replace
 
-from omega.apps import lease, replicas
-from omega.apps.replicas import Loss, ReplicationError
-from omega.apps.runtime import read_data_state
+from omega.apps.node import lease, replicas
+from omega.apps.node.replicas import Loss, ReplicationError
+from omega.apps.node.runtime import read_data_state
 from omega.core import events, files, quorum
 from omega.replication import protocol
 from omega.replication.protocol import Record

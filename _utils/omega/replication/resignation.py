@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 import math
 
-from omega.apps import lease, node_health, replicas
-from omega.apps.replicas import ReplicationError
-from omega.apps.runtime import App
+from omega.apps.node import lease, node_health, replicas
+from omega.apps.node.replicas import ReplicationError
+from omega.apps.node.runtime import App
 from omega.replication.member import Member
 
 log = logging.getLogger(__name__)
@@ -47,13 +47,13 @@ class Resignation:
             self._until = -math.inf
             self.problem = ""
             return
-        obstacle = self._obstacle(record.standby)
-        outcome = f"it stays, because {obstacle}" if obstacle else f"{record.standby} takes over"
+        blocker = self._blocker(record.standby)
+        outcome = f"it stays, because {blocker}" if blocker else f"{record.standby} takes over"
         problem = f"{member.node} cannot serve it: {cause}; {outcome}"
         if problem != self.problem:
             log.warning("%s: %s", member.app, problem)
         self.problem = problem
-        if obstacle:
+        if blocker:
             return
         if self._supervisor_problem:
             self._may_blame_supervisor = False
@@ -71,7 +71,7 @@ class Resignation:
         self._supervisor_problem = "" if health.problem() else supervisor.problem
         return health.problem() or supervisor.problem
 
-    def _obstacle(self, standby: str) -> str:
+    def _blocker(self, standby: str) -> str:
         """Return why resigning would not help, or ""."""
         if not standby:
             return "it has no standby"

@@ -16,8 +16,8 @@ import threading
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from omega.apps import replicas
-from omega.apps.replicas import ReplicationError
+from omega.apps.node import replicas
+from omega.apps.node.replicas import ReplicationError
 from omega.core import files, layout, process, units
 
 # Shares of the pool:

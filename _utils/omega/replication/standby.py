@@ -6,9 +6,9 @@ import contextlib
 import time
 from collections.abc import Iterable
 
-from omega.apps import lease, node_health
-from omega.apps.replicas import MANUAL, ReplicationError
-from omega.apps.runtime import AppError
+from omega.apps.node import lease, node_health
+from omega.apps.node.replicas import MANUAL, ReplicationError
+from omega.apps.node.runtime import AppError
 from omega.apps.version import AppVersion
 from omega.core.errors import Failure
 from omega.core.polling import until

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 
-from omega.apps import lease
+from omega.apps.node import lease
 from omega.core import files, layout
 
 

@@ -13,9 +13,10 @@ import os
 import shutil
 import threading
 
-from omega.apps import journal, lease, naming, replicas
-from omega.apps.replicas import ReplicationError
-from omega.apps.runtime import STATE_FILE, App
+from omega.apps import naming
+from omega.apps.node import journal, lease, replicas
+from omega.apps.node.replicas import ReplicationError
+from omega.apps.node.runtime import STATE_FILE, App
 from omega.core import files, layout, mounts, service_data
 from omega.core.polling import until
 from omega.replication import fence, host, memory, peers, pool, space

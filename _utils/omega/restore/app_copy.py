@@ -1,5 +1,5 @@
 """
-Starts a sealed copy of an app (`omega.apps.sealed`) from one backup.
+Starts a sealed copy of an app (`omega.apps.node.sealed`) from one backup.
 
 The version says which paths the copy has. The backup is untrusted, and provides only their content.
 """
@@ -13,18 +13,20 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import naming, runtime
-from omega.apps.runtime import App
-from omega.apps.sealed import copies, definition, resources
+from omega.apps import naming
+from omega.apps.node import runtime
+from omega.apps.node.runtime import App
+from omega.apps.node.sealed import copies, definition, resources
 from omega.apps.state import DataState
 from omega.apps.version import AppVersion
-from omega.backup import catalog, history, restic
-from omega.backup.errors import RestoreError, disk_errors
+from omega.backup import history
 from omega.backup.lock import run_lock
 from omega.backup.settings import BackupDirs
 from omega.core import files, job, units
 from omega.core.errors import Failure, Refused
 from omega.core.service_data import DISPOSABLE, is_system_path, within
+from omega.repository import catalog, restic
+from omega.repository.errors import RestoreError, disk_errors
 from omega.restore import check, compare, dump, fetch
 from omega.restore.destinations import Destinations, remove_privileges
 

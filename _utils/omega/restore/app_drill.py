@@ -6,15 +6,16 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import naming, runtime
-from omega.apps.runtime import App
-from omega.apps.sealed import copies, definition
+from omega.apps import naming
+from omega.apps.node import runtime
+from omega.apps.node.runtime import App
+from omega.apps.node.sealed import copies, definition
 from omega.apps.version import AppVersion
-from omega.backup import catalog
-from omega.backup.errors import RestoreError
 from omega.backup.settings import BackupDirs
 from omega.core import events, units
 from omega.core.errors import Failure, Refused
+from omega.repository import catalog
+from omega.repository.errors import RestoreError
 from omega.restore import app_copy
 from omega.restore.app_copy import AppCopy
 

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump, modes
-from omega.backup.errors import RestoreError
 from omega.backup.facts import Volume, mount_name, volume_path
 from omega.consul import snapshot as consul_snapshot
 from omega.consul.client import ConsulError
 from omega.core import dockerd
 from omega.core.service_data import within
 from omega.docker.engine import EngineError, api_errors
+from omega.repository.errors import RestoreError
 from omega.restore import compare
 
 if TYPE_CHECKING:

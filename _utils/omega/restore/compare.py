@@ -11,8 +11,8 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from omega.backup.manifest import count_unchanged
 from omega.core import files
+from omega.repository.manifest import count_unchanged
 
 # The manifest is built before the snapshot is taken, so files that change in between differ from it.
 TOLERANCE = 0.1  # allowed relative shortfall in file count and total size

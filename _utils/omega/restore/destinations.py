@@ -12,11 +12,11 @@ import stat
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from omega.backup.errors import RestoreError
 from omega.backup.facts import paths_below
 from omega.backup.groups import MASTER_PATHS, NODE_PATHS, is_system_location
 from omega.core import files
 from omega.core.service_data import belongs_to_docker, within
+from omega.repository.errors import RestoreError
 from omega.restore import swap
 
 INACTIVE_SUFFIX = ".from-backup"

@@ -15,16 +15,17 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, restic, state
-from omega.backup.errors import ResticError, RestoreError
+from omega.backup import state
 from omega.backup.lock import run_lock
-from omega.backup.manifest import NAME as MANIFEST
 from omega.backup.progress import Progress
-from omega.backup.restic import Repository
 from omega.backup.run import with_key_hint
 from omega.backup.settings import BackupDirs
-from omega.core.backup_targets import DISK
 from omega.core.errors import Failure, line
+from omega.repository import catalog, restic
+from omega.repository.backup_targets import DISK
+from omega.repository.errors import ResticError, RestoreError
+from omega.repository.manifest import NAME as MANIFEST
+from omega.repository.restic import Repository
 from omega.restore import app_drill, check, compare, fetch
 
 if TYPE_CHECKING:

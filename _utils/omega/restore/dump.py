@@ -16,14 +16,15 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from omega.backup import catalog, dump
-from omega.backup.errors import ResticError, RestoreError
+from omega.backup import dump
 from omega.backup.facts import Container
-from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
 from omega.core import dockerd, files, service_data
 from omega.core.polling import until, until_clear
 from omega.docker.engine import api_errors
+from omega.repository import catalog
+from omega.repository.errors import ResticError, RestoreError
+from omega.repository.restic import Repository
 from omega.restore import fetch, standalone
 from omega.restore.destinations import Destinations
 

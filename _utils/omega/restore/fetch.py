@@ -11,13 +11,14 @@ import tempfile
 from collections.abc import Callable
 from typing import Any
 
-from omega.backup import history, restic
-from omega.backup.catalog import format_time, time_of
-from omega.backup.errors import ResticError, RestoreError
-from omega.backup.manifest import NAME as MANIFEST
-from omega.backup.restic import Repository
+from omega.backup import history
 from omega.core import files
 from omega.core.service_data import bound_folder, within
+from omega.repository import restic
+from omega.repository.catalog import format_time, time_of
+from omega.repository.errors import ResticError, RestoreError
+from omega.repository.manifest import NAME as MANIFEST
+from omega.repository.restic import Repository
 from omega.restore import manifest_schema
 
 MARGIN = 32 << 20  # bytes to leave free on the disk

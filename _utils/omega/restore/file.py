@@ -8,18 +8,19 @@ import os
 import time
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import file_access
-from omega.backup import catalog, history, state
-from omega.backup.errors import RestoreError, disk_errors
+from omega.apps.node import file_access
+from omega.backup import history, state
 from omega.backup.facts import mount_name
 from omega.backup.groups import KEPT, STAGING
 from omega.backup.lock import run_lock
-from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
 from omega.core import files, layout
 from omega.core.file_stream import LINK
 from omega.core.service_data import is_system_path, within
 from omega.docker.engine import api_errors
+from omega.repository import catalog
+from omega.repository.errors import RestoreError, disk_errors
+from omega.repository.restic import Repository
 from omega.restore import fetch, ssh_keys, swap
 from omega.restore.common import RestoreOptions, RestoreReport, progress_callback
 from omega.restore.destinations import Destinations, remove_privileges, resolve_parent

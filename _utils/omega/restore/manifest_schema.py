@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from omega.core.snapshots import is_clean_path
+from omega.repository.snapshots import is_clean_path
 
 _VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")  # moby, daemon/names
 

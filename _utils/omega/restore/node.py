@@ -16,15 +16,16 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from omega.apps import naming
-from omega.backup import catalog, history, restic, state
-from omega.backup.errors import ResticError, RestoreError
+from omega.backup import history, state
 from omega.backup.facts import is_bind, probe_path, volume_path
-from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import consul_agent
 from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.docker.engine import api_errors
+from omega.repository import catalog, restic
+from omega.repository.errors import ResticError, RestoreError
+from omega.repository.restic import Repository
 from omega.restore import fetch, ssh_keys
 from omega.restore import file as restore_file
 from omega.restore import volume as restore_volume

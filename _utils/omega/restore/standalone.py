@@ -14,13 +14,14 @@ import stat
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
+from omega.apps.node.images import image_pull
 from omega.backup import dump
 from omega.backup.container_config import CONFIG, HOST_CONFIG, executable_name, listening_ports, pid_of
-from omega.backup.errors import RestoreError
-from omega.core import consul_agent, files, image_pull, job
+from omega.core import consul_agent, files, job
 from omega.core.polling import until_clear
 from omega.core.service_data import bound_folder
 from omega.docker.engine import EngineError, api_errors
+from omega.repository.errors import RestoreError
 from omega.restore.destinations import Destinations
 
 if TYPE_CHECKING:

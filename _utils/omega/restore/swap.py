@@ -13,9 +13,9 @@ import shutil
 import stat
 from collections.abc import Collection, Iterable, Sequence
 
-from omega.backup.errors import RestoreError
 from omega.backup.groups import KEPT, STAGING
 from omega.core import files, mounts
+from omega.repository.errors import RestoreError
 
 _RENAME_EXCHANGE = 2  # renameat2(2)
 _AT_FDCWD = -100  # AT_FDCWD

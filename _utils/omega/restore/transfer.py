@@ -14,13 +14,14 @@ from collections.abc import Collection
 from pathlib import PurePosixPath
 from typing import Any
 
-from omega.backup import catalog, history, restic
-from omega.backup.errors import RestoreError
+from omega.backup import history
 from omega.backup.facts import Volume, is_bind, paths_below
-from omega.backup.restic import Repository, escape_pattern
 from omega.core import job, layout
 from omega.core.service_data import bound_folder, within
-from omega.core.snapshots import TRANSFER_HOST
+from omega.repository import catalog, restic
+from omega.repository.errors import RestoreError
+from omega.repository.restic import Repository, escape_pattern
+from omega.repository.snapshots import TRANSFER_HOST
 from omega.restore import fetch
 
 

@@ -21,17 +21,18 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
 from omega.apps import naming
-from omega.backup import catalog, container_config, history, quiesce, state
-from omega.backup.errors import RestoreError, disk_errors
+from omega.backup import container_config, history, quiesce, state
 from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount_name, volume_path
 from omega.backup.lock import run_lock
-from omega.backup.restic import Repository
 from omega.backup.settings import BackupDirs
 from omega.core import consul_agent, dockerd, files, mounts, rfc3339
 from omega.core.polling import until_clear
 from omega.core.service_data import bound_folder, within
-from omega.core.snapshots import is_transferred
 from omega.docker.engine import api_errors
+from omega.repository import catalog
+from omega.repository.errors import RestoreError, disk_errors
+from omega.repository.restic import Repository
+from omega.repository.snapshots import is_transferred
 from omega.restore import dump as dump_restore
 from omega.restore import fetch, ssh_keys, swap, transfer
 from omega.restore.common import RestoreOptions, RestoreReport, progress_callback

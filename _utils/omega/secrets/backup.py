@@ -2,7 +2,7 @@
 Read the backup secrets on the master for a node's pillar.
 
 `rpiomega backup init` writes ``bucket.json``, ``nodes/NODE/key``, ``maintenance``, ``reader`` and ``recovery``. The
-repositories of each node and their passwords are recorded here on first use; see `omega.core.generations`.
+repositories of each node and their passwords are recorded here on first use; see `omega.repository.generations`.
 A site with only a disk needs just ``recovery``, which the workstation sends with the site file.
 """
 
@@ -16,10 +16,10 @@ from typing import Any, Protocol
 
 from omega.b2 import files
 from omega.core import files as core_files
-from omega.core import generations, recovery_kit
-from omega.core.backup_disk import HOST, DiskLocation
-from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
+from omega.repository import generations, recovery_kit
+from omega.repository.backup_disk import HOST, DiskLocation
+from omega.repository.backup_targets import DISK
 from omega.secrets.backup_disk import DiskKeys, DiskTarget
 from omega.site import nodes as site_nodes
 

@@ -8,8 +8,8 @@ import hmac
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import backup_disk
-from omega.core.generations import GenerationRecord
+from omega.repository import backup_disk
+from omega.repository.generations import GenerationRecord
 from omega.site import nodes as site_nodes
 
 MAINTENANCE_USER = "maintenance"

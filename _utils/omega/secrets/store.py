@@ -11,10 +11,10 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       b2/<file>                  written by the owner
       acme/<provider>            the DNS provider's credentials, from `rpiomega certificate`
       monitoring/<file>          the secrets of the alert receivers, written by the owner
-      lego/  certificates/       the ACME account and certificate; see omega.core.acme
+      lego/  certificates/       the ACME account and certificate; see omega.names.acme
       backup/                    written by `rpiomega backup init`; see omega.secrets.backup
       backup/disk/               the CA, certificate and logins of the backup disk's server
-      stacks/<name>.json         written by `rpiomega deploy`; see omega.apps.record_store
+      stacks/<name>.json         written by `rpiomega deploy`; see omega.apps.records.record_store
 
 Whoever has this directory controls the cluster. Back it up together with the site file.
 """
@@ -33,10 +33,12 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from omega.b2 import files
-from omega.core import acme, backup_disk, built_images, layout, pki
+from omega.core import built_images, layout
 from omega.core import files as core_files
 from omega.core.errors import Failure
-from omega.secrets import alerts
+from omega.names import acme
+from omega.repository import backup_disk
+from omega.secrets import alerts, pki
 from omega.secrets import backup as backup_secrets
 from omega.secrets.backup_disk import DiskKeys
 from omega.site import nodes as site_nodes

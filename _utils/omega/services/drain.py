@@ -12,7 +12,7 @@ import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import replicas
+from omega.apps.node import replicas
 from omega.consul import servers
 from omega.consul.client import ConsulError
 from omega.core import job

@@ -9,7 +9,8 @@ from typing import Any
 
 import yaml
 
-from omega.core import mask, plain_yaml
+from omega.core import mask
+from omega.site import plain_yaml
 from omega.site.check import TOP
 
 NAME = "site.sls"

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.core import quorum, silence, wireguard
+from omega.core import quorum
+from omega.monitoring import silence
+from omega.network import wireguard
 
 # Minions do not get the schema, because Salt syncs only Python files. A test compares these two values with it.
 DEFAULT_ROLES = ["worker"]

@@ -14,9 +14,9 @@ from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
-from omega.core import engine_compatibility, files, layout
+from omega.core import files, layout
 from omega.core.polling import until_clear
-from omega.docker import config
+from omega.docker import config, engine_compatibility
 
 if TYPE_CHECKING:
     from omega.swarm.api import LocalNode

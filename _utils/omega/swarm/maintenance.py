@@ -23,7 +23,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.consul import lock as consul_lock
-from omega.consul.client import Client, ConsulError, Entry
+from omega.consul.client import Client, ConsulError, KeyValueEntry
 from omega.consul.lock import Lock
 from omega.core.constraints import constraints_of
 from omega.core.polling import until_clear
@@ -115,7 +115,7 @@ def parse_end(text: str) -> str:
     return format_time(end)
 
 
-def parse_records(entries: Iterable[Entry]) -> dict[str, Maintenance]:
+def parse_records(entries: Iterable[KeyValueEntry]) -> dict[str, Maintenance]:
     """Parse Consul entries into {name: Maintenance}; invalid entries are logged and skipped."""
     found = {}
     for entry in entries:

@@ -6,7 +6,7 @@ import abc
 import time
 from typing import Any
 
-from omega.consul.client import ConsulError, Entry
+from omega.consul.client import ConsulError, KeyValueEntry
 from omega.site import nodes as site_nodes
 from omega.swarm.api import MANAGER, Engine, LocalNode, SwarmError, describe
 from omega.swarm.record import PREFIX, READY, Store, StoreSnapshot, snapshot_of
@@ -39,7 +39,7 @@ class ManagerRun(abc.ABC):
         self.timeout = timeout
         self.changes: dict[str, Any] = {}
         self.warnings: list[str] = []
-        self._entries: dict[str, Entry] = {}  # the swarm's keys in Consul, as last read
+        self._entries: dict[str, KeyValueEntry] = {}  # the swarm's keys in Consul, as last read
         self._retries = Retries(engine, store.node)
 
     def run(self, test: bool = False) -> tuple[bool | None, str]:
@@ -102,7 +102,7 @@ class ManagerRun(abc.ABC):
         """Raise Skipped with a failure if the state must not succeed on this worker. By default it succeeds."""
         return
 
-    def _read_entries(self) -> dict[str, Entry]:
+    def _read_entries(self) -> dict[str, KeyValueEntry]:
         try:
             self._entries = {entry.key: entry for entry in self.store.client.list(PREFIX)}
         except ConsulError as error:

@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import containerd, dockerd, engine_compatibility, quorum
+from omega.core import containerd, dockerd, quorum
 from omega.core.errors import ClassifiedFailure
+from omega.docker import engine_compatibility
 
 WORKER, MANAGER = "worker", "manager"
 

@@ -6,10 +6,10 @@ from collections.abc import Collection
 from typing import Any
 
 from omega.consul import lock as consul_lock
-from omega.core import overlay_mtu
-from omega.core.overlay_mtu import OversizedNetwork
 from omega.core.polling import NotYet, until
+from omega.swarm import overlay_mtu
 from omega.swarm.api import Engine, SwarmError
+from omega.swarm.overlay_mtu import OversizedNetwork
 from omega.swarm.record import PREFIX, Store
 
 LOCK = PREFIX + "ingress-lock"
@@ -21,7 +21,7 @@ _VXLAN_IDS = "com.docker.network.driver.overlay.vxlanid_list"  # allocated by th
 
 
 def oversized_networks(engine: Engine, remote: Collection[str], mtu: int) -> list[OversizedNetwork]:
-    """Return the result of `omega.core.overlay_mtu.oversized` for a manager's engine."""
+    """Return the result of `omega.swarm.overlay_mtu.oversized` for a manager's engine."""
     return overlay_mtu.oversized(engine.listed("networks", {"scope": "swarm"}), engine.services(), remote, mtu)
 
 

@@ -21,7 +21,7 @@ from typing import Any, cast
 
 from omega.consul import lock as consul_lock
 from omega.consul import policies
-from omega.consul.client import Client, ConsulError, Entry
+from omega.consul.client import Client, ConsulError, KeyValueEntry
 from omega.consul.lock import Lock
 
 log = logging.getLogger(__name__)
@@ -119,7 +119,7 @@ def _fence(lock: Lock) -> int:
     return cast(int, lock.fence)  # always set while the lock is held
 
 
-def _record(entry: Entry) -> SwarmRecord:
+def _record(entry: KeyValueEntry) -> SwarmRecord:
     data = entry.document()
     if data.get("state") not in (INITIALIZING, READY, VACANT):
         raise ConsulError("bad_request", f"Consul key {entry.key}: unknown state {data.get('state')!r}")
@@ -138,7 +138,7 @@ def _record(entry: Entry) -> SwarmRecord:
     )
 
 
-def _published(entry: Entry) -> Membership:
+def _published(entry: KeyValueEntry) -> Membership:
     """Parse a node's membership. An invalid value counts as empty, so that one node cannot block the others."""
     try:
         data = entry.document()
@@ -163,7 +163,7 @@ def _matching(pattern: re.Pattern[str], value: Any) -> str:
     return value if isinstance(value, str) and pattern.fullmatch(value) else ""
 
 
-def snapshot_of(entries: Iterable[Entry], stale: bool = False) -> StoreSnapshot:
+def snapshot_of(entries: Iterable[KeyValueEntry], stale: bool = False) -> StoreSnapshot:
     """Parse Consul's entries below PREFIX. Raise ConsulError if the record is invalid."""
     record = None
     holder = ""

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from omega.consul.client import ConsulError, Entry
+from omega.consul.client import ConsulError, KeyValueEntry
 from omega.consul.lock import Lock
 from omega.site import nodes as site_nodes
 from omega.swarm import owner
@@ -43,7 +43,7 @@ class Rotation:
         return cls(cluster_id, frozenset(node.id for node in members), managers)
 
     @classmethod
-    def parse(cls, entry: Entry | None) -> Rotation:
+    def parse(cls, entry: KeyValueEntry | None) -> Rotation:
         """Parse the Consul key ROTATION; a missing key means that the tokens were never rotated."""
         data = entry.document() if entry else {}
         nodes, managers = (frozenset(data.get(key) or ()) for key in ("nodes", "managers"))

@@ -12,7 +12,7 @@ from omega.core import files, layout
 from omega.upgrade.errors import RETRY, UpgradeError
 
 
-class Journal:
+class UpgradeJournal:
     """
     The state of an upgrade. The keys of `content`:
 
@@ -55,7 +55,7 @@ def read() -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def upgrade_lock(by: str, components: str) -> Iterator[Journal]:
+def upgrade_lock(by: str, components: str) -> Iterator[UpgradeJournal]:
     """
     Hold the upgrade lock, and yield the journal. The kernel releases the lock if the process is killed.
 
@@ -66,7 +66,7 @@ def upgrade_lock(by: str, components: str) -> Iterator[Journal]:
     os.makedirs(os.path.dirname(layout.UPGRADE_LOCK), mode=0o700, exist_ok=True)
     with open(layout.UPGRADE_LOCK, "a", encoding="utf-8") as file:
         files.lock(file, 0, lambda _: _locked_error())
-        journal = Journal(read())
+        journal = UpgradeJournal(read())
         journal.update(by=by, components=components, step="plan")
         yield journal
 

@@ -10,13 +10,13 @@ from typing import Any
 
 from omega.consul import servers as consul_servers
 from omega.consul.client import Client, ConsulError, transient_or_denied
-from omega.core import silence
 from omega.core.errors import Failure
 from omega.core.polling import TimedOut, until, until_clear
+from omega.monitoring import silence
 from omega.site import nodes as site_nodes
 from omega.upgrade import changes, overlay, plan, preflight, save
 from omega.upgrade.errors import RETRY, UpgradeError
-from omega.upgrade.journal import Journal
+from omega.upgrade.journal import UpgradeJournal
 from omega.upgrade.minions import QUERY_TIMEOUT, Minions, result_of
 from omega.upgrade.plan import NodeState, UpgradeStep
 
@@ -227,7 +227,7 @@ class RollingUpgrade:
 
     # -- running -------------------------------------------------------------------------------------------
 
-    def run(self, journal: Journal) -> list[UpgradeStep]:
+    def run(self, journal: UpgradeJournal) -> list[UpgradeStep]:
         """
         Plan the upgrade and run all steps; return the steps.
 
@@ -266,7 +266,7 @@ class RollingUpgrade:
             paths.append(f"{manager}:{self.minions.call(manager, 'upgrade.save_swarm')}")
         self.report(f"snapshots from before the upgrade: {', '.join(paths)}")
 
-    def _run_step(self, journal: Journal, upgrade: UpgradePlan, step: UpgradeStep) -> None:
+    def _run_step(self, journal: UpgradeJournal, upgrade: UpgradePlan, step: UpgradeStep) -> None:
         if self.interrupted():
             raise Interrupted
         actions = {
@@ -300,7 +300,7 @@ class RollingUpgrade:
             with contextlib.suppress(UpgradeError):
                 self.minions.gather([monitor], "cmd.retcode", silence.command([name]), timeout=POLL_TIMEOUT)
 
-    def _begin_node(self, journal: Journal, upgrade: UpgradePlan, name: str) -> None:
+    def _begin_node(self, journal: UpgradeJournal, upgrade: UpgradePlan, name: str) -> None:
         """Wait until the preflight checks pass for a node, then record its boot ID and open ports in the journal."""
         problems = until_clear(lambda: self._preflight(name), PREFLIGHT_TIMEOUT, retry_on=_is_transient, pause=2)
         if problems:
@@ -339,7 +339,7 @@ class RollingUpgrade:
         problems += preflight.check_quorum(name, "Consul", servers, skip)
         return problems
 
-    def _release(self, journal: Journal, name: str) -> None:
+    def _release(self, journal: UpgradeJournal, name: str) -> None:
         """Undrain a node whose upgrade has stopped halfway, if the node is healthy."""
         if not journal.nodes.get(name, {}).get("drained"):
             return
@@ -358,7 +358,7 @@ class RollingUpgrade:
 
     # -- the steps -----------------------------------------------------------------------------------------
 
-    def _update_ingress(self, _journal: Journal, _name: str) -> None:
+    def _update_ingress(self, _journal: UpgradeJournal, _name: str) -> None:
         image = self.site["ingress"]["image"]
         # Pull first, so that no Traefik stops for an image that does not exist.
         for name in self._managers():
@@ -368,7 +368,7 @@ class RollingUpgrade:
                     raise _state_failed(name, failures[0])
         self.minions.call(self._managers()[0], "upgrade.update_traefik", image)
 
-    def _drain(self, journal: Journal, name: str) -> None:
+    def _drain(self, journal: UpgradeJournal, name: str) -> None:
         journal.update(rebalance=True)
         journal.update_node(name, drained=True)
         manager = self._managers(name)[0]
@@ -377,7 +377,7 @@ class RollingUpgrade:
         for service, reason in result["late"].items():
             self.report(f"service {service}, after the drain of {name}: {reason}")
 
-    def _install(self, _journal: Journal, name: str) -> None:
+    def _install(self, _journal: UpgradeJournal, name: str) -> None:
         if self.request.states:
             summary = changes.summarize(self.minions.call(name, "state.apply", self.request.states, queue=True))
             if summary.failures:
@@ -385,7 +385,7 @@ class RollingUpgrade:
         if plan.OS in self.request.components:
             self.minions.call(name, "upgrade.install_packages")
 
-    def _reboot(self, journal: Journal, name: str) -> None:
+    def _reboot(self, journal: UpgradeJournal, name: str) -> None:
         if name == self.master:
             raise MasterRebootRequired
         previous = journal.nodes[name]["boot_id"]
@@ -402,7 +402,7 @@ class RollingUpgrade:
             hint = f"check its console or power-cycle it, then {RETRY}; to continue without it, add --skip {name}"
             raise UpgradeError("boot_timeout", cause, hint) from None
 
-    def _wait(self, journal: Journal, name: str) -> None:
+    def _wait(self, journal: UpgradeJournal, name: str) -> None:
         def unhealthy() -> str:
             if problem := self._health_problem(name, 60):
                 return problem
@@ -415,14 +415,14 @@ class RollingUpgrade:
             raise UpgradeError("unhealthy", cause, f"run `rpiomega doctor {name}`, then {RETRY}")
         self._wait_for_ports(journal, name)
 
-    def _undrain(self, journal: Journal, name: str) -> None:
+    def _undrain(self, journal: UpgradeJournal, name: str) -> None:
         self.minions.call(self._managers(name)[0], "swarm.undrain", name)
         journal.update_node(name, drained=False)
         self._wait_for_tasks(name)
         self._wait_for_ports(journal, name)  # now also those of the tasks that have returned to the node
         self._wait_for_overlay()
 
-    def _rebalance(self, journal: Journal, _name: str) -> None:
+    def _rebalance(self, journal: UpgradeJournal, _name: str) -> None:
         self.minions.call(self._managers()[0], "swarm.rebalance")
         self._wait_for_overlay()
         journal.update(rebalance=False)
@@ -446,7 +446,7 @@ class RollingUpgrade:
             hint = f"find the cause with `docker service ps` on a manager, then {RETRY}"
             raise UpgradeError("tasks_missing", f"after the upgrade of {name}, {problem}; {REMAINING_NODES}", hint)
 
-    def _wait_for_ports(self, journal: Journal, name: str) -> None:
+    def _wait_for_ports(self, journal: UpgradeJournal, name: str) -> None:
         """Wait until the ports that were open before the node's upgrade are open again, if they still have tasks."""
         baseline = journal.nodes[name].get("ports")
         if not baseline:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from omega.apps.stays import AppBackup
+from omega.apps.records.placement_history import AppBackup
 from omega.core import rfc3339
 from rpiomega.actions.managers import connect_master
 from rpiomega.errors import Refused

@@ -17,9 +17,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from omega.apps import control
-from omega.apps.file_access import ABSENT, AppFile, Owner, WriteOptions
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.node import control
+from omega.apps.node.file_access import ABSENT, AppFile, Owner, WriteOptions
+from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.state import FINISHED, STOPPED, AppState
 from omega.core import file_stream, units
 from omega.core.compose_file import escaped

@@ -6,8 +6,8 @@ import time
 from typing import Any
 
 from omega.apps import naming
-from omega.apps.in_progress import DeploymentProgress
-from omega.apps.sealed.copies import CopyState
+from omega.apps.node.sealed.copies import CopyState
+from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.state import FINISHED, NOT_STARTED, RUNNING, STOPPED, AppState, ServiceState
 from rpiomega.remote import report
 

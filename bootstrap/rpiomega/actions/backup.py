@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
-from omega.core.generations import EXPOSED, key_path
 from omega.core.schema import Keys, Timestamp
+from omega.repository.generations import EXPOSED, key_path
 from rpiomega.actions.managers import NodeDown, connect_unless_down
 from rpiomega.actions.states import apply_on_node, apply_states
 from rpiomega.backup import phrase, runs

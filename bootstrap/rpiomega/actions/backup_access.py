@@ -6,10 +6,10 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from omega.core import backup_disk, generations
-from omega.core.backup_targets import DISK
 from omega.core.errors import Failure
-from omega.core.generations import DELETED, EXPOSED, key_path
+from omega.repository import backup_disk, generations
+from omega.repository.backup_targets import DISK
+from omega.repository.generations import DELETED, EXPOSED, key_path
 from rpiomega.actions import backup
 from rpiomega.backup import kit as kits
 from rpiomega.backup.account import Account, AdminKey

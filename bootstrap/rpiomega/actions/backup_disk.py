@@ -6,7 +6,7 @@ import shlex
 import time
 
 from omega.core import units
-from omega.core.backup_disk import DiskLocation
+from omega.repository.backup_disk import DiskLocation
 from rpiomega.actions import states
 from rpiomega.actions.apply import Apply
 from rpiomega.backup import site_files
@@ -62,7 +62,7 @@ def _list_usb_disks(session: Session) -> dict[str, list[UsbDisk]]:
 
 def _candidates(disks: dict[str, list[UsbDisk]]) -> list[tuple[str, UsbDisk]]:
     """Return the unused disks with their nodes; if there are none, those that only the desktop has mounted."""
-    available = [(node, disk) for node in sorted(disks) for disk in disks[node] if not disk.obstacle]
+    available = [(node, disk) for node in sorted(disks) for disk in disks[node] if not disk.blocker]
     unused = [(node, disk) for node, disk in available if not disk.desktop_mounts]
     return unused or available
 
@@ -74,7 +74,7 @@ def passed_over(disks: dict[str, list[UsbDisk]]) -> list[str]:
     for node in sorted(disks):
         for disk in disks[node]:
             if (node, disk) not in candidates:
-                reason = disk.obstacle or f"the desktop has mounted it at {disk.desktop_mounts[0]}"
+                reason = disk.blocker or f"the desktop has mounted it at {disk.desktop_mounts[0]}"
                 lines.append(f"Passed over {_describe(node, disk)}: {reason}.")
     return lines
 

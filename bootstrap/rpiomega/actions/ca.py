@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omega.core import pki
+from omega.secrets import pki
 from rpiomega.errors import Refused, about_node
 from rpiomega.node.steps.local_ca import ReadLocalCa
 from rpiomega.remote.session import Session

@@ -7,8 +7,8 @@ import socket
 import time
 
 from omega.core import files
-from omega.core.acme import CertificateRecord
-from omega.core.lego import AcmeSettings, Credentials
+from omega.names.acme import CertificateRecord
+from omega.names.lego import AcmeSettings, Credentials
 from rpiomega.actions import states
 from rpiomega.actions.apply import Apply
 from rpiomega.errors import BadInput, Refused, about_node

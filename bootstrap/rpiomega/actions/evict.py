@@ -11,8 +11,9 @@ import fnmatch
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 
-from omega.core import built_images, layout, wireguard
+from omega.core import built_images, layout
 from omega.core.service_data import within
+from omega.network import wireguard
 from rpiomega.actions import cloud, replication, states
 from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.managers import connect_manager

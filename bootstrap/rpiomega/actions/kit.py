@@ -8,9 +8,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from omega.core import generations
-from omega.core.backup_disk import DiskLocation
 from omega.core.files import replacing
+from omega.repository import generations
+from omega.repository.backup_disk import DiskLocation
 from rpiomega.backup import kit as kits
 from rpiomega.backup.account import kit_account
 from rpiomega.backup.repositories import Repositories, open_repositories

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
-from omega.apps.placement import Placement, SwarmListing
+from omega.apps.node.placement import Placement, SwarmListing
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.step import Step
 from rpiomega.node.steps.service_list import ListServices

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from omega.core import authorized_keys
-from omega.core.backup_disk import DiskLocation
+from omega.repository.backup_disk import DiskLocation
 from rpiomega.backup import site_files
 from rpiomega.backup.archive import content, encrypted, live, snapshot
 from rpiomega.backup.archive.content import MasterArchive

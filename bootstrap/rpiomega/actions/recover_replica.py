@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from omega.apps.kept import KeptSnapshot
-from omega.apps.plans import kept
-from omega.apps.plans.override import plan_override
+from omega.apps.node.kept import KeptSnapshot
+from omega.plans import kept
+from omega.plans.override import plan_override
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.errors import Refused

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from omega.apps import control
 from omega.apps.naming import SUPERVISOR
-from omega.apps.rpc import Request
+from omega.apps.node import control
 from omega.core.polling import until
+from omega.core.rpc import Request
 from rpiomega.actions import replication, states
 from rpiomega.actions.managers import connect_manager
 from rpiomega.errors import BadInput, NodeError, Refused

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from omega.apps import naming, needs
-from omega.apps.plans.move_replica import switch_primary
-from omega.apps.preflight import NodeReport
-from omega.apps.replicas import Replicas
+from omega.apps import naming
+from omega.apps.node import requirements
+from omega.apps.node.preflight import NodeReport
+from omega.apps.node.replicas import Replicas
 from omega.apps.version import AppVersion, devices_of
 from omega.core.service_data import within
+from omega.plans.move_replica import switch_primary
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.remote.session import Session
 from rpiomega.site import Site
@@ -43,7 +44,7 @@ def _single_node_problems(version: AppVersion) -> Iterator[str]:
     devices = [source for service in version.services.values() for source in devices_of(service)]
     devices += [path for path in version.system_paths() if within(path, "/dev")]
     for device in devices:
-        if not needs.VIRTUAL_DEVICE.fullmatch(device):
+        if not requirements.VIRTUAL_DEVICE.fullmatch(device):
             yield f"a replicated app cannot use a device that only one node has: {device}"
     for path, use in version.paths().items():
         if use != "read-only" and not within(path, naming.folder_of(version.name)):

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from omega.core import rfc3339
-from omega.core.backup_disk import DiskLocation
+from omega.repository.backup_disk import DiskLocation
 from rpiomega.actions import master_archive
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.backup_access import OLD_MASTER_NOTE, KeyRevocation

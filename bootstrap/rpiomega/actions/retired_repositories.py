@@ -1,10 +1,10 @@
-"""Lists and deletes the repositories that no node backs up to any more; see `omega.core.generations`."""
+"""Lists and deletes the repositories that no node backs up to any more; see `omega.repository.generations`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from omega.core import backup_disk, generations
+from omega.repository import backup_disk, generations
 from rpiomega.backup import kit as kits
 from rpiomega.backup.account import Account, AdminKey, kit_account
 from rpiomega.errors import NodeError, Refused

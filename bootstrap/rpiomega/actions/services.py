@@ -14,17 +14,17 @@ from functools import cached_property
 from typing import Any
 
 from omega.apps import naming
-from omega.apps.control import check_requirements, start, stop
-from omega.apps.in_progress import DeploymentProgress
 from omega.apps.naming import SUPERVISOR
-from omega.apps.placement import NodeDetails, Placement, SwarmListing
-from omega.apps.replicas import PoolState
-from omega.apps.rpc import Request
-from omega.apps.runtime import App
-from omega.apps.sealed.copies import CopyState
+from omega.apps.node.control import check_requirements, start, stop
+from omega.apps.node.placement import NodeDetails, Placement, SwarmListing
+from omega.apps.node.replicas import PoolState
+from omega.apps.node.runtime import App
+from omega.apps.node.sealed.copies import CopyState
+from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.state import DOWN, AppState
 from omega.core.polling import until
 from omega.core.routes import INGRESS_STACK
+from omega.core.rpc import Request
 from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.app_status import copy_row, describe_deployment, describe_services
 from rpiomega.actions.managers import connect, query_manager

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 
-from omega.apps.replicas import Replicas
+from omega.apps.node.replicas import Replicas
 from omega.core import power
 from omega.core.polling import NotYet, TimedOut, until
 from rpiomega.actions import replication

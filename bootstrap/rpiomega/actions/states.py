@@ -34,7 +34,7 @@ StateResult = Annotated[dict[str, Any], Keys({}, __run_num__=int, warnings=list[
 
 
 @dataclass(frozen=True)
-class Entry:
+class StateEntry:
     """A change, warning or failure: the state's ID and its message, with passwords masked."""
 
     state: str
@@ -47,9 +47,9 @@ class StateRun:
 
     total: int = 0
     skipped: int = 0
-    changes: list[Entry] = field(default_factory=list)
-    warnings: list[Entry] = field(default_factory=list)
-    failures: list[Entry] = field(default_factory=list)
+    changes: list[StateEntry] = field(default_factory=list)
+    warnings: list[StateEntry] = field(default_factory=list)
+    failures: list[StateEntry] = field(default_factory=list)
 
 
 def parse(returned: Any) -> StateRun:
@@ -57,23 +57,23 @@ def parse(returned: Any) -> StateRun:
     if not (returned and isinstance(returned, dict) and all(isinstance(state, dict) for state in returned.values())):
         # Salt returns a list of messages if the pillar or an SLS file cannot be rendered.
         message = _text(returned) if returned else "Salt returned no states"
-        return StateRun(failures=[Entry("state.apply", message)])
+        return StateRun(failures=[StateEntry("state.apply", message)])
     boundary.decode(dict[str, StateResult], returned, "state.apply")
     run = StateRun(total=len(returned))
     for key, state in sorted(returned.items(), key=lambda item: item[1].get("__run_num__") or 0):
         name = str(state.get("__id__") or key)
         comment = _text(state.get("comment", ""))
         result = state.get("result", False)  # None: the state would make changes
-        run.warnings += [Entry(name, _text(warning)) for warning in state.get("warnings") or ()]
+        run.warnings += [StateEntry(name, _text(warning)) for warning in state.get("warnings") or ()]
         if result is False and comment.startswith(REQUISITE_FAILED):
             run.skipped += 1
         elif result is False:
-            run.failures.append(Entry(name, _stderr(state) or comment))
+            run.failures.append(StateEntry(name, _stderr(state) or comment))
         elif result is None or state.get("changes"):
             beginning = comment[: report.MAX_LINE]  # textwrap needs quadratic time for some texts
-            run.changes.append(Entry(name, textwrap.shorten(beginning, MAX_CHANGE_WIDTH, placeholder=" ...")))
+            run.changes.append(StateEntry(name, textwrap.shorten(beginning, MAX_CHANGE_WIDTH, placeholder=" ...")))
     if run.skipped and not run.failures:
-        run.failures.append(Entry("state.apply", f"{report.count(run.skipped, 'state')} did not run"))
+        run.failures.append(StateEntry("state.apply", f"{report.count(run.skipped, 'state')} did not run"))
     return run
 
 
@@ -146,7 +146,7 @@ def apply_highstate(
         bulk = session.run(names, apply, quiet=True, all_at_once=True)
     for name, error in bulk.errors.items():
         message = f"{error.message}\nnext: {error.hint}" if error.hint else error.message
-        runs.setdefault(name, StateRun(failures=[Entry(error.step, message)]))
+        runs.setdefault(name, StateRun(failures=[StateEntry(error.step, message)]))
     return {name: runs[name] for name in bulk.rows}
 
 
@@ -155,14 +155,14 @@ def failed_nodes(runs: dict[str, StateRun]) -> list[str]:
     return [name for name, run in runs.items() if run.failures]
 
 
-def group(runs: dict[str, StateRun], entries: Callable[[StateRun], list[Entry]]) -> dict[Entry, list[str]]:
+def group(runs: dict[str, StateRun], entries: Callable[[StateRun], list[StateEntry]]) -> dict[StateEntry, list[str]]:
     """Return each distinct entry with the nodes that have it. `entries` selects the list of a run.
 
     Many states begin their message with the node's name. That prefix is removed, so that equal messages match.
     """
-    nodes: dict[Entry, list[str]] = {}
+    nodes: dict[StateEntry, list[str]] = {}
     for name, run in runs.items():
-        distinct = {Entry(entry.state, entry.message.removeprefix(f"{name}: ")): None for entry in entries(run)}
+        distinct = {StateEntry(entry.state, entry.message.removeprefix(f"{name}: ")): None for entry in entries(run)}
         for entry in distinct:
             nodes.setdefault(entry, []).append(name)
     return nodes
@@ -171,7 +171,7 @@ def group(runs: dict[str, StateRun], entries: Callable[[StateRun], list[Entry]])
 def lines(runs: dict[str, StateRun], dry_run: bool = False, changes: bool = True) -> list[str]:
     """Return the lines that list the `changes`, warnings and failures, each once."""
 
-    def heading(label: str, entry: Entry, names: list[str]) -> str:
+    def heading(label: str, entry: StateEntry, names: list[str]) -> str:
         return f"{label} {entry.state} ({report.node_list(names, among=runs)})"
 
     output = []

@@ -6,13 +6,15 @@ import time
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.apps import endpoints, naming
-from omega.apps.plans.facts import read_images, with_declared_volumes
-from omega.apps.plans.update import UpdateOptions, gather_app
-from omega.apps.record_store import DeploymentRecord
-from omega.apps.sealed import copies, definition, route
+from omega.apps import naming
+from omega.apps.node import url_probe
+from omega.apps.node.sealed import copies, definition, route
+from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import AppVersion
 from omega.core import units
+from omega.plans import endpoints
+from omega.plans.facts import read_images, with_declared_volumes
+from omega.plans.update import UpdateOptions, gather_app
 from rpiomega.actions import app_backups
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
@@ -148,7 +150,7 @@ def _publish(cluster: SshCluster, record: DeploymentRecord, version: AppVersion,
         raise Refused("other_routes", cause, f"use `rpiomega exec {name} SERVICE`, or a later backup")
     node_id = cluster.placement.node_id(record.node)
     cluster.call(cluster.manager, route.create, version.name, cluster.site.domain, node_id)
-    answers = cluster.query(cluster.manager, endpoints.request_all, urls, cluster.site.ingress, endpoints.URL_TIMEOUT)
+    answers = cluster.query(cluster.manager, url_probe.request_all, urls, cluster.site.ingress, endpoints.URL_TIMEOUT)
     live_hosts = cluster.swarm.apps[version.name].hosts
     for url, answer in answers.items():
         if not answer.ok:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator, Mapping
 
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.records.record_store import DeploymentRecord
 from rpiomega.apps.compose import OFF
 from rpiomega.site import Site
 

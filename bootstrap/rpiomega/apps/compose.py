@@ -20,7 +20,9 @@ import dotenv
 import dotenv.variables
 import yaml
 
-from omega.apps import mounts, record_store, replicas
+from omega.apps import mounts
+from omega.apps.node import replicas
+from omega.apps.records import record_store
 from omega.core import compose_file, process, service_data
 from rpiomega.apps import inputs
 from rpiomega.errors import BadInput

@@ -12,9 +12,9 @@ from typing import Any
 from urllib.parse import unquote
 
 from omega.apps import naming
-from omega.apps.file_access import AppFile, Owner
 from omega.apps.mounts import bound_directory, normalized
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.node.file_access import AppFile, Owner
+from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import AppVersion
 from omega.core.service_data import is_system_path, within
 from rpiomega.apps.app import place_in_folder

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.apps.naming import host_name
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.node.web_ports import ANY_PORT
+from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import WebPort
-from omega.apps.web_ports import ANY_PORT
 from omega.core import routes
 from omega.core.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS
 from rpiomega.apps import ingress

@@ -17,10 +17,11 @@ from typing import Any, NamedTuple
 
 from omega.apps import mounts, naming
 from omega.apps.mounts import Access, Mount
-from omega.apps.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
 from omega.apps.version import DEFAULT_CAPABILITIES, devices_of
-from omega.core import backup_disk, layout, routes, service_data
+from omega.core import layout, routes, service_data
 from omega.core.service_data import within
+from omega.repository import backup_disk
 from rpiomega.apps import ingress, node_ports
 from rpiomega.apps.compose import CLOCK_FILES, Project, all_labels, without_extensions
 from rpiomega.site import Site

@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from omega.apps import record_store, validation
+from omega.apps import validation
+from omega.apps.records import record_store
 from omega.core import compose_file, mask, routes
 from rpiomega.apps.compose import Project, mount_problem, without_extensions
 from rpiomega.errors import BadInput
@@ -36,7 +37,7 @@ SECRET_HASH_ROUNDS = 100_000  # a secret's name is not secret, so guessing the c
 
 @dataclass
 class Stack:
-    """A converted project. `omega.apps.record_store.DeploymentRecord` describes the first three fields."""
+    """A converted project. `omega.apps.records.record_store.DeploymentRecord` describes the first three fields."""
 
     compose: dict[str, Any] = field(repr=False)
     files: dict[str, str] = field(default_factory=dict, repr=False)

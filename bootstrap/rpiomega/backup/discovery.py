@@ -1,8 +1,8 @@
-"""Finds the newest generation of a node's repository on a target; see `omega.core.generations`."""
+"""Finds the newest generation of a node's repository on a target; see `omega.repository.generations`."""
 
 from __future__ import annotations
 
-from omega.core.generations import prefix
+from omega.repository.generations import prefix
 from rpiomega.backup.account import Account
 from rpiomega.errors import about_node
 from rpiomega.node.steps.backup_disk import ListDiskRepositories

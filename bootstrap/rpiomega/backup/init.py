@@ -2,7 +2,7 @@
 
 No key that leaves this machine can delete a file version: only the admin key has `deleteFiles` and `writeKeys`, and it
 is never stored. The command also deletes the keys of removed nodes, and replaces the keys that the master has recorded
-as exposed (see `omega.core.generations`). It is idempotent, and resumes an interrupted run.
+as exposed (see `omega.repository.generations`). It is idempotent, and resumes an interrupted run.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import generations
-from omega.core.generations import DELETED, EXPOSED, key_path
+from omega.repository import generations
+from omega.repository.generations import DELETED, EXPOSED, key_path
 from rpiomega.backup import bucket, phrase
 from rpiomega.backup.account import Account, format_key_file
 from rpiomega.backup.bucket import Bucket, BucketSpec

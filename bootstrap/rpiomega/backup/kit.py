@@ -12,11 +12,11 @@ from typing import Any
 
 import segno
 
-from omega.core import backup_disk, generations, recovery_kit
-from omega.core.backup_disk import DiskLocation
 from omega.core.errors import Failure
 from omega.core.git import query
 from omega.core.process import last_line
+from omega.repository import backup_disk, generations, recovery_kit
+from omega.repository.backup_disk import DiskLocation
 from rpiomega import __version__, paths
 from rpiomega.backup import phrase
 from rpiomega.errors import Refused

@@ -11,7 +11,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from omega.apps.stays import AppBackup
+from omega.apps.records.placement_history import AppBackup
 from omega.core import rfc3339
 from rpiomega.health.finding import Finding
 from rpiomega.health.status.cells import backup_cells

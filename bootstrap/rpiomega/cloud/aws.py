@@ -22,7 +22,7 @@ from botocore import exceptions
 from botocore.config import Config
 from botocore.parsers import ResponseParserError
 
-from omega.core import wireguard
+from omega.network import wireguard
 from rpiomega.cloud import common
 from rpiomega.cloud.driver import CloudError, Driver, Instance, InstanceSpec, Offer
 from rpiomega.site.remote import Cloud

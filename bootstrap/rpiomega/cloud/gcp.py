@@ -29,7 +29,7 @@ from google.api_core import exceptions
 from google.auth import exceptions as auth_exceptions
 from google.protobuf.json_format import ParseError
 
-from omega.core import wireguard
+from omega.network import wireguard
 from rpiomega.cloud import common
 from rpiomega.cloud.driver import CloudError, Driver, Instance, InstanceSpec, Offer
 from rpiomega.site.remote import Cloud

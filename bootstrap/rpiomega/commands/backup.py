@@ -11,8 +11,8 @@ from typing import Any
 
 import click
 
-from omega.core.backup_disk import DiskLocation
 from omega.core.errors import Failure
+from omega.repository.backup_disk import DiskLocation
 from rpiomega.actions import app_backups, backup_disk, master_archive, retired_repositories
 from rpiomega.actions import backup as backups
 from rpiomega.actions import kit as kits

@@ -7,7 +7,7 @@ from typing import TextIO
 
 import click
 
-from omega.core.lego import PROVIDERS_URL, Credentials
+from omega.names.lego import PROVIDERS_URL, Credentials
 from rpiomega.actions.certificate import CertificateSetup
 from rpiomega.commands import options
 from rpiomega.errors import BadInput

@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
-from omega.apps.plans.rollback import RollbackRequest
-from omega.apps.plans.update import UpdateOptions
 from omega.core import rfc3339
+from omega.plans.rollback import RollbackRequest
+from omega.plans.update import UpdateOptions
 from rpiomega.actions.deploy import lifecycle, run
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.apps import compose

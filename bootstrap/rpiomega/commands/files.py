@@ -8,7 +8,7 @@ import sys
 import click
 import yaml
 
-from omega.apps.file_access import Owner
+from omega.apps.node.file_access import Owner
 from omega.core.file_stream import CopySummary
 from rpiomega.actions import app_files
 from rpiomega.apps.locations import AppPath, parse_owner

@@ -25,8 +25,8 @@ from typing import Any, TypeVar
 import click
 from click.shell_completion import CompletionItem
 
-from omega.core.backup_disk import DiskLocation
 from omega.core.errors import Failure
+from omega.repository.backup_disk import DiskLocation
 from rpiomega.remote.session import Session
 from rpiomega.site import selection
 

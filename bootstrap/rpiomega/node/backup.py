@@ -12,10 +12,11 @@ import time
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.core import disk_health, files, generations, layout
-from omega.core.backup_state import StateFile, invalid_keys
-from omega.core.disk_health import DiskHealth
+from omega.core import files, layout
 from omega.core.schema import Keys, Timestamp
+from omega.repository import disk_health, generations
+from omega.repository.backup_state import StateFile, invalid_keys
+from omega.repository.disk_health import DiskHealth
 from rpiomega.node import backup_kit, mark
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError

@@ -1,12 +1,12 @@
-"""Wraps `omega.core.recovery_kit` for a board, raising StepError."""
+"""Wraps `omega.repository.recovery_kit` for a board, raising StepError."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from omega.core import recovery_kit
 from omega.core.errors import Failure
-from omega.core.recovery_kit import FIELDS, FOLDER, digest, key_file
+from omega.repository import recovery_kit
+from omega.repository.recovery_kit import FIELDS, FOLDER, digest, key_file
 from rpiomega.node.errors import StepError
 from rpiomega.node.mark import of_board
 

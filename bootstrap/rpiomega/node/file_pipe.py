@@ -1,4 +1,4 @@
-"""Reads or writes an app's files (`omega.apps.file_access`) on the standard streams of an SSH connection."""
+"""Reads or writes an app's files (`omega.apps.node.file_access`) on the standard streams of an SSH connection."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import sys
 from dataclasses import asdict, dataclass
 from typing import IO, Any, Optional
 
-from omega.apps import file_access
-from omega.apps.file_access import AppFile, WriteOptions
+from omega.apps.node import file_access
+from omega.apps.node.file_access import AppFile, WriteOptions
 from omega.core import schema
 from omega.core.errors import Failure
 

@@ -1,4 +1,4 @@
-"""Runs one end of a copy (`omega.apps.transfer.rsync`) on the standard input and output of an SSH connection."""
+"""Runs one end of a copy (`omega.apps.node.transfer.rsync`) on the standard input and output of an SSH connection."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 import sys
 from typing import Any
 
-from omega.apps.transfer import rsync
+from omega.apps.node.transfer import rsync
 from omega.core import schema
 from omega.core.errors import Failure
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import rpiomega
 from omega.core.git import GitFailed, run
-from omega.core.releases import SNAPSHOT_AUTHOR
+from omega.formula.releases import SNAPSHOT_AUTHOR
 from rpiomega import paths
 from rpiomega.errors import NodeError
 from rpiomega.revision import files, is_checkout

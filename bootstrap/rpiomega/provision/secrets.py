@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from omega.core import generations, layout
+from omega.core import layout
+from omega.repository import generations
 from rpiomega.errors import Refused
 from rpiomega.node.steps.membership import Membership
 from rpiomega.remote.session import Session

@@ -6,8 +6,8 @@ import socket
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from omega.core import wireguard
-from omega.core.wireguard import Peer
+from omega.network import wireguard
+from omega.network.wireguard import Peer
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.tunnel import ProbeTunnel, RecordPeers, Tunnel, TunnelKey
 from rpiomega.remote import reach, ssh_config

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from omega.core import files as core_files
-from omega.core import image_archive
+from omega.docker import image_archive
 from rpiomega.backup import phrase
 from rpiomega.errors import NodeError
 from rpiomega.node.salt_onedir import Repository

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import functools
 import json
+import re
 import shlex
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 import omega
@@ -27,6 +28,9 @@ from rpiomega.remote import boundary
 from rpiomega.remote.boundary import Event
 from rpiomega.remote.ssh import COMMAND_TIMEOUT, Remote, SshError, classify
 
+# The agent has all of these, because `omega.core.rpc` imports a function's module by its name.
+SHARED_PACKAGES = ("omega/core/", "omega/repository/", "omega/apps/")
+OMEGA_IMPORT = re.compile(r"^ *from (omega[\w.]*) import (\([^)]*\)|.*)", re.MULTILINE)
 # Exit codes of the launcher, for errors before Python runs on the board.
 NO_SUDO, NO_PYTHON, NO_SPACE = 91, 92, 93
 # `launcher` prepends the uppercase variables. sudo clears the environment, so `env` sets it again.
@@ -79,14 +83,29 @@ def launcher(install: bool) -> str:
 
 @functools.cache
 def _sources() -> package.Files:
-    """Return the agent's files: `rpiomega.node`, and the packages that the rules in setup.cfg let it import."""
+    """Return the agent's files: `rpiomega.node`, the SHARED_PACKAGES, and the modules of `omega` that these import."""
     workstation = Path(rpiomega.__file__).parent
-    formula = Path(omega.__file__).parent
-    files = {"__main__.py": (workstation / "node" / "__main__.py").read_bytes()}
-    for root, folder in ((workstation, "node"), (formula, "core"), (formula, "apps")):
-        files[f"{root.name}/__init__.py"] = (root / "__init__.py").read_bytes()
-        files |= package.read_tree(root / folder, f"{root.name}/{folder}/", (".py",))
-    return files
+    formula = package.read_tree(Path(omega.__file__).parent, "omega/", (".py",))
+    files = package.read_tree(workstation / "node", "rpiomega/node/", (".py",))
+    files["__main__.py"] = files["rpiomega/node/__main__.py"]
+    files["rpiomega/__init__.py"] = (workstation / "__init__.py").read_bytes()
+    files |= {name: source for name, source in formula.items() if name.startswith(SHARED_PACKAGES)}
+    unread = list(files.values())
+    while unread:
+        for name in _imported_files(unread.pop()):
+            if name in formula and name not in files:
+                files[name] = formula[name]
+                unread.append(formula[name])
+    return dict(sorted(files.items()))
+
+
+def _imported_files(source: bytes) -> Iterator[str]:
+    """Yield the files that a module's imports from `omega` may load. Parsing the module would delay each command."""
+    for module, names in OMEGA_IMPORT.findall(source.decode()):
+        path = PurePosixPath(*module.split("."))
+        for imported in [path, *path.parents, *(path / name for name in re.findall(r"\w+", names))]:
+            yield f"{imported}.py"
+            yield f"{imported}/__init__.py"
 
 
 @functools.cache

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from typing import IO, Any, cast
 
-from omega.apps.file_access import AppFile, WriteOptions
+from omega.apps.node.file_access import AppFile, WriteOptions
 from omega.core import file_stream
 from omega.core.file_stream import CopyError, CopySummary
 from rpiomega.errors import Refused, about_node

@@ -9,7 +9,7 @@ import threading
 from dataclasses import asdict
 from typing import cast
 
-from omega.apps.transfer.rsync import CopyPass
+from omega.apps.node.transfer.rsync import CopyPass
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.pipe import STARTED
 from rpiomega.node.steps.call import RETRY_HINT

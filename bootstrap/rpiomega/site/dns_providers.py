@@ -7,7 +7,7 @@ import re
 
 from dotenv.parser import parse_stream
 
-from omega.core.lego import PROVIDERS_URL, Credentials
+from omega.names.lego import PROVIDERS_URL, Credentials
 from rpiomega.errors import BadInput
 
 # From lego's providers/dns/CODE/CODE.toml. Its other providers work too, with a file of variables.

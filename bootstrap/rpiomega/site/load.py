@@ -11,7 +11,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from omega.core import mask
-from omega.core.wireguard import tunnel_address
+from omega.network.wireguard import tunnel_address
 from rpiomega.site import checks
 from rpiomega.site.describe import describe
 from rpiomega.site.document import TOP, Document

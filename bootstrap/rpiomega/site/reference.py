@@ -19,7 +19,7 @@ from typing import Any
 
 import yaml
 
-from omega.core import address_ranges
+from omega.network import address_ranges
 from rpiomega.site.describe import describe
 from rpiomega.site.schema import Site
 

@@ -9,13 +9,15 @@ from collections.abc import Mapping
 
 from pydantic import Field, PrivateAttr
 
-from omega.core import address_ranges, quorum, silence
+from omega.core import quorum
+from omega.monitoring import silence
+from omega.network import address_ranges
 from rpiomega.roles import Roles
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, Node, System, Users
 from rpiomega.site.firewall import Firewall
 from rpiomega.site.ingress import Ingress
-from rpiomega.site.maintenance import Cache, Journal, Replication, Time, Updates, Upgrades
+from rpiomega.site.maintenance import Cache, JournalSection, Replication, Time, Updates, Upgrades
 from rpiomega.site.monitoring import Monitoring
 from rpiomega.site.remote import Cloud, Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
@@ -50,7 +52,7 @@ class Site(Section, Roles[Node]):
     updates: Updates = Updates()
     upgrades: Upgrades = Upgrades()
     time: Time = Time()
-    journal: Journal = Journal()
+    journal: JournalSection = JournalSection()
     _entries: dict[str, Node] = PrivateAttr({})
 
     def with_instances(self, hosts: Mapping[str, str]) -> Site:

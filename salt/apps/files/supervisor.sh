@@ -9,7 +9,7 @@ set -u
 app=$1
 self=$(cat /proc/sys/kernel/random/uuid)
 owner=/host/run/rpiomega/apps/$app/supervisor
-program="chroot /host python3 -I /usr/local/lib/rpiomega/omega/run.py omega.apps.supervisor"
+program="chroot /host python3 -I /usr/local/lib/rpiomega/omega/run.py omega.apps.node.supervisor"
 
 stop() {
     # Swarm starts a new supervisor before it ends the old one, which then leaves the app alone.

@@ -8,8 +8,9 @@ import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
-from omega.core import plain_yaml, process
+from omega.core import process
 from omega.core.mask import HIDDEN
+from omega.site import plain_yaml
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.stack import check, hints
 from omega.swarm.stack.files import Compose, Files

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from omega.apps import record_store
+from omega.apps.records import record_store
 from omega.core import constraints, dockerd, remote_placement, service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, LABEL, SHARED, Data
 from omega.site import nodes as site_nodes

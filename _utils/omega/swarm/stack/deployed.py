@@ -19,8 +19,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import record_store
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.records import record_store
+from omega.apps.records.record_store import DeploymentRecord
 from omega.core import built_images, job, process, routes, service_data
 from omega.core.dockerd import STACK_NAME
 from omega.core.errors import Failure

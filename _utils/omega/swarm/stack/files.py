@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Union
 
-from omega.apps import record_store
+from omega.apps.records import record_store
 from omega.core import compose_file
 from omega.core.files import private
 from omega.swarm.api import SwarmError

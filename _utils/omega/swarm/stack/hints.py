@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from omega.core import built_images, registry_errors
+from omega.apps.node.images import registry_errors
+from omega.core import built_images
 from omega.core.mask import HIDDEN
 
 # Docker 26 and later print these lines in every deployment.

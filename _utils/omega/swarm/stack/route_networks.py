@@ -11,9 +11,9 @@ import contextlib
 from collections.abc import Container, Iterable
 from typing import Any
 
-from omega.core import overlay_mtu
 from omega.core.dockerd import STACK_NAME
 from omega.core.routes import INGRESS_STACK, STACK_NETWORK_PREFIX
+from omega.swarm import overlay_mtu
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.stack.routing import SERVICE
 

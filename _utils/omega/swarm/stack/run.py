@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from omega.consul import lock as consul_lock
-from omega.core import dockerd, job, overlay_mtu, routes, swarm_conflicts
+from omega.core import dockerd, job, routes, swarm_conflicts
 from omega.core.constraints import constraints_of
 from omega.core.dockerd import STACK_NAME
 from omega.core.errors import line
 from omega.core.polling import InProgress, NotYet, TimedOut, until
 from omega.site import nodes as site_nodes
-from omega.swarm import confinement, maintenance, network_mtu
+from omega.swarm import confinement, maintenance, network_mtu, overlay_mtu
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.data_labels import Peers
 from omega.swarm.record import PREFIX, Store

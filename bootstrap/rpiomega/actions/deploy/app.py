@@ -1,4 +1,4 @@
-"""Gathers the facts for `omega.apps.plans.deploy`: the app's node, the digests of its images, and its routes."""
+"""Gathers the facts for `omega.plans.deploy`: the app's node, the digests of its images, and its routes."""
 
 from __future__ import annotations
 
@@ -7,13 +7,18 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.apps import memory, preflight
-from omega.apps.address import claims
-from omega.apps.images import ImageFacts
-from omega.apps.in_progress import DeploymentProgress
+from omega.apps import memory
 from omega.apps.memory import MemoryDemand
-from omega.apps.plans.deploy import DeployFacts, best_node, candidate_nodes, plan_deploy, with_proposal, with_removed
-from omega.apps.plans.facts import (
+from omega.apps.node import preflight
+from omega.apps.node.address import claims
+from omega.apps.node.images.images import ImageFacts
+from omega.apps.node.preflight import NodeReport
+from omega.apps.records.in_progress import DeploymentProgress
+from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.version import ONCE
+from omega.core import image_names, units
+from omega.plans.deploy import DeployFacts, best_node, candidate_nodes, plan_deploy, with_proposal, with_removed
+from omega.plans.facts import (
     ResolvedImages,
     manager_logins,
     read_images,
@@ -21,10 +26,6 @@ from omega.apps.plans.facts import (
     with_declared_volumes,
     without_rejected,
 )
-from omega.apps.preflight import NodeReport
-from omega.apps.record_store import DeploymentRecord
-from omega.apps.version import ONCE
-from omega.core import image_names, units
 from rpiomega.actions import replication
 from rpiomega.actions.build import Builds
 from rpiomega.actions.deploy import pins, records

@@ -1,4 +1,4 @@
-"""The workstation's `Cluster`: it runs the plans of `omega.apps.plans` over SSH."""
+"""The workstation's `Cluster`: it runs the plans of `omega.plans` over SSH."""
 
 from __future__ import annotations
 
@@ -11,19 +11,20 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-from omega.apps import history, naming, record_store, rpc
-from omega.apps.cluster import Cluster, SiteFacts, decode_answer
-from omega.apps.endpoints import Endpoints
-from omega.apps.placement import Placement
-from omega.apps.plans.base import Plan
-from omega.apps.plans.deploy import ReportBackup
-from omega.apps.plans.operations import not_deployed
-from omega.apps.record_store import DeploymentRecord
-from omega.apps.replicas import Replicas
-from omega.apps.stays import AppBackup
-from omega.apps.transfer.rsync import RECEIVE, SEND, CopyPass
-from omega.core import layout, process
+from omega.apps import naming
+from omega.apps.node.placement import Placement
+from omega.apps.node.replicas import Replicas
+from omega.apps.node.transfer.rsync import RECEIVE, SEND, CopyPass
+from omega.apps.records import history, record_store
+from omega.apps.records.placement_history import AppBackup
+from omega.apps.records.record_store import DeploymentRecord
+from omega.core import layout, process, rpc
 from omega.core.service_data import BIND
+from omega.plans.base import Plan
+from omega.plans.cluster import Cluster, SiteFacts, decode_answer
+from omega.plans.deploy import ReportBackup
+from omega.plans.endpoints import Endpoints
+from omega.plans.operations import not_deployed
 from rpiomega.actions import app_backups, backup
 from rpiomega.actions import restore as node_restore
 from rpiomega.actions.build import stream
@@ -200,10 +201,10 @@ class SshCluster(Cluster):
     def read_earlier_record(self, app: str, version_id: str) -> DeploymentRecord | None:
         return self.query(self.session.site.master.name, record_store.read_earlier, layout.SECRETS, app, version_id)
 
-    def read_history(self, app: str) -> list[history.Entry]:
+    def read_history(self, app: str) -> list[history.HistoryEntry]:
         return self.query(self.session.site.master.name, history.read, layout.SECRETS, app)
 
-    def add_to_history(self, app: str, entry: history.Entry, current: str) -> None:
+    def add_to_history(self, app: str, entry: history.HistoryEntry, current: str) -> None:
         self.call(self.session.site.master.name, history.append, layout.SECRETS, app, entry, current)
 
     @contextlib.contextmanager

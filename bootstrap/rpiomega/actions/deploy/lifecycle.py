@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from omega.apps import naming, storage
-from omega.apps.plans import move as move_plan
-from omega.apps.plans.move_replica import plan_replica_move
-from omega.apps.plans.operations import STILL_STARTING
-from omega.apps.plans.remove import RemovalFacts, plan_removal
-from omega.apps.plans.rollback import ListedVersion, RollbackRequest, gather_rollback, plan_rollback, read_versions
-from omega.apps.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
+from omega.apps import naming
+from omega.apps.node import storage
 from omega.core.errors import Failure
+from omega.plans import move as move_plan
+from omega.plans.move_replica import plan_replica_move
+from omega.plans.operations import STILL_STARTING
+from omega.plans.remove import RemovalFacts, plan_removal
+from omega.plans.rollback import ListedVersion, RollbackRequest, gather_rollback, plan_rollback, read_versions
+from omega.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
 from rpiomega.actions.build import collect_images
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster

@@ -1,7 +1,8 @@
 """
 The lock of an app or stack on the master, which keeps two commands apart, also those of two workstations.
 
-A shell holds it for as long as it receives lines over SSH. `omega.apps.in_progress` reads those that are not empty.
+A shell holds it for as long as it receives lines over SSH. `omega.apps.records.in_progress` reads those that are not
+empty.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ import threading
 from collections.abc import Iterator
 from dataclasses import asdict
 
-from omega.apps import in_progress
-from omega.apps.in_progress import DeploymentProgress
+from omega.apps.records import in_progress
+from omega.apps.records.in_progress import DeploymentProgress
 from omega.core.polling import until
 from omega.core.process import last_line
 from rpiomega.actions.managers import connect_master

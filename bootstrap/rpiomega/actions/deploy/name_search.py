@@ -8,10 +8,10 @@ from dataclasses import dataclass, replace
 
 import click
 
-from omega.apps import web_ports
-from omega.apps.cluster import Cluster
-from omega.apps.record_store import DeploymentRecord
+from omega.apps.node import web_ports
+from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import Forward, WebPort
+from omega.plans.cluster import Cluster
 from rpiomega.apps import names
 from rpiomega.apps.compose import Project
 from rpiomega.apps.names import INGRESS_PORTS, NONE, Candidate, NamePlan
@@ -37,7 +37,7 @@ class _Choice:
 
 @dataclass(frozen=True)
 class PortSearch:
-    """The workstation's `omega.apps.plans.operations.NameSearch`.
+    """The workstation's `omega.plans.operations.NameSearch`.
 
     :param with_routes: returns a record with the routes of a project
     :param yes: ask nothing, and take the defaults

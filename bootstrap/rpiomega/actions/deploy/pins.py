@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from omega.apps.cluster import Cluster
-from omega.apps.plans.facts import ResolvedImages, resolve_images
+from omega.plans.cluster import Cluster
+from omega.plans.facts import ResolvedImages, resolve_images
 from rpiomega.actions.build import Builds, always_pulls
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from omega.apps import naming, record_store
-from omega.apps.record_store import DeploymentRecord
-from omega.apps.rpc import Request
+from omega.apps import naming
+from omega.apps.records import record_store
+from omega.apps.records.record_store import DeploymentRecord
 from omega.core import layout, routes
+from omega.core.rpc import Request
 from rpiomega.actions.managers import connect_manager, connect_master
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.steps.apps import ChangeApps

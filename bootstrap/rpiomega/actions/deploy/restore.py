@@ -6,13 +6,15 @@ import posixpath
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
-from omega.apps import journal, naming, record_store, stays
-from omega.apps.plans.restore import RestoreFacts, choose_node, plan_restore
-from omega.apps.record_store import DeploymentRecord
-from omega.apps.stays import AppBackup
+from omega.apps import naming
+from omega.apps.node import journal
+from omega.apps.records import placement_history, record_store
+from omega.apps.records.placement_history import AppBackup
+from omega.apps.records.record_store import DeploymentRecord
 from omega.core import layout, rfc3339
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, within
+from omega.plans.restore import RestoreFacts, choose_node, plan_restore
 from rpiomega.actions import app_backups
 from rpiomega.actions.app_files import DeployedApp
 from rpiomega.actions.deploy import records
@@ -89,8 +91,11 @@ def select_file_backup(app: DeployedApp, request: RestoreRequest) -> RestoreRequ
     path = posixpath.normpath(posixpath.join(folders.get(request.name, request.name), request.path))
     if not any(within(path, root) for root in version.data_roots()):
         return request  # such as a read-only host path, which belongs to the node
-    stays_path = record_store.stays_path(layout.SECRETS, version.name)
-    if all(stay.node == app.node for stay in app.cluster.query(session.site.master.name, stays.read, stays_path)):
+    placement_history_path = record_store.placement_history_path(layout.SECRETS, version.name)
+    if all(
+        assignment.node == app.node
+        for assignment in app.cluster.query(session.site.master.name, placement_history.read, placement_history_path)
+    ):
         return request
 
     backup = app_backups.find(session, version.name, request.at)

@@ -6,12 +6,12 @@ import os
 import time
 from dataclasses import replace
 
-from omega.apps.images import successors
-from omega.apps.plans.attempt import data_path_questions
-from omega.apps.plans.base import Plan
-from omega.apps.plans.facts import read_stack_images
-from omega.apps.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.node.images.images import successors
+from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
 from omega.core import image_names, routes
+from omega.plans.attempt import data_path_questions
+from omega.plans.base import Plan
+from omega.plans.facts import read_stack_images
 from rpiomega.actions.build import Builds, always_pulls
 from rpiomega.actions.deploy import app, lock, pins, records
 from rpiomega.actions.deploy.app import DeployRequest

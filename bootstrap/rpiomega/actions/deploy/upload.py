@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from omega.apps.preflight import NodeReport
+from omega.apps.node.preflight import NodeReport
 from omega.core import units
 from rpiomega.actions.deploy.consent import agrees
 from rpiomega.apps.app import LARGE_UPLOAD, Conversion, require_readable

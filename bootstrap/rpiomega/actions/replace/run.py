@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core.backup_disk import DiskLocation
 from omega.core.polling import until
 from omega.core.service_data import within
+from omega.repository.backup_disk import DiskLocation
 from rpiomega.actions import master_archive, replication, states
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
 from rpiomega.actions.backup_access import OLD_MASTER_NOTE, KeyRevocation

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field, replace
 
-from omega.apps import replicas
+from omega.apps.node import replicas
 from omega.apps.state import AppState
 from omega.core import routes
 from omega.core.service_data import ANONYMOUS

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from omega.apps import replicas
+from omega.apps.node import replicas
 from omega.core import files, layout
 
 

@@ -16,17 +16,17 @@ SAME_OCCASION, SAME_POWER_CUT = 3600, 120
 
 
 @dataclass(frozen=True)
-class Entry:
+class TimelineEntry:
     """An event, and the nodes that had it."""
 
     event: Event
     nodes: list[str]
 
 
-def entries(snapshot: Snapshot) -> list[Entry]:
+def entries(snapshot: Snapshot) -> list[TimelineEntry]:
     """Return the entries of the last DAYS days, the newest first."""
     now = snapshot.cluster.now
-    result = list[Entry]()
+    result = list[TimelineEntry]()
     recent = [item for item in _events(snapshot) if -SAME_OCCASION < now - item[1].time < DAYS * 86400]
     for node, event in sorted(recent, key=lambda item: -item[1].time):
         same = next((entry for entry in reversed(result) if entry.event.text == event.text), None)
@@ -37,7 +37,7 @@ def entries(snapshot: Snapshot) -> list[Entry]:
                 continue
             if is_boot:  # it is both in the node's record and in its uptime
                 continue
-        result.append(Entry(event, [node]))
+        result.append(TimelineEntry(event, [node]))
     return result[:MAX_ENTRIES]
 
 

@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from omega.core.backup_state import backup_failed, drill_failed
 from omega.core.errors import steps
+from omega.repository.backup_state import backup_failed, drill_failed
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import age

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from omega.core import backup_disk
-from omega.core.backup_state import missed_disk
-from omega.core.disk_health import DiskHealth
 from omega.core.units import size
+from omega.repository import backup_disk
+from omega.repository.backup_state import missed_disk
+from omega.repository.disk_health import DiskHealth
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node.backup import BackupState
 

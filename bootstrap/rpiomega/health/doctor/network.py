@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 
-from omega.core import wireguard
+from omega.network import wireguard
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.steps.doctor import BoardFacts

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omega.core import wireguard
+from omega.network import wireguard
 from rpiomega.health.finding import Finding
 from rpiomega.health.status.view import ClusterView
 

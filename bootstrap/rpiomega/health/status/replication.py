@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from omega.apps import replicas
-from omega.apps.replicas import Loss, PoolState, ReplicaState
+from omega.apps.node import replicas
+from omega.apps.node.replicas import Loss, PoolState, ReplicaState
 from omega.core import layout
 from rpiomega.health.finding import Finding
 from rpiomega.health.status.view import ClusterView

@@ -20,7 +20,7 @@ from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Published
 from rpiomega.node.steps.services import Service
 
 if TYPE_CHECKING:
-    from omega.core.acme import CertificateRecord
+    from omega.names.acme import CertificateRecord
     from rpiomega.cloud.driver import CloudError, Instance
     from rpiomega.health.site_outline import AnySite
 

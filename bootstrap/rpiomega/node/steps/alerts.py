@@ -9,8 +9,9 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import local_api, prometheus, silence
+from omega.core import local_api
 from omega.core.schema import Name
+from omega.monitoring import prometheus, silence
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Action, Step
@@ -87,7 +88,7 @@ class AwaitSamples(Step[None]):
 
 @dataclass
 class SilenceAlerts(Action[None]):
-    """Runs `omega.core.silence.command` for some nodes."""
+    """Runs `omega.monitoring.silence.command` for some nodes."""
 
     step_name = "silence_alerts"
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from omega.apps import control, inspection, replicas, rpc
-from omega.apps.sealed import copies
+from omega.apps.node import control, inspection, replicas
+from omega.apps.node.sealed import copies
 from omega.apps.state import AppState
+from omega.core import rpc
 from omega.core.errors import Cancelled
 from omega.core.schema import Name
 from rpiomega.node.board import Board
@@ -16,7 +17,7 @@ from rpiomega.node.step import Action, Step
 
 @dataclass
 class QueryApps(Step[Any]):
-    """Runs a request that changes nothing. Validate its result with `omega.apps.cluster.decode_answer`."""
+    """Runs a request that changes nothing. Validate its result with `omega.plans.cluster.decode_answer`."""
 
     step_name = "query_apps"
 

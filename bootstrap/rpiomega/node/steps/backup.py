@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from omega.core.backup_state import JobResult
+from omega.repository.backup_state import JobResult
 from rpiomega.node import backup
 from rpiomega.node.backup import BackupState
 from rpiomega.node.board import Board

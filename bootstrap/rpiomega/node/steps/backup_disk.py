@@ -6,7 +6,8 @@ import os
 import secrets
 from dataclasses import dataclass, field
 
-from omega.core import backup_disk, files
+from omega.core import files
+from omega.repository import backup_disk
 from rpiomega.node.backup_kit import FOLDER
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Action, Diff, Step

@@ -12,7 +12,7 @@ from typing import Any
 from omega.core import files as core_files
 from omega.core import layout
 from omega.core.errors import Failure
-from omega.core.generations import GenerationRecord
+from omega.repository.generations import GenerationRecord
 from rpiomega.node import backup_kit, files
 from rpiomega.node.backup_kit import FOLDER
 from rpiomega.node.errors import StepError

@@ -7,9 +7,10 @@ import ssl
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core import acme, layout
-from omega.core.acme import CertificateRecord
-from omega.core.lego import AcmeSettings, Credentials
+from omega.core import layout
+from omega.names import acme
+from omega.names.acme import CertificateRecord
+from omega.names.lego import AcmeSettings, Credentials
 from rpiomega.node.step import Action, Step
 
 HTTPS_PORT = 443
@@ -19,7 +20,7 @@ RELOAD_TIMEOUT = 60  # seconds for Traefik to load a new certificate
 
 @dataclass
 class RequestCertificate(Action[CertificateRecord]):
-    """Runs `omega.core.acme.ensure`. A step's fields travel on SSH's standard input, and are never logged."""
+    """Runs `omega.names.acme.ensure`. A step's fields travel on SSH's standard input, and are never logged."""
 
     step_name = "certificate"
 

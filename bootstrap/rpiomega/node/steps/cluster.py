@@ -11,14 +11,14 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.apps import crashes, inspection, replicas, runtime
-from omega.apps.crashes import Crashes
 from omega.apps.naming import APP_LABEL
+from omega.apps.node import crashes, inspection, replicas, runtime
+from omega.apps.node.crashes import Crashes
 from omega.apps.state import AppState
-from omega.apps.unattended import journal
-from omega.apps.unattended.notices import Notice
 from omega.core import dockerd, events, layout, mounts, remote_placement, service_data
 from omega.core.schema import Keys, Name
+from omega.master.unattended import journal
+from omega.master.unattended.notices import Notice
 from rpiomega.node import api, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage

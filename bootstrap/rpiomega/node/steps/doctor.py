@@ -6,11 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
-from omega.apps import needs
-from omega.apps.needs import Fault
-from omega.core import overlay_mtu
-from omega.core.overlay_mtu import OversizedNetwork
+from omega.apps.node import requirements
+from omega.apps.node.requirements import Fault
 from omega.core.schema import Ipv4Address, Keys, Name
+from omega.swarm import overlay_mtu
+from omega.swarm.overlay_mtu import OversizedNetwork
 from rpiomega.node import api, salt_config
 from rpiomega.node.doctor import firewall, identity, ports, storage, system
 from rpiomega.node.doctor.firewall import FirewallFacts
@@ -88,7 +88,7 @@ class Examine(Step[BoardFacts]):
             conflicting_software=system.conflicting_software(board),
             unsafe_master_settings=salt_config.unsafe_master_settings(board),
             oversized_networks=self._oversized_networks(),
-            app_faults=needs.faults() if board.live else {},
+            app_faults=requirements.faults() if board.live else {},
         )
 
     def _oversized_networks(self) -> list[OversizedNetwork]:

@@ -8,8 +8,9 @@ import shutil
 from dataclasses import dataclass, field
 
 from omega.core import files as core_files
-from omega.core import layout, releases, served
+from omega.core import layout
 from omega.core.git import PGP, FormulaError, GitFailed, check_signature
+from omega.formula import releases, served
 from rpiomega.node import apt, files, service
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, FileStep

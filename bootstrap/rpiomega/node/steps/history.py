@@ -7,8 +7,8 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from omega.core import prometheus
 from omega.core.schema import Name, Timestamp
+from omega.monitoring import prometheus
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Step
 

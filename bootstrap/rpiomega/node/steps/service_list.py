@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.apps import in_progress, naming, record_store
-from omega.apps.in_progress import DeploymentProgress
-from omega.apps.placement import NodeDetails
+from omega.apps import naming
+from omega.apps.node.placement import NodeDetails
+from omega.apps.records import in_progress, record_store
+from omega.apps.records.in_progress import DeploymentProgress
 from omega.core import layout, routes
 from omega.core.schema import Name
 from rpiomega.node import api

@@ -1,4 +1,4 @@
-"""Sets up and probes the tunnel to the remote nodes; see `omega.core.wireguard`."""
+"""Sets up and probes the tunnel to the remote nodes; see `omega.network.wireguard`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Annotated
 
-from omega.core import layout, wireguard
+from omega.core import layout
 from omega.core.schema import Ipv4Address, Matches
-from omega.core.wireguard import Peer
+from omega.network import wireguard
+from omega.network.wireguard import Peer
 from rpiomega.node import apt
 from rpiomega.node.doctor import identity
 from rpiomega.node.errors import StepError
@@ -93,7 +94,7 @@ class RecordPeers(Step[dict[str, Peer]]):
 
 @dataclass
 class Tunnel(Step[None]):
-    """Brings the tunnel up. `config`: the result of `omega.core.wireguard.render`."""
+    """Brings the tunnel up. `config`: the result of `omega.network.wireguard.render`."""
 
     step_name = "tunnel"
 

@@ -8,9 +8,10 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.apps import needs
-from omega.core import backup_disk, mounts, remount
+from omega.apps.node import remount, requirements
+from omega.core import mounts
 from omega.core.service_data import within
+from omega.repository import backup_disk
 from rpiomega.node import api
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
@@ -42,9 +43,9 @@ class UsbDisk:
     """The largest partition of a disk, or the whole disk if it has none.
 
     :param size: in bytes
-    :param file_system: as blkid(8) names it; "" if there is none, or if the disk has an `obstacle`
+    :param file_system: as blkid(8) names it; "" if there is none, or if the disk has an `blocker`
     :param desktop_mounts: where the desktop has mounted the disk's partitions
-    :param obstacle: why the disk cannot be taken, such as ``it holds the system``; "" if it can
+    :param blocker: why the disk cannot be taken, such as ``it holds the system``; "" if it can
     """
 
     device: str
@@ -53,7 +54,7 @@ class UsbDisk:
     file_system: str = ""
     uuid: str = ""
     desktop_mounts: tuple[str, ...] = ()
-    obstacle: str = ""
+    blocker: str = ""
 
 
 def parse_disks(devices: list[dict[str, Any]], fstab: Collection[str]) -> list[UsbDisk]:
@@ -70,7 +71,7 @@ def parse_disks(devices: list[dict[str, Any]], fstab: Collection[str]) -> list[U
         other_mounts = [point for point in points if point not in (MOUNT_POINT, *desktop_mounts)]
         largest = max(disk.get("children") or [disk], key=lambda partition: partition["size"])
         found = UsbDisk(largest["name"], (disk["model"] or "").strip(), largest["size"] or 0)
-        disks.append(replace(found, desktop_mounts=desktop_mounts, obstacle=_obstacle(disk, other_mounts)))
+        disks.append(replace(found, desktop_mounts=desktop_mounts, blocker=_blocker(disk, other_mounts)))
     return disks
 
 
@@ -81,7 +82,7 @@ def _mount_points(device: dict[str, Any]) -> list[str]:
     return points
 
 
-def _obstacle(disk: dict[str, Any], mount_points: list[str]) -> str:
+def _blocker(disk: dict[str, Any], mount_points: list[str]) -> str:
     if _SYSTEM_MOUNTS.intersection(mount_points):
         return "it holds the system"
     if "[SWAP]" in mount_points:
@@ -108,17 +109,17 @@ class ListUsbDisks(Step[list[UsbDisk]]):
         return [self._examine(disk) for disk in parse_disks(devices, mounts.fstab(self.board.path(FSTAB)))]
 
     def _examine(self, disk: UsbDisk) -> UsbDisk:
-        if disk.obstacle:
+        if disk.blocker:
             return disk
         for point in disk.desktop_mounts:
             if user := self._user_of(point):
-                return replace(disk, obstacle=f"{user} uses it at {point}")
+                return replace(disk, blocker=f"{user} uses it at {point}")
         return self._probe(disk)
 
     def _user_of(self, point: str) -> str:
         """Return an app or container that would lose its files with a mount, or "". umount does not notice them."""
-        for app in needs.registered_apps():
-            if any(need.path == point for need in needs.registered(app)):
+        for app in requirements.registered_apps():
+            if any(requirement.path == point for requirement in requirements.registered(app)):
                 return f"the app {app}"
         containers, error = api.docker(self.board, "/containers/json?all=true")
         if error and self.board.exists(api.DOCKER):

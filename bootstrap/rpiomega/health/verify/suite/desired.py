@@ -4,7 +4,7 @@ import pathlib
 
 import yaml
 
-from omega.core import address_ranges
+from omega.network import address_ranges
 from rpiomega import paths
 
 DEFAULTS = paths.FORMULA / "salt" / "rpiomega"

@@ -1,0 +1,1 @@
+"""The code of an app that runs on a node. `omega.apps` has the map."""

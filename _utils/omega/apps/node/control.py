@@ -1,0 +1,155 @@
+"""
+Stops, starts and reports the apps of this node, for the commands and for the Salt module `app`.
+
+All functions raise Failure. `services`: empty for all but the finished jobs. `timeout`: seconds to become ready.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Any, Optional
+
+from omega.apps import naming
+from omega.apps.node import inspection, journal, replicas, requirements
+from omega.apps.node.runtime import App
+from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
+from omega.apps.state import AppState
+from omega.apps.version import AppVersion
+from omega.core import files
+from omega.core.errors import Failure
+from omega.core.polling import NotYet
+from omega.core.schema import Name
+
+BUSY_TIMEOUT = 600  # seconds for a replicated app to finish starting
+# Files in `App.runtime`, which a boot empties: a restore has begun; its command has told the owner that it has failed.
+RESTORE_BEGUN = "restore-begun"
+RESTORE_FAILED = "restore-failed"
+
+
+def read_state(name: str) -> Optional[AppState]:
+    """Return the state of an app; None if this node has no version of it."""
+    return inspection.states().get(name)
+
+
+def read_new_state(name: str) -> AppState:
+    """Return the services of an app during its first deployment, which installs its version only at the end."""
+    text = files.read(naming.running_file_of(name))
+    if not text:
+        return AppState()
+    return AppState(services=App(name).service_states(AppVersion.from_text(text)))
+
+
+def stop(name: str, services: list[str]) -> None:
+    """Stop services until the owner starts them, also across reboots."""
+    app = App(name)
+    with app.locked():
+        version = _require_version(app)
+        selected = _select(app, version, services)
+        journal.take_over(name)
+        app.stop(version, selected)
+        stopped = {*app.data_state().stopped, *selected}
+        requirements.set_idle(name, stopped.issuperset(_select(app, version, [])))
+        app.update_data_state(stopped=sorted(stopped))
+
+
+def start(name: str, services: list[str], timeout: float, restart: bool = False) -> None:
+    """Start services, and wait until they are ready. `restart`: stop them first."""
+    app = App(name)
+    with app.locked():
+        version = _require_version(app)
+        selected = _select(app, version, services)
+        if os.path.exists(f"{app.runtime}/{RESTORE_FAILED}"):
+            journal.end_restore(name)
+        if restart:
+            journal.take_over(name)
+            app.stop(version, selected)
+        app.update_data_state(stopped=sorted(set(app.data_state().stopped) - set(selected)))
+        requirements.set_idle(name, False)
+        try:
+            Startup(app, version, WaitPolicy(timeout), services).run()
+        except StillStarting as error:
+            error.hint = f"it was left running: see `rpiomega logs {name}`; to go on waiting: rpiomega start {name}"
+            raise
+
+
+def suspend(name: str) -> None:
+    """Stop a whole app until `resume`, or until its supervisor's next start."""
+    app = App(name)
+    with app.locked():
+        _suspend(app)
+
+
+def _suspend(app: App) -> None:
+    journal.take_over(app.name)
+    if version := app.installed():
+        app.stop(version)
+
+
+def begin_restore(restore: journal.Restore) -> None:
+    """Stop a whole app until `release.install`, also across a power cut. Until then, no backup saves its data."""
+    app = App(restore.app)
+    with app.locked():
+        _suspend(app)
+        files.remove(f"{app.runtime}/{RESTORE_FAILED}")
+        files.write(f"{app.runtime}/{RESTORE_BEGUN}", "")
+        journal.begin_restore(restore)
+
+
+def allow_start(name: str) -> bool:
+    """After a restore has failed, let `start` accept the data as it is. Return False if a boot has interrupted it."""
+    app = App(name)
+    if not os.path.exists(f"{app.runtime}/{RESTORE_BEGUN}"):
+        return False
+    files.write(f"{app.runtime}/{RESTORE_FAILED}", "")
+    return True
+
+
+def resume(name: str, timeout: float) -> None:
+    """Start the services that the owner has not stopped, and wait until they are ready."""
+    app = App(name)
+    with app.locked():
+        startup = Startup(app, _require_version(app), WaitPolicy(timeout))
+        startup.start()
+    # Without the lock, which a new supervisor needs before it can serve the routes.
+    startup.wait()
+
+
+def check_requirements(name: str) -> None:
+    """Raise the `App.missing_requirement` of the installed version, if there is one."""
+    app = App(name)
+    if missing := app.missing_requirement(_require_version(app)):
+        raise missing
+
+
+def read_pool() -> Optional[replicas.PoolState]:
+    """Return this node's status of replication; None if it has no pool."""
+    return replicas.read_status()
+
+
+def call_replica(name: str, operation: str, arguments: dict[str, Any]) -> Optional[Name]:
+    """Return the result of `replicas.call` on this node, once no command is changing the app."""
+
+    def attempt() -> list[Any]:
+        try:
+            return [replicas.call("", operation, name, **arguments)]  # in a list: a false result means "not yet"
+        except replicas.ReplicationError as error:
+            if error.kind == "busy":
+                raise NotYet(error.message) from None
+            raise
+
+    return App(name).wait(name, attempt, BUSY_TIMEOUT)[0]
+
+
+def _require_version(app: App) -> AppVersion:
+    version = app.installed()
+    if not version:
+        raise Failure(f"this node has no version of {app.name}", "rpiomega deploy")
+    return version
+
+
+def _select(app: App, version: AppVersion, services: list[str]) -> list[str]:
+    for service in services:
+        if service not in version.services:
+            raise Failure(f"{app.name} has no service {service}", f"choose one of {', '.join(version.services)}")
+    finished = app.record_finished(version)
+    return services or [name for name in version.services if name not in finished]

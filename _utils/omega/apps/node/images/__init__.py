@@ -1,0 +1,1 @@
+"""The images of an app on its node: their registries, tags, versions and sizes."""

@@ -1,0 +1,44 @@
+"""Whether images fit on this node. A pull that fills the card makes the running apps fail."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+
+from omega.apps.node.images.registry_errors import DISK_FULL
+from omega.apps.node.images.remote_image import RemoteImage
+from omega.apps.node.runtime import engine
+from omega.core import containerd, files, units
+from omega.core.errors import Refused
+
+# An estimate, since manifests have no unpacked sizes: the download, and two and a half times that for its files.
+GROWTH = 3.5
+RESERVE = 200 * 10**6  # bytes that stay free
+
+
+def require(images: list[RemoteImage]) -> None:
+    """Raise Refused (``disk_full``) unless RESERVE is free after a pull of these images."""
+    info = engine("GET", "/info")
+    root = containerd.image_root(info) or info["DockerRootDir"]
+    free = files.free_bytes(root)
+    if needed(images, []) <= free:  # saves a request for each local image
+        return
+    local = [engine("GET", f"/images/{image['Id']}/json") for image in engine("GET", "/images/json")]
+    size = needed(images, [image["RootFS"].get("Layers") or [] for image in local if image])
+    if size > free:
+        place = f"{root} on {socket.gethostname()}"
+        cause = f"not enough free space for the images: {place} has {units.size(free)} of about {units.size(size)}"
+        raise Refused(DISK_FULL, cause, "free some space there: `sudo docker system df` shows what Docker uses")
+
+
+def needed(images: Iterable[RemoteImage], local: Iterable[list[str]]) -> int:
+    """Return the bytes that must be free for a pull. `local`: the layer IDs of each image that the node has."""
+    present = {chain for layers in local for chain in _chains(layers)}
+    sizes = {chain: size for image in images for chain, size in zip(_chains(image.layers), image.sizes)}
+    download = sum(size for chain, size in sizes.items() if chain not in present)
+    return int(GROWTH * download) + RESERVE
+
+
+def _chains(layers: list[str]) -> list[tuple[str, ...]]:
+    """Images share a layer only if all those below it are the same too (OCI Image Format, "Layer ChainID")."""
+    return [tuple(layers[: index + 1]) for index in range(len(layers))]

@@ -1,0 +1,95 @@
+"""What this node reports of its apps: for `status`, `ps`, the dashboard and the metrics. Changes nothing."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from typing import Any
+
+from omega.apps.naming import SERVICE_LABEL
+from omega.apps.node import journal, requirements, runtime, sockets, start_failure
+from omega.apps.node.address import claims
+from omega.apps.node.images import image_versions, tag_history
+from omega.apps.node.runtime import App
+from omega.apps.state import DOWN, NOT_STARTED, RUNNING, UNHEALTHY, AppState, ServiceState
+from omega.apps.version import AppVersion
+from omega.core import files
+
+
+def states() -> dict[str, AppState]:
+    """Return the state of each app of which this node has a version."""
+    return {version.name: state(App(version.name), version) for version in runtime.versions()}
+
+
+def state(app: App, version: AppVersion) -> AppState:
+    """Return the state of an app and its services, also while one of its mounts hangs."""
+    fault = requirements.worst_fault(requirements.current(app.name), requirements.QUICK_TIMEOUT)
+    if not fault:
+        return _full_state(app, version)
+    result = _state_without_data(app, version) if fault.blocks_data else _full_state(app, version)
+    if result.problem:
+        return replace(result, fault=fault.kind)
+    return replace(result, problem=fault.message, hint=fault.hint, fault=fault.kind)
+
+
+def _state_without_data(app: App, version: AppVersion) -> AppState:
+    """Use only the list of containers. Docker does not describe a container while it waits for one of its mounts."""
+    services = dict.fromkeys(version.services, ServiceState(DOWN, NOT_STARTED))
+    for container in app.containers():
+        name = container["Labels"][SERVICE_LABEL]
+        if name in services and container["State"] in ("running", "paused"):
+            services[name] = ServiceState(UNHEALTHY, "it cannot use its data")
+    return AppState(
+        version.id, services, release=_release(version), phase=journal.phase(app.name), address=version.address
+    )
+
+
+def _full_state(app: App, version: AppVersion) -> AppState:
+    found = app.containers()
+    result = AppState(
+        version.id,
+        _with_host_ports(version, app.service_states(version, found), found),
+        is_busy=app.is_locked() or any(item["State"] == "paused" for item in found),
+        release=_release(version),
+        deployed=app.data_state().deployed,
+        phase=journal.phase(app.name),
+        is_outdated=tag_history.is_outdated(version),
+        address=version.address,
+    )
+    if restore := journal.read_restore(app.name):
+        unfinished = restore.failure()
+        return replace(result, problem=unfinished.message, hint=unfinished.hint, is_restoring=True)
+    pull_lock = f"{app.runtime}/pulling"
+    if files.locked(pull_lock):
+        return replace(result, pulling=os.path.getmtime(pull_lock))
+    if unassigned := claims.problem(app.name):
+        running = [name for name, service in result.services.items() if service.state == RUNNING]
+        unreachable = dict.fromkeys(running, ServiceState(UNHEALTHY, "it lacks its address"))
+        return replace(result, services=result.services | unreachable, problem=unassigned.message, hint=unassigned.hint)
+    if not any(state.state == DOWN for state in result.services.values()):
+        return result
+    if failure := app.missing_requirement(version) or start_failure.read(app.name):
+        return replace(result, problem=failure.message, hint=failure.hint)
+    return result
+
+
+def _release(version: AppVersion) -> str:
+    """Return the name and version of the image of the service that has a route, or else a port."""
+    routed = [forward.service for forward in version.forwards]
+    main = min(version.services, key=lambda name: (name not in routed, not version.services[name].get("ports")))
+    pin = version.services[main]["image"]
+    number = image_versions.of(pin, (runtime.image(pin) or {}).get("Config") or {})
+    return image_versions.describe(pin.partition("@")[0], number)
+
+
+def _with_host_ports(
+    version: AppVersion, states: dict[str, ServiceState], found: list[dict[str, Any]]
+) -> dict[str, ServiceState]:
+    """Return `states` with the listening TCP ports of the services on the host network, which publish none."""
+    result = dict(states)
+    for container in found:
+        name = container["Labels"][SERVICE_LABEL]
+        if name in states and version.services[name].get("network_mode") == "host":
+            ports = [f"{port}/tcp" for port in sockets.listening_ports(container["Id"])]
+            result[name] = replace(states[name], ports=ports)
+    return result

@@ -1,0 +1,258 @@
+"""Checks whether a version of an app can run on this node. Changes nothing."""
+
+from __future__ import annotations
+
+import glob
+import os
+import socket
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import quote
+
+from omega.apps.naming import APP_LABEL, PROJECT_LABEL, SUPERVISOR_LABEL, incoming_of
+from omega.apps.node import replicas, requirements, runtime, storage
+from omega.apps.node.address import claims, interface
+from omega.apps.node.runtime import App, engine
+from omega.apps.node.transfer import tree
+from omega.apps.version import ALWAYS, ONCE, AppVersion, ProjectFile
+from omega.core import files, layout, mount_health, mounts
+from omega.core.schema import Name
+from omega.core.service_data import DISPOSABLE, has_content, is_system_path, within
+
+SUPERVISOR_SCRIPT = "/usr/local/lib/rpiomega/supervisor.sh"
+COMPOSE_PLUGINS = ("/usr/*/docker/cli-plugins/docker-compose", "/usr/local/*/docker/*/docker-compose")
+IP_FREEBIND = 15  # ip(7)
+
+
+@dataclass(frozen=True)
+class NodeReport:
+    """
+    What a node has of the things that an app needs.
+
+    :param problems: why the app cannot run here, each with a hint
+    :param has_data: the app's folder has content, or a volume of the app exists from before
+    :param found: the paths with content, devices and external volumes that the node has
+    :param new_paths: the directories outside the app's folder that would be created
+    :param disks: as `AppVersion.disks`
+    :param files_to_send: the project's files that the node needs
+    :param kept_files: those that have changed in the project, but whose copy on the node counts
+    :param dependents: the other containers that use the app's host paths, volumes or networks
+    :param installed: the ID of the app's version on the node
+    :param free: bytes, where the app's folder is; with those of an interrupted upload, which the next one deletes
+    :param memory: the node's total, in bytes
+    :param adopted: {a volume from before that the app will copy: the volume that will keep the original}
+    """
+
+    problems: list[str] = field(default_factory=list)
+    has_data: bool = False
+    found: list[str] = field(default_factory=list)
+    new_paths: list[str] = field(default_factory=list)
+    disks: dict[str, str] = field(default_factory=dict)
+    files_to_send: list[str] = field(default_factory=list)
+    kept_files: list[str] = field(default_factory=list)
+    dependents: list[Name] = field(default_factory=list)
+    installed: Name = ""
+    free: int = 0
+    memory: int = 0
+    adopted: dict[str, str] = field(default_factory=dict)
+
+
+def inspect(version: AppVersion) -> NodeReport:
+    """Return this node's report. `AppVersion.without_settings` has all that it needs. Raise AppError."""
+    app = App(version.name)
+    installed = app.installed()
+    fault = requirements.worst_fault(requirements.mounts_of(version), mount_health.TIMEOUT)
+    if fault and fault.blocks_data and fault.state != mount_health.ABSENT:  # the other checks would hang or fail
+        return NodeReport([f"{fault.message}; {fault.hint}"], installed=installed.id if installed else "")
+    others = _other_containers(app)
+    host_paths = [path for path in version.paths() if not within(path, app.folder)]
+    hardware = _devices_and_volumes(version)
+
+    problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
+    problems += _software_problems(version)
+    problems += _data_problems(app, version)
+    problems += [str(violation) for violation in app.violations(version)]
+    problems += filter(None, map(storage.PlainVolume.problem, storage.plain_volumes(version)))
+    problems += _conflicts(version, others)
+    problems += _replication_problems(app, version)
+
+    sent = app.data_state().sent
+    to_send = [path for path, file in version.files.items() if _must_send(path, file, sent.get(path))]
+    changed = [path for path, file in version.files.items() if sent.get(path) != file.digest]
+    problems += _mounts_in_the_way(to_send)
+    return NodeReport(
+        problems=problems,
+        has_data=has_content(app.folder) or bool(storage.plain_volumes(version)),
+        found=[*filter(has_content, host_paths), *filter(hardware.get, hardware)],
+        new_paths=[path for path in host_paths if not os.path.lexists(path)],
+        disks=_disks(app, host_paths),
+        files_to_send=to_send,
+        kept_files=sorted(set(changed) - set(to_send)),
+        dependents=sorted(_name_of(container) for container in others if _is_dependent(container, version)),
+        installed=installed.id if installed else "",
+        free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
+        memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+        adopted=_adopted_volumes(version),
+    )
+
+
+def _adopted_volumes(version: AppVersion) -> dict[str, str]:
+    volumes = storage.plain_volumes(version)
+    return {volume.name: volume.name_of_original() for volume in volumes if has_content(volume.directory)}
+
+
+def _mounts_in_the_way(replaced: list[str]) -> Iterator[str]:
+    for path in replaced:
+        for point in mounts.inside(path):
+            yield f"{point} is a mount point in the project's files; unmount it"
+
+
+def _interrupted_upload_size(app: App) -> int:
+    directories = glob.glob(f"{incoming_of(app.name)}*")
+    return sum(status.st_blocks * 512 for directory in directories for _, status in tree.walk(directory))
+
+
+def _other_containers(app: App) -> list[dict[str, Any]]:
+    return [
+        container
+        for container in runtime.containers()
+        if container["Labels"].get(APP_LABEL) != app.name and SUPERVISOR_LABEL not in container["Labels"]
+    ]
+
+
+def _name_of(container: dict[str, Any]) -> str:
+    return container["Names"][0].removeprefix("/")
+
+
+def _devices_and_volumes(version: AppVersion) -> dict[str, bool]:
+    """Return whether this node has each device and each external volume."""
+    exists = {device: os.path.exists(device) for device in version.devices()}
+    for volume in version.external("volumes"):
+        exists[volume] = bool(engine("GET", f"/volumes/{quote(volume)}"))
+    return exists
+
+
+def _must_send(path: str, file: ProjectFile, sent_digest: str | None) -> bool:
+    """Return whether the project's file replaces the node's copy. What the app has written is never replaced."""
+    if not os.path.lexists(path):
+        return True
+    if sent_digest == file.digest or file.policy == ONCE:
+        return False
+    if file.policy == ALWAYS:
+        return True
+    current = files.sha256(path) if os.path.isfile(path) else ""
+    return current in (sent_digest, file.digest)
+
+
+def _disks(app: App, host_paths: list[str]) -> dict[str, str]:
+    disks = {path: _mount_point(path) for path in (app.folder, *host_paths)}
+    if replicas.is_mounted(app.name):  # the folder itself is a mount of the pool
+        disks[app.folder] = _mount_point(layout.APP_DATA)
+    return {path: disk for path, disk in disks.items() if disk != "/"}
+
+
+def _mount_point(path: str) -> str:
+    path = os.path.realpath(path)
+    while not os.path.ismount(path):
+        path = os.path.dirname(path)
+    return path
+
+
+def _software_problems(version: AppVersion) -> Iterator[str]:
+    if not os.path.exists(SUPERVISOR_SCRIPT) or (version.address and not os.path.exists(claims.SETTINGS)):
+        yield "it is not set up for apps; run `rpiomega apply`"
+    elif not any(glob.glob(pattern) for pattern in COMPOSE_PLUGINS):
+        yield "it has no Compose 2, which Debian 12 lacks; set `docker: {source: vendor}`, and apply"
+
+
+def _data_problems(app: App, version: AppVersion) -> Iterator[str]:
+    """Yield the absent disks, and the lost data that a deployment would replace with an empty directory."""
+    previous = app.installed() if app.data_state().version else None
+    disks = dict(version.disks)
+    if previous:
+        disks.update(previous.disks)
+    for path, use in {app.folder: "data", **version.paths()}.items():
+        # A path with content needs its former disk no longer: the owner has moved the data.
+        former_disk = "" if has_content(path) else disks.get(path, "")
+        if disk := runtime.absent_disk(path, former_disk):
+            yield f"the disk at {disk} is not mounted; connect it, then: sudo mount --mkdir {disk}"
+        elif use != DISPOSABLE and _mount_point(path) == "/run" and not has_content(path):
+            yield f"no disk is mounted for {path}, so it would be in memory; mount the disk through /etc/fstab"
+        elif previous and use == previous.paths().get(path) == "data" and not os.path.exists(path):
+            yield f"{path} is missing; run `rpiomega restore app {app.name}`, or to start empty: sudo mkdir -p {path}"
+
+
+def _replication_problems(app: App, version: AppVersion) -> Iterator[str]:
+    if version.replicate:
+        pool = replicas.read_status()
+        if not pool:
+            yield "it has no pool; run `rpiomega apply`"
+        elif pool.problem:
+            yield pool.problem
+    if app.is_fenced():
+        yield "it has no lease for the app; see `rpiomega status`"
+
+
+def _conflicts(version: AppVersion, others: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield what other containers or programs hold of the app's names, volumes and ports."""
+    container_names = {f"/{service.get('container_name')}" for service in version.services.values()}
+    plain_volumes = {volume.name for volume in storage.plain_volumes(version)}
+    for container in others:
+        if container["Labels"].get(PROJECT_LABEL) == version.name:
+            yield f"Compose already runs {version.name} there; stop it: docker compose -p {version.name} down"
+        elif container_names & set(container["Names"]):
+            yield f"another container has the name {_name_of(container)}; change `container_name`"
+        elif any(mount.get("Name") in plain_volumes for mount in container["Mounts"]):
+            yield f"container {_name_of(container)} uses a volume of {version.name}; remove that container"
+
+    for volume in version.own_volumes():
+        existing = engine("GET", f"/volumes/{quote(volume['name'])}") or {}
+        owner = (existing.get("Labels") or {}).get(APP_LABEL, version.name)
+        if owner != version.name:
+            yield f"volume {volume['name']} belongs to the app {owner}; declare it as `external`"
+
+    for conflict in port_conflicts(version):
+        yield f"{conflict}; publish another"
+
+
+def _is_dependent(container: dict[str, Any], version: AppVersion) -> bool:
+    if version.names("networks") & container["NetworkSettings"]["Networks"].keys():
+        return True
+    for mount in container["Mounts"]:
+        if mount.get("Name") in version.names("volumes"):
+            return True
+        source = mount["Source"]
+        overlaps = any(within(source, path) or within(path, source) for path in version.host_data())
+        if overlaps and not is_system_path(source):
+            return True
+    return False
+
+
+def _is_of_node(address: str) -> bool:
+    """A bind does not tell: it always succeeds once the node has held the address of an app."""
+    own = [entry.address for entry in interface.addresses() if not entry.is_of_app]
+    return address in ("", "0.0.0.0", *own) or address.startswith("127.")
+
+
+def port_conflicts(version: AppVersion) -> Iterator[str]:
+    """Yield the published ports that this node cannot bind, with the cause. Those that the app holds do not count."""
+    own = runtime.containers(f"{APP_LABEL}={version.name}")
+    held = {(port.get("PublicPort"), port["Type"]) for item in own for port in item["Ports"] or []}
+    for port in [port for service in version.with_bound_ports().services.values() for port in service.get("ports", [])]:
+        number = str(port.get("published", ""))
+        protocol = port.get("protocol", "tcp")
+        if number.isdigit() and (int(number), protocol) not in held:
+            address = port.get("host_ip", "")
+            family = socket.AF_INET6 if ":" in address else socket.AF_INET
+            with socket.socket(family, socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol != "udp")
+                if address and address == version.address:  # the node gets it only when the app starts
+                    probe.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+                elif family == socket.AF_INET and not _is_of_node(address):
+                    yield f"port {address}:{number}/{protocol}: the node does not have that address"
+                    continue
+                try:
+                    probe.bind((address, int(number)))
+                except OSError as error:
+                    yield f"port {address}:{number}/{protocol}: {error.strerror}".replace(" :", " ")

@@ -1,0 +1,70 @@
+"""
+Finishes the releases whose commands are gone: after a power cut, a lost connection or a timeout.
+
+systemd runs this module while any app has a journal (salt/apps/releases.sls). An app's supervisor could not do this
+work: its container has neither the capabilities to restore files nor the node's network.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+
+from omega.apps.node import journal, release, runtime
+from omega.apps.node.runtime import App
+from omega.core.errors import Cancelled, Failure
+
+POLL_INTERVAL = 2  # seconds
+MAX_RETRY_INTERVAL = 120
+
+
+def attempt(name: str) -> None:
+    """Finish an app's release, unless a command is working on the app. Raise Failure or OSError."""
+
+    def sleep(seconds: float) -> None:
+        if app.is_lock_wanted():  # such as by `rpiomega rollback`
+            raise Cancelled
+        time.sleep(seconds)
+
+    app = App(name, lambda text: _log(name, text), sleep)
+    # Swarm decides where an app runs: not on a drained node, and nowhere after `rm`.
+    is_supervised = any(container["State"] == "running" for container in runtime.supervisors(name))
+    if not is_supervised or app.is_locked() or app.is_lock_wanted():
+        return
+    with app.locked(wait=False):
+        if entry := journal.read(name):
+            result = release.finish(app, entry)
+            _log(name, f"{result.error}; {result.outcome}" if result.error else "the new version is ready")
+            if journal.phase(name) and not result.is_active:
+                raise Failure("the rollback will be tried again")
+
+
+def _finish(name: str) -> None:
+    interval = POLL_INTERVAL
+    while journal.phase(name):
+        try:
+            attempt(name)
+            interval = POLL_INTERVAL
+        except (Failure, OSError) as error:
+            _log(name, str(error))
+            interval = min(2 * interval, MAX_RETRY_INTERVAL)
+        time.sleep(interval)
+
+
+def _log(name: str, text: str) -> None:
+    print(f"{name}: {text}", flush=True)
+
+
+def main() -> None:
+    """Run until no journal is left. Each app has a thread, since a migration may take hours."""
+    threads: dict[str, threading.Thread] = {}
+    while names := journal.apps():
+        for name in names:
+            if name not in threads or not threads[name].is_alive():
+                threads[name] = threading.Thread(target=_finish, args=(name,))
+                threads[name].start()
+        time.sleep(POLL_INTERVAL)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,451 @@
+"""
+Replaces the running version of an app on its node, and rolls back to the previous version and its data.
+
+`activate` goes forward, and `_roll_back` goes back. Both record each phase in the `journal`, from which `finish`
+continues if the command is gone.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from omega.apps import naming
+from omega.apps.node import journal, logs, readiness, replicas, storage
+from omega.apps.node.checkpoints import scope, store
+from omega.apps.node.checkpoints.model import POOL, Checkpoint, Kind
+from omega.apps.node.images import images
+from omega.apps.node.journal import KEEPING, RESUMING, RETURNING, SAVING, STARTING, ReleaseJournal
+from omega.apps.node.runtime import BACKUP_LOCK, App
+from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
+from omega.apps.state import FAILING, FINISHED, NOT_STARTED
+from omega.apps.version import AppVersion
+from omega.core import events, files
+from omega.core.errors import Cancelled, Failure
+
+KEPT = "{app} is kept, since no earlier version has worked: see `rpiomega ps`, and deploy a correction if needed"
+INTERRUPTED = "the deployment was interrupted"
+WATCH_TIMEOUT = 300.0  # seconds: the least timeout for a version that a command has left running
+
+
+@dataclass(frozen=True)
+class ReleaseOptions:
+    """
+    How to activate a version.
+
+    :param timeout: seconds, as in `startup.WaitPolicy`
+    :param checkpoint: the kind of checkpoint that saves the data first; "" for none
+    :param restore: the ID of a checkpoint on whose data the version starts
+    :param unattended: wait while the version works, and roll it back if it hangs
+    :param has_upload: the caller has uploaded files. Otherwise any upload is that of an interrupted deployment
+    :param may_retry: without a checkpoint, count this as the first version if the previous one has never been ready
+    """
+
+    timeout: float
+    checkpoint: Kind = ""
+    restore: str = ""
+    unattended: bool = False
+    has_upload: bool = False
+    may_retry: bool = False
+
+
+@dataclass(frozen=True)
+class Activation:
+    """
+    The result of `activate`.
+
+    :param error: why the version is not ready; "" if it is
+    :param is_active: it keeps running; also after an error, if it is the first version or `is_starting`
+    :param is_starting: it has replaced another version, and has neither become ready nor failed
+    :param has_run: False if the error came before its start
+    :param outcome: what was done after the error
+    :param logs: {failing service: its last lines}
+    :param states: {service: its state} of a version that is active
+    :param stopped: the services that the owner had stopped, for `roll_back`
+    :param checkpoint: the ID of the previous version's checkpoint, for `roll_back`
+    """
+
+    error: str = ""
+    is_active: bool = True
+    is_starting: bool = False
+    has_run: bool = True
+    outcome: str = ""
+    logs: dict[str, list[str]] = field(default_factory=dict)
+    states: dict[str, str] = field(default_factory=dict)
+    stopped: list[str] = field(default_factory=list)
+    checkpoint: str = ""
+
+
+def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
+    """
+    Save the data, install the uploaded files, start a version, and wait until it is ready. If it fails, roll back.
+
+    A version that is still starting stays, also if the caller disconnects. So does a first version that fails.
+
+    :raises Failure: a rollback or restore is unfinished; or Docker or the lease is gone, and the node goes on later
+    """
+    app = App(version.name)
+    with app.locked():
+        if problem := journal.unusable_data(app.name):
+            if not app.installed():  # after `rm`; `restore app` needs a deployed app
+                problem.hint = f"run `rpiomega rm {app.name} --volumes`, deploy it, then: {problem.hint}"
+            raise problem
+        entry = journal.read(app.name)
+        if entry and entry.phase == STARTING and entry.version == version and not options.restore:
+            return _start(app, entry, WaitPolicy(options.timeout))  # the same command again only goes on waiting
+
+        previous = app.installed()
+        files.remove_tree(naming.replaced_files_of(app.name))
+        if not options.has_upload:
+            files.remove_tree(naming.incoming_of(app.name))
+        if not previous or (options.may_retry and not options.checkpoint and _has_never_worked(app, previous)):
+            return _activate_first(app, previous, version, options.timeout)
+
+        result = _replace(app, previous, version, options)
+        if not options.restore:  # after a failure, the owner may try that checkpoint again
+            store.prune(app)
+        return result
+
+
+def _replace(app: App, previous: AppVersion, version: AppVersion, options: ReleaseOptions) -> Activation:
+    try:
+        target = _require_checkpoint(app, options.restore, version)
+        if target:
+            target = store.limited(app, target)
+        draft = _prepare_checkpoint(app, previous, options.checkpoint)
+        pages = readiness.working_pages(app, previous, version) if previous.images != version.images else []
+        entry = ReleaseJournal(
+            SAVING, previous, version, options.timeout, options.unattended, app.data_state().stopped, pages
+        )
+        _begin(app, entry, changes_data=bool(draft or target))
+    except (Failure, OSError, Cancelled) as error:
+        return Activation(_cause(error), is_active=False, has_run=False, outcome="nothing was changed")
+
+    try:
+        if draft or target:
+            app.stop(previous)
+        if draft:
+            entry = replace(entry, checkpoint=_save_checkpoint(app, draft))
+        if target:
+            if not draft:  # the current data is given up, so the way back leads to the target too
+                entry = replace(entry, previous=version, checkpoint=target)
+            entry = entry.enter(RETURNING)
+            store.restore(app, target)
+        _switch(app, previous, version, _install_files(app, version))
+        app.update_data_state(stopped=[])
+        _write_version(version)
+        entry = entry.enter(STARTING)
+    except (Failure, OSError, Cancelled) as error:
+        return Activation(_cause(error), is_active=False, has_run=False, outcome=_roll_back(entry))
+
+    return _start(app, entry, WaitPolicy(entry.timeout, while_working=entry.unattended, fails_if_hung=entry.unattended))
+
+
+def _start(app: App, entry: ReleaseJournal, wait_policy: WaitPolicy) -> Activation:
+    """Start the installed version of a journal. Close the journal, unless `omega.apps.node.recovery` is to watch on."""
+    version = entry.version
+    result = Activation(stopped=entry.stopped, checkpoint=entry.checkpoint.id if entry.checkpoint else "")
+    try:
+        Startup(app, version, wait_policy, pages=entry.pages).run()
+    except (StillStarting, Cancelled) as error:
+        if wait_policy.while_working and isinstance(error, StillStarting):
+            journal.close(app.name)
+            events.record(f"{app.name} did not become ready, and was left running", "warning")
+        result = replace(result, error=_cause(error), is_starting=True, outcome="it was left running")
+        return replace(result, logs=_failure_logs(app, version), states=_states(app, version))
+    except (Failure, OSError) as error:
+        # Neither is the version's fault, so `omega.apps.node.recovery` tries it again.
+        _require_lease(app, entry)
+        if isinstance(error, Failure) and error.kind == "silent":
+            raise
+        last_lines = _failure_logs(app, version)
+        return Activation(_cause(error), is_active=False, outcome=_roll_back(entry), logs=last_lines)
+
+    journal.close(app.name)
+    if version.id != entry.previous.id or not app.data_state().deployed:
+        _record_success(app, _describe_change(entry.previous, version))
+    return replace(result, states=_states(app, version))
+
+
+def _roll_back(entry: ReleaseJournal) -> str:
+    """From any phase, return to the previous data, then to its files, then start its version. Describe the outcome."""
+    app = App(entry.version.name, sleep=time.sleep)  # a rollback goes on after the caller has disconnected
+    app.report(f"the deployment of {app.name} failed: rolling back")
+    outcome = "rolled back: the previous version is running"
+    try:
+        _require_lease(app, entry)
+        if entry.checkpoint and entry.phase in journal.UNSETTLED:
+            note = _return_data(app, entry, entry.checkpoint)
+            outcome += f", with the data from before{note}"
+        journal.free_reserve(app.name)
+        previous = entry.previous
+        entry.enter(RESUMING)
+        if started := [name for name in entry.stopped if name in previous.services]:
+            app.stop(previous, started)  # the start below skips them, so they would keep running the failed version
+        _switch(app, entry.version, previous, _restore_files(app, previous))
+        app.update_data_state(stopped=entry.stopped)
+        _write_version(previous)
+        startup = Startup(app, previous, WaitPolicy(entry.timeout))
+        startup.start()
+        journal.close(app.name)
+        events.record(f"The deployment of {app.name} failed, and was rolled back", "error")
+        startup.wait()
+    except (Failure, OSError) as error:
+        retry = "; its node keeps trying" if journal.phase(app.name) else ""
+        return f"the rollback failed too: {error}{retry}"
+    return outcome
+
+
+def _return_data(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> str:
+    """Stop the failed version, keep what it wrote, and restore a checkpoint. Return a clause about the former."""
+    app.stop(entry.version)
+    journal.free_reserve(app.name)
+    checkpoint = replace(checkpoint, trees=scope.changed_by(entry.version, checkpoint.trees))
+    kept = None
+    note = ""
+    if entry.phase != RETURNING:
+        entry.enter(KEEPING)
+        store.require(app, checkpoint)
+        note = "; there is no space to keep what the failed version wrote"
+        try:
+            kept = store.save_failed(app, entry.version, checkpoint)
+        except (Failure, OSError) as error:  # the app matters more
+            note = f"; what the failed version wrote could not be kept: {error}"
+        entry.enter(RETURNING)
+    store.restore(app, checkpoint)
+    _write_version(entry.previous)
+    if kept and kept in store.read_all(app.name):
+        return f"; what the failed version wrote is kept in {kept.location}: see `rpiomega help updates checkpoints`"
+    return note
+
+
+def finish(app: App, entry: ReleaseJournal) -> Activation:
+    """Continue a release whose command is gone. The caller holds the lock. Raise Failure if that must wait."""
+    if entry.phase != STARTING:
+        result = Activation(INTERRUPTED, is_active=False, outcome=_roll_back(entry))
+    elif missing := app.missing_requirement(entry.version):  # after a boot, that is no fault of the version
+        raise missing
+    else:
+        timeout = entry.timeout if entry.unattended else max(entry.timeout, WATCH_TIMEOUT)
+        result = _start(app, entry, WaitPolicy(timeout, while_working=True, fails_if_hung=entry.unattended))
+    store.prune(app)
+    return result
+
+
+def roll_back(previous: AppVersion, stopped: list[str], timeout: float, checkpoint: str) -> str:
+    """Undo an `activate` after a later check has failed, and describe the outcome. See `Activation`."""
+    app = App(previous.name)
+    with app.locked():
+        saved = _require_checkpoint(app, checkpoint, previous)
+        failed = app.installed() or previous
+        entry = ReleaseJournal(
+            KEEPING if saved else RESUMING, previous, failed, timeout, stopped=stopped, checkpoint=saved
+        )
+        _begin(app, entry, changes_data=bool(saved))
+        return _roll_back(entry)
+
+
+def _activate_first(app: App, previous: AppVersion | None, version: AppVersion, timeout: float) -> Activation:
+    """Start a version that has nothing to return to. `previous` has never worked."""
+    journal.close(app.name)
+    try:
+        _switch(app, previous, version, _install_files(app, version))
+        app.update_data_state(stopped=[])
+        Startup(app, version, WaitPolicy(timeout)).run()
+    except (Failure, OSError, Cancelled) as error:
+        result = Activation(_cause(error), logs=_failure_logs(app, version))
+        # Without its caller, a new app gets no supervisor, and nothing would ever stop its containers.
+        if previous or (app.containers() and not isinstance(error, Cancelled)):
+            _write_version(version)
+            return replace(result, outcome=KEPT.format(app=app.name), states=_states(app, version))
+        events.record(f"The deployment of {app.name} failed", "error")
+        outcome = f"its containers were removed; its data is kept: `rpiomega rm {app.name} --volumes` deletes it"
+        try:
+            _uninstall(App(app.name, sleep=time.sleep), version)
+        except (Failure, OSError) as second_error:
+            outcome = f"the rollback failed too: {second_error}"
+        return replace(result, is_active=False, outcome=outcome)
+    _write_version(version)
+    _record_success(app, "deployed")
+    return Activation(states=_states(app, version))
+
+
+def set_routes(version: AppVersion) -> None:
+    """Replace the active version with one that differs only in its `forwards`. No container changes."""
+    app = App(version.name)
+    with app.locked():
+        _write_version(version)
+        app.update_data_state(version=version.id)
+
+
+def install(version: AppVersion) -> None:
+    """Make a version the one that the app's supervisor starts on this node, for data that was restored or moved."""
+    _write_version(version)
+    journal.close(version.name)
+    journal.end_restore(version.name)
+
+
+def _write_version(version: AppVersion) -> None:
+    files.write(App(version.name).version_file, version.to_text(), 0o600)
+
+
+def store_logins(name: str, logins: dict[str, Any]) -> None:
+    """Replace the `AppVersion.logins` of an app's installed version."""
+    app = App(name)
+    with app.locked():
+        if version := app.installed():
+            _write_version(replace(version, logins=logins))
+
+
+def uninstall(name: str) -> None:
+    """Remove an app's containers, networks and version from this node. Its data is a plain folder afterwards."""
+    app = App(name)
+    with app.locked():
+        _uninstall(app, app.installed())
+
+
+def _begin(app: App, entry: ReleaseJournal, changes_data: bool) -> None:
+    """Open the journal. From then on no backup of the app begins, so wait for one that is reading its data."""
+    if not changes_data:
+        entry.enter(entry.phase)
+        return
+    with app.locked(BACKUP_LOCK):
+        entry.enter(entry.phase)
+    journal.reserve_space(app.name)
+
+
+def _require_checkpoint(app: App, checkpoint_id: str, version: AppVersion) -> Checkpoint | None:
+    if not checkpoint_id:
+        return None
+    checkpoint = store.find(app, checkpoint_id)
+    if checkpoint.version != version.id:
+        raise Failure(f"another version has written that data of {app.name}", f"see `rpiomega history {app.name}`")
+    store.require(app, checkpoint)
+    return checkpoint
+
+
+def _prepare_checkpoint(app: App, version: AppVersion, kind: str) -> Checkpoint | None:
+    if not kind:
+        return None
+    app.report(f"saving the data of {app.name}")
+    return store.prepare(app, version, kind)
+
+
+def _save_checkpoint(app: App, draft: Checkpoint) -> Checkpoint:
+    checkpoint = store.save(app, draft)
+    if checkpoint.kind == POOL:
+        # The standby gets no other copy until the journal is closed, so a failover continues from this moment.
+        try:
+            replicas.call("", "flush", app.name)
+        except replicas.ReplicationError as error:
+            app.report(f"warning: the standby lacks the last writes of {app.name}: {error.message}")
+    return checkpoint
+
+
+def _require_lease(app: App, entry: ReleaseJournal) -> None:
+    if entry.previous.replicate and entry.version.replicate and not app.is_leased():
+        raise Failure(f"this node has no lease for {app.name}", "rpiomega status")
+
+
+def _describe_change(old: AppVersion, new: AppVersion) -> str:
+    """Return a phrase such as "updated: nginx 1.25.4 -> 1.25.5"."""
+    verb = "rolled back" if old.digests.intersection(new.rejected) else "updated"
+    known = images.inspect_local([*old.images, *new.images])
+    changes = images.describe_changes(images.successors(old.services, new.services), known)
+    return f"{verb}: {', '.join(changes)}" if changes else verb
+
+
+def _record_success(app: App, verb: str) -> None:
+    with contextlib.suppress(OSError):  # a full disk does not make a version fail that is ready
+        app.update_data_state(deployed=time.time())
+    events.record(f"{app.name} was {verb}", "ok")
+
+
+def _cause(error: Exception) -> str:
+    return INTERRUPTED if isinstance(error, Cancelled) else str(error)
+
+
+def _uninstall(app: App, version: AppVersion | None) -> None:
+    storage.set_replication(app, "")
+    app.remove(version)
+
+
+def _switch(app: App, old: AppVersion | None, new: AppVersion, replaced: Collection[str]) -> None:
+    """Prepare the node for another version. `replaced`: the paths of the files that were just replaced."""
+    storage.set_replication(app, new.replicate)
+    storage.adopt_volumes(app, new)
+    storage.create_directories(app, new)
+    if old and _has_changed_network(old, new):
+        app.remove_containers(old)  # Compose before 2.31 keeps a network whose settings have changed
+    elif old:
+        # A running container keeps the old file.
+        readers = [name for name in old.services if old.mounted_by(name).keys() & set(replaced)]
+        if readers:
+            app.stop(old, readers)
+    app.update_data_state(version=new.id)
+
+
+def _has_changed_network(old: AppVersion, new: AppVersion) -> bool:
+    before = old.compose["networks"]
+    after = new.compose["networks"]
+    return any(before[key] != after[key] for key in before.keys() & after.keys())
+
+
+def _install_files(app: App, version: AppVersion) -> list[str]:
+    """Move the uploaded files into place, keep those that they replace, and return their paths."""
+    incoming = naming.incoming_of(app.name)
+    replaced = naming.replaced_files_of(app.name)
+    os.makedirs(app.folder, 0o700, exist_ok=True)
+    os.chmod(app.folder, 0o700)  # it has the project's secrets
+
+    paths = [path for path in version.files if os.path.lexists(f"{incoming}/{naming.staged_name(path)}")]
+    for path in paths:
+        if not app.contains(os.path.dirname(path)):
+            raise Failure(f"a link on the way to {path} leaves the app's folder", "replace it with a directory")
+        if os.path.lexists(path):
+            os.makedirs(replaced, exist_ok=True)
+            os.rename(path, f"{replaced}/{naming.staged_name(path)}")
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        os.rename(f"{incoming}/{naming.staged_name(path)}", path)
+    files.remove_tree(incoming)
+    _record_digests(app, version, paths)
+    return paths
+
+
+def _restore_files(app: App, version: AppVersion) -> list[str]:
+    """Put back the files of a version that `_install_files` has replaced, and return their paths."""
+    paths = []
+    for path in version.files:
+        kept = f"{naming.replaced_files_of(app.name)}/{naming.staged_name(path)}"
+        if os.path.lexists(kept) and app.contains(os.path.dirname(path)):
+            files.remove_tree(path)
+            os.rename(kept, path)
+            paths.append(path)
+    _record_digests(app, version, paths)
+    return paths
+
+
+def _record_digests(app: App, version: AppVersion, paths: list[str]) -> None:
+    digests = {path: version.files[path].digest for path in paths}
+    app.update_data_state(sent=app.data_state().sent | digests)
+
+
+def _states(app: App, version: AppVersion) -> dict[str, str]:
+    return {name: state.state for name, state in app.service_states(version).items()}
+
+
+def _has_never_worked(app: App, version: AppVersion) -> bool:
+    """A first version that was only slow, or that the owner has repaired in place, does not fail now."""
+    return not app.data_state().deployed and any(state in FAILING for state in _states(app, version).values())
+
+
+def _failure_logs(app: App, version: AppVersion) -> dict[str, list[str]]:
+    """Return the last lines of the failing services; if none is failing, of all that are not finished."""
+    states = app.service_states(version)
+    failing = [name for name, state in states.items() if state.state in FAILING and state.error != NOT_STARTED]
+    unfinished = [name for name, state in states.items() if state.state != FINISHED]
+    return logs.last_lines(app.name, failing or unfinished)

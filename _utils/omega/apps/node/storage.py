@@ -1,0 +1,209 @@
+"""The data of an app on its node: prepares it for a version, finds it, and deletes it."""
+
+from __future__ import annotations
+
+import functools
+import glob
+import os
+from dataclasses import dataclass
+from urllib.parse import quote
+
+from omega.apps import naming
+from omega.apps.node import journal, replicas
+from omega.apps.node.checkpoints import store
+from omega.apps.node.checkpoints.model import LIFETIME, Checkpoint
+from omega.apps.node.runtime import App, AppError, engine
+from omega.apps.version import AppVersion
+from omega.core import dockerd, files, layout, mounts, process, rfc3339
+from omega.core.errors import Failure
+from omega.core.polling import until_clear
+from omega.core.service_data import has_content, within
+
+UNKNOWN_SIZE = -1
+SIZE_TIMEOUT = 5  # seconds for the size of one path
+VOLUME_TIMEOUT = 60  # seconds: Swarm removes the containers of a removed service a moment later
+
+
+@dataclass(frozen=True)
+class PlainVolume:
+    """A volume in Docker's own `directory`, which belongs at `target` in the app's folder."""
+
+    name: str
+    directory: str
+    target: str
+    driver: str
+
+    def problem(self) -> str:
+        """Return why `adopt_volumes` could not keep the original, with a hint; or ""."""
+        if self.driver != "local" or os.path.islink(self.directory) or mounts.inside(self.directory):
+            return f"volume {self.name} has a driver, a link or a mount point of its own; declare it as `external`"
+        return ""
+
+    def name_of_original(self) -> str:
+        """Return an unused name for the volume that keeps the original."""
+        name = self.name + files.BACKUP_SUFFIX
+        return files.free_name(name, exists=lambda candidate: bool(engine("GET", f"/volumes/{quote(candidate)}")))
+
+
+def plain_volumes(version: AppVersion) -> list[PlainVolume]:
+    """Return the app's volumes from `docker compose` or a stack. Docker would silently ignore our options for them."""
+    found = []
+    for volume in version.own_volumes():
+        existing = engine("GET", f"/volumes/{quote(volume['name'])}")
+        if existing and not existing["Options"]:
+            target = volume["driver_opts"]["device"]
+            found.append(PlainVolume(volume["name"], existing["Mountpoint"], target, existing.get("Driver", "local")))
+    return found
+
+
+def adopt_volumes(app: App, version: AppVersion) -> None:
+    """Copy the `plain_volumes` into the app's folder, and keep the originals under other names. Raise Failure."""
+    for volume in plain_volumes(version):
+        if problem := volume.problem():
+            raise Failure(problem)
+        if has_content(volume.directory):
+            _copy_volume(app, volume)
+            _keep_original(app, volume)
+        engine("DELETE", f"/volumes/{quote(volume.name)}")
+
+
+def _copy_volume(app: App, volume: PlainVolume) -> None:
+    if has_content(volume.target):
+        raise Failure(f"both volume {volume.name} and {volume.target} have data", "remove the one that is outdated")
+    os.makedirs(os.path.dirname(volume.target), exist_ok=True)
+    partial = f"{app.folder}/.adopting"
+    files.remove_tree(partial)
+    command = ["cp", "--archive", "--reflink=auto", volume.directory, partial]
+    exit_code, _ = app.run(command, f"the copy of {volume.name}")
+    if exit_code:
+        raise Failure(f"cannot copy volume {volume.name} to {volume.target}", "check the free space")
+    os.sync()
+    os.rename(partial, volume.target)
+
+
+def _keep_original(app: App, volume: PlainVolume) -> None:
+    """Move a volume's files to a new volume. The app needs its name, and Docker cannot rename a volume."""
+    request = {"Name": volume.name_of_original(), "Labels": {naming.ORIGINAL_LABEL: app.name}}
+    original = engine("POST", "/volumes/create", request)
+    os.rename(volume.directory, original["Mountpoint"])
+    os.mkdir(volume.directory)
+    os.sync()
+
+
+def create_directories(app: App, version: AppVersion) -> None:
+    """Create the directories that a version mounts for the first time. The preflight has ruled out lost data."""
+    for path in version.paths():
+        if os.path.lexists(path) or path in version.files:
+            continue
+        leaves_folder = within(path, app.folder) and not app.contains(path)
+        if not leaves_folder:
+            os.makedirs(path)
+
+
+def set_replication(app: App, mode: str) -> None:
+    """Move the app's folder into the pool or out of it, as `AppVersion.replicate` requires. That stops the app."""
+    is_in_pool = bool(replicas.live_volume(app.name))
+    if mode and not is_in_pool:
+        app.report(f"moving the data of {app.name} into the pool")
+        replicas.call("", "enable", app.name, mode=mode)
+    elif is_in_pool and not mode:
+        app.report(f"moving the data of {app.name} out of the pool")
+        replicas.call("", "disable", app.name)
+
+
+def last_writer(name: str) -> str:
+    """Return the ID of the version that has last written an app's data."""
+    return App(name).data_state().version
+
+
+def measure(paths: list[str]) -> dict[str, int]:
+    """Return the bytes below each path; UNKNOWN_SIZE if counting them takes too long."""
+    return {path: _size(path) for path in paths}
+
+
+def _size(path: str) -> int:
+    result = process.run(["du", "--summarize", "--block-size=1", "--", os.path.realpath(path)], SIZE_TIMEOUT)
+    return int(result.stdout.split()[0]) if result.stdout else UNKNOWN_SIZE
+
+
+def find(name: str) -> dict[str, int]:
+    """
+    Return {path or volume: bytes} of the data that this node keeps of an app or stack.
+
+    :raises Failure: a disk is mounted in that data, so `delete` would refuse
+    """
+    _require_no_mounts(name)
+    found = measure(_folders(name))
+    for path in glob.glob(f"{layout.POOL}/{name}") + glob.glob(f"{layout.POOL}/{name}/kept-*"):
+        found[path] = UNKNOWN_SIZE  # snapshots share their blocks
+    for volume, directory in _stack_volumes(name).items():
+        found[volume] = _size(directory)
+    return found
+
+
+def find_kept(name: str) -> list[str]:
+    """Describe the copies of the owner's files that this node has made for an app, and that `delete` leaves."""
+    kept = []
+    for volume in engine("GET", "/volumes")["Volumes"] or []:
+        if (volume["Labels"] or {}).get(naming.ORIGINAL_LABEL) == name:
+            kept.append(f"the data from before rpiomega in volume {volume['Name']}")
+    for checkpoint in _checkpoints_of_host_paths(name):
+        paths = ", ".join(tree.path for tree in checkpoint.trees[1:])
+        expiry = rfc3339.local(checkpoint.created + LIFETIME)
+        kept.append(f"until {expiry} a checkpoint of {paths} in {checkpoint.location}")
+    return sorted(kept)
+
+
+def delete(name: str) -> None:
+    """Remove an app from this node, and delete all that `find` returns. Raise Failure if a volume is in use."""
+    _require_no_mounts(name)
+    pool = replicas.read_status() or replicas.PoolState()
+    if name in pool.apps or os.path.isdir(f"{layout.POOL}/{name}"):
+        replicas.call("", "delete", name)
+
+    app = App(name)
+    with app.locked():
+        app.remove(app.installed())
+    for folder in _folders(name):
+        files.remove_tree(folder)
+    journal.end_restore(name)
+
+    for volume in _stack_volumes(name):
+        delete_volume = functools.partial(engine, "DELETE", f"/volumes/{quote(volume)}")
+        if error := until_clear(delete_volume, VOLUME_TIMEOUT, AppError):
+            raise Failure(error, "remove the containers that use it, then run the same command again")
+
+
+def _require_no_mounts(name: str) -> None:
+    paths = [*_folders(name), *_stack_volumes(name).values()]
+    if replicas.is_mounted(name):  # the folder itself is a mount of the pool
+        folder = naming.folder_of(name)
+        paths = [path for path in paths if path != folder] + mounts.below(os.path.realpath(folder))
+    for path in paths:
+        mounts.require_none_inside(path)
+
+
+def _folders(name: str) -> list[str]:
+    """Return an app's folder, and the copies that moves, restores and updates have left."""
+    folder = naming.folder_of(name)
+    patterns = [folder, f"{folder}.moved*", f"{folder}.before-restore-*", naming.move_directory_of(folder)]
+    if not _checkpoints_of_host_paths(name):
+        patterns.append(naming.checkpoints_of(name))
+    return [path for pattern in patterns for path in glob.glob(pattern)]
+
+
+def _checkpoints_of_host_paths(name: str) -> list[Checkpoint]:
+    """After a rollback, these have the only copy of the files that it has removed from a host path."""
+    return [checkpoint for checkpoint in store.read_all(name) if len(checkpoint.trees) > 1]
+
+
+def _stack_volumes(name: str) -> dict[str, str]:
+    """Return {volume: its directory} of the volumes that a stack has created, except for paths and shares.
+
+    Docker labels a volume only as it creates it, so one that is older than the stack lacks the label.
+    """
+    found = {}
+    for volume in engine("GET", "/volumes")["Volumes"] or []:
+        if (volume["Labels"] or {}).get(dockerd.STACK_NAME) == name and not volume["Options"]:
+            found[volume["Name"]] = volume["Mountpoint"]
+    return found

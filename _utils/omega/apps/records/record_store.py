@@ -1,0 +1,211 @@
+"""
+The record of an app or stack that `rpiomega deploy` owns: a private file on the master, which only managers receive.
+
+To a manager, an app is the stack of its supervisor.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import json
+import os
+import re
+from dataclasses import asdict, dataclass, field
+from typing import Any, Optional
+
+from omega.apps.records import placement_history
+from omega.apps.version import AppVersion, WebPort
+from omega.core import files, schema
+
+FOLDER = "stacks"  # in the master's secrets folder
+# A stack's name prefixes its service names, which are DNS names.
+NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?")
+VERSIONED = "rpiomega.versioned"  # the label of a config or secret whose name ends with a digest of its content
+DIGEST_LENGTH = 12  # hexadecimal digits
+EXTERNAL = "rpiomega.external"  # the label of a service that lists its external volumes, separated by commas
+ADDRESS_PERMISSION = "address:"  # the prefix of the permission for an app's address
+PUBLIC_PERMISSION = "public:"  # the prefix of the permission for a public route
+# With `minion_data_cache`, the master keeps each minion's last pillar (salt/pillar/__init__.py, PillarCache).
+PILLAR_CACHE = "/var/cache/salt/master/pillar"
+FAILURE_LOG = "/run/rpiomega/app-failure.log"  # written by omega.master.cluster
+HISTORY_LENGTH = 50  # earlier records of an app, for `rpiomega rollback` and `restore app`
+_VERSION_ID = re.compile("[0-9a-f]{1,64}")
+
+
+@dataclass(frozen=True)
+class DeploymentRecord:
+    """
+    All that the cluster needs to run an app or a stack.
+
+    :param created: on the workstation, in seconds since 1970
+    :param timeout: seconds to wait for the services
+    :param with_registry_auth: send the deploying manager's registry credentials to the nodes
+    :param compose: the Compose file for `docker stack deploy`, with every ``$`` escaped
+    :param files: {file name: content in base64} of its configs and secrets
+    :param private_values: the values of variables, to redact in results
+    :param source: the path of the project's first file on the workstation
+    :param images: {image as the project names it: the same with its digest}, without those that were built
+    :param ingress_option: the last value of `deploy --ingress`
+    :param web_port: the port to which `deploy` has given a name
+    :param version: of an app; None for a stack
+    :param node: the node of an app. A replicated app may have left it: its node label counts
+    :param permissions: what the owner has allowed; see rpiomega.apps.permissions
+    :param auto_update: the master updates this app by itself; see `omega.master.unattended`
+    :param update_key: the project's `x-update`. `deploy --update` holds until that changes
+    """
+
+    created: float
+    timeout: int
+    with_registry_auth: bool
+    compose: dict[str, Any] = field(repr=False)
+    files: dict[str, str] = field(repr=False)
+    private_values: list[str] = field(repr=False)
+    source: str = ""
+    images: dict[str, str] = field(default_factory=dict)
+    ingress_option: str = ""
+    web_port: Optional[WebPort] = None
+    version: Optional[AppVersion] = None
+    node: str = ""
+    permissions: dict[str, str] = field(default_factory=dict)
+    auto_update: bool = False
+    update_key: str = ""
+
+    @property
+    def app_version(self) -> AppVersion:
+        """The version, for callers that know that this is the record of an app."""
+        if not self.version:
+            raise ValueError("the record of a stack has no version")
+        return self.version
+
+    @property
+    def home(self) -> str:
+        """The node of an app's current `placement_history.Assignment`."""
+        return placement_history.MANAGERS if self.app_version.replicate else self.node
+
+    @property
+    def services(self) -> dict[str, dict[str, Any]]:
+        """The services of the project by name."""
+        return self.version.services if self.version else dict(self.compose.get("services", {}))
+
+    def to_text(self) -> str:
+        """Return the record as JSON. It travels as one string, which Salt neither merges nor converts."""
+        return json.dumps(asdict(self), sort_keys=True)
+
+    @classmethod
+    def from_text(cls, text: str) -> DeploymentRecord:
+        """Return the record of `to_text`. Raise ValueError if it is damaged."""
+        return schema.decode(cls, json.loads(text), "record")
+
+
+def path(secrets: str, name: str) -> str:
+    """Return the path of a stack's record in the secrets folder `secrets`."""
+    return os.path.join(secrets, FOLDER, f"{name}.json")
+
+
+def placement_history_path(secrets: str, name: str) -> str:
+    """Return the path of the list of an app's nodes; see `omega.apps.records.placement_history`."""
+    return os.path.join(secrets, FOLDER, f"{name}.stays")
+
+
+def read_all(secrets: str) -> dict[str, str]:
+    """Return {stack: record as text} for all records in the secrets folder."""
+    records = {}
+    with contextlib.suppress(FileNotFoundError):
+        for file in sorted(os.listdir(os.path.join(secrets, FOLDER))):
+            name, suffix = os.path.splitext(file)
+            if suffix == ".json" and NAME.fullmatch(name) and (text := files.read(path(secrets, name))):
+                records[name] = text
+    return records
+
+
+def parse_all(texts: dict[str, str]) -> dict[str, DeploymentRecord]:
+    """Return the records of {name: text}, without damaged ones, which the state `swarm.stack` reports."""
+    records = {}
+    for name, text in texts.items():
+        with contextlib.suppress(ValueError):
+            records[name] = DeploymentRecord.from_text(text)
+    return records
+
+
+def save(secrets: str, name: str, record: Optional[DeploymentRecord]) -> None:
+    """Replace a record, and add that of an app to its history. None deletes the record, and keeps the history."""
+    write(secrets, name, record.to_text() if record else None)
+    if record and record.version:
+        _add_to_history(secrets, name, record.version.id, record.to_text())
+        placement_history.add(placement_history_path(secrets, name), record.home, secrets)
+
+
+def save_earlier(secrets: str, name: str, record: DeploymentRecord) -> None:
+    """Add the record of an app to its history only."""
+    _add_to_history(secrets, name, record.app_version.id, record.to_text())
+
+
+def write(secrets: str, name: str, text: str | None) -> None:
+    """Replace a stack's record with a file that only the owner of the secrets folder can read; None deletes it."""
+    folder = os.path.join(secrets, FOLDER)
+    os.makedirs(folder, 0o700, exist_ok=True)
+    files.inherit_owner(folder, secrets)
+    if text is None:
+        files.remove(path(secrets, name))
+        files.sync_folder(folder)
+    else:
+        files.write(path(secrets, name), text, 0o600, secrets)
+
+
+def history_path(secrets: str, name: str, version: str = "") -> str:
+    """Return the path of an app's earlier record with this version ID; without one, the directory of all."""
+    return os.path.join(secrets, FOLDER, f"{name}.history", version)
+
+
+def delete_history(secrets: str, name: str) -> None:
+    """Delete all earlier records of an app or stack, also from Salt's cache, which the next apply fills again."""
+    files.remove_tree(os.path.dirname(history_path(secrets, name)))
+    for cached in glob.glob(f"{PILLAR_CACHE}/*.p"):
+        files.remove(cached)
+    files.remove(FAILURE_LOG)  # a failed version may have printed its passwords
+
+
+def read_earlier(secrets: str, name: str, version: str) -> Optional[DeploymentRecord]:
+    """Return the record of an app's version with this ID, which may come from a node; None if there is none."""
+    if not _VERSION_ID.fullmatch(version):
+        return None
+    return parse_all({name: files.read(history_path(secrets, name, version)) or ""}).get(name)
+
+
+def create_history(secrets: str, name: str) -> None:
+    """Create the directory of an app's earlier records."""
+    for folder in (os.path.join(secrets, FOLDER), history_path(secrets, name)):
+        os.makedirs(folder, 0o700, exist_ok=True)
+        files.inherit_owner(folder, secrets)
+
+
+def _add_to_history(secrets: str, name: str, version: str, text: str) -> None:
+    """Keep a copy of an app's record, and delete the oldest copies."""
+    create_history(secrets, name)
+    files.write(history_path(secrets, name, version), text, 0o600, secrets)
+    copies = [entry for entry in os.scandir(history_path(secrets, name)) if _VERSION_ID.fullmatch(entry.name)]
+    for entry in sorted(copies, key=os.path.getmtime)[:-HISTORY_LENGTH]:
+        files.remove(entry.path)
+
+
+def apps_on(records: dict[str, str], node: str) -> dict[str, str]:
+    """Return {app: its version as text} for the apps of a node that are not replicated. `records`: of `read_all`."""
+    versions = [record.version for record in parse_all(records).values() if record.node == node]
+    return {version.name: version.to_text() for version in versions if version and not version.replicate}
+
+
+def replicated_apps(records: dict[str, str]) -> dict[str, str]:
+    """Like `apps_on`, for the replicated apps. After a failover, their records name the wrong node."""
+    versions = [record.version for record in parse_all(records).values()]
+    return {version.name: version.to_text() for version in versions if version and version.replicate}
+
+
+def auto_updated(secrets: str) -> list[str]:
+    """Return the apps that have unattended updates."""
+    return [name for name, record in parse_all(read_all(secrets)).items() if record.auto_update]
+
+
+def is_versioned(name: str, stack: str) -> bool:
+    """Return whether the name of a config or secret is one that `rpiomega deploy` generates for a stack."""
+    return bool(re.fullmatch(rf"{re.escape(stack)}_.*-[0-9a-f]{{{DIGEST_LENGTH}}}", name))

@@ -1,0 +1,1 @@
+"""Runs plans on the Salt master, without a workstation: for Salt's functions and the unattended updates."""

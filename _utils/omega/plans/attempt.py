@@ -1,0 +1,94 @@
+"""What deploy, update, rollback and restore share around a `Release`: the history, and the questions about data."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from omega.apps.node.checkpoints.model import Proposal
+from omega.apps.node.images import data_paths, image_versions, images
+from omega.apps.node.images.data_paths import ServiceImage
+from omega.apps.node.images.images import ImageFacts
+from omega.apps.records import history
+from omega.apps.records.record_store import DeploymentRecord
+from omega.core.errors import Failure
+from omega.plans.base import Operation, Plan, Question
+from omega.plans.cluster import Cluster
+from omega.plans.operations import NOT_CHANGED, VERSION_FAILED, Release
+
+
+@dataclass
+class Attempt(Operation):
+    """Runs a release, and adds its outcome to the app's history. `origin`: as in `history.HistoryEntry`."""
+
+    release: Release
+    origin: str
+    images: Mapping[str, ImageFacts]
+    _started: float = field(default=0.0, init=False)
+    _has_failed: bool = field(default=False, init=False)
+
+    def describe(self) -> list[str]:
+        return self.release.describe()
+
+    def run(self, cluster: Cluster) -> None:
+        self._started = time.time()
+        self._record(cluster, history.UNCONFIRMED)  # the node goes on if this command is interrupted
+        try:
+            self.release.run(cluster)
+        except Failure as error:
+            self._has_failed = error.kind in (NOT_CHANGED, *VERSION_FAILED)
+            raise
+        self._record(cluster, history.OK)
+
+    def undo(self, cluster: Cluster) -> str:
+        note = self.release.undo(cluster)
+        is_kept = self.release.deployed == self.release.record
+        if self._has_failed and not is_kept:
+            self._record(cluster, history.FAILED)
+        return note
+
+    def _record(self, cluster: Cluster, outcome: str) -> None:
+        version = self.release.record.app_version
+        pins = {name: service["image"] for name, service in version.services.items()}
+        names = {name: image_versions.describe(pin, images.version_of(pin, self.images)) for name, pin in pins.items()}
+        entry = history.HistoryEntry(0, self._started, self.origin, outcome, version.id, pins, names)
+        deployed = self.release.deployed
+        try:
+            cluster.add_to_history(version.name, entry, deployed.app_version.id if deployed else "")
+        except Failure as error:  # no reason to undo a version that works
+            cluster.warn(f"warning: `rpiomega history {version.name}` will be incomplete: {error}")
+
+
+def add_checkpoint(plan: Plan, proposal: Proposal, with_backup: bool) -> str:
+    """Return `Release.checkpoint`, and add its notes to a plan; or a question, if the data cannot be saved."""
+    if not with_backup:
+        plan.notes.append("warning: without a checkpoint, the current data cannot be returned")
+        return ""
+    if proposal.problem:
+        statement = f"the data cannot be saved first, so a failure could damage it: {proposal.problem}"
+        hint = "see `rpiomega help updates checkpoints`; to go on anyway, add --no-backup"
+        plan.operations.append(Question("no_checkpoint", statement, hint))
+        return ""
+    plan.notes += proposal.notes()
+    return proposal.kind
+
+
+def data_path_questions(
+    old: DeploymentRecord, new: DeploymentRecord, known: Mapping[str, ImageFacts]
+) -> list[Question]:
+    """Return a question for each service whose new image would not find its data."""
+    questions = []
+    for name in sorted(old.services.keys() & new.services.keys()):
+        before = old.services[name]
+        after = new.services[name]
+        if before["image"] == after["image"] or not {before["image"], after["image"]} <= known.keys():
+            continue
+        move = data_paths.describe_move(
+            ServiceImage(before, known[before["image"]]), ServiceImage(after, known[after["image"]])
+        )
+        if move:
+            statement = f"the new image of {name} {move}, so it would probably start empty"
+            hint = "see `rpiomega help updates moved-data`; to go on anyway, add --new-data-path"
+            questions.append(Question("data_path", statement, hint))
+    return questions

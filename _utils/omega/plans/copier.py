@@ -1,0 +1,69 @@
+"""Copies a directory from one node to another in several passes, so that little is left for the last one."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+
+from omega.apps.node.transfer import directory
+from omega.apps.node.transfer.rsync import CopyPass
+from omega.apps.node.transfer.tree import Checksum
+from omega.core import units
+from omega.core.errors import NodeError
+from omega.plans.cluster import Cluster
+
+# While the app runs, the first pass copies all files, and the second verifies them. Further passes follow until one
+# takes at most SHORT_PASS seconds, which estimates the downtime.
+SHORT_PASS = 15.0
+MAX_EXTRA_PASSES = 3
+
+
+@dataclass
+class Copier:
+    """Copies the directory `path` of the node `source` to a staging directory on the node `target`."""
+
+    path: str
+    source: str
+    target: str
+    _last_pass: int | None = field(default=None, init=False)  # its start, by the source's clock
+
+    def copy_live(self, cluster: Cluster) -> None:
+        """Copy and verify data that is in use."""
+        self._run_pass(cluster)
+        seconds = self._run_pass(cluster, verify=True)
+        for _ in range(MAX_EXTRA_PASSES):
+            if seconds > SHORT_PASS:
+                seconds = self._run_pass(cluster)
+
+    def copy_final(self, cluster: Cluster) -> None:
+        """Copy the last changes of a stopped app. Raise NodeError if the copy then differs from the original."""
+        self._run_pass(cluster, final=True)
+
+    def _run_pass(self, cluster: Cluster, verify: bool = False, final: bool = False) -> float:
+        """Copy the changes since the last pass, and return the duration in seconds."""
+        started = time.monotonic()
+        changes = cluster.call(self.source, directory.list_changes, self.path, self._last_pass, final)
+        changed = None if self._last_pass is None else changes.files
+        self._last_pass = changes.time
+        sent = cluster.copy(self.source, self.target, CopyPass(self.path, changed, verify, final))
+
+        summary = "live copy verified" if verify else "live copy"
+        if final:
+            checksum = self._compare(cluster, changes.files)
+            summary = f"final copy of {units.count(checksum.files, 'file')} ({units.size(checksum.bytes)}) verified"
+        seconds = time.monotonic() - started
+        cluster.say(f"{self.path}: {summary}: {units.size(sent)} sent, {seconds:.1f} s")
+        return seconds
+
+    def _compare(self, cluster: Cluster, changed: list[str]) -> Checksum:
+        def checksum_original() -> Checksum:
+            return cluster.call(self.source, directory.checksum_original, self.path, changed)
+
+        with ThreadPoolExecutor() as workers:  # the app is down meanwhile
+            original = workers.submit(checksum_original)
+            copy = cluster.call(self.target, directory.checksum_copy, self.path, changed)
+        if copy != original.result():
+            hint = f"look for a process that writes to it on {self.source} (`lsof`), and for card errors (`dmesg`)"
+            raise NodeError(f"the copy of {self.path} on {self.target} differs from the original", hint)
+        return copy

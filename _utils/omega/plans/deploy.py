@@ -1,0 +1,371 @@
+"""`deploy` of an app: chooses its node, sends its files, and makes a version the running one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from omega.apps import memory, naming
+from omega.apps.memory import MemoryDemand
+from omega.apps.node import control, replicas, storage
+from omega.apps.node.checkpoints import store
+from omega.apps.node.checkpoints.model import Proposal
+from omega.apps.node.images import image_versions, images
+from omega.apps.node.images.images import ImageFacts
+from omega.apps.node.placement import Placement
+from omega.apps.node.preflight import NodeReport
+from omega.apps.records import history
+from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.version import AppVersion
+from omega.core import image_names, units
+from omega.core.errors import Failure, Refused
+from omega.core.service_data import within
+from omega.plans.attempt import Attempt, add_checkpoint, data_path_questions
+from omega.plans.base import Operation, Plan, Question
+from omega.plans.cluster import Cluster, SiteFacts
+from omega.plans.operations import RELEASE_INTERRUPTED, AssignNode, NameSearch, Release
+from omega.repository import backup_disk
+
+
+@dataclass(frozen=True)
+class DeployFacts:
+    """
+    The facts of a deployment.
+
+    :param record: the new record, with its node
+    :param previous: the master's record
+    :param report: of the record's node
+    :param sources: {path on the node: the file, directory or content} of all the project's files
+    :param started: the `time.monotonic` at which the command began
+    :param images: of the new version, and those that they replace
+    :param new_data_path: like `retry` and `with_backup`, as in `UpdateOptions`
+    :param proposal: of `with_proposal`
+    :param removed: the record of a removed app of this name, whose data the node still has
+    """
+
+    site: SiteFacts
+    placement: Placement
+    record: DeploymentRecord
+    previous: DeploymentRecord | None
+    report: NodeReport
+    sources: Mapping[str, Path | bytes] = field(default_factory=dict, repr=False)
+    started: float | None = None
+    name_search: NameSearch | None = None
+    images: Mapping[str, ImageFacts] = field(default_factory=dict)
+    new_data_path: bool = False
+    retry: bool = False
+    with_backup: bool = True
+    proposal: Proposal = field(default_factory=Proposal)
+    removed: DeploymentRecord | None = None
+
+    @property
+    def is_update(self) -> bool:
+        """Whether a service gets another image, which may convert the data."""
+        return self.previous is not None and bool(images.successors(self.previous.services, self.record.services))
+
+
+def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
+    """Return the facts with the node's way to save the data, if the deployment is an update."""
+    if not facts.is_update or not facts.with_backup:
+        return facts
+    return replace(facts, proposal=cluster.query(facts.record.node, store.propose, facts.record.app_version))
+
+
+def with_removed(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
+    """Return the facts with the version that wrote the data which `rm` has kept. Its tags may have moved since."""
+    if facts.previous or not facts.report.has_data:
+        return facts
+    version = facts.record.app_version
+    node = facts.record.node
+    removed = cluster.read_earlier_record(version.name, cluster.query(node, storage.last_writer, version.name))
+    if not removed:
+        return facts
+    replaced = images.successors(removed.services, version.services)
+    known = cluster.query(node, images.inspect, list(replaced), version.logins)
+    return replace(facts, removed=removed, images={**known, **facts.images})
+
+
+def plan_deploy(facts: DeployFacts) -> Plan:
+    """Return the plan of a deployment. One without changes still starts the services and requests their URLs."""
+    version = facts.record.app_version
+    app = version.name
+    node = facts.record.node
+    old = facts.previous.version if facts.previous else None
+    plan = Plan(notes=list(describe_changes(old, version, node, facts.images)), interrupt_hint=RELEASE_INTERRUPTED)
+
+    plan.operations += _questions(facts)
+    checkpoint = add_checkpoint(plan, facts.proposal, facts.with_backup) if facts.is_update else ""
+    if node not in facts.site.remote and facts.placement.holder(app) != node:
+        plan.operations.append(AssignNode(app, node))
+    sources = {path: source for path, source in facts.sources.items() if path in facts.report.files_to_send}
+    if sources:
+        plan.operations.append(Upload(app, node, sources))
+
+    deployed = facts.previous if app in facts.placement.apps else None
+    has_same_routes = deployed is not None and deployed.compose == facts.record.compose
+    if has_same_routes and facts.report.installed == version.id and not sources and not plan.notes:
+        release = Release(facts.record, deployed, facts.previous, "is up to date")
+        plan.operations.append(release)
+    else:
+        release = Release(
+            facts.record, deployed, facts.previous, "was deployed", has_upload=bool(sources), started=facts.started
+        )
+        plan.operations.append(Attempt(release, history.DEPLOY, facts.images))
+    release.checkpoint = checkpoint
+    release.may_retry = True
+    release.name_search = facts.name_search
+
+    if version.replicate:
+        plan.follow_up.append(CopyToStandby(app, node, version.replicate))
+    if paths := _new_data(old, version):
+        volumes = [naming.folder_of(app), *version.paths(), *sorted(version.names("volumes"))]
+        plan.follow_up.append(ReportBackup(node, paths, volumes))
+    plan.follow_up.append(RequireAcceptance(release))
+    return plan
+
+
+def _questions(facts: DeployFacts) -> Iterator[Question]:
+    previous = facts.previous or facts.removed
+    if not previous or not previous.version:
+        return
+    for image in facts.record.app_version.images:
+        if image_names.digest(image) in previous.version.rejected and not facts.retry:
+            name = image_versions.describe(image, images.version_of(image, facts.images))
+            hint = "change the project; or to install it again, add --retry"
+            yield Question("rolled_back", f"the project would install {name}, which you have rolled back", hint)
+    if not facts.new_data_path:
+        yield from data_path_questions(previous, facts.record, facts.images)
+
+
+def describe_changes(
+    old: AppVersion | None, new: AppVersion, node: str, known: Mapping[str, ImageFacts]
+) -> Iterator[str]:
+    """Yield a line for each change, with the keys of a service but not their values, which may be secret."""
+    old = old or AppVersion({"name": new.name, "services": {}})
+    for path in old.data_paths():
+        if not any(within(path, mounted) for mounted in new.paths()):
+            yield f"warning: no service will see the data in {node}:{path}, which is kept"
+    if new.replicate != old.replicate:
+        yield f"~ replication: {new.replicate or 'off'}"
+    if new.address != old.address:
+        yield f"~ address: {new.address or 'off'}"
+
+    for name in sorted(old.services.keys() | new.services.keys()):
+        before = old.services.get(name)
+        after = new.services.get(name)
+        if before is None:
+            yield f"+ service {name}"
+        elif after is None:
+            yield f"- service {name}"
+        elif before != after:
+            keys = {key for key in before.keys() | after.keys() if before.get(key) != after.get(key)}
+            yield f"~ service {name}: {', '.join(sorted(keys - {'labels'})) or 'files or labels'}"
+    for change in images.describe_changes(images.successors(old.services, new.services), known):
+        yield f"~ image {change}"
+
+
+def _new_data(old: AppVersion | None, new: AppVersion) -> list[str]:
+    if not new.data_paths():
+        return []
+    known = old.data_roots() if old else []
+    return [path for path in new.data_roots() if path not in known]
+
+
+# -- the node ----------------------------------------------------------------------------------------------
+
+
+def candidate_nodes(
+    site: SiteFacts, placement: Placement, version: AppVersion, requested: str, others: Mapping[str, DeploymentRecord]
+) -> list[str]:
+    """
+    Return the nodes among which `best_node` chooses.
+
+    :param requested: the owner's choice, or ""
+    :param others: the master's records; needed only for an app that has no node yet
+    :raises Refused: ``no_node``
+    """
+    app = version.name
+    node = placement.holder(app)
+    if placement.is_data_missing(app):
+        hint = f"rpiomega restore app {app}; or to start empty: rpiomega rm {app} --volumes"
+        raise Refused("no_node", f"the data of {app} is missing on {node}", hint)
+    if node and requested not in ("", node):
+        hint = f"rpiomega move {app} --to {requested}"
+        raise Refused("no_node", f"{app} belongs on {node}, which has its data", hint)
+
+    node = node or _node_of_shared_network(placement, version, requested, others) or requested
+    if node:
+        eligible = [node]
+    elif version.replicate:
+        eligible = list(site.managers)
+    else:
+        eligible = [name for name in site.addresses if name not in site.remote]
+    candidates = [name for name in eligible if placement.node_id(name)]
+    if not candidates:
+        raise Refused("no_node", f"{node or 'each node'} is down or in maintenance", "rpiomega status")
+    return candidates
+
+
+def _node_of_shared_network(
+    placement: Placement, version: AppVersion, requested: str, others: Mapping[str, DeploymentRecord]
+) -> str:
+    for other, record in others.items():
+        if other == version.name or not record.version:
+            continue
+        if shared := version.names("networks") & record.version.names("networks"):
+            node = placement.holder(other) or record.node
+            if requested not in ("", node):
+                cause = f"{version.name} belongs on {node}, which runs {other}, on the same network {min(shared)}"
+                raise Refused("no_node", cause, "omit --node")
+            return node
+    return ""
+
+
+@dataclass(frozen=True, order=True)
+class _Rank:
+    """How badly a node suits a new app; the first field that differs decides."""
+
+    has_problems: bool
+    is_too_small: bool  # its memory, even without other apps
+    shortfall: int  # bytes; if all nodes are too small, the largest wins
+    is_full: bool  # its other apps leave too little memory
+    apps: int
+    negated_memory: int
+    negated_free_gib: int  # rounded, so that a dry run chooses the same node as the deployment
+
+
+def best_node(site: SiteFacts, placement: Placement, reports: Mapping[str, NodeReport], demand: MemoryDemand) -> str:
+    """
+    Return the node that has the app's data, then the things that it uses, then the lowest `_Rank`.
+
+    :raises Refused: ``no_node``: several nodes have the data, or only the report of a worker speaks for that worker
+    """
+    claims = {name: (report.has_data, len(report.found)) for name, report in reports.items()}
+    best = sorted(name for name, claim in claims.items() if claim == max(claims.values()))
+    with_data = sorted(name for name, report in reports.items() if report.has_data)
+    if len(with_data) > 1:
+        raise Refused("no_node", f"{' and '.join(with_data)} have data of this app", "choose one with --node")
+    # A worker could attract the app's secrets with a false report.
+    if len(best) < len(reports) and not set(best) & set(site.managers):
+        cause = f"the worker {best[0]} reports that it has data or devices of this app"
+        raise Refused("no_node", cause, f"if that is right, add --node {best[0]}")
+
+    holders = [placement.holder(app) for app in placement.apps]
+
+    largest_manager = max((report.memory for name, report in reports.items() if name in site.managers), default=0)
+
+    def rank(name: str) -> _Rank:
+        report = reports[name]
+        size = memory.nominal(report.memory)
+        is_large_enough = memory.SYSTEM + demand.app <= report.memory
+        # A worker that claims endless memory would otherwise get every app once the managers are full.
+        credible_memory = min(report.memory, largest_manager)
+        return _Rank(
+            has_problems=bool(report.problems),
+            is_too_small=not is_large_enough,
+            shortfall=0 if is_large_enough else memory.SYSTEM + demand.app - size,
+            is_full=demand.app > demand.available(name, credible_memory),
+            apps=holders.count(name),
+            negated_memory=-size,
+            negated_free_gib=-(report.free // 2**30),
+        )
+
+    return min(best, key=rank)
+
+
+# -- operations --------------------------------------------------------------------------------------------
+
+
+@dataclass
+class Upload(Operation):
+    """Sends files of the project to the node, where `Release` installs them."""
+
+    app: str
+    node: str
+    sources: Mapping[str, Path | bytes] = field(repr=False)
+
+    def describe(self) -> list[str]:
+        prefix = naming.folder_of(self.app) + "/"
+        names = [
+            source.name if isinstance(source, Path) else path.removeprefix(prefix)
+            for path, source in self.sources.items()
+        ]
+        return [f"send to {self.node}: {', '.join(names)}"]
+
+    def run(self, cluster: Cluster) -> None:
+        cluster.upload(self.node, self.app, self.sources)
+
+
+@dataclass
+class RequireAcceptance(Operation):
+    """Fails the command if the app rejects the requests at one of its names. The app keeps running."""
+
+    release: Release
+
+    def describe(self) -> list[str]:
+        return []
+
+    def run(self, cluster: Cluster) -> None:
+        self.release.urls.require_acceptance(self.release.urls.routes)
+
+
+@dataclass
+class CopyToStandby(Operation):
+    """Waits until the standby has the data of a replicated app, and could run it."""
+
+    app: str
+    node: str
+    mode: str
+
+    def describe(self) -> list[str]:
+        return [f"copy {self.app} to its standby"]
+
+    def run(self, cluster: Cluster) -> None:
+        cluster.say(f"copying {self.app} to its standby")
+        try:
+            standby = cluster.call(self.node, control.call_replica, self.app, "copy", {})
+        except Failure as error:
+            if absent := self._absent_standby(cluster):  # as after a failover, for which the deployment is not to blame
+                cause = f"its standby {absent} is down; see `rpiomega status`"
+                cluster.warn(f"warning: {self.app} cannot fail over at present: {cause}")
+                return
+            error.add_note(f"{self.app} runs, but cannot fail over until this is solved; its node keeps trying")
+            raise
+        how = "takes over" if self.mode == replicas.AUTO else "takes over with `rpiomega move`"
+        cluster.say(f"{standby} has a copy, and {how} if {self.node} fails")
+
+    def _absent_standby(self, cluster: Cluster) -> str:
+        """Return the app's standby if the swarm lists it as down, or ""."""
+        down = [node for node in cluster.site.managers if cluster.placement.is_down(node)]
+        if not down:
+            return ""
+        pool = cluster.query(self.node, control.read_pool) or replicas.PoolState()
+        standby = pool.apps.get(self.app, replicas.ReplicaState()).standby
+        return standby if standby in down else ""
+
+
+@dataclass
+class ReportBackup(Operation):
+    """Says how large the new `paths` of a node are, and how its backups treat these `volumes` and bind mounts."""
+
+    node: str
+    paths: list[str]
+    volumes: list[str]
+
+    def describe(self) -> list[str]:
+        return []
+
+    def run(self, cluster: Cluster) -> None:
+        if self.node not in cluster.site.backed_up:
+            hint = "cloud nodes have none" if cluster.site.backed_up else backup_disk.SETUP_HINT
+            cluster.say(f"note: the data on {self.node} has no backup: {hint}")
+            return
+        for path, size in cluster.query(self.node, storage.measure, self.paths).items():
+            amount = "too large to measure quickly" if size == storage.UNKNOWN_SIZE else units.size(size)
+            cluster.say(f"data: {path} on {self.node}, {amount}")
+        try:
+            cluster.say(*cluster.describe_backup(self.node, self.volumes))
+        except Failure as error:  # the deployment itself has succeeded
+            cluster.warn(f"warning: cannot tell how {self.node} backs up this data: {error}")
+        cluster.say("note: to exclude a path from the backup, see `rpiomega help apps backups`")

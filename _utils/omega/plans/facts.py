@@ -1,0 +1,152 @@
+"""Gathers the facts that several plans need. Changes no app."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from omega.apps.node import control
+from omega.apps.node.images import images
+from omega.apps.node.images.images import ImageFacts
+from omega.apps.node.images.registry_errors import OTHER, RegistryProblem
+from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.state import AppState
+from omega.apps.version import AppVersion
+from omega.core import image_names
+from omega.core.errors import BadInput, Failure, Refused
+from omega.plans.cluster import Cluster
+
+
+@dataclass(frozen=True)
+class ResolvedImages:
+    """
+    What the registries say of some images. An image that only the node has is in both fields, without a digest.
+
+    :param pins: {image: the same with its digest}
+    :param errors: {image: why it has no digest}
+    """
+
+    pins: dict[str, str]
+    errors: dict[str, Refused]
+
+
+def resolve_images(
+    cluster: Cluster, node: str, names: Iterable[str], logins: dict[str, Any], any_platform: Collection[str] = ()
+) -> ResolvedImages:
+    """
+    Ask the registries for the current digests, from a node.
+
+    :param logins: as `AppVersion.logins`
+    :param any_platform: the images that need not be for that node's architecture
+    """
+    names = sorted(names)
+    resolved = ResolvedImages({image: image for image in names if "@" in image}, {})
+    tags = [image for image in names if "@" not in image]
+    if not tags:
+        return resolved
+    answers = cluster.query(node, images.resolve, tags, logins)
+    for image in tags:
+        answer = answers.get(image, images.Resolution())
+        if answer.digest and (image in any_platform or not answer.problem):
+            resolved.pins[image] = f"{image}@{answer.digest}"
+            continue
+        problem = answer.problem or RegistryProblem(OTHER, f"{node} has not answered")
+        resolved.errors[image] = problem.failure(image, node)
+        if answer.is_local:
+            resolved.pins[image] = image
+    return resolved
+
+
+def without_rejected(cluster: Cluster, resolved: ResolvedImages, deployed: DeploymentRecord) -> ResolvedImages:
+    """Return `resolved` with an app's deployed digest for each tag that names one which the owner has rolled back."""
+    version = deployed.app_version
+    pins = dict(resolved.pins)
+    for image, pin in resolved.pins.items():
+        if image in deployed.images and image_names.digest(pin) in version.rejected:
+            pins[image] = deployed.images[image]
+            cluster.say(f"{version.name}: skipping the {image} that you have rolled back; to install it, add --retry")
+    return ResolvedImages(pins, resolved.errors)
+
+
+def manager_logins(cluster: Cluster, keys: Collection[str]) -> dict[str, Any]:
+    """Return root's current logins on a manager. `keys`: of the registries, as in `AppVersion.logins`."""
+    if not keys:
+        return {}
+    return cluster.query(cluster.manager, images.read_logins, sorted(keys))
+
+
+def read_images(cluster: Cluster, node: str, version: AppVersion, old: AppVersion | None) -> dict[str, ImageFacts]:
+    """Pull a version's images, except in a dry run. Return their facts, and those of the images that they replace."""
+    known = {}
+    if old and (replaced := images.successors(old.services, version.services)):
+        known = cluster.query(node, images.inspect, list(replaced), old.logins | version.logins)
+    if not cluster.dry_run:
+        return known | cluster.call(node, images.pull, version)
+    try:
+        cluster.query(node, images.check_space, version.images, version.logins)
+    except Failure as error:
+        cluster.warn(f"without --dry-run this is refused: {error}")
+    return known | cluster.query(node, images.inspect, version.images, version.logins)
+
+
+def read_stack_images(cluster: Cluster, replaced: Mapping[str, str]) -> dict[str, ImageFacts]:
+    """Return the facts of the old and new images in a stack's `images.successors`, without a pull."""
+    if not replaced:
+        return {}
+    return cluster.query(cluster.manager, images.inspect, [*replaced, *replaced.values()], {})
+
+
+def with_declared_volumes(version: AppVersion, known: Mapping[str, ImageFacts], old: AppVersion | None) -> AppVersion:
+    """Return a version that keeps the volumes of its images. An unknown image is taken to have those of `old`."""
+    volumes = {image: facts.volumes for image, facts in known.items()}
+    for name, service in version.services.items():
+        if service["image"] not in known and old and name in old.services:
+            mounts = old.services[name]["volumes"]
+            volumes[service["image"]] = [mount["target"] for mount in mounts if mount["type"] == "volume"]
+    return version.with_images({}, volumes)
+
+
+def read_app_record(cluster: Cluster, name: str) -> DeploymentRecord:
+    """Return the master's record of an app. Raise BadInput for any other name."""
+    record = cluster.read_record(name)
+    if not record:
+        raise BadInput(f"there is no app {name}", "`rpiomega ps` lists the apps")
+    if not record.version:
+        hint = "to go back, name the earlier tag in its Compose file, and deploy; for data: rpiomega restore volume"
+        raise BadInput(f"{name} is a stack, and the master keeps only the current version of a stack", hint)
+    return record
+
+
+def read_running_state(cluster: Cluster, node: str, version: AppVersion) -> AppState:
+    """Return the state of an app. Raise Refused: ``other_version`` if its node has another, or ``restoring``."""
+    state = cluster.query(node, control.read_state, version.name)
+    if state and state.is_restoring:
+        raise Refused("restoring", state.problem, state.hint, version.name)
+    if not state or state.version != version.id:
+        cause = f"{node} runs another version than the master has recorded, as after an interrupted deployment"
+        raise Refused("other_version", cause, "run `rpiomega deploy` in the project's folder")
+    return state
+
+
+def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> DeploymentRecord:
+    """
+    Return an app's record with the version that its node has, and save it.
+
+    They differ after a release has lost its command, or after a failover. The node names only an ID: the version comes
+    from the master, and is not accepted if it needs other routes or more permissions.
+    """
+    app = record.app_version.name
+    state = cluster.query(node, control.read_state, app)
+    if not state or state.version == record.app_version.id:
+        return record
+    actual = cluster.read_earlier_record(app, state.version)
+    if not actual or actual.compose != record.compose or not actual.permissions.keys() <= record.permissions.keys():
+        return record
+    version = actual.app_version.with_placement_of(record.app_version)
+    version = version.rejecting([*version.rejected, *record.app_version.rejected])
+    private_values = sorted({*record.private_values, *actual.private_values})
+    record = replace(record, version=version, images=actual.images, private_values=private_values)
+    if not cluster.dry_run:
+        cluster.save_record(app, record)
+    return record

@@ -1,0 +1,234 @@
+"""
+`history` and `rollback`: returns an app to an earlier version, with its current data or with that version's checkpoint.
+
+A rollback is a release like an update: it saves the data first, and is undone if the version does not work.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from omega.apps.node import control, preflight
+from omega.apps.node.checkpoints import store
+from omega.apps.node.checkpoints.model import Checkpoint, Proposal
+from omega.apps.node.images.images import ImageFacts
+from omega.apps.records import history
+from omega.apps.records.history import HistoryEntry
+from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.version import ONCE, AppVersion
+from omega.core import image_names, rfc3339
+from omega.core.errors import BadInput, Failure, Refused
+from omega.plans.attempt import Attempt, add_checkpoint
+from omega.plans.base import Plan, Question
+from omega.plans.cluster import Cluster
+from omega.plans.deploy import describe_changes
+from omega.plans.facts import read_app_record, read_images, reconcile
+from omega.plans.operations import RELEASE_INTERRUPTED, Release
+from omega.plans.restore import prepare_record
+
+
+@dataclass(frozen=True)
+class ListedVersion(HistoryEntry):
+    """
+    An entry of `rpiomega history`.
+
+    :param data_time: the Unix time of the checkpoint of its version, if there is one
+    :param kept_data: where the node keeps what a failed version wrote, or ""
+    """
+
+    is_current: bool
+    data_time: float | None
+    kept_data: str
+
+
+def read_versions(cluster: Cluster, app: str) -> list[ListedVersion]:
+    """Return an app's history, the oldest entry first, also while its node is down. Raise as `read_app_record`."""
+    version_id = read_app_record(cluster, app).app_version.id
+    entries = cluster.read_history(app)
+    checkpoints = []
+    try:
+        node = cluster.placement.app_node(app)
+        checkpoints = cluster.query(node, store.read_all, app)
+        state = cluster.query(node, control.read_state, app)
+        if state and not state.is_busy:
+            version_id = state.version  # the node may have finished a release alone
+            entries = history.settled(entries, version_id)
+            # The node sets `deployed` once a version is ready.
+            if entries and entries[-1].outcome == history.UNCONFIRMED and state.deployed >= entries[-1].time:
+                entries = [*entries[:-1], replace(entries[-1], outcome=history.OK)]
+    except Failure as error:
+        cluster.warn(f"warning: cannot tell which data can be returned: {error}")
+
+    current = [entry for entry in entries if entry.version == version_id and entry.outcome != history.FAILED][-1:]
+    kept = {item.version: item.location for item in checkpoints if item.is_failed}
+    listed = []
+    for entry in entries:
+        checkpoint = _checkpoint_of(entry, checkpoints)
+        data_time = checkpoint.created if checkpoint else None
+        kept_data = kept.get(entry.version, "") if entry.outcome == history.FAILED else ""
+        listed.append(
+            ListedVersion(**vars(entry), is_current=entry in current, data_time=data_time, kept_data=kept_data)
+        )
+    return listed
+
+
+def _checkpoint_of(entry: HistoryEntry, checkpoints: list[Checkpoint]) -> Checkpoint | None:
+    """Return the last data that the version of an entry has written while it worked."""
+    own = [item for item in checkpoints if item.version == entry.version and not item.is_failed]
+    return own[-1] if own and entry.outcome != history.FAILED else None
+
+
+@dataclass(frozen=True)
+class RollbackRequest:
+    """
+    The options of a rollback. `timeout` and `with_backup` are those of `UpdateOptions`.
+
+    :param version: the number of an entry, or the version of an image such as 1.25.4; "" for the previous version
+    :param allow: permissions that the app may get back, or "all"
+    """
+
+    timeout: int
+    version: str = ""
+    with_data: bool = False
+    with_backup: bool = True
+    allow: Collection[str] = ()
+
+
+@dataclass(frozen=True)
+class RollbackFacts:
+    """
+    The facts of a rollback.
+
+    :param target: the record of `entry`, for the app's current node
+    :param checkpoint: the data to return to; None: the current data stays
+    :param proposal: how the node would save the current data
+    :param left: the paths of the checkpoint that are not returned
+    """
+
+    current: DeploymentRecord
+    target: DeploymentRecord
+    entry: HistoryEntry
+    images: Mapping[str, ImageFacts]
+    checkpoint: Checkpoint | None
+    proposal: Proposal
+    left: Collection[str] = ()
+
+
+def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> RollbackFacts:
+    """
+    Return the facts, and pull the images. The current version need not work.
+
+    :raises BadInput: there is no such app or version
+    :raises Refused: ``no_node``, ``no_data``, ``cannot_roll_back``
+    """
+    recorded = read_app_record(cluster, app)
+    node = cluster.placement.app_node(app)
+    current = replace(reconcile(cluster, node, recorded), node=node)
+    entry = choose_entry(cluster.read_history(app), current.app_version, request.version)
+    if entry.version == current.app_version.id and not request.with_data:
+        raise BadInput(f"{app} already runs version {entry.number}", f"`rpiomega history {app}` lists the others")
+    earlier = cluster.read_earlier_record(app, entry.version)
+    if not earlier:
+        raise BadInput(f"the master no longer has version {entry.number} of {app}", "deploy it from its project")
+
+    target = prepare_record(cluster, earlier, current, request.timeout)
+    checkpoint = _find_data(cluster, node, app, entry) if request.with_data else None
+    _require_runnable(cluster, node, target.app_version)
+    known = read_images(cluster, node, target.app_version, current.app_version)
+    left = cluster.query(node, store.paths_left, app, checkpoint.id) if checkpoint else []
+    proposal = Proposal()
+    if request.with_backup:
+        proposal = cluster.query(node, store.propose, target.app_version, request.with_data)
+    return RollbackFacts(current, target, entry, known, checkpoint, proposal, left)
+
+
+def choose_entry(entries: list[HistoryEntry], current: AppVersion, requested: str) -> HistoryEntry:
+    """Return the entry for `RollbackRequest.version`. Raise BadInput."""
+    ran = [entry for entry in history.settled(entries, current.id) if entry.outcome != history.FAILED]
+    if not requested:
+        matches = _predecessors(ran, current)
+    elif requested.isdecimal():
+        matches = [entry for entry in ran if entry.number == int(requested)]
+    else:
+        matches = [entry for entry in ran if any(text.endswith(f" {requested}") for text in entry.releases.values())]
+    if not matches:
+        which = f"version {requested}" if requested else "earlier version"
+        hint = f"give a number from `rpiomega history {current.name}`"
+        raise BadInput(f"{current.name} has no {which} that has worked", hint)
+    return matches[-1]
+
+
+def _predecessors(entries: list[HistoryEntry], current: AppVersion) -> list[HistoryEntry]:
+    """Return the entries from before the current version was new, so that a second rollback goes further back."""
+    arrivals = [
+        index
+        for index, entry in enumerate(entries)
+        if entry.version == current.id and entry.origin not in (history.ROLLBACK, history.RESTORE)
+    ]
+    earlier = entries[: arrivals[-1]] if arrivals else entries
+    return [entry for entry in earlier if entry.version != current.id and not _is_rejected(entry, current)]
+
+
+def _is_rejected(entry: HistoryEntry, current: AppVersion) -> bool:
+    return any(image_names.digest(image) in current.rejected for image in entry.images.values())
+
+
+def _find_data(cluster: Cluster, node: str, app: str, entry: HistoryEntry) -> Checkpoint:
+    checkpoint = _checkpoint_of(entry, cluster.query(node, store.read_all, app))
+    if not checkpoint:
+        hint = f"omit --with-data, or use a backup: rpiomega restore app {app} --at TIME"
+        raise Refused("no_data", f"{node} has no checkpoint of version {entry.number} of {app}", hint)
+    return checkpoint
+
+
+def _require_runnable(cluster: Cluster, node: str, version: AppVersion) -> None:
+    """A release creates the directories that are absent, so data that a move has left behind would become empty."""
+    report = cluster.query(node, preflight.inspect, version.without_settings())
+    problems = [*report.problems, *(f"{path} is missing" for path in report.new_paths if path in version.data_paths())]
+    if version.data_paths() and not report.has_data:
+        problems.append("the app's data is missing")
+    if problems:
+        raise Refused("cannot_roll_back", f"that version cannot run on {node}: {'; '.join(problems)}")
+
+
+def plan_rollback(facts: RollbackFacts, request: RollbackRequest) -> Plan:
+    """Return the plan of a rollback."""
+    plan = Plan(notes=list(_notes(facts)), loses_writes=bool(facts.checkpoint), interrupt_hint=RELEASE_INTERRUPTED)
+    regained = sorted(facts.target.permissions.keys() - facts.current.permissions.keys() - set(request.allow))
+    if regained and "all" not in request.allow:
+        statement = f"that version needs permissions which the app no longer has: {', '.join(regained)}"
+        options = shlex.join(f"--allow={permission}" for permission in regained)
+        plan.operations.append(Question("permission", statement, f"to give them back, add {options}"))
+
+    release = Release(
+        facts.target,
+        deployed=facts.current,
+        fallback=facts.current,
+        outcome="was rolled back",
+        checkpoint=add_checkpoint(plan, facts.proposal, request.with_backup),
+        restore=facts.checkpoint.id if facts.checkpoint else "",
+    )
+    if facts.checkpoint:
+        fate = "set aside in a checkpoint, so that you can undo this" if release.checkpoint else "DELETED"
+        plan.notes.append(f"what it has written since {rfc3339.local(facts.checkpoint.created)} will be {fate}")
+    plan.operations.append(Attempt(release, history.ROLLBACK, facts.images))
+    return plan
+
+
+def _notes(facts: RollbackFacts) -> Iterator[str]:
+    current = facts.current.app_version
+    target = facts.target.app_version
+    yield f"{target.name}: back to version {facts.entry.number} of {rfc3339.local(facts.entry.time)}"
+    yield from describe_changes(current, target, facts.target.node, facts.images)
+    for path in facts.left:
+        if path not in facts.proposal.uncovered:  # which has a note of its own
+            yield f"note: a rollback leaves {path} as it is: it is no longer a part of the app's data"
+    if facts.checkpoint:
+        return
+    if current.data_paths():
+        yield "note: it keeps the current data; if that version cannot read it, add --with-data"
+    for path, file in target.files.items():
+        if file.policy != ONCE and current.files.get(path, file) != file:
+            yield f"warning: {path} keeps its current content; to return that too, deploy the earlier project"

@@ -1,0 +1,1 @@
+"""The backup repositories: restic, its snapshots and manifests, and the targets. Standard library only."""

@@ -1,0 +1,65 @@
+"""The size of an upload: what is read for it, what is asked, and what is refused."""
+
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from omega.apps.node.preflight import NodeReport
+from omega.core import files
+from rpiomega.actions.deploy.upload import PendingUpload
+from rpiomega.apps import app, compose
+from rpiomega.errors import BadInput
+
+GB = 10**9
+
+
+@pytest.fixture(params=["photos", "photos:ro", "photos/film", "photos/film:ro"])
+def convert(request, tmp_path, monkeypatch):
+    """convert(size) converts a project that mounts a sparse file of this size, or its directory."""
+    name, _, mode = request.param.partition(":")
+    mount = {"type": "bind", "source": str(tmp_path / name), "target": "/data", "read_only": mode == "ro"}
+    model = {section: {} for section in compose.SECTIONS}
+    model.update(name="shop", services={"web": {"image": "nginx", "volumes": [mount]}})
+    film = tmp_path / "photos/film"
+    film.parent.mkdir()
+    film.touch()
+    os.link(film, tmp_path / "photos/same-film")
+
+    def sha256(path):
+        assert os.path.getsize(path) < GB, "a large file is read"
+        return ""
+
+    def with_size(size):
+        os.truncate(film, size)
+        os.utime(film, ns=(size, size))
+        return app.convert(compose.Project([tmp_path / "compose.yaml"], model, {}, "", []))
+
+    monkeypatch.setattr(files, "sha256", sha256)
+    return with_size
+
+
+def upload(converted):
+    return PendingUpload(converted, NodeReport(files_to_send=list(converted.sources), free=252 * GB))
+
+
+def session(yes=False):
+    return SimpleNamespace(yes=yes, dry_run=False)
+
+
+def test_what_would_fill_the_disk_is_refused_unless_the_node_has_it(convert):
+    assert upload(convert(250 * GB)).problems()
+    assert not upload(convert(200 * GB)).problems()
+    assert not PendingUpload(convert(966 * GB), NodeReport()).problems()
+
+
+def test_only_a_large_upload_needs_consent(convert):
+    assert upload(convert(1000)).confirm(session(), "a")
+    assert upload(convert(2 * GB)).confirm(session(yes=True), "a")
+    with pytest.raises(BadInput):
+        upload(convert(2 * GB)).confirm(session(), "a")
+
+
+def test_a_change_of_large_files_is_noticed(convert):
+    assert convert(2 * GB).version.files == convert(2 * GB).version.files
+    assert convert(2 * GB).version.files != convert(3 * GB).version.files

@@ -1,0 +1,320 @@
+"""An update ends in the old or the new version, each with its own data. rsync and restic are real, Docker is not."""
+
+import contextlib
+import itertools
+import json
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+import restic_program
+import restic_repository
+from simulated_docker import SimulatedNode, version_of
+
+from omega.apps import naming
+from omega.apps.node import control, journal, recovery, release, storage, supervisor
+from omega.apps.node.checkpoints import backends, scope, store
+from omega.apps.node.checkpoints.model import BACKUP, COPY, LIFETIME
+from omega.apps.node.release import ReleaseOptions
+from omega.apps.node.runtime import App, AppError
+from omega.apps.node.transfer import rsync
+from omega.backup import checkpoint as backup_checkpoint
+from omega.backup import retention, save
+from omega.backup.groups import BackupGroup
+from omega.core import files, layout, mounts, rpc, service_data
+from omega.core.errors import Cancelled, Failure
+from omega.repository import restic
+
+REAL_RUN = App.run
+
+
+class PowerCut(BaseException):
+    pass
+
+
+def create_node(root, patch):
+    node = SimulatedNode(root, patch)
+
+    def run(app, command, description):
+        if command[0] == "sync":
+            return 0, ""
+        if command[0] == "backup":
+            return 0, backup_checkpoint.execute(node.repository, *command[1:])
+        return REAL_RUN(app, command, description)
+
+    patch.setattr(App, "run", run)
+    patch.setattr(backends, "BACKUP_PROGRAM", ["backup"])
+    patch.setattr(rsync, "install_packages", lambda: None)
+    patch.setattr(scope, "FILE_SERVERS", {str(root / "smb.conf"): scope.FILE_SERVERS["/etc/samba/smb.conf"]})
+    patch.setattr(files, "free_bytes", lambda path: 10**12)
+    node.add_supervisor()
+    return node
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    return create_node(tmp_path, monkeypatch)
+
+
+def set_up_backups(node):
+    restic_repository.make(node.root / "repository")
+    (node.root / "password").write_text(restic_repository.PASSWORD)
+    url, password, cache = (str(node.root / name) for name in ("repository", "password", "cache"))
+    node.repository = restic.Repository(url, password, cache=cache, program=restic_program.path())
+    Path(layout.BACKUP_SETTINGS).write_text("{}")
+
+
+def update(image, binds=(), checkpoint=COPY, **options):
+    return release.activate(version_of(image, binds), ReleaseOptions(0, checkpoint, **options))
+
+
+def describe(*roots):
+    found = {}
+    for path in [*roots, *(path for root in roots for path in root.rglob("*"))]:
+        status = path.lstat()
+        found[path] = [status.st_mode, status.st_uid, status.st_gid]
+        if path.is_file() and not path.is_symlink():
+            found[path] += [path.read_bytes(), {name: os.getxattr(path, name) for name in os.listxattr(path)}]
+    return found
+
+
+def overwrite_unnoticed(path, text):
+    before = path.stat()
+    path.write_text(text)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def fail(*arguments):
+    raise Failure("no space")
+
+
+def cancel(seconds):
+    raise Cancelled
+
+
+@pytest.mark.parametrize("kind", [COPY, BACKUP])
+def test_the_data_returns_as_it_was_at_the_stop_and_nothing_else_changes(node, tmp_path, monkeypatch, kind):
+    if kind == BACKUP:
+        set_up_backups(node)
+    data = tmp_path / "data"
+    single = tmp_path / "single.db"
+    inbox = tmp_path / "photos/in[box]"
+    outside = tmp_path / "outside"
+    for path in (data / "rows", data / "twin", data / "gone", data / "sub/file", single, inbox / "a", outside / "file"):
+        files.write(str(path), path.name[:4])
+    os.chown(data / "gone", 1234, 99)
+    os.setxattr(data / "gone", "user.tag", b"1")
+    data.chmod(0o2750)
+    node.add_container("scanner", Mounts=[{"Source": str(inbox), "RW": True}])
+    binds = [data, single, inbox.parent]
+    update("old", binds)
+    assert store.propose(version_of("new")).kind == kind
+    expected = {}
+
+    def save_after_a_last_write(app, draft, save=store.save):
+        assert not node.running
+        if not draft.is_failed:
+            overwrite_unnoticed(data / "rows", "last")
+            expected.update(describe(data, single))
+        return save(app, draft)
+
+    monkeypatch.setattr(store, "save", save_after_a_last_write)
+    result = update("new", binds, kind)
+    overwrite_unnoticed(single, "next")
+    overwrite_unnoticed(data / "rows", "next")
+    (data / "gone").rename(data / "added")
+    (data / "twin").unlink()
+    os.link(data / "rows", data / "twin")
+    shutil.rmtree(data / "sub")
+    (data / "sub").symlink_to(outside)
+    os.chown(data, 7, 7)
+    data.chmod(0o700)
+    for path in (inbox / "a", inbox / "b", outside / "file"):
+        path.write_text("by others")
+    expected.update(describe(inbox, outside))
+
+    outcome = release.roll_back(version_of("old", binds), [], 0, result.checkpoint)
+    assert node.running == {"db", "old"}, outcome
+    assert describe(data, single, inbox, outside) == expected
+    failed = store.read_all("shop")[-1]
+    assert failed.location in outcome
+    store.restore(node.app, failed)
+    assert (data / "rows").read_text() == "next"
+
+
+def update_until(node, image, steps):
+    """Update, and cut the power after so many writes, programs and runs of Compose. Return whether it was cut."""
+    counter = itertools.count()
+
+    def cutting(function):
+        def step(*arguments):
+            result = function(*arguments)
+            is_in_memory = str(arguments[0]).startswith(layout.APP_RUNTIME)
+            if not is_in_memory and next(counter) == steps:
+                raise PowerCut
+            return result
+
+        return step
+
+    with pytest.MonkeyPatch.context() as patch, contextlib.suppress(PowerCut):
+        for owner, name in ((files, "write"), (App, "run"), (journal, "close")):
+            patch.setattr(owner, name, cutting(getattr(owner, name)))
+        patch.setattr(App, "compose", staticmethod(cutting(App.compose)))
+        update(image)
+        return False
+    node.app.compose(version_of(), "stop")
+    shutil.rmtree(node.app.runtime)
+    return True
+
+
+@pytest.mark.parametrize(("image", "first_step"), [("new", 8), ("crashing", 0)])  # the first steps are the same
+def test_after_a_power_cut_at_any_step_a_version_runs_on_its_own_data(tmp_path_factory, image, first_step):
+    phases = set()
+    for steps in itertools.count(first_step):
+        with pytest.MonkeyPatch.context() as patch:
+            node = create_node(tmp_path_factory.mktemp("node"), patch)
+            patch.setattr(backends.LocalCopy, "prepare", backends.Backend.prepare)  # only for speed
+            update("old")
+            if not update_until(node, image, steps):
+                break
+            phases.add(journal.phase("shop"))
+            with contextlib.suppress(Failure):
+                supervisor.start_once(node.app)
+            recovery.attempt("shop")
+            supervisor.start_once(node.app)
+
+            (running,) = node.running - {"db"}
+            assert node.app.installed() == version_of(running)
+            assert storage.last_writer("shop") == version_of(running).id
+            assert (image in node.journal) == (running == image)
+            for writer in ("old", "new"):
+                assert node.journal.count(writer) == node.starts.count(writer), f"a write was lost at step {steps}"
+    assert journal.STARTING in phases
+    assert (journal.RETURNING in phases) == (image == "crashing")
+
+
+@pytest.mark.parametrize("step", ["prepare", "save"])
+def test_without_its_checkpoint_a_version_does_not_start(node, monkeypatch, step):
+    update("old")
+    monkeypatch.setattr(backends.LocalCopy, step, fail)
+    assert not update("new").has_run
+    assert "new" not in node.starts
+    assert node.running == {"db", "old"}
+    assert not os.listdir(naming.checkpoints_of("shop"))
+
+
+def test_nothing_starts_until_the_data_has_returned(node, monkeypatch):
+    update("old")
+    with monkeypatch.context() as patch:
+        patch.setattr(backends.LocalCopy, "restore", fail)
+        update("crashing")
+    control.suspend("shop")
+    for command in (lambda: control.start("shop", [], 0), lambda: update("new")):
+        with pytest.raises(Failure):
+            command()
+    monkeypatch.setattr(store, "LIFETIME", 0)
+    store.expire()
+    assert not node.running
+    recovery.attempt("shop")
+    assert node.journal == ["db", "old", "db", "old"]
+
+
+def test_on_a_full_disk_the_app_matters_more_than_what_the_failed_version_wrote(node, monkeypatch):
+    update("old")
+    monkeypatch.setattr(files, "free_bytes", lambda path: 0)
+    assert store.propose(version_of("new")).problem
+    update("crashing")
+    assert node.journal == ["db", "old", "db", "old"]
+    assert [checkpoint.is_failed for checkpoint in store.read_all("shop")] == [False]
+
+
+@pytest.mark.parametrize("kind", [COPY, ""])
+def test_the_owner_returns_to_a_checkpoint_only_with_the_version_that_wrote_it(node, kind):
+    update("old")
+    checkpoint = update("slow").checkpoint
+    assert not update("older", restore=checkpoint).has_run
+    assert not update("old", checkpoint=kind, restore=checkpoint).error
+    assert node.journal == ["db", "old", "db", "old"]
+    assert (store.read_all("shop")[-1].version == version_of("slow").id) == bool(kind)
+
+
+def test_a_return_that_fails_leads_back_to_the_later_data(node):
+    update("old")
+    checkpoint = update("new").checkpoint
+    node.start_errors.append(Failure("it does not start"))
+    assert not update("old", restore=checkpoint).is_active
+    assert node.journal == ["db", "old", "db", "new", "db", "new"]
+
+
+def test_checkpoints_are_limited_by_number_and_age_and_deleted_with_the_data(node, monkeypatch):
+    for image in ("1", "2", "3", "crashing", "crashing"):
+        update(image)
+    assert [item.version for item in store.read_all("shop")] == [version_of(name).id for name in ("2", "3", "crashing")]
+    store.expire()
+    assert len(store.read_all("shop")) == 3
+    monkeypatch.setattr(store, "LIFETIME", 0)
+    store.expire()
+    assert not os.listdir(naming.checkpoints_of("shop"))
+    storage.delete("shop")
+    assert not os.listdir(layout.APP_DATA)
+
+
+@pytest.mark.parametrize(("age", "calls"), [(LIFETIME, []), (2 * LIFETIME, [["forget", "1"]])])
+def test_the_master_forgets_a_checkpoint_only_after_its_node(age, calls):
+    snapshot = {"id": "1", "time": "1970-01-01T00:00:00Z", "tags": [retention.CHECKPOINT_TAG]}
+    assert retention.plan([snapshot], {"daily": 1}, age) == calls
+
+
+@pytest.mark.parametrize("writer", ["nobody", "app", "samba", "nas", "label", "no backup", "backup disk"])
+def test_a_path_that_is_not_the_apps_alone_is_named_and_left_out(node, tmp_path, monkeypatch, writer):
+    media = tmp_path / "rpiomega-home"
+    labels = {service_data.LABEL: service_data.SHARED} if writer == "label" else {}
+    version = version_of(binds=[media], service={"labels": labels})
+    release.activate(version, ReleaseOptions(0))
+    if writer == "app":
+        other = version_of(binds=[tmp_path])
+        other.compose.update(name="files", volumes={})
+        release.install(other)
+    elif writer == "samba":
+        (tmp_path / "smb.conf").write_text(f"[media]\n  path = {media}\n")
+    elif writer == "nas":
+        monkeypatch.setattr(mounts, "known", lambda pid="self": {"/": "ext4", str(media): "nfs4"})
+    settings = {"no backup": {"volumes": {str(media): "no"}}, "backup disk": {"disk": str(tmp_path), "cluster": "home"}}
+    Path(layout.BACKUP_SETTINGS).write_text(json.dumps(settings.get(writer, {})))
+    found = scope.of(version)
+    assert found.has_data
+    assert list(found.uncovered) == ([] if writer == "nobody" else [str(media)])
+    assert (str(media) in [tree.path for tree in found.trees]) == (writer == "nobody")
+
+
+def test_a_backup_and_an_update_of_one_app_exclude_each_other(node, monkeypatch):
+    update("old")
+    request = rpc.Request.of(release.activate, version_of("new"), ReleaseOptions(0, COPY))
+    group = BackupGroup("volume:shop", "pause", (str(node.folder),))
+    monkeypatch.setattr(backends.LocalCopy, "prepare", backends.Backend.prepare)
+    monkeypatch.setattr(save, "RELEASE_TIMEOUT", 0)
+    monkeypatch.setattr(save, "_save_group", lambda *arguments: rpc.execute(request, rpc.Caller(sleep=cancel)))
+    save.save_group(None, group)
+    assert node.starts == ["db", "old"]
+
+    update("slow")
+    with pytest.raises(Failure) as failure:
+        save.save_group(None, group)
+    assert failure.value.kind == "updating"
+
+
+def test_the_same_command_again_neither_stops_a_starting_version_nor_forgets_its_checkpoint(node):
+    update("old")
+    checkpoint = update("slow").checkpoint
+    assert update("slow").checkpoint == checkpoint
+    assert node.starts.count("slow") == 1
+
+
+def test_a_version_does_not_fail_because_docker_is_silent(node):
+    update("old")
+    node.start_errors.append(AppError("silent", "timed out"))
+    with pytest.raises(AppError):
+        update("new")
+    recovery.attempt("shop")
+    assert node.running == {"db", "new"}

@@ -1,0 +1,158 @@
+"""When a new version has failed, and when it is left running. Hours pass on a simulated clock."""
+
+import fcntl
+import os
+import subprocess
+import time
+
+import pytest
+from simulated_docker import SimulatedNode, version_of
+
+from omega.apps.node import activity, control, journal, logs, recovery, release
+from omega.apps.node.activity import Usage
+from omega.apps.node.release import Activation, ReleaseOptions
+from omega.apps.node.runtime import App
+from omega.apps.version import Forward
+from omega.core import rpc, timer, urls
+from omega.core.errors import Cancelled
+
+TIMEOUT = 300
+MIGRATION = 1800  # seconds
+# {what a version does: its usage and its newest log line after so many seconds}
+BEHAVIOURS = {
+    "nothing": lambda seconds: (Usage(seconds / 100), "started"),
+    "logs errors": lambda seconds: (Usage(), f"attempt {seconds} failed"),
+    "logs the time": lambda seconds: (Usage(), f"12:00:{seconds} alive"),
+    "logs progress": lambda seconds: (Usage(), f"converted row {seconds}"),
+    "computes": lambda seconds: (Usage(seconds), ""),
+    "writes": lambda seconds: (Usage(io=seconds * 10**6), ""),
+}
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    node = SimulatedNode(tmp_path, monkeypatch)
+    node.now = 0
+    node.ready_at = None
+    node.behaviour = "nothing"
+    node.shown = []
+
+    def sleep(seconds):
+        node.now += 60
+        if node.now == node.ready_at:
+            node.containers["web"]["Status"] = "Up"
+
+    monkeypatch.setattr(time, "sleep", sleep)
+    monkeypatch.setattr(time, "monotonic", lambda: node.now)
+    monkeypatch.setattr(timer, "load_counters", dict)
+    monkeypatch.setattr(activity, "usage_of", lambda pids: BEHAVIOURS[node.behaviour](node.now)[0])
+    monkeypatch.setattr(logs, "last_lines", lambda *arguments: {"web": [BEHAVIOURS[node.behaviour](node.now)[1]]})
+    node.add_supervisor()
+    node.open_ports.add(80)
+    update(node, "old")
+    return node
+
+
+def update(node, image, unattended=False, sleep=None, **fields):
+    request = rpc.Request.of(
+        release.activate, version_of(image, **fields), ReleaseOptions(TIMEOUT, unattended=unattended)
+    )
+    return Activation(**rpc.execute(request, rpc.Caller(sleep=sleep or time.sleep, show_log=node.shown.append)))
+
+
+def cancel(seconds):
+    raise Cancelled
+
+
+@pytest.mark.parametrize(
+    ("image", "behaviour", "running"),
+    [("slow", "nothing", "slow"), ("unhealthy", "computes", "unhealthy"), ("unhealthy", "nothing", "old")],
+)
+def test_at_the_timeout_only_a_version_with_errors_that_does_no_work_is_stopped(node, image, behaviour, running):
+    node.behaviour = behaviour
+    assert update(node, image).is_starting == (running == image)
+    assert node.now == TIMEOUT
+    assert node.running == {"db", running}
+    assert node.app.installed() == version_of(running)
+    assert node.shown
+
+
+@pytest.mark.parametrize("unattended", [False, True])
+def test_the_start_period_outlasts_the_timeout(node, unattended):
+    node.containers["db"]["Healthcheck"] = {"StartPeriod": (MIGRATION + 1) * 10**9}
+    node.ready_at = MIGRATION
+    assert not update(node, "slow", unattended).error
+
+
+@pytest.mark.parametrize("behaviour", BEHAVIOURS)
+def test_unattended_a_version_gets_time_while_it_works_and_is_undone_if_it_hangs(node, behaviour):
+    node.behaviour = behaviour
+    node.ready_at = MIGRATION
+    update(node, "slow", unattended=True)
+    assert node.running == {"db", "slow" if behaviour in ("logs progress", "computes", "writes") else "old"}
+    assert not journal.phase("shop")
+
+
+@pytest.mark.parametrize(("behaviour", "running"), [("computes", "old"), ("writes", "slow")])
+def test_an_endless_loop_is_undone_and_endless_writing_is_left_to_the_owner(node, behaviour, running):
+    node.behaviour = behaviour
+    assert update(node, "slow", unattended=True).error
+    assert node.running == {"db", running}
+    assert not journal.phase("shop")
+
+
+def test_unattended_a_job_that_hangs_is_undone(node, monkeypatch):
+    def compose(app, version, *arguments):
+        node._compose(version, *arguments)
+        app.wait("a job", lambda: "new" not in node.running)
+
+    monkeypatch.setattr(App, "compose", compose)
+    update(node, "new", unattended=True)
+    assert node.running == {"db", "old"}
+
+
+@pytest.mark.parametrize(
+    ("status", "behaviour", "running"), [(500, "computes", "old"), (503, "nothing", "old"), (503, "writes", "new")]
+)
+def test_a_page_that_has_worked_must_work_again(node, monkeypatch, status, behaviour, running):
+    monkeypatch.setattr(urls, "request", lambda url: urls.Answer("old" in node.running, f"status {status}"))
+    node.behaviour = behaviour
+    fields = {"forwards": [Forward("web", 80)], "service": {"container_name": "web"}}
+    update(node, "old", **fields)
+    assert update(node, "new", **fields).error
+    assert node.running == {"db", running}
+
+
+@pytest.mark.parametrize(("unattended", "running"), [(False, "slow"), (True, "old")])
+def test_the_node_watches_on_after_its_caller_is_gone(node, unattended, running):
+    assert update(node, "slow", unattended, sleep=cancel).is_starting
+    assert control.read_state("shop").phase == journal.STARTING
+    recovery.attempt("shop")
+    assert node.running == {"db", running}
+    assert not journal.phase("shop")
+
+
+def test_the_watch_gives_way_to_a_command_and_ends_with_the_owners_stop(node, monkeypatch):
+    update(node, "slow")
+    with open(f"{node.app.runtime}/lock.wanted") as wanted:
+        monkeypatch.setattr(time, "sleep", lambda seconds: fcntl.flock(wanted, fcntl.LOCK_SH))
+        recovery.attempt("shop")
+    assert journal.phase("shop") == journal.STARTING
+    control.suspend("shop")
+    recovery.attempt("shop")
+    assert not node.running
+
+
+def test_without_a_supervisor_the_node_starts_nothing(node):
+    update(node, "slow")
+    node.containers.clear()
+    recovery.attempt("shop")
+    assert not node.running
+
+
+def test_the_usage_of_a_process_includes_its_children_and_no_other():
+    script = "(i=0; while [ $i -lt 50000 ]; do i=$((i+1)); done; echo; read line); true"
+    with subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
+        shell.stdout.readline()
+        assert 0 < activity.usage_of([shell.pid]).cpu < activity.usage_of([os.getpid()]).cpu
+    assert activity.usage_of([0]) == Usage()

@@ -1,0 +1,70 @@
+"""`rpiomega help`, and shell completion."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from rich.console import Console
+
+from rpiomega import manual
+from rpiomega.commands import help as help_command
+from rpiomega.commands.cli import main
+from rpiomega.site import selection
+
+EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
+
+
+def run(*arguments):
+    return CliRunner().invoke(main, ["help", *arguments])
+
+
+def test_every_topic_is_listed():
+    assert {line.split()[0] for line in run().stdout.splitlines() if line.startswith("  ")} >= set(manual.topics())
+
+
+def test_a_section_has_its_subsections_and_ends_at_the_next_one():
+    page, section = run("restore").stdout, run("restore", "restore-the-master").stdout
+    assert section.startswith("## ") and "\n### " in section and "\n## " not in section
+    assert page.partition(section)[2].startswith("## ")
+    assert ".md" not in page
+
+
+@pytest.mark.parametrize(("typed", "meant"), [("bakup", "backup"), ("troubleshooting quorum", "quorum-lost")])
+def test_a_typo_gets_a_suggestion(typed, meant):
+    result = run(*typed.split())
+    assert (result.exit_code, meant in result.stderr) == (2, True)
+
+
+def test_a_command_that_is_no_topic_shows_its_options():
+    assert run("rebalance").stdout == CliRunner().invoke(main, ["rebalance", "--help"]).stdout
+
+
+def test_a_narrow_terminal_cuts_no_table_cell_and_breaks_no_command():
+    console, command = Console(width=40), "echo" + " word" * 20
+    with console.capture() as capture:
+        console.print(help_command._Page(f"| a | b |\n|--|--|\n| a | {'x' * 60} |\n\n```\n{command}\n```"), crop=False)
+    assert (capture.get().count("x"), command in capture.get()) == (60, True)
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("rpiomega stat", ["status"]),
+        ("rpiomega help troubleshooting quo", ["quorum-lost"]),
+        ("rpiomega site use h", ["home"]),
+        ("rpiomega status --site h", ["home"]),
+        ("rpiomega ssh rpiomega-m", ["rpiomega-master"]),
+        ("rpiomega status --site none.sls rpiomega-m", []),
+    ],
+)
+def test_the_shell_completes(tmp_path, line, expected):
+    shutil.copy(EXAMPLES / "site-three-nodes.sls", tmp_path / "site.sls")
+    selection.register("home", tmp_path / "site.sls", "")
+    program = "import sys; sys.argv = ['rpiomega']; from rpiomega.__main__ import main; main()"
+    words = {"_RPIOMEGA_COMPLETE": "bash_complete", "COMP_WORDS": line, "COMP_CWORD": str(line.count(" "))}
+    done = subprocess.run([sys.executable, "-c", program], env=os.environ | words, capture_output=True, check=True)
+    assert (done.stdout.decode().split(), done.stderr) == ([f"plain,{word}" for word in expected], b"")

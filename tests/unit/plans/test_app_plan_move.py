@@ -1,0 +1,330 @@
+"""The plans of `move`, on a simulated cluster, which itself fails a test in which two copies of the app run."""
+
+import itertools
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from simulated_apps import (
+    APP,
+    ERROR,
+    FAULTS,
+    FOLDER,
+    LOST_ANSWER,
+    NEW,
+    OLD,
+    PARTITION,
+    PHOTOS,
+    TIMEOUT,
+    Call,
+    Node,
+    SimulatedCluster,
+    bind,
+    failing_runs,
+    record_of,
+    version_of,
+)
+
+from omega.apps.node.preflight import NodeReport
+from omega.apps.node.replicas import AUTO, PoolState, Replicas, ReplicaState
+from omega.apps.node.transfer.directory import DirectoryState
+from omega.apps.node.transfer.rsync import RESERVE
+from omega.apps.node.transfer.tree import Checksum
+from omega.core.errors import BadInput, Failure, Refused
+from omega.plans import copier
+from omega.plans.move import MoveFacts, NodeFacts, plan_move, prepare
+
+EMPTY = DirectoryState(free=2**40)
+
+
+def deployed():
+    return SimulatedCluster(record_of(version_of()))
+
+
+def move(cluster, target="b"):
+    plan = prepare(cluster, APP, target, TIMEOUT)
+    if not plan.is_empty:
+        plan.run(cluster)
+
+
+def assert_moved(cluster):
+    source = cluster.nodes["a"]
+    assert cluster.running == {"b": OLD}
+    assert cluster.placement.holder(APP) == cluster.record.node == "b"
+    assert not source.installed
+    assert not source.data
+    assert source.retired.keys() == {FOLDER, PHOTOS}
+    assert not cluster.nodes["b"].origins
+
+
+def assert_no_write_lost(cluster):
+    """The app's node has all writes, except those of a failed start on the target, which keeps them."""
+    holder = cluster.nodes[cluster.placement.holder(APP)]
+    for path in (FOLDER, PHOTOS):
+        for write in set(cluster.writes) - set(holder.data[path]):
+            assert write.node == "b"
+            assert write in cluster.nodes["b"].retired[path]
+
+
+def test_an_app_moves_with_all_its_writes():
+    cluster = deployed()
+    move(cluster)
+    assert_moved(cluster)
+    assert cluster.nodes["b"].data == {FOLDER: cluster.writes, PHOTOS: cluster.writes}
+    assert cluster.record.version == cluster.nodes["b"].installed
+    assert cluster.record.version.disks == {PHOTOS: "/b"}
+    assert prepare(cluster, APP, "b", TIMEOUT).is_empty
+
+
+def test_the_images_and_the_data_are_on_the_target_before_the_app_stops():
+    cluster = deployed()
+    cluster.faults[Call("a", "control_suspend")] = ERROR
+    with pytest.raises(Failure):
+        move(cluster)
+    assert cluster.nodes["b"].images == {OLD}
+    assert cluster.nodes["b"].staged.keys() == {FOLDER, PHOTOS}
+
+
+@pytest.mark.parametrize("files", [0, 1000])
+def test_a_copy_that_differs_is_not_started(files):
+    cluster = deployed()
+    cluster.directory_checksum_copy = lambda node, path, changed: Checksum(files, 0, "")
+    with pytest.raises(Failure, match="differs"):
+        move(cluster)
+    assert cluster.running == {"a": OLD}
+    assert not cluster.nodes["b"].data
+
+
+@pytest.mark.parametrize(("seconds", "extra_passes"), [(1, 0), (60, copier.MAX_EXTRA_PASSES)])
+def test_a_copy_is_verified_once_and_repeated_while_it_is_slow(monkeypatch, seconds, extra_passes):
+    clock = itertools.count(1000, seconds)
+    monkeypatch.setattr(copier, "time", SimpleNamespace(monotonic=lambda: next(clock)))
+    cluster = deployed()
+    move(cluster)
+    passes = [each for each in cluster.passes if each.path == FOLDER]
+    assert len(passes) == 3 + extra_passes
+    assert [each for each in passes if each.changed is None] == [passes[0]]
+    assert [each for each in passes if each.verify] == [passes[1]]
+    assert [each for each in passes if each.final] == [passes[-1]]
+
+
+def test_an_app_that_is_not_ready_on_the_target_returns_to_the_source():
+    cluster = deployed()
+    cluster.faults[Call("b", "control_resume")] = ERROR
+    with pytest.raises(Failure):
+        move(cluster)
+    assert cluster.running == {"a": OLD}
+
+
+def test_the_source_stays_stopped_while_the_target_may_run_the_app():
+    cluster = deployed()
+    cluster.faults[Call("b", "control_resume")] = PARTITION
+    with pytest.raises(Failure) as failure:
+        move(cluster)
+    assert cluster.running == {"b": OLD}
+    assert "release_uninstall" in str(failure.value.__notes__)
+
+
+def test_the_owner_sees_the_data_and_the_permissions_before_a_move_and_the_old_data_after_it():
+    cluster = SimulatedCluster(record_of(version_of(), permissions={"privileged": ""}))
+    plan = prepare(cluster, APP, "b", TIMEOUT)
+    assert PHOTOS in str(plan.notes)
+    assert "privileged" in str(plan.notes)
+    assert cluster.nodes["b"] == Node("b")
+    plan.run(cluster)
+    assert f"{PHOTOS}.moved" in str(cluster.output)
+    assert "rpiomega backup now" in str(cluster.output)
+
+
+def test_a_stopped_app_stays_stopped():
+    cluster = deployed()
+    cluster.nodes["a"].stopped = ["web"]
+    cluster.nodes["a"].running = None
+    move(cluster)
+    assert cluster.record.node == "b"
+    assert not cluster.running
+
+
+def test_a_silent_url_is_reported_without_a_return_to_the_older_data():
+    cluster = deployed()
+    cluster.silent_images.add(OLD)
+    with pytest.raises(Refused):
+        move(cluster)
+    assert_moved(cluster)
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        ({"supervisor": None}, BadInput),
+        ({"record": None}, BadInput),
+        ({"record": record_of(version_of(NEW))}, Refused),
+        ({"record": record_of(version_of(replicate=AUTO))}, Refused),
+        ({"site": replace(deployed().site, remote=["a"])}, BadInput),
+        ({"site": replace(deployed().site, remote=["b"])}, BadInput),
+        ({"down": {"a"}}, Refused),
+        ({"down": {"b"}}, BadInput),
+    ],
+)
+def test_a_move_needs_the_recorded_version_and_two_nodes_at_home(change, error):
+    cluster = deployed()
+    vars(cluster).update(change)
+    with pytest.raises(error):
+        prepare(cluster, APP, "b", TIMEOUT)
+
+
+def test_the_target_needs_the_disks_of_the_host_paths_only():
+    cluster = SimulatedCluster(record_of(version_of(disks={FOLDER: "/srv", PHOTOS: "/mnt"})))
+    cluster.preflight_inspect = lambda node, version: NodeReport(disks=version.disks)
+    move(cluster)
+    assert cluster.record.version.disks == {PHOTOS: "/mnt"}
+
+
+def can_move(source=None, target=None, original=EMPTY, copy=EMPTY, volumes=None):
+    mounts = [bind(PHOTOS), bind(f"{PHOTOS}/old", read_only=True), bind("/mnt/music", read_only=True)]
+    version = version_of(mounts=mounts)
+    version.compose["volumes"] = volumes or {}
+    facts = MoveFacts(
+        record_of(version),
+        NodeFacts("a", source or NodeReport(), {FOLDER: original, PHOTOS: EMPTY}),
+        NodeFacts("b", target or NodeReport(), {FOLDER: copy, PHOTOS: EMPTY}),
+    )
+    return has_plan(facts)
+
+
+def has_plan(facts):
+    try:
+        return bool(plan_move(facts, TIMEOUT).phrases())
+    except Refused:
+        return False
+
+
+@pytest.mark.parametrize(
+    ("facts", "expected"),
+    [
+        ({"target": NodeReport(problems=["port 80 is in use"])}, False),
+        ({"target": NodeReport(new_paths=["/mnt/music"])}, False),
+        ({"target": NodeReport(new_paths=[PHOTOS, f"{PHOTOS}/old"])}, True),
+        ({"source": NodeReport(dependents=["proxy"])}, False),
+        ({"source": NodeReport(disks={PHOTOS: PHOTOS})}, False),
+        ({"source": NodeReport(disks={PHOTOS: "/mnt"})}, True),
+        ({"volumes": {"media": {"name": "media", "external": True}}}, False),
+        ({"original": replace(EMPTY, is_file=True)}, False),
+        ({"copy": replace(EMPTY, is_file=True)}, False),
+        ({"original": replace(EMPTY, mount_points=[f"{FOLDER}/disk"])}, False),
+        ({"copy": replace(EMPTY, mount_points=[FOLDER])}, False),
+        ({"copy": replace(EMPTY, has_data=True)}, False),
+        ({"copy": replace(EMPTY, has_data=True, copied_from="a")}, True),
+        ({"copy": replace(EMPTY, has_data=True, copied_from="m")}, False),
+        ({"copy": replace(EMPTY, has_data=True, copied_from="a", modified=True)}, False),
+    ],
+)
+def test_a_move_leaves_nothing_behind_and_overwrites_nothing(facts, expected):
+    assert can_move(**facts) == expected
+
+
+@pytest.mark.parametrize(("copy", "needed"), [({}, 100), ({"staged": 30}, 70), ({"size": 40, "copied_from": "a"}, 60)])
+def test_the_target_needs_space_for_what_it_does_not_have_yet(copy, needed):
+    original = replace(EMPTY, size=100)
+    assert can_move(original=original, copy=DirectoryState(RESERVE + needed, **copy))
+    assert not can_move(original=original, copy=DirectoryState(RESERVE + needed - 1, **copy))
+
+
+@pytest.mark.parametrize(
+    ("disks", "free", "expected"), [({PHOTOS: "/mnt"}, 100, True), ({PHOTOS: "/mnt"}, 99, False), ({}, 100, False)]
+)
+def test_each_disk_of_the_target_needs_space_for_its_own_directories(disks, free, expected):
+    original = replace(EMPTY, size=100)
+    source = NodeFacts("a", NodeReport(), {FOLDER: original, PHOTOS: original})
+    directories = {FOLDER: DirectoryState(RESERVE + 100), PHOTOS: DirectoryState(RESERVE + free)}
+    target = NodeFacts("b", NodeReport(disks=disks), directories)
+    assert has_plan(MoveFacts(record_of(version_of()), source, target)) == expected
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_failure_at_any_call_loses_no_write_and_the_same_command_finishes_the_move(fault):
+    for cluster in failing_runs(deployed, move, fault):
+        assert cluster.error
+        assert_no_write_lost(cluster)
+        holder = cluster.placement.holder(APP)
+        if fault in (ERROR, LOST_ANSWER) or not cluster.nodes["b"].is_reachable:
+            assert cluster.running == {holder: OLD}
+        if fault in (ERROR, LOST_ANSWER) and holder == "a":
+            assert not cluster.nodes["b"].installed
+            assert not cluster.nodes["b"].data
+
+        cluster.repair()
+        move(cluster)
+        assert_moved(cluster)
+        assert_no_write_lost(cluster)
+
+
+# -- a replicated app --------------------------------------------------------------------------------------
+
+
+def replicated(is_primary_up=True, copy_age=5.0):
+    """Return a cluster of three managers: a is the primary, and b has a copy of the first write."""
+    cluster = SimulatedCluster(record_of(version_of(replicate=AUTO)))
+    cluster.site = replace(cluster.site, managers=["a", "b", "m"])
+    cluster.nodes["b"].staged = {FOLDER: list(cluster.writes)}
+    state = ReplicaState(1, "a", "b", copy_age=copy_age)
+    cluster.replicas = Replicas({"b": PoolState(apps={APP: state}), "m": PoolState()})
+    cluster.nodes["a"].is_reachable = is_primary_up
+    if is_primary_up:
+        cluster.replicas.pools["a"] = PoolState(apps={APP: replace(state, leased=True)})
+    return cluster
+
+
+@pytest.mark.parametrize("target", ["a", "b", "m"])
+def test_a_running_primary_hands_over_all_writes(target):
+    cluster = replicated()
+    plan = prepare(cluster, APP, target, TIMEOUT)
+    assert not plan.loses_writes
+    assert plan.is_empty == (target == "a")
+    plan.run(cluster)
+    assert cluster.running == {target: OLD}
+    assert cluster.nodes[target].data[FOLDER] == cluster.writes
+
+
+def test_the_standby_takes_over_without_the_master_and_the_loss_is_announced():
+    cluster = replicated(is_primary_up=False)
+    cluster.nodes["m"].is_reachable = False
+    plan = prepare(cluster, APP, "b", TIMEOUT)
+    assert plan.loses_writes
+    assert plan.notes
+    assert "all its data" not in str(plan.phrases())
+    plan.run(cluster)
+    assert cluster.running == {"b": OLD}
+
+
+@pytest.mark.parametrize(("target", "copy_age"), [("m", 5.0), ("b", None)])
+def test_a_node_without_a_copy_cannot_take_over(target, copy_age):
+    with pytest.raises(Refused):
+        prepare(replicated(is_primary_up=False, copy_age=copy_age), APP, target, TIMEOUT)
+
+
+@pytest.mark.parametrize(
+    "disqualify",
+    [
+        lambda cluster: cluster.site.managers.remove("b"),
+        lambda cluster: cluster.replicas.pools.pop("b"),
+        lambda cluster: cluster.down.add("b"),
+    ],
+)
+def test_a_replicated_app_moves_only_to_a_manager_in_service_with_a_pool(disqualify):
+    cluster = replicated()
+    disqualify(cluster)
+    with pytest.raises(BadInput):
+        move(cluster)
+
+
+def test_the_urls_of_a_replicated_app_must_answer_unless_it_is_stopped():
+    cluster = replicated()
+    cluster.silent_images.add(OLD)
+    with pytest.raises(Refused):
+        move(cluster)
+
+    cluster = replicated()
+    cluster.nodes["a"].stopped = ["web"]
+    move(cluster)
+    assert not cluster.running

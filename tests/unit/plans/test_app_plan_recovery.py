@@ -1,0 +1,94 @@
+"""The plans of `kept` and `start --without-quorum`, and the routes of an app without a quorum."""
+
+import pytest
+from simulated_apps import ADDRESSES, APP, NEW, OLD, TIMEOUT, SimulatedCluster, record_of, version_of
+
+from omega.apps.node import saved_routes
+from omega.apps.node.kept import KeptSnapshot
+from omega.apps.node.replicas import AUTO, PoolState, Replicas, ReplicaState
+from omega.core.errors import BadInput, Refused
+from omega.plans import kept
+from omega.plans.cluster import SiteFacts
+from omega.plans.move_replica import SwitchPrimary
+from omega.plans.override import plan_override
+from omega.replication import direct_routes
+
+SITE = SiteFacts(ADDRESSES, managers=list(ADDRESSES), has_pools=True)
+LABELS = {
+    "traefik.http.routers.shop.rule": "Host(`shop.local`)",
+    "traefik.http.routers.shop.service": "Web",
+    "traefik.http.routers.shop.entryPoints": "websecure,public",
+    "traefik.http.services.Web.loadbalancer.server.port": "8000",
+}
+
+
+def replicas_of(nodes, **fields):
+    return Replicas({node: PoolState(apps={APP: ReplicaState(2, "a", "b", **fields)}) for node in nodes})
+
+
+def cluster_with_snapshot(holders, mode=AUTO, leased=True):
+    cluster = SimulatedCluster(record_of(version_of(NEW, replicate=mode)))
+    cluster.site = SITE
+    cluster.replicas = replicas_of(ADDRESSES, leased=leased)
+    old = record_of(version_of(OLD, replicate=AUTO))
+    cluster.history[old.version.id] = old
+    snapshot = KeptSnapshot(APP, "kept-1", 1.0, old.version.id)
+    cluster.kept_read_all = lambda node: [snapshot] if node.name in holders else []
+    cluster.replicas_primaries = lambda node: [APP] if node.name == "a" else []
+    return cluster
+
+
+@pytest.mark.parametrize(("stage", "warnings"), [("off", 1), ("booting", 1), ("comparing", 1), ("done", 0)])
+def test_an_empty_list_comes_with_a_warning_until_the_former_primary_has_compared_its_data(stage, warnings):
+    cluster = cluster_with_snapshot("")
+    if stage == "off":
+        del cluster.replicas.pools["b"]
+    elif stage == "booting":
+        cluster.replicas.pools["b"] = PoolState("the pool is not mounted")
+    elif stage == "comparing":
+        cluster.replicas_primaries = lambda node: [APP] if node.name in "ab" else []
+    assert kept.list_kept(cluster, cluster.replicas, APP) == []
+    assert len(cluster.warnings) == warnings
+
+
+@pytest.mark.parametrize(("holder", "leased", "moves"), [("a", True, False), ("b", True, True), ("b", False, False)])
+def test_a_restore_runs_the_snapshots_version_on_its_node(holder, leased, moves):
+    facts = kept.gather_restore(cluster_with_snapshot(holder, leased=leased), APP, "kept-1", TIMEOUT)
+    assert (facts.target.node, facts.target.version.images) == (holder, [OLD])
+    plan = kept.plan_restore(facts)
+    assert plan.loses_writes
+    assert any(isinstance(operation, SwitchPrimary) for operation in plan.operations) == moves
+
+
+def test_a_plain_app_is_not_restored():
+    with pytest.raises(Refused):
+        kept.gather_restore(cluster_with_snapshot("b", mode=""), APP, "kept-1", TIMEOUT)
+
+
+def test_an_ambiguous_name_deletes_nothing():
+    cluster = cluster_with_snapshot("ab")
+    with pytest.raises(BadInput):
+        kept.plan_deletion(cluster, APP, "kept-1")
+    assert kept.plan_deletion(cluster, APP, "b:kept-1").operations[0].snapshot.node == "b"
+
+
+@pytest.mark.parametrize(("nodes", "kind"), [("", "no_node"), ("bm", "not_alone"), ("m", "no_copy")])
+def test_an_override_is_only_for_a_last_manager_with_data(nodes, kind):
+    with pytest.raises(Refused) as raised:
+        plan_override(SITE, replicas_of(nodes, copy_age=60), APP, TIMEOUT)
+    assert raised.value.kind == kind
+
+
+def test_a_direct_route_is_private():
+    http = direct_routes.configuration(APP, LABELS, {"8000": 4711})["http"]
+    (router,) = http["routers"].values()
+    assert router["entryPoints"] == ["websecure"]
+    assert http["services"][router["service"]]["loadBalancer"]["servers"] == [{"url": "http://127.0.0.1:4711"}]
+
+
+@pytest.mark.parametrize(("option", "is_served"), [("tls", True), ("Middlewares", False), ("tls.options", False)])
+def test_an_app_is_not_served_without_the_protection_of_any_router(tmp_path, monkeypatch, option, is_served):
+    monkeypatch.setattr(saved_routes, "PATH", str(tmp_path / "services.json"))
+    labels = {**LABELS, f"traefik.http.routers.admin.{option}": "true"}
+    saved_routes.save([{"Spec": {"Name": f"{APP}_supervisor", "Labels": labels}}])
+    assert bool(saved_routes.urls(APP)) == is_served
