@@ -68,6 +68,7 @@ class AppVersion:
     :param fixed_images: those that the project itself names with a digest
     :param rejected: the digests that the owner has rolled back, which are not installed again unasked
     :param address: follows the app, see `omega.apps.node.address`; or "". Like `replicate`, it is not part of the `id`
+    :param uses: {mounted path: ``own`` or ``library``}, as the owner has said; see `omega.apps.ownership`
     """
 
     compose: dict[str, Any] = field(repr=False)
@@ -79,6 +80,7 @@ class AppVersion:
     fixed_images: list[str] = field(default_factory=list)
     rejected: list[str] = field(default_factory=list)
     address: str = ""
+    uses: dict[str, str] = field(default_factory=dict)
 
     @property
     def name(self) -> str:
@@ -277,8 +279,9 @@ class AppVersion:
         return version
 
     def with_placement_of(self, current: AppVersion) -> AppVersion:
-        """Return this version with what stays the same in a rollback: the disks, the replication and the address."""
-        return replace(self, disks=current.disks, replicate=current.replicate, address=current.address)
+        """Return this version with what a rollback keeps: the disks, the replication, the address and the libraries."""
+        uses = self.uses | current.uses
+        return replace(self, disks=current.disks, replicate=current.replicate, address=current.address, uses=uses)
 
     def without_settings(self) -> AppVersion:
         """Return what `omega.apps.node.preflight` needs. A node that is only a candidate must not see the passwords."""

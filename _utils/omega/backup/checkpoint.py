@@ -15,7 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from omega.apps.node.checkpoints.model import Checkpoint, Tree
+from omega.apps.node.checkpoints.model import Checkpoint
+from omega.apps.trees import Tree
 from omega.core import files, schema
 from omega.core.errors import Failure
 from omega.core.service_data import within

@@ -10,9 +10,10 @@ import pytest
 
 from omega.apps.node import replicas
 from omega.apps.node.checkpoints.backends import PoolSnapshot
-from omega.apps.node.checkpoints.model import POOL, Checkpoint, Tree
+from omega.apps.node.checkpoints.model import POOL, Checkpoint
 from omega.apps.node.replicas import ReplicationError
 from omega.apps.node.runtime import App
+from omega.apps.trees import Tree
 from omega.core import layout
 from omega.replication import pool
 from omega.replication.pool import AppPool

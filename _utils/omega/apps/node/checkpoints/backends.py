@@ -18,9 +18,10 @@ from dataclasses import asdict, replace
 
 from omega.apps import naming
 from omega.apps.node import replicas
-from omega.apps.node.checkpoints.model import BACKUP, COPY, POOL, Checkpoint, Tree
+from omega.apps.node.checkpoints.model import BACKUP, COPY, POOL, Checkpoint
 from omega.apps.node.runtime import App
 from omega.apps.node.transfer import rsync
+from omega.apps.trees import Tree
 from omega.core import files, layout, library, process, units
 from omega.core.errors import Failure
 

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Annotated
 
+from omega.apps.trees import Tree
 from omega.core.schema import Matches, Timestamp
-from omega.core.service_data import within
 
 # The kinds of checkpoints.
 POOL = "pool"
@@ -18,37 +15,6 @@ COPY = "copy"
 PLACES = {POOL: "a snapshot in the pool", BACKUP: "the node's backups", COPY: "a copy on the node"}
 Kind = Annotated[str, Matches("(pool|backup|copy)?")]
 LIFETIME = 14 * 86400  # seconds
-
-
-@dataclass(frozen=True)
-class Tree:
-    """A directory or file, named without links. The paths `excluded`, relative to it, are left alone."""
-
-    path: str
-    excluded: list[str] = field(default_factory=list)
-
-    @property
-    def excluded_paths(self) -> list[str]:
-        """The absolute paths of `excluded`."""
-        return [os.path.join(self.path, name) for name in self.excluded]
-
-    def covers(self, path: str) -> bool:
-        """Return whether an absolute path is a part of the tree."""
-        return within(path, self.path) and not any(within(path, excluded) for excluded in self.excluded_paths)
-
-    def files(self) -> Iterator[tuple[str, os.stat_result]]:
-        """Yield (path, lstat) of all entries but the directories. The app may be deleting some."""
-        excluded = set(self.excluded_paths)
-        pending = [self.path]
-        while pending:
-            path = pending.pop()
-            if path in excluded:
-                continue
-            with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-                if os.path.isdir(path) and not os.path.islink(path):
-                    pending += [os.path.join(path, name) for name in os.listdir(path)]
-                else:
-                    yield path, os.lstat(path)
 
 
 @dataclass(frozen=True)

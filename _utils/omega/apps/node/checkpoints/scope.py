@@ -12,7 +12,7 @@ from urllib.parse import quote
 from omega.apps import mounts as app_mounts
 from omega.apps import naming
 from omega.apps.node import runtime
-from omega.apps.node.checkpoints.model import Tree
+from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.core import files, layout, mounts, service_data
 from omega.core.service_data import within
