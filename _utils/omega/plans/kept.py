@@ -13,8 +13,9 @@ from omega.core.errors import BadInput, Refused
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
 from omega.plans.facts import read_app_record
+from omega.plans.gate import earlier_record
 from omega.plans.move_replica import SwitchPrimary
-from omega.plans.restore import StartRestoredVersion, prepare_record
+from omega.plans.restore import StartRestoredVersion
 
 
 @dataclass(frozen=True)
@@ -81,7 +82,7 @@ def gather_restore(cluster: Cluster, app: str, name: str, timeout: int) -> KeptR
     earlier = cluster.read_earlier_record(app, snapshot.version)
     if not earlier:
         cluster.warn("warning: the master no longer has the version that wrote this snapshot")
-    target = prepare_record(cluster, earlier or current, current, timeout)
+    target = earlier_record(cluster, earlier or current, current, timeout)
     return KeptRestoreFacts(snapshot, replicas.apps.get(app, ReplicaState()), current, target)
 
 

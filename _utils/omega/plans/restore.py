@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 import contextlib
-import copy
-import time
 from dataclasses import dataclass, field, replace
-from typing import Any
 
-from omega.apps import naming
 from omega.apps.node import control, journal, preflight, release, storage
 from omega.apps.node.images import images
 from omega.apps.records import history
 from omega.apps.records.placement_history import AppBackup
-from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import AppVersion
-from omega.core import routes
 from omega.core.errors import BadInput, Failure, Refused
 from omega.core.service_data import within
 from omega.plans.attempt import Attempt
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
-from omega.plans.facts import manager_logins
+from omega.plans.gate import earlier_record
 from omega.plans.move import target_problems, with_host_disks
 from omega.plans.operations import AssignNode, Release
 
@@ -159,7 +154,7 @@ class StartRestoredVersion(Operation):
         if not earlier:
             cluster.warn("warning: the master no longer has the version that wrote this data: starting the current one")
             earlier = self.current
-        record = prepare_record(cluster, earlier, self.current, self.timeout)
+        record = earlier_record(cluster, earlier, self.current, self.timeout)
         self._name_paths_left(cluster, record.app_version)
 
         # First, so that neither the supervisor nor the node's own rollback starts the newer version.
@@ -191,66 +186,3 @@ class StartRestoredVersion(Operation):
             error.add_note(f"to try this version again: rpiomega start {app}")
             error.add_note(f"for newer images: rpiomega update {app} --retry")
             raise
-
-
-def prepare_record(
-    cluster: Cluster, earlier: DeploymentRecord, current: DeploymentRecord, timeout: int
-) -> DeploymentRecord:
-    """Return `restored_record` with the current registry logins, for a release with this `timeout` in seconds."""
-    record = replace(restored_record(earlier, current), created=time.time(), timeout=timeout)
-    if any(name.startswith(PUBLIC_PERMISSION) for name in earlier.permissions.keys() - record.permissions.keys()):
-        cluster.warn("warning: that version had a public route which you no longer share: its routes will be private")
-    logins = record.app_version.logins | current.app_version.logins
-    logins |= manager_logins(cluster, logins)
-    return replace(record, version=replace(record.app_version, logins=logins))
-
-
-def restored_record(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
-    """Return an earlier record for the app's current node. It shares no route that the owner no longer shares."""
-    earlier = _with_address_of(earlier, current)
-    version = earlier.app_version.with_placement_of(current.app_version)
-    record = replace(earlier, node=current.node, version=version.rejecting(_rejected(version, current.app_version)))
-    record = replace(record, auto_update=current.auto_update, update_key=current.update_key)
-    public = {name for name in earlier.permissions if name.startswith(PUBLIC_PERMISSION)}
-    if public <= current.permissions.keys():
-        return record
-    permissions = {name: effect for name, effect in earlier.permissions.items() if name not in public}
-    return replace(record, compose=_with_private_routes(earlier.compose), permissions=permissions)
-
-
-def _with_address_of(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
-    """Give a record the label and the permission of the current address. Another app may have the earlier one now."""
-    address = current.app_version.address
-    if earlier.app_version.address == address:
-        return earlier
-    stack = copy.deepcopy(earlier.compose)
-    labels = stack["services"][naming.SUPERVISOR]["deploy"]["labels"]
-    labels.pop(naming.ADDRESS_LABEL, None)
-    permissions = dict(earlier.permissions)
-    permissions.pop(ADDRESS_PERMISSION + earlier.app_version.address, None)
-    if address:
-        labels[naming.ADDRESS_LABEL] = address
-        permissions[ADDRESS_PERMISSION + address] = current.permissions[ADDRESS_PERMISSION + address]
-    return replace(earlier, compose=stack, permissions=permissions)
-
-
-def _rejected(earlier: AppVersion, current: AppVersion) -> set[str]:
-    """Return the digests that must not come back unasked. Undoing a rollback rejects nothing more."""
-    rejected = set(current.rejected)
-    if rejected & earlier.digests:
-        return rejected
-    return rejected | current.digests
-
-
-def _with_private_routes(stack: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy of a supervisor's stack in which no route answers the Internet."""
-    stack = copy.deepcopy(stack)
-    supervisor = stack["services"][naming.SUPERVISOR]
-    for entry in supervisor.get(routes.EXTENSION, []):
-        entry.pop("public", None)
-    labels = supervisor["deploy"]["labels"]
-    for key, value in labels.items():
-        if key.lower().endswith(".entrypoints"):
-            names = [routes.PUBLIC_ENTRY_POINTS.get(name, name) for name in routes.entry_point_names(value)]
-            labels[key] = ",".join(names)
-    return stack

@@ -25,8 +25,8 @@ from omega.plans.base import Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
 from omega.plans.facts import read_app_record, read_images, reconcile
+from omega.plans.gate import earlier_record
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
-from omega.plans.restore import prepare_record
 
 
 @dataclass(frozen=True)
@@ -133,7 +133,7 @@ def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> Rol
     if not earlier:
         raise BadInput(f"the master no longer has version {entry.number} of {app}", "deploy it from its project")
 
-    target = prepare_record(cluster, earlier, current, request.timeout)
+    target = earlier_record(cluster, earlier, current, request.timeout)
     checkpoint = _find_data(cluster, node, app, entry) if request.with_data else None
     _require_runnable(cluster, node, target.app_version)
     known = read_images(cluster, node, target.app_version, current.app_version)

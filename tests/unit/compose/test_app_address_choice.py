@@ -10,7 +10,7 @@ from simulated_apps import APP, record_of, version_of
 from omega.apps import naming
 from omega.apps.node.address.claims import Claim
 from omega.names import daemon
-from omega.plans.restore import restored_record
+from omega.plans.gate import restored_record
 from rpiomega.apps import address, compose
 from rpiomega.site import Site
 

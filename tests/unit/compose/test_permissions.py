@@ -12,7 +12,7 @@ import test_compose
 from omega.apps import validation
 from omega.apps.mounts import Mount
 from omega.apps.records.record_store import DeploymentRecord
-from omega.plans import restore
+from omega.plans import gate
 from rpiomega import site as sites
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.apps import app, compose, ingress, node_ports, permissions, stack
@@ -362,9 +362,9 @@ def test_a_restore_does_not_share_a_route_again(project, site):
     shared = DeploymentRecord(
         0, 0, False, supervising, {}, [], version=test_compose.version(loaded), permissions=wanted(loaded, site)
     )
-    assert restore.restored_record(shared, shared) == shared
+    assert gate.restored_record(shared, shared) == shared
 
-    restored = restore.restored_record(shared, dataclasses.replace(shared, permissions={}))
+    restored = gate.restored_record(shared, dataclasses.replace(shared, permissions={}))
     supervisor = restored.compose["services"]["supervisor"]
     assert "public" not in supervisor["x-ingress"][0]
     assert supervisor["deploy"]["labels"][entry_points] == "websecure"

@@ -10,7 +10,7 @@ from omega.apps.node.images.tag_history import TagObservation
 from omega.core.errors import BadInput
 from omega.master.unattended import policy
 from omega.master.unattended.policy import Candidate
-from omega.plans.restore import restored_record
+from omega.plans.gate import restored_record
 from rpiomega.actions.deploy.run import wants_auto_update
 from rpiomega.apps import compose
 

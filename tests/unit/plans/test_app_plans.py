@@ -33,8 +33,9 @@ from omega.core.errors import Failure, Refused
 from omega.core.service_data import VOLUME, Data
 from omega.plans.deploy import DeployFacts, describe_changes, plan_deploy, with_proposal
 from omega.plans.facts import read_running_state, reconcile, resolve_images, with_declared_volumes
+from omega.plans.gate import restored_record
 from omega.plans.remove import RemovalFacts, plan_removal
-from omega.plans.restore import RestoreFacts, plan_restore, restored_record
+from omega.plans.restore import RestoreFacts, plan_restore
 from omega.plans.update import UpdateOptions, gather_app, gather_stack, plan_update
 
 NEW_RECORD = record_of(version_of(NEW), route="store")
