@@ -342,8 +342,12 @@ def serve():
     os.makedirs(os.path.dirname(SERVING_LOCK), exist_ok=True)
     with open(SERVING_LOCK, "wb") as lock:
         files.try_lock(lock)
-        channel.serve(master_name, site_nodes.address(site, master_name))
+        channel.serve(master_name, site_nodes.address(site, master_name), _call_salt)
     return True
+
+
+def _call_salt(function, arguments):
+    return execution.call(__salt__, function, arguments)
 
 
 def _site():
@@ -406,6 +410,7 @@ def _cluster(test, site=None):
         ingress=ingress.get("address", ""),
         domain=ingress.get("domain", ""),
         has_pools=bool((site.get("replication") or {}).get("size")),
+        master=master_name,
     )
     return contextlib.closing(master.MasterCluster(facts, master_name, minions.Minions(), dry_run=bool(test)))
 

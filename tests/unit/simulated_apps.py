@@ -128,7 +128,7 @@ class SimulatedCluster(Cluster):
     dry_run = False
 
     def __init__(self, record=None):
-        self.site = SiteFacts(ADDRESSES, managers=["m"], backed_up=list(ADDRESSES), ingress="192.0.2.9")
+        self.site = SiteFacts(ADDRESSES, managers=["m"], backed_up=list(ADDRESSES), ingress="192.0.2.9", master="m")
         self.nodes = {name: Node(name) for name in ADDRESSES}
         self.record = None
         self.supervisor = None
@@ -266,6 +266,13 @@ class SimulatedCluster(Cluster):
 
     def read_replicas(self):
         return self.replicas
+
+    def call_salt(self, node, function, arguments, **options):
+        name = function.replace(".", "_")
+        return self._perform(node, name, lambda: getattr(self, name)(self.nodes[node], **arguments))
+
+    def read_records(self):
+        return {APP: self.record} if self.record else {}
 
     def read_record(self, name):
         return self._perform("m", "read_record", lambda: self.record)

@@ -8,7 +8,7 @@ from typing import Any, TypeVar, cast
 
 from salt.exceptions import CommandExecutionError, SaltException
 
-from omega.core.errors import Failure
+from omega.core.errors import ClassifiedFailure, Failure
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -32,6 +32,19 @@ def _translated(function: Function, text: Callable[[Failure], str]) -> Function:
             raise CommandExecutionError(text(error)) from error
 
     return cast(Function, wrapper)
+
+
+def call(functions: Mapping[str, Callable[..., Any]], name: str, arguments: Mapping[str, Any]) -> Any:
+    """Return the result of a function of ``__salt__``. Raise the Failure that `errors` has translated."""
+    if name not in functions:
+        raise ClassifiedFailure("unknown_function", f"the Salt function {name} is not available", "rpiomega apply")
+    try:
+        return functions[name](**arguments)
+    except SaltException as error:
+        cause = error.__cause__ or error.__context__
+        if isinstance(cause, Failure):
+            raise cause from None
+        raise Failure(str(error)) from None
 
 
 def current_pillar(opts: Mapping[str, Any], grains: Mapping[str, Any]) -> dict[str, Any]:

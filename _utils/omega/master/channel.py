@@ -27,6 +27,7 @@ from omega.apps.node.transfer import rsync
 from omega.core import rpc, schema
 from omega.core.errors import Cancelled, Failure, NodeError, Refused
 from omega.core.polling import until
+from omega.core.schema import Name
 
 PORT = 5496  # apps.channel_port in salt/rpiomega/defaults.yaml
 LOST = "connection_lost"  # the kind of an error
@@ -38,23 +39,26 @@ MAX_MESSAGE = 8 << 20  # bytes
 MAX_STATUS = 500  # characters
 CHUNK = 1 << 16  # bytes
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+SaltCaller = Callable[[str, dict[str, Any]], Any]  # runs a Salt function with these arguments; raises Failure
 
 
 @dataclass(frozen=True)
 class Command:
-    """A message from the master: a `request`, or a `copy` with this node's `role` in it."""
+    """A message from the master: a `request`, a `salt` function, or a `copy` with this node's `role` in it."""
 
     request: Optional[rpc.Request] = None
+    salt: Optional[rpc.Request] = None
     copy: Optional[rsync.CopyPass] = None
     role: str = ""
 
 
 @dataclass(frozen=True)
 class Reply:
-    """A message from a node: a `status`, an `error` with its `hint`, or else the `result`."""
+    """A message from a node: a `status`, an `error` with its `kind` and `hint`, or else the `result`."""
 
     status: Optional[str] = None
     error: Optional[str] = None
+    kind: Name = "failed"
     hint: str = ""
     result: Any = None
 
@@ -128,7 +132,7 @@ class NodeChannel:
             except (OSError, ValueError, RecursionError):
                 raise self._broken() from None
             if reply.error is not None:
-                raise NodeError(reply.error, reply.hint, subject=self._node)
+                raise Refused(reply.kind, reply.error, reply.hint, self._node)
             if reply.status is None:
                 return reply.result
             self._report(f"{self._node}: {reply.status[:MAX_STATUS]}")
@@ -147,7 +151,7 @@ class NodeChannel:
 # -- on a node ---------------------------------------------------------------------------------------------
 
 
-def serve(master: str, address: str) -> None:
+def serve(master: str, address: str, call_salt: SaltCaller) -> None:
     """Connect to the node `master`, and run its commands until it closes the connection. Raise Failure."""
     with _connect(master, address) as connection, connection.makefile("rb") as reader:
 
@@ -163,7 +167,8 @@ def serve(master: str, address: str) -> None:
         with contextlib.suppress(OSError, Cancelled):  # the master is gone
             for line in reader:
                 command = schema.decode(Command, json.loads(line), "command")
-                _send(connection, _execute(command, rpc.Caller(report, sleep), lambda: _connect(master, address)))
+                reply = _execute(command, rpc.Caller(report, sleep), call_salt, lambda: _connect(master, address))
+                _send(connection, reply)
 
 
 def _connect(master: str, address: str) -> ssl.SSLSocket:
@@ -177,14 +182,16 @@ def _connect(master: str, address: str) -> ssl.SSLSocket:
     return connection
 
 
-def _execute(command: Command, caller: rpc.Caller, connect: Callable[[], socket.socket]) -> Reply:
+def _execute(command: Command, caller: rpc.Caller, call_salt: SaltCaller, connect: Callable[[], socket.socket]) -> Reply:
     try:
         if command.request:
             return Reply(result=rpc.execute(command.request, caller))
+        if command.salt:
+            return Reply(result=call_salt(command.salt.function, command.salt.arguments))
         if command.copy:
             _copy(command.role, command.copy, connect())
     except Failure as error:
-        return Reply(error=error.message, hint=error.hint)
+        return Reply(error=error.message, kind=error.kind, hint=error.hint)
     except OSError as error:
         return Reply(error=str(error), hint="rpiomega doctor")
     return Reply()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Protocol
@@ -60,7 +60,7 @@ class Outcome:
 
 def update(cluster: MasterCluster, names: Sequence[str], options: UpdateOptions) -> dict[str, Outcome]:
     """Update these apps, or all, one after the other. Raise BadInput for a name that is no app."""
-    apps = [name for name, record in cluster.records().items() if record.version]
+    apps = [name for name, record in cluster.read_records().items() if record.version]
     for name in names:
         if name not in apps:
             raise BadInput(f"there is no app {name}", "`salt '*' app.list` lists them; for a stack: rpiomega update")
@@ -166,6 +166,20 @@ class MasterCluster(Cluster):
         node_channel.send(Command(request=request))
         return node_channel.result()
 
+    def call_salt(
+        self,
+        node: str,
+        function: str,
+        arguments: Mapping[str, Any],
+        *,
+        read_only: bool = False,
+        local: bool = False,
+        detach: bool = False,
+    ) -> Any:
+        node_channel = self._channel(node)
+        node_channel.send(Command(salt=rpc.Request(function, dict(arguments))))
+        return node_channel.result()
+
     def copy(self, source: str, target: str, copy_pass: CopyPass) -> int:
         sender = self._channel(source)
         receiver = self._channel(target)
@@ -224,12 +238,12 @@ class MasterCluster(Cluster):
 
     # -- the records ---------------------------------------------------------------------------------------
 
-    def records(self) -> dict[str, DeploymentRecord]:
+    def read_records(self) -> dict[str, DeploymentRecord]:
         """Return the records of all apps and stacks."""
         return record_store.parse_all(record_store.read_all(layout.SECRETS))
 
     def read_record(self, name: str) -> DeploymentRecord | None:
-        return self.records().get(name)
+        return self.read_records().get(name)
 
     def save_earlier_record(self, app: str, record: DeploymentRecord) -> None:
         try:

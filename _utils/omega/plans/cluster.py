@@ -41,6 +41,7 @@ class SiteFacts:
     :param backed_up: the nodes that have backups
     :param ingress: its address; "" without an ingress
     :param has_pools: the managers are set up for replication
+    :param master: the name of the Salt master
     """
 
     addresses: Mapping[str, str]
@@ -50,6 +51,7 @@ class SiteFacts:
     ingress: str = ""
     domain: str = ""
     has_pools: bool = False
+    master: str = ""
 
 
 class Cluster(abc.ABC):
@@ -79,6 +81,19 @@ class Cluster(abc.ABC):
         """Return the result of `rpc.execute` on a node."""
 
     @abc.abstractmethod
+    def call_salt(
+        self,
+        node: str,
+        function: str,
+        arguments: Mapping[str, Any],
+        *,
+        read_only: bool = False,
+        local: bool = False,
+        detach: bool = False,
+    ) -> Any:
+        """Return the unvalidated result of a Salt function on a node. The arguments may be secret."""
+
+    @abc.abstractmethod
     def copy(self, source: str, target: str, copy_pass: CopyPass) -> int:
         """Connect rsync on two nodes for one pass, and return the bytes that the source has sent."""
 
@@ -97,6 +112,10 @@ class Cluster(abc.ABC):
         """Return the status of replication on the managers that respond."""
 
     # -- the master's records ------------------------------------------------------------------------------
+
+    @abc.abstractmethod
+    def read_records(self) -> dict[str, DeploymentRecord]:
+        """Return the records of all apps and stacks, without damaged ones."""
 
     @abc.abstractmethod
     def read_record(self, name: str) -> DeploymentRecord | None:
@@ -143,6 +162,10 @@ class Cluster(abc.ABC):
     @abc.abstractmethod
     def show_logs(self, lines: list[str]) -> None:
         """Make the last log lines of a failed version available. They may contain secrets."""
+
+    def ask(self, question: str, default: bool) -> bool:
+        """Return the owner's answer to a yes-or-no question; `default` if nobody can be asked."""
+        return default
 
     def agrees(self, statement: str) -> bool:
         """Ask the owner whether to go on; False if nobody can be asked."""

@@ -64,6 +64,7 @@ class SshCluster(Cluster):
             ingress=site.ingress.address,
             domain=site.ingress.domain,
             has_pools=bool(site.replication.size),
+            master=site.master.name,
         )
         self._connections: dict[str, Node] = {}
         self._lock: DeploymentLock | None = None
@@ -112,6 +113,18 @@ class SshCluster(Cluster):
             if read_only:
                 return self._connect(node).step(QueryApps(request), dry_run=True)
             return self._connect(node).step(ChangeApps(request))
+
+    def call_salt(
+        self,
+        node: str,
+        function: str,
+        arguments: Mapping[str, Any],
+        *,
+        read_only: bool = False,
+        local: bool = False,
+        detach: bool = False,
+    ) -> Any:
+        return self._connect(node).call(function, arguments, read_only=read_only, local=local, detach=detach)
 
     def query_all(
         self, nodes: Iterable[str], function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs
@@ -188,6 +201,9 @@ class SshCluster(Cluster):
             raise NodeError(f"this was not restored: {', '.join(failed)}", "see above")
 
     # -- the master's records ------------------------------------------------------------------------------
+
+    def read_records(self) -> dict[str, DeploymentRecord]:
+        return records.read(self.session)
 
     def read_record(self, name: str) -> DeploymentRecord | None:
         return records.read(self.session, name).get(name)
@@ -297,6 +313,13 @@ class SshCluster(Cluster):
 
     def warn(self, *lines: str) -> None:
         self.session.warn(*lines)
+
+    def ask(self, question: str, default: bool) -> bool:
+        if self.dry_run or self.session.yes or not sys.stdin.isatty():
+            return default
+        self.say(question)
+        answer = input(f"[{'Y/n' if default else 'y/N'}] ").strip().lower()
+        return answer in ("y", "yes") if answer else default
 
     def agrees(self, statement: str) -> bool:
         if self.session.yes or not sys.stdin.isatty():  # a script must not wait for an answer
