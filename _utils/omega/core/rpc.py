@@ -1,5 +1,5 @@
 """
-Calls a function of `omega.apps` on another machine. Its annotations define the JSON of its arguments and its result.
+Calls a function of `rpc_functions` on another machine. Its annotations define the JSON of its arguments and its result.
 
 The workstation sends a `Request` over SSH (`rpiomega.node.steps.apps`), and the master over TLS
 (`omega.master.channel`). Nodes evaluate the annotations with Python 3.9: write ``Optional[X]``, not ``X | None``.
@@ -11,7 +11,6 @@ import contextvars
 import importlib
 import inspect
 import json
-import re
 import time
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
@@ -19,8 +18,7 @@ from typing import Any, get_type_hints
 
 from omega.core import schema
 from omega.core.errors import Failure
-
-_PUBLIC_FUNCTION = re.compile(r"omega\.(apps|master\.unattended\.notices)(\.[a-z]\w*)+")
+from omega.core.rpc_functions import FUNCTIONS
 
 
 @dataclass(frozen=True)
@@ -73,8 +71,8 @@ def sleep(seconds: float) -> None:
 
 def execute(request: Request, caller: Caller) -> Any:
     """Run a request on this node, and return its result as a JSON value. Raise the function's errors."""
-    if not _PUBLIC_FUNCTION.fullmatch(request.function):
-        raise Failure(f"{request.function} is not a function of omega.apps")
+    if request.function not in FUNCTIONS:
+        raise Failure(f"{request.function} is not listed in omega.core.rpc_functions", "rpiomega apply")
     module, _, name = request.function.rpartition(".")
     function = getattr(importlib.import_module(module), name)
     types = get_type_hints(function, include_extras=True)

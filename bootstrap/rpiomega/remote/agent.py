@@ -14,13 +14,14 @@ import shlex
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Any
 
 import omega
 import rpiomega
 from omega.core import apt_rules, layout, package
 from omega.core.process import last_line
+from omega.core.rpc_functions import FUNCTIONS
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.job import NEXT
 from rpiomega.node.step import Step
@@ -28,8 +29,6 @@ from rpiomega.remote import boundary
 from rpiomega.remote.boundary import Event
 from rpiomega.remote.ssh import COMMAND_TIMEOUT, Remote, SshError, classify
 
-# The agent has all of these, because `omega.core.rpc` imports a function's module by its name.
-SHARED_PACKAGES = ("omega/core/", "omega/repository/", "omega/apps/")
 OMEGA_IMPORT = re.compile(r"^ *from (omega[\w.]*) import (\([^)]*\)|.*)", re.MULTILINE)
 # Exit codes of the launcher, for errors before Python runs on the board.
 NO_SUDO, NO_PYTHON, NO_SPACE = 91, 92, 93
@@ -83,29 +82,38 @@ def launcher(install: bool) -> str:
 
 @functools.cache
 def _sources() -> package.Files:
-    """Return the agent's files: `rpiomega.node`, the SHARED_PACKAGES, and the modules of `omega` that these import."""
+    """Return the agent's files: `rpiomega.node`, the modules of the listed functions, and their imports."""
     workstation = Path(rpiomega.__file__).parent
     formula = package.read_tree(Path(omega.__file__).parent, "omega/", (".py",))
     files = package.read_tree(workstation / "node", "rpiomega/node/", (".py",))
     files["__main__.py"] = files["rpiomega/node/__main__.py"]
     files["rpiomega/__init__.py"] = (workstation / "__init__.py").read_bytes()
-    files |= {name: source for name, source in formula.items() if name.startswith(SHARED_PACKAGES)}
-    unread = list(files.values())
-    while unread:
-        for name in _imported_files(unread.pop()):
-            if name in formula and name not in files:
-                files[name] = formula[name]
-                unread.append(formula[name])
+    modules = {function.rpartition(".")[0] for function in FUNCTIONS}
+    pending = [name for module in modules for name in _module_files(module)]
+    for source in files.values():
+        pending += _imported_files(source)
+    while pending:
+        name = pending.pop()
+        if name in formula and name not in files:
+            files[name] = formula[name]
+            pending += _imported_files(formula[name])
     return dict(sorted(files.items()))
 
 
 def _imported_files(source: bytes) -> Iterator[str]:
     """Yield the files that a module's imports from `omega` may load. Parsing the module would delay each command."""
     for module, names in OMEGA_IMPORT.findall(source.decode()):
-        path = PurePosixPath(*module.split("."))
-        for imported in [path, *path.parents, *(path / name for name in re.findall(r"\w+", names))]:
-            yield f"{imported}.py"
-            yield f"{imported}/__init__.py"
+        for name in re.findall(r"\w+", names):
+            yield from _module_files(f"{module}.{name}")
+
+
+def _module_files(module: str) -> Iterator[str]:
+    """Yield the files that a dotted name and its parents may be in."""
+    path = module.replace(".", "/")
+    while path:
+        yield f"{path}.py"
+        yield f"{path}/__init__.py"
+        path = path.rpartition("/")[0]
 
 
 @functools.cache
