@@ -412,7 +412,7 @@ def _cluster(test, site=None):
         has_pools=bool((site.get("replication") or {}).get("size")),
         master=master_name,
     )
-    return contextlib.closing(master.MasterCluster(facts, master_name, minions.Minions(), dry_run=bool(test)))
+    return contextlib.closing(master.MasterCluster(facts, master_name, minions.UpgradeMinions(), dry_run=bool(test)))
 
 
 def _report(outcome):

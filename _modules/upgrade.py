@@ -79,7 +79,9 @@ def run(components="all", skip="", reboot=True, backup=True, test=False, site=No
     )
     current_site = _site()
     _validate(request, current_site)
-    upgrade = upgrade_run.RollingUpgrade(current_site, _client(), minions.Minions(), request, _report, job.disconnected)
+    upgrade = upgrade_run.RollingUpgrade(
+        current_site, _client(), minions.UpgradeMinions(), request, _report, job.disconnected
+    )
     if test:
         planned = upgrade.create_plan(upgrade_journal.read())
         return _result("planned", planned.steps, planned.problems, planned.warnings)

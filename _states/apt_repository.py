@@ -178,7 +178,7 @@ def _pinned_key(text, fingerprint):
     """Return the key in ASCII armor if a key file's text has the pinned key and no other, else None."""
     try:
         return openpgp.armored(openpgp.pinned(os.fsencode(text or ""), fingerprint))
-    except openpgp.KeyFileError:
+    except openpgp.SigningKeyError:
         return None
 
 
@@ -191,6 +191,6 @@ def _fetch_key(url, fingerprint):
         return None, f"the signing key cannot be fetched from {url} ({error}); check DNS, clock and proxy of this node"
     try:
         return openpgp.armored(openpgp.pinned(data, fingerprint)), None
-    except openpgp.KeyFileError as error:
+    except openpgp.SigningKeyError as error:
         hint = "a captive portal or proxy may have answered instead: compare the key with the vendor's install guide"
         return None, f"{url} is not the pinned key: {error}; {hint}"

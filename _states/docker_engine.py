@@ -15,7 +15,7 @@ from omega.docker import config, data
 from omega.docker import engine as docker_engine
 from omega.docker import packages as docker_packages
 from omega.docker import settings as docker_settings
-from omega.docker.service import Service
+from omega.docker.service import DockerUnit
 
 HELD = "/var/lib/rpiomega/docker-held.json"
 STARTUP_TIMEOUT = 120
@@ -128,7 +128,7 @@ def configured(
     shortcuts = {"registry-mirrors": mirrors, "insecure-registries": insecure_registries, "data-root": data_root}
     site.update({key: value for key, value in shortcuts.items() if value})
     try:
-        change = docker_settings.Settings(name, site, Service(), defaults or {})
+        change = docker_settings.DockerSettings(name, site, DockerUnit(), defaults or {})
         if __opts__["test"] and change.program is None:
             comment = "would be written once Docker is installed"
             return {**ret, "result": None, "changes": change.changes, "comment": comment}

@@ -31,7 +31,7 @@ from omega.swarm.api import WORKER
 from omega.swarm.member import loop, plan
 from omega.swarm.member import run as member_run
 from omega.swarm.nodes import run as nodes_run
-from omega.swarm.record import Store
+from omega.swarm.record import SwarmStore
 
 _engine, _store = minion.of_module(globals())
 
@@ -265,7 +265,7 @@ def absent(name, drain_timeout=120, demote_timeout=60):
     """
 
     def create():
-        store = Store(removal_node.clients(__opts__, __pillar__), __opts__["id"])
+        store = SwarmStore(removal_node.clients(__opts__, __pillar__), __opts__["id"])
         return swarm_absent.LeaveRun(_engine(), store, drain_timeout, demote_timeout)
 
     return returns.run_state(__opts__, name, create)

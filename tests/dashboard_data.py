@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from omega.apps.naming import folder_of, label_of
 from omega.core import schema
-from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.status import view
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.cluster import ClusterStatus
@@ -119,7 +119,7 @@ def snapshot(down=(), reported=None, monitoring=True, **sections):
         {name: backup() for name in reported},
     )
     cluster.now = NOW
-    return Snapshot(cluster, history(down) if monitoring else History())
+    return DashboardSnapshot(cluster, history(down) if monitoring else History())
 
 
 def twelve_apps(down=()):

@@ -29,7 +29,7 @@ echo '{CARD_IMAGE} {CARD} ext4 loop,noatime 0 0' >> /etc/fstab && mount --mkdir 
 # What has not reached the device is lost.
 SHUT_DOWN_CARD = usb_disk.failure_script(CARD)
 # The same until the next boot: nothing mounts the card again.
-BREAK_CARD = f"systemctl stop rpiomega-needs.path rpiomega-needs.service; {SHUT_DOWN_CARD}"
+BREAK_CARD = f"systemctl stop rpiomega-requirements.path rpiomega-requirements.service; {SHUT_DOWN_CARD}"
 # Drops what follows the first 50 MB of a snapshot, so that a power cut finds it half sent.
 STALL_STREAMS = f"""nft 'add table inet faults; add chain inet faults input {{ type filter hook input priority 0; }}
 add rule inet faults input tcp dport {replicas.PORT} quota over 50 mbytes drop'"""

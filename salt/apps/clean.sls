@@ -34,16 +34,16 @@ apps.clean.addresses:
       - /etc/systemd/system/rpiomega-addresses.path
       - /etc/systemd/system/rpiomega-addresses.service
 
-apps.clean.needs:
+apps.clean.requirements:
   service.dead:
-    - names: [rpiomega-needs.path, rpiomega-needs.service]
+    - names: [rpiomega-requirements.path, rpiomega-requirements.service]
   file.absent:
     - require:
-      - service: apps.clean.needs
+      - service: apps.clean.requirements
     - names:
-      - /etc/systemd/system/rpiomega-needs.path
-      - /etc/systemd/system/rpiomega-needs.service
-      - /var/lib/rpiomega/needs
+      - /etc/systemd/system/rpiomega-requirements.path
+      - /etc/systemd/system/rpiomega-requirements.service
+      - /var/lib/rpiomega/requirements
 
 apps.clean:
   service.dead:

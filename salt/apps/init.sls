@@ -8,7 +8,7 @@ include:
   - apps.addresses
   - apps.haproxy
   - apps.image
-  - apps.needs
+  - apps.requirements
   - apps.releases
   - rpiomega.library
 
@@ -80,7 +80,7 @@ apps.sealed:
 
 {#- One target for all timers and paths. It stops with any of them, so the next apply starts that one again. #}
 {% set triggers = [
-    'addresses.path', 'needs.path', 'releases.path', 'sealed.path',
+    'addresses.path', 'requirements.path', 'releases.path', 'sealed.path',
     'boot-event.timer', 'checkpoint-expiry.timer', 'supervisor-image.timer', 'update-check.timer'] %}
 apps.target:
   file.managed:
@@ -107,7 +107,7 @@ apps.target:
       - file: apps.checkpoint-expiry
       - file: apps.image
       - file: apps.image.timer
-      - file: apps.needs
+      - file: apps.requirements
       - file: apps.releases
       - file: apps.sealed
       - file: apps.update-check
@@ -121,11 +121,11 @@ apps.addresses.restart:
     - require:
       - systemd_unit: apps.target
 
-apps.needs.restart:
+apps.requirements.restart:
   cmd.run:
-    - name: systemctl try-restart --no-block rpiomega-needs.service
+    - name: systemctl try-restart --no-block rpiomega-requirements.service
     - onchanges:
-      - file: apps.needs
+      - file: apps.requirements
     - require:
       - systemd_unit: apps.target
 

@@ -208,7 +208,7 @@ class Injector:
     # -- breakpoints ---------------------------------------------------------------------------------------
 
     def pause_at(self, node: str, place: str, after: bool = False) -> Pause:
-        """Create a Pause at a function of the product's utils, such as `omega.swarm.record.Store.write_record`."""
+        """Create a Pause at a function of the product's utils, such as `omega.swarm.record.SwarmStore.write_record`."""
         return Pause(self.cluster, node, place, after)
 
 

@@ -70,7 +70,7 @@ APPLIED = ("apply", "leave", "role", "node rm", "demote", "swap")
 # The lasting faults, as (kind, program).
 LASTING = [("power", ""), ("partition", ""), ("full pool", ""), ("upload", ""), *(("hang", name) for name in PROGRAMS)]
 UPLOADS = {"upload": 250, "full pool": 2000}  # MB; a pool has 1000
-# Seconds after which a lasting fault has had its effect: the health probes' patience, and then the lease.
+# Seconds after which a lasting fault has had its effect: the health probes' timeout, and then the lease.
 MIN_LASTING = 60
 
 

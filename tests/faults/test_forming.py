@@ -34,7 +34,7 @@ def ids(cluster):
 def test_f02_the_holder_is_killed_before_recording_its_intent(fault, cluster):
     unmade(fault, cluster)
     first, *others = cluster.managers[1:] + cluster.managers[:1]
-    pause = fault.pause_at(first, "omega.swarm.record.Store.write_record")
+    pause = fault.pause_at(first, "omega.swarm.record.SwarmStore.write_record")
     cluster.call_later(first, "state.single", "swarm.member", "faults", patch=pause.patch)
     pause.wait()
     held = cluster.ask(first, ["consul", "GET", "/v1/kv/rpiomega/swarm/lock"])[0][1][0]

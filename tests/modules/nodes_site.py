@@ -12,7 +12,7 @@ from omega.consul import client as consul_client
 from omega.swarm import tokens
 from omega.swarm.api import Engine
 from omega.swarm.nodes import run as nodes_run
-from omega.swarm.record import NODES, Store
+from omega.swarm.record import NODES, SwarmStore
 
 ROLES = {"pi1": "manager", "pi2": "manager", "pi3": "manager", "pi4": "worker"}
 MANAGERS = ["pi1", "pi2", "pi3"]
@@ -65,7 +65,7 @@ def published(kv, name):
 
 
 def _manager_run(kind, site, name, **options):
-    store = Store(consul_client.connect(site.consul_url, site.tokens[name]), name)
+    store = SwarmStore(consul_client.connect(site.consul_url, site.tokens[name]), name)
     return kind(Engine(site.dockerds[name].base_url), store, site.pillar["rpiomega"], **{"timeout": 5, **options})
 
 

@@ -21,7 +21,7 @@ from omega.consul import client as consul_client
 from omega.services import view
 from omega.swarm import maintenance
 from omega.swarm.api import Engine
-from omega.swarm.record import Store
+from omega.swarm.record import SwarmStore
 
 NODES = ["pi1", "pi2", "pi3"]
 IMAGE = "127.0.0.1:1/tiny:1"  # of a registry that refuses at once
@@ -50,7 +50,7 @@ class Swarm:
     def __init__(self, site: Site) -> None:
         self.site, self.minion = site, Minion(site, "pi1")
         self.engine = Engine(site.dockerds["pi1"].base_url)
-        self.store = Store(consul_client.connect(site.consul_url, site.tokens["pi1"]), "pi1")
+        self.store = SwarmStore(consul_client.connect(site.consul_url, site.tokens["pi1"]), "pi1")
         self._bases = itertools.count(PORT, 100)
 
     def create(self, name: str, replicas: int = 3, on: str = "", wait: bool = True, **changed) -> str:

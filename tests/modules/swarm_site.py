@@ -23,7 +23,7 @@ from omega.swarm.api import Engine
 from omega.swarm.member import loop
 from omega.swarm.member import run as member_run
 from omega.swarm.nodes import labels
-from omega.swarm.record import PREFIX, Store
+from omega.swarm.record import PREFIX, SwarmStore
 
 ROOT = Path(__file__).resolve().parents[2]
 LEAST = 60.0  # minimum timeout of `until` in seconds, so that a busy machine causes no false failures
@@ -168,7 +168,7 @@ class Site:
             engine.update_node(node.id, labels.from_site(self.pillar["rpiomega"], node.hostname))
 
     def _form(self, name: str, settings: dict) -> tuple[bool, str]:
-        store = Store(consul_client.connect(self.consul_url, self.tokens[name]), name)
+        store = SwarmStore(consul_client.connect(self.consul_url, self.tokens[name]), name)
         spec = member_run.member_spec(self.pillar["rpiomega"], name, **settings)
         return loop.apply(member_run.MemberRun(Engine(self.dockerds[name].base_url), store, spec))
 

@@ -47,7 +47,15 @@ class SimulatedNode:
         self.pool = replicas.PoolState()
         self.starts = []  # like `journal`, but no rollback changes it
         self.start_errors = []  # the next runs of `compose up` end with these
-        for name in ("APP_DATA", "APP_VERSIONS", "APP_RUNTIME", "APP_RELEASES", "APP_NEEDS", "APP_FAULTS", "POOL"):
+        for name in (
+            "APP_DATA",
+            "APP_VERSIONS",
+            "APP_RUNTIME",
+            "APP_RELEASES",
+            "APP_REQUIREMENTS",
+            "APP_FAULTS",
+            "POOL",
+        ):
             (root / name).mkdir()
             monkeypatch.setattr(layout, name, str(root / name))
         self.folder = Path(naming.folder_of("shop"))

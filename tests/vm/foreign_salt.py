@@ -19,7 +19,7 @@ PLATFORMS = ["manylinux2014_aarch64", *(f"manylinux_2_{glibc}_aarch64" for glibc
 
 
 def convert(builder, build, source, destination, scratch):
-    """Convert the amd64 `build` of the node `builder`. `source` and `destination` are each a `salt_builds.Cache`."""
+    """Convert the amd64 `build` of the node `builder`. `source` and `destination` are each a `SaltBuildCache`."""
     name, target, compiled = build.replace("-amd64-", "-arm64-"), scratch / "salt.tar.gz", []
     with (
         tarfile.open(source.get(builder, build).path, "r|gz") as native,

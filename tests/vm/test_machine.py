@@ -98,11 +98,11 @@ def test_set_up_the_containers(cluster, figures):
 def test_the_bootstrap_grows_the_root_and_enables_the_memory_cgroup(cluster, figures, tmp_path, monkeypatch):
     build = Path(cluster.on(MASTER, f"readlink {layout.SALT_VENV}")).name
     if "-amd64-" in build:
-        native = salt_builds.Cache(salt_builds.folder(cluster.lab.name))
+        native = salt_builds.SaltBuildCache(salt_builds.folder(cluster.lab.name))
         monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path))  # real boards must never get the converted build
         with figures.timed("convert Salt's build"):
             foreign_salt.convert(
-                MASTER, build, native, salt_builds.Cache(salt_builds.folder(cluster.lab.name)), tmp_path
+                MASTER, build, native, salt_builds.SaltBuildCache(salt_builds.folder(cluster.lab.name)), tmp_path
             )
 
     def facts():

@@ -64,14 +64,14 @@ class AppCatalog:
 
         :param source: return all that this node has made instead, on the owner's word
         """
-        app_stays = [Assignment(source)] if source else self._stays(app)
-        nodes = {assignment.node for assignment in app_stays}
+        assignments = [Assignment(source)] if source else self._assignments(app)
+        nodes = {assignment.node for assignment in assignments}
         managers = {name for name, entry in self._nodes.items() if entry.role != "worker"}
         if MANAGERS in nodes:
             nodes |= managers
 
         def had_app(node: str, snapshot: dict[str, Any]) -> bool:
-            holder = placement_history.node_at(app_stays, catalog.time_of(snapshot))
+            holder = placement_history.node_at(assignments, catalog.time_of(snapshot))
             if holder != MANAGERS:
                 return holder == node
             has_folder = catalog.has_volume(snapshot, naming.folder_of(app))
@@ -100,7 +100,7 @@ class AppCatalog:
                     moved.setdefault(backup.node, set()).update(self.volumes(app))
         return moved
 
-    def _stays(self, app: str) -> list[Assignment]:
+    def _assignments(self, app: str) -> list[Assignment]:
         recorded = placement_history.read(record_store.placement_history_path(self._secrets, app))
         if not recorded and app in self._records:
             return [Assignment(self._records[app].home)]

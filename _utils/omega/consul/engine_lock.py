@@ -100,7 +100,7 @@ def restart_unhealthy(node: str, consul: Callable[[], Client], base_url: str = e
         name = engine.info(base_url, timeout=30).get("Name")
         if name != os.uname().nodename:
             return f"the engine at {base_url} belongs to another host, {name}"
-        problem = _restart_with_optional_consul(consul, node, service.Service().restart, base_url)
+        problem = _restart_with_optional_consul(consul, node, service.DockerUnit().restart, base_url)
         if problem is None:
             consul().wait_ready(REJOIN_TIMEOUT)
         return problem
@@ -146,7 +146,7 @@ def _add_engine_error(node: str, base_url: str, problem: str) -> str:
         swarm_error = engine.info(base_url, timeout=30)["Swarm"].get("Error")
         cause = f"reports a swarm error: {swarm_error}" if swarm_error else ""
     except engine.AbsentError:
-        cause = f"does not respond ({service.Service().last_error() or 'no error in its log'})"
+        cause = f"does not respond ({service.DockerUnit().last_error() or 'no error in its log'})"
     except engine.EngineError as error:
         cause = f"is unhealthy: {error}"
     if not cause:

@@ -5,7 +5,7 @@ Leader election and mutual exclusion in Consul: a lock on a key, with a fence fo
         index = lock.write("rpiomega/swarm/record", {...}, 0)    # Consul rejects this once the lock is lost
         lock.check()                                             # before a step that Consul cannot reject
 
-An election is a lock whose holder is called the leader. The swarm's bootstrap (`omega.swarm.record.Store.hold`) keeps
+An election is a lock whose holder is the leader. The swarm's bootstrap (`omega.swarm.record.SwarmStore.hold`) keeps
 the lock for a block of code. `consul.elect` and `consul.lock` acquire it the same way, then `detach` it so that it
 outlives the Salt job.
 

@@ -39,7 +39,7 @@ class SourceEntry:
 
 
 @dataclass
-class Change:
+class SourceChange:
     """
     Changes to the source files.
 
@@ -148,7 +148,7 @@ def replace(
     key_file: str,
     also: Iterable[str] = (),
     exists: Callable[[str], bool] = os.path.exists,
-) -> Change:
+) -> SourceChange:
     """
     Return the Change that makes `stanza` the only enabled entry for its packages.
 
@@ -160,7 +160,7 @@ def replace(
     :param also: other ``host/path`` prefixes that serve the same packages, such as a vendor's former address
     :param exists: checks whether a path exists, so that no earlier backup is overwritten
     """
-    change = Change()
+    change = SourceChange()
     below = tuple(f"{normal(f'https://{place}')}/" for place in also)
     known = {normal(uri) for uri in uris}
 
@@ -187,7 +187,7 @@ def replace(
 
 
 def _edit(
-    change: Change,
+    change: SourceChange,
     name: str,
     text: str,
     same_repository: Callable[[str], bool] | None,

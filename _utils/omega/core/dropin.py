@@ -23,7 +23,7 @@ Run = Callable[[list[str], dict[str, str]], tuple[int, str]]
 
 
 @dataclass(frozen=True)
-class Override:
+class OverriddenSetting:
     """A setting that is not in effect: `key` is `value` instead of `ours`. `file` overrides it ("" if unknown)."""
 
     key: str
@@ -43,7 +43,7 @@ class Override:
         return f"remove {self.key} from {self.file}{', or move that file away' if '.d/' in self.file else ''}"
 
 
-def overrides(path: str, run: Run, root: str = "/") -> list[Override]:
+def overrides(path: str, run: Run, root: str = "/") -> list[OverriddenSetting]:
     """
     Return the settings of a drop-in that are not in effect.
 
@@ -85,19 +85,19 @@ def settings(text: str) -> list[tuple[str, str]]:
     return assignments
 
 
-def _systemd_file(path: str, match: re.Match[str], run: Run, root: str) -> list[Override]:
+def _systemd_file(path: str, match: re.Match[str], run: Run, root: str) -> list[OverriddenSetting]:
     """Check a file that `systemd-analyze cat-config` can resolve."""
     where = [] if root == "/" else [f"--root={root}"]
     return _systemd(path, match[1], root, run(["systemd-analyze", *where, "cat-config", match[1]], {}))
 
 
-def _systemd_unit(path: str, match: re.Match[str], run: Run, root: str) -> list[Override]:
+def _systemd_unit(path: str, match: re.Match[str], run: Run, root: str) -> list[OverriddenSetting]:
     if root != "/" or not os.path.isdir("/run/systemd/system"):
         return []  # `systemctl cat` asks the running systemd (sd_booted(3))
     return _systemd(path, match[1], root, run(["systemctl", "cat", "--no-pager", match[1]], {}))
 
 
-def _systemd(path: str, target: str, root: str, result: tuple[int, str]) -> list[Override]:
+def _systemd(path: str, target: str, root: str, result: tuple[int, str]) -> list[OverriddenSetting]:
     code, output = result
     if code:
         raise ValueError(_last_line(output, code))
@@ -110,7 +110,9 @@ def _systemd(path: str, target: str, root: str, result: tuple[int, str]) -> list
     return [item for key, value in expected.items() for item in _check_setting(path, key, value, parsed)]
 
 
-def _check_setting(path: str, key: str, value: str, parsed: list[tuple[str, list[tuple[str, str]]]]) -> list[Override]:
+def _check_setting(
+    path: str, key: str, value: str, parsed: list[tuple[str, list[tuple[str, str]]]]
+) -> list[OverriddenSetting]:
     name = key.partition(".")[2]
     effective = list[str]()
     set_by = ""
@@ -131,13 +133,13 @@ def _check_setting(path: str, key: str, value: str, parsed: list[tuple[str, list
     if in_effect:
         return []
     # `set_by` is the last file that sets the key; for a list, the last file other than the drop-in.
-    return [Override(name, value, " ".join(effective), set_by if set_by != path else "")]
+    return [OverriddenSetting(name, value, " ".join(effective), set_by if set_by != path else "")]
 
 
 # -- apt ---------------------------------------------------------------------------------------------------
 
 
-def _apt(path: str, match: re.Match[str], run: Run, root: str) -> list[Override]:
+def _apt(path: str, match: re.Match[str], run: Run, root: str) -> list[OverriddenSetting]:
     """
     Check with apt's own parser: first all files together, then each separately to find the override (apt.conf(5)).
     """
@@ -158,7 +160,7 @@ def _apt(path: str, match: re.Match[str], run: Run, root: str) -> list[Override]
             else:
                 others = [file for file in other_files if key in {name for name, _ in of_file(file)}]
             actual = [setting for name, setting in effective if name == key]
-            result.append(Override(key, value, " ".join(actual), others[-1] if others else ""))
+            result.append(OverriddenSetting(key, value, " ".join(actual), others[-1] if others else ""))
     return result
 
 
@@ -185,7 +187,7 @@ def _apt_files(root: str) -> list[str]:
 # -- chrony ------------------------------------------------------------------------------------------------
 
 
-def _chrony(path: str, match: re.Match[str], run: Run, root: str) -> list[Override]:
+def _chrony(path: str, match: re.Match[str], run: Run, root: str) -> list[OverriddenSetting]:
     """Check that chrony.conf includes the drop-in's directory (chrony.conf(5), sourcedir)."""
     folder = os.path.dirname(path)
     main = "/etc/chrony/chrony.conf"
@@ -193,7 +195,7 @@ def _chrony(path: str, match: re.Match[str], run: Run, root: str) -> list[Overri
     # Directives are case-insensitive and may be indented.
     words = [line.split() for file in files if os.path.exists(file) for line in _read("/", file).splitlines()]
     named = any(word[:1] and word[0].lower() == "sourcedir" and folder in word[1:] for word in words)
-    return [] if named else [Override(f"sourcedir {folder}", "set", "", main)]
+    return [] if named else [OverriddenSetting(f"sourcedir {folder}", "set", "", main)]
 
 
 def _last_line(output: str, code: int) -> str:

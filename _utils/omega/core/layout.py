@@ -22,8 +22,10 @@ IMAGE_TAGS = "/var/lib/rpiomega/image-tags"  # see omega.apps.node.images.tags
 APP_RUNTIME = "/run/rpiomega/apps"
 APP_ADDRESSES = "/run/rpiomega/addresses"  # see omega.apps.node.address.claims; salt/apps/addresses.sls watches it
 APP_RELEASES = "/var/lib/rpiomega/releases"  # see omega.apps.node.journal; salt/apps/releases.sls watches it
-APP_NEEDS = "/var/lib/rpiomega/needs"  # see omega.apps.node.requirements; salt/apps/needs.sls has both paths
-APP_FAULTS = "/run/rpiomega-needs"
+APP_REQUIREMENTS = (
+    "/var/lib/rpiomega/requirements"  # see omega.apps.node.requirements; salt/apps/requirements.sls has both paths
+)
+APP_FAULTS = "/run/rpiomega-requirements"
 SEALED_COPIES = "/var/lib/rpiomega/sealed"  # see omega.apps.node.sealed.copies
 POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IMAGE; see omega.replication.pool
 REPLICA_RECORDS = "/var/lib/rpiomega/replicas"  # see omega.replication.memory

@@ -31,7 +31,7 @@ ARMOR = "PGP PUBLIC KEY BLOCK"
 _MAX_KEY_SIZE = 0xFFFF  # a version 4 fingerprint has two bytes for the length
 
 
-class KeyFileError(Failure, ValueError):
+class SigningKeyError(Failure, ValueError):
     """The data contains something other than version 4 OpenPGP public keys."""
 
 
@@ -41,7 +41,7 @@ def primary_fingerprints(data: bytes) -> list[str]:
 
     :param data: bytes, ASCII-armored (one block) or binary
     :return: list of 40 upper-case hexadecimal digits (RFC 9580, section 5.5.4.2)
-    :raises KeyFileError: the data is malformed or unsupported
+    :raises SigningKeyError: the data is malformed or unsupported
     """
     return [fingerprint for fingerprint, _ in _keys(data)]
 
@@ -53,13 +53,13 @@ def pinned(data: bytes, fingerprint: str) -> bytes:
     :param data: bytes, ASCII-armored (one block) or binary
     :param fingerprint: 40 hexadecimal digits
     :return: bytes, for a file that apt reads as ``*.gpg``
-    :raises KeyFileError: the data is malformed or unsupported, or contains any other key
+    :raises SigningKeyError: the data is malformed or unsupported, or contains any other key
     """
     keys = _keys(data)
     fingerprint = fingerprint.replace(" ", "").upper()
     if [key for key, _ in keys] != [fingerprint]:
         names = ", ".join(key for key, _ in keys[:5]) + (f" and {len(keys) - 5} more" if len(keys) > 5 else "")
-        raise KeyFileError(
+        raise SigningKeyError(
             f"it contains {'key' if len(keys) == 1 else 'the keys'} {names}, but only {fingerprint} is pinned"
         )
     return keys[0][1]
@@ -81,39 +81,39 @@ def _keys(data: bytes) -> list[tuple[str, bytes]]:
             digest = hashlib.sha1(b"\x99" + len(body).to_bytes(2, "big") + body)
             keys.append((digest.hexdigest().upper(), []))
         elif not keys:
-            raise KeyFileError("it does not begin with a public key")
+            raise SigningKeyError("it does not begin with a public key")
         keys[-1][1].append(_packet(tag, body))
     if not keys:
-        raise KeyFileError("it is empty")
+        raise SigningKeyError("it is empty")
     return [(fingerprint, b"".join(packets)) for fingerprint, packets in keys]
 
 
 def _check(tag: int, body: bytes) -> None:
-    """Raise KeyFileError unless the packet can be part of an ordinary version 4 key."""
+    """Raise SigningKeyError unless the packet can be part of an ordinary version 4 key."""
     if tag in (PRIMARY_KEY, SUBKEY):
         # Version, four bytes of time, algorithm, the key's numbers (RFC 9580, section 5.5.2.2).
         if body[:1] != b"\x04":
-            raise KeyFileError(f"it contains a key of version {_version(body)}, but only version 4 is supported")
+            raise SigningKeyError(f"it contains a key of version {_version(body)}, but only version 4 is supported")
         if not 6 < len(body) <= _MAX_KEY_SIZE:
-            raise KeyFileError(f"it contains a key of {len(body)} bytes")
+            raise SigningKeyError(f"it contains a key of {len(body)} bytes")
     elif tag == SIGNATURE:
         _check_signature(body)
     elif tag not in (USER_ID, USER_ATTRIBUTE):
         description = REJECTED.get(tag, f"a packet of type {tag}")
-        raise KeyFileError(f"it contains {description}, which does not belong to a public key")
+        raise SigningKeyError(f"it contains {description}, which does not belong to a public key")
 
 
 def _check_signature(body: bytes) -> None:
-    """Raise KeyFileError unless this is a version 4 signature of a key (RFC 9580, section 5.2.3)."""
+    """Raise SigningKeyError unless this is a version 4 signature of a key (RFC 9580, section 5.2.3)."""
     if body[:1] != b"\x04":
-        raise KeyFileError(f"it contains a signature of version {_version(body)}, but only version 4 is supported")
+        raise SigningKeyError(f"it contains a signature of version {_version(body)}, but only version 4 is supported")
     if len(body) < 2 or body[1] not in SIGNATURE_TYPES:
-        raise KeyFileError("it contains a signature that is not a key signature")
+        raise SigningKeyError("it contains a signature that is not a key signature")
     offset = 4
     for _ in ("hashed", "unhashed"):  # subpackets, each part with its length in two bytes
         offset += 2 + int.from_bytes(body[offset : offset + 2], "big")
     if offset + 2 >= len(body):
-        raise KeyFileError("it contains a truncated signature")
+        raise SigningKeyError("it contains a truncated signature")
 
 
 def _version(body: bytes) -> int | str:
@@ -130,7 +130,7 @@ def _binary(data: bytes) -> bytes:
     if not data.lstrip().startswith(b"-----"):
         before, armor, _ = data.partition(b"-----BEGIN ")
         if armor and before.decode("utf-8", "ignore").encode() == before:
-            raise KeyFileError("there is something before its armor")
+            raise SigningKeyError("there is something before its armor")
         return data
     # Parse line by line: the data is untrusted, and a regular expression over all of it could backtrack for hours.
     lines = [line.strip() for line in data.strip().splitlines()]
@@ -146,11 +146,11 @@ def _binary(data: bytes) -> bytes:
         and all(re.fullmatch(rb"[A-Za-z0-9+/]+={0,2}", line) for line in body)
     )
     if not well_formed:
-        raise KeyFileError("its armor is not exactly one block of a public key")
+        raise SigningKeyError("its armor is not exactly one block of a public key")
     try:
         return base64.b64decode(b"".join(body), validate=True)
     except binascii.Error as error:
-        raise KeyFileError(f"its armor cannot be decoded: {error}") from None
+        raise SigningKeyError(f"its armor cannot be decoded: {error}") from None
 
 
 def _packets(data: bytes) -> Iterator[tuple[int, bytes]]:
@@ -158,17 +158,17 @@ def _packets(data: bytes) -> Iterator[tuple[int, bytes]]:
     offset = 0
     while offset < len(data):
         if not data[offset] & 0x80:
-            raise KeyFileError("it is not an OpenPGP key" if offset == 0 else "it has trailing data after the key")
+            raise SigningKeyError("it is not an OpenPGP key" if offset == 0 else "it has trailing data after the key")
         tag, start, size = _current(data, offset) if data[offset] & 0x40 else _legacy(data, offset)
         if start + size > len(data):
-            raise KeyFileError("it ends in the middle of a packet")
+            raise SigningKeyError("it ends in the middle of a packet")
         yield tag, data[start : start + size]
         offset = start + size
 
 
 def _legacy(data: bytes, offset: int) -> tuple[int, int, int]:
     if data[offset] & 3 == 3:
-        raise KeyFileError("it contains a packet of indeterminate length")
+        raise SigningKeyError("it contains a packet of indeterminate length")
     width = 1 << (data[offset] & 3)
     return (data[offset] >> 2) & 0x0F, offset + 1 + width, int.from_bytes(data[offset + 1 : offset + 1 + width], "big")
 
@@ -184,9 +184,9 @@ def _current(data: bytes, offset: int) -> tuple[int, int, int]:
     elif first == 255:
         length_octets = 5
     else:
-        raise KeyFileError("it contains a packet of partial length")
+        raise SigningKeyError("it contains a packet of partial length")
     if len(octets) < length_octets:
-        raise KeyFileError("it ends in the middle of a packet")
+        raise SigningKeyError("it ends in the middle of a packet")
     if length_octets == 1:
         size = first
     elif length_octets == 2:

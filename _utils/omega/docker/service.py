@@ -10,7 +10,7 @@ UNIT = "docker.service"
 TIMEOUT = 180
 
 
-class Service:
+class DockerUnit:
     """Docker's systemd unit. Methods that start, stop or reload return an error message, or None on success."""
 
     def program(self) -> tuple[str | None, list[str]]:

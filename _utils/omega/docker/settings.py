@@ -11,7 +11,7 @@ from omega.core import containerd, files, layout, mask
 from omega.docker import choice, config, data, engine, engine_compatibility, store
 
 if TYPE_CHECKING:
-    from omega.docker.service import Service
+    from omega.docker.service import DockerUnit
 
 RELOAD, RESTART, RESTART_WITH_CONTAINERD = "reload", "restart", "restart with containerd"
 MOUNT_DROP_INS = (
@@ -28,7 +28,7 @@ _REPORTED: dict[str, Callable[[dict[str, Any]], list[str]]] = {
 }
 
 
-class Settings:
+class DockerSettings:
     """
     The difference between the engine's current and desired settings. Call `check`, then `apply`.
 
@@ -44,7 +44,7 @@ class Settings:
     :raises omega.docker.config.ConfigError: daemon.json is not a JSON object
     """
 
-    def __init__(self, path: str, site: dict[str, Any], service: Service, defaults: dict[str, Any]) -> None:
+    def __init__(self, path: str, site: dict[str, Any], service: DockerUnit, defaults: dict[str, Any]) -> None:
         self.path = path
         self.service = service
         self.defaults = defaults

@@ -31,7 +31,7 @@ MAX_STEADY = 90.0
 RANK_FILE = "/run/rpiomega-ingress-rank"  # salt/keepalived/files/keepalived.conf
 
 
-class Check:
+class UrlCheck:
     """
     A probe and its recent results. One thread calls `run`, and another `verdict`.
 
@@ -92,13 +92,13 @@ class Prober:
         self._ingress_address = ingress_address
         self._docker = probes.DockerProbes()
         self._checks = [
-            Check(node_health.ENGINE, self._docker.engine),
-            Check(node_health.STORAGE, probes.storage, LONG_GRACE),
+            UrlCheck(node_health.ENGINE, self._docker.engine),
+            UrlCheck(node_health.STORAGE, probes.storage, LONG_GRACE),
         ]
         if ingress_address:
-            self._checks.append(Check(node_health.OVERLAY, self._docker.overlay))
-            self._checks.append(Check(node_health.PROXY, probes.proxy))
-        self._supervisors: dict[str, Check] = {}
+            self._checks.append(UrlCheck(node_health.OVERLAY, self._docker.overlay))
+            self._checks.append(UrlCheck(node_health.PROXY, probes.proxy))
+        self._supervisors: dict[str, UrlCheck] = {}
         self._logged: dict[str, str] = {}
 
     def run(self) -> None:
@@ -119,7 +119,7 @@ class Prober:
             self._supervisors.pop(app).ended.set()
         for app in leased - self._supervisors.keys():
             probe = functools.partial(self._docker.supervisor, app)
-            self._supervisors[app] = Check(node_health.supervisor_probe(app), probe, LONG_GRACE)
+            self._supervisors[app] = UrlCheck(node_health.supervisor_probe(app), probe, LONG_GRACE)
             _start(self._supervisors[app])
 
     def _publish(self) -> None:
@@ -151,5 +151,5 @@ def _has_address(address: str) -> bool:
         return not channel.connect_ex((address, 9)) and channel.getsockname()[0] == address
 
 
-def _start(check: Check) -> None:
+def _start(check: UrlCheck) -> None:
     threading.Thread(target=check.run, daemon=True).start()

@@ -50,7 +50,7 @@ os.execvpe("wireguard-go", ["wireguard-go", sys.argv[1]], {**os.environ, "WG_TUN
 
 
 @dataclasses.dataclass(frozen=True)
-class Peer:
+class TunnelPeer:
     """The master's record of a node in the tunnel. `endpoint`: the public IPv4 address of a remote node, else ""."""
 
     public_key: str
@@ -79,7 +79,7 @@ def record_path(secrets: str, name: str) -> str:
     return os.path.join(secrets, RECORDS, f"{name}.json")
 
 
-def write_peer(secrets: str, name: str, peer: Peer) -> None:
+def write_peer(secrets: str, name: str, peer: TunnelPeer) -> None:
     """Record a node's Peer in the master's secrets."""
     folder = os.path.join(secrets, RECORDS)
     os.makedirs(folder, 0o700, exist_ok=True)
@@ -87,10 +87,10 @@ def write_peer(secrets: str, name: str, peer: Peer) -> None:
     files.write(record_path(secrets, name), json.dumps(dataclasses.asdict(peer)) + "\n", 0o600, secrets)
 
 
-def read_peers(secrets: str) -> dict[str, Peer]:
+def read_peers(secrets: str) -> dict[str, TunnelPeer]:
     """Return node -> Peer for all records in the master's secrets."""
     paths = sorted(glob.glob(record_path(glob.escape(secrets), "*")))
-    return {os.path.basename(path)[: -len(".json")]: Peer(**json.loads(files.read(path) or "")) for path in paths}
+    return {os.path.basename(path)[: -len(".json")]: TunnelPeer(**json.loads(files.read(path) or "")) for path in paths}
 
 
 def routes(site: Mapping[str, Any], remote: bool) -> list[str]:
@@ -106,7 +106,7 @@ def routes(site: Mapping[str, Any], remote: bool) -> list[str]:
     return [str(ipaddress.IPv4Network(text, strict=False)) for text in ranges]
 
 
-def render(site: Mapping[str, Any], peers: Mapping[str, Peer], name: str) -> str:
+def render(site: Mapping[str, Any], peers: Mapping[str, TunnelPeer], name: str) -> str:
     """
     Return a node's configuration without its private key; "" if the node has no peer.
 

@@ -18,7 +18,7 @@ from omega.backup.settings import BackupDirs
 from omega.core import files
 from omega.core.dockerd import autolocked
 from omega.core.polling import NotYet, until
-from omega.docker.service import Service
+from omega.docker.service import DockerUnit
 from omega.recovery import source
 from omega.repository import catalog
 from omega.repository.errors import RestoreError, disk_errors
@@ -27,7 +27,7 @@ from omega.restore import fetch, swap
 from omega.restore.common import RestoreOptions, progress_callback
 from omega.swarm import check, data_labels
 from omega.swarm.api import Engine, LocalNode, describe
-from omega.swarm.record import PREFIX, READY, Store
+from omega.swarm.record import PREFIX, READY, SwarmStore
 from omega.swarm.recover import QuorumRecovery, ensure_gossip
 
 START_TIMEOUT = 180.0  # seconds for Docker to load a manager's state; it first waits 20 s for a leader
@@ -45,11 +45,11 @@ class SwarmRestore:
         self,
         repository: Repository,
         engine: Engine,
-        store: Store,
+        store: SwarmStore,
         managers: Mapping[str, str],
         options: RestoreOptions,
         dirs: BackupDirs,
-        service: Service | None = None,
+        service: DockerUnit | None = None,
     ):
         self.repository = repository
         self.engine = engine
@@ -57,7 +57,7 @@ class SwarmRestore:
         self.managers = managers
         self.options = options
         self.dirs = dirs
-        self.service = service or Service()
+        self.service = service or DockerUnit()
 
     def run(self) -> dict[str, Any]:
         """Restore the swarm, or complete an interrupted restore. Return a report, see `source.new_report`.
@@ -176,7 +176,7 @@ class SwarmRestore:
 def discard(
     repository: Repository,
     engine: Engine,
-    store: Store,
+    store: SwarmStore,
     managers: Mapping[str, str],
     stacks: Iterable[str],
     options: RestoreOptions,

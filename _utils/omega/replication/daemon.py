@@ -30,7 +30,7 @@ MOUNT_POOL = "/usr/local/lib/rpiomega/pool.sh"
 TIMING_VARIABLE = "RPIOMEGA_REPLICATION_TIMING"  # fields of `Timing` as JSON
 MAX_REQUEST = 1 << 24  # bytes
 WATCHDOG_INTERVAL = 2  # seconds; see WatchdogSec in the unit
-NEEDS_INTERVAL = 60  # seconds
+REQUIREMENTS_INTERVAL = 60  # seconds
 LOG_INTERVAL = 3600  # seconds between two lines about the same error
 # These need no pool: a manager without one is still a witness.
 LEASE_OPERATIONS = ("ping", "describe", "read_token")
@@ -271,7 +271,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
     server = _Server(("", replicas.PORT), socketserver.BaseRequestHandler)
     server.daemon = Daemon(replicas.settings()["node"], Timing(**json.loads(os.environ.get(TIMING_VARIABLE, "{}"))))
-    _repeat("needs", host.register_needs, NEEDS_INTERVAL)
+    _repeat("requirements", host.register_requirements, REQUIREMENTS_INTERVAL)
     threading.Thread(target=server.daemon.start, daemon=True).start()
     threading.Thread(target=server.serve_forever, args=[3600], daemon=True).start()
     while not stop.is_set():

@@ -60,7 +60,7 @@ def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
             yield f"the image {service['image'].partition('@')[0]} is for {built_for}"
 
 
-def register_needs() -> None:
+def register_requirements() -> None:
     """Have `omega.apps.node.watcher` keep the pool's disk mounted, and the shares that a takeover would need."""
     paths = {layout.POOL_IMAGE: True}
     primaries = replicas.primaries()

@@ -11,13 +11,13 @@ from omega.core.polling import until
 from omega.replication import memory, peers, protocol
 from omega.replication.protocol import Record
 from omega.replication.transfer import TransferState
-from omega.replication.volume import Volume
+from omega.replication.volume import ReplicatedVolume
 
 
 class KeptSnapshots:
     """The kept snapshots of an app on this node. The methods raise Failure."""
 
-    def __init__(self, volume: Volume, transfer: TransferState) -> None:
+    def __init__(self, volume: ReplicatedVolume, transfer: TransferState) -> None:
         self.volume = volume
         self.transfer = transfer
         self.app = volume.app
@@ -26,7 +26,7 @@ class KeptSnapshots:
 
     def restore(self, name: str, version: str) -> None:
         """
-        Make this node the primary, with the data of a kept snapshot. `Volume.follow` keeps the present data.
+        Make this node the primary, with the data of a kept snapshot. `ReplicatedVolume.follow` keeps the present data.
 
         :param version: the text of the `AppVersion` that wrote the snapshot
         :raises ReplicationError: another manager runs the app, or it is not replicated
@@ -39,7 +39,7 @@ class KeptSnapshots:
             if record.primary != self.member.node:
                 record = protocol.handed_over(self._outwait_lease(record), self.member.node, name)
             elif not self.volume.has_data():
-                record = replace(record, standby="")  # which then keeps its copy: see `Volume.remember`
+                record = replace(record, standby="")  # which then keeps its copy: see `ReplicatedVolume.remember`
             self.pool.save_version(name, version)
             restored = Record(memory.next_era(record.epoch), self.member.node, record.standby, base=name)
             with self.app.locked():

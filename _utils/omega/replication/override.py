@@ -22,7 +22,7 @@ from omega.replication import host, memory, peers
 from omega.replication.direct_routes import DirectRoutes
 from omega.replication.protocol import Record
 from omega.replication.reporting import Reporter
-from omega.replication.volume import Volume
+from omega.replication.volume import ReplicatedVolume
 
 MOUNT_TIMEOUT = 60.0  # seconds
 
@@ -30,7 +30,7 @@ MOUNT_TIMEOUT = 60.0  # seconds
 class Override:
     """The override of one app on this node. The methods raise Failure."""
 
-    def __init__(self, volume: Volume, reporter: Reporter) -> None:
+    def __init__(self, volume: ReplicatedVolume, reporter: Reporter) -> None:
         self.volume = volume
         self.reporter = reporter
         self.app = volume.app

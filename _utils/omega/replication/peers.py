@@ -12,7 +12,7 @@ TIMEOUT = 2.0  # seconds for each manager
 
 
 @dataclass(frozen=True)
-class Peer:
+class ReplicationPeer:
     """A manager that responds. `epoch`: of the newest record that it knows; `is_running`: it may write the app."""
 
     node: str
@@ -20,14 +20,14 @@ class Peer:
     is_running: bool
 
 
-def ask(app: str, own_node: str) -> list[Peer]:
+def ask(app: str, own_node: str) -> list[ReplicationPeer]:
     """Return the other managers that respond."""
     found = []
     for node in replicas.settings()["managers"]:
         if node != own_node:
             with contextlib.suppress(ReplicationError):
                 answer = replicas.call(node, "describe", app, timeout=TIMEOUT)
-                found.append(Peer(node, answer["epoch"], answer["is_running"]))
+                found.append(ReplicationPeer(node, answer["epoch"], answer["is_running"]))
     return found
 
 

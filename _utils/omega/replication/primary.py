@@ -17,7 +17,7 @@ from omega.core.errors import Failure
 from omega.replication import fence, pool, protocol, space
 from omega.replication.space import Change
 from omega.replication.transfer import TransferState
-from omega.replication.volume import Volume
+from omega.replication.volume import ReplicatedVolume
 
 MAX_NESTED_SHOWN = 3
 FLUSH_TIMEOUT = 30.0  # seconds for a running copy to end
@@ -51,7 +51,7 @@ class Snapshot:
 class Primary:
     """The operations of the node that runs an app. On any other node, `copy` and `move` are refused."""
 
-    def __init__(self, volume: Volume, transfer: TransferState) -> None:
+    def __init__(self, volume: ReplicatedVolume, transfer: TransferState) -> None:
         self.volume = volume
         self.transfer = transfer
         self.app = volume.app

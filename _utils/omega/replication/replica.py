@@ -24,7 +24,7 @@ from omega.replication.reporting import Reporter
 from omega.replication.resignation import Resignation
 from omega.replication.standby import Standby
 from omega.replication.transfer import TransferState
-from omega.replication.volume import Volume
+from omega.replication.volume import ReplicatedVolume
 
 START_TIMEOUT = 120.0  # seconds for a new primary to mount the data and move the label
 log = logging.getLogger(__name__)
@@ -47,7 +47,7 @@ class Replica:
     An app on this manager, in any role. The methods raise Failure.
 
     The role may change during any operation, so `primary` and `standby` both always exist, and check the record.
-    Locks are taken in this order: `TransferState.lock`, the app's lock, `Volume.lock`, `Member.consul`.
+    Locks are taken in this order: `TransferState.lock`, the app's lock, `ReplicatedVolume.lock`, `Member.consul`.
     """
 
     def __init__(self, name: str, node: str, timing: Timing) -> None:
@@ -57,7 +57,7 @@ class Replica:
         self.app = App(name, log.info)
         self.pool = AppPool(name)
         self.member = Member(name, node, timing, self._is_healthy)
-        self.volume = Volume(self.app, self.member, self.pool)
+        self.volume = ReplicatedVolume(self.app, self.member, self.pool)
         self.transfer = TransferState(name)
         self.primary = Primary(self.volume, self.transfer)
         self.standby = Standby(self.volume, self.transfer)

@@ -16,13 +16,13 @@ from omega.replication import host, protocol
 from omega.replication.pool import SNAPSHOT
 from omega.replication.space import Budget, Change
 from omega.replication.transfer import TransferState
-from omega.replication.volume import Volume
+from omega.replication.volume import ReplicatedVolume
 
 
 class Standby:
     """The operations of a manager that does not run an app. The record names it only after it has received a copy."""
 
-    def __init__(self, volume: Volume, transfer: TransferState) -> None:
+    def __init__(self, volume: ReplicatedVolume, transfer: TransferState) -> None:
         self.volume = volume
         self.transfer = transfer
         self.app = volume.app

@@ -1,7 +1,7 @@
 """
 Make an app's folder on this node follow its record: promote a snapshot, mount it under the lease, and retire it.
 
-A change of the record is the commit of each operation, and `Volume.follow` completes one that was interrupted.
+A change of the record is the commit of each operation. `ReplicatedVolume.follow` completes one that was interrupted.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def _bypasses_copy(before: Record, after: Record, node: str) -> bool:
     return before.standby == node and bool(after.primary) and is_owners_choice and not has_same_roles
 
 
-class Volume:
+class ReplicatedVolume:
     """The writable data of an app. All methods raise Failure, and hold `lock` while they change it."""
 
     def __init__(self, app: App, member: Member, own_pool: AppPool) -> None:

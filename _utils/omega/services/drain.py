@@ -20,9 +20,9 @@ from omega.core.constraints import constraints_of
 from omega.core.dockerd import task_is_over
 from omega.core.polling import NotYet, TimedOut, until, until_clear
 from omega.services.drain_plan import DrainPlan, consul_quorum_problem, plan_drain, swarm_quorum_problem
-from omega.services.view import Service, read_view
+from omega.services.view import ServiceView, read_view
 from omega.swarm import maintenance
-from omega.swarm.api import Engine, Node, SwarmError, describe
+from omega.swarm.api import Engine, SwarmEntry, SwarmError, describe
 from omega.swarm.maintenance import DRAINED, DRAINING, ENDING, Maintenance
 from omega.swarm.nodes.labels import DRAIN, HELD, PAUSE
 from omega.swarm.stack.tasks import STOPPED, UPDATING
@@ -30,7 +30,7 @@ from omega.swarm.waits import reconnecting, retried
 
 if TYPE_CHECKING:
     from omega.consul.lock import Lock
-    from omega.swarm.record import Store
+    from omega.swarm.record import SwarmStore
 
 MAX_PARALLEL = 3  # services that move at the same time; small boards must pull their images
 RESTART_TIMEOUT = 60.0  # seconds for the stopped services to run on other nodes
@@ -47,7 +47,13 @@ class Drain:
     """
 
     def __init__(
-        self, engine: Engine, store: Store, name: str, details: dict[str, str], timeout: float = 600, stop: bool = False
+        self,
+        engine: Engine,
+        store: SwarmStore,
+        name: str,
+        details: dict[str, str],
+        timeout: float = 600,
+        stop: bool = False,
     ) -> None:
         self.engine = engine
         self.store = store
@@ -83,7 +89,7 @@ class Drain:
                 raise self._roll_back(lock, error) from error
             return self._result(True, plan, f"{self.name} is {record.text()}", late, record)
 
-    def _preflight(self) -> tuple[Node, Maintenance | None, DrainPlan]:
+    def _preflight(self) -> tuple[SwarmEntry, Maintenance | None, DrainPlan]:
         """Return the node, its maintenance record and the plan. Raise SwarmError if the node cannot be drained."""
         records = maintenance.records(self.store.client)
         published = self.store.snapshot().published
@@ -105,7 +111,7 @@ class Drain:
             raise SwarmError("refused", f"{self.name} cannot be drained: {reasons}", hint)
         return node, records.get(self.name), plan
 
-    def _write_record(self, lock: Lock, node: Node, previous: Maintenance | None) -> Maintenance:
+    def _write_record(self, lock: Lock, node: SwarmEntry, previous: Maintenance | None) -> Maintenance:
         """Write the record before any change. That of an interrupted drain keeps the node's original availability."""
         details = {key: value for key, value in self.details.items() if value}
         if previous is not None and previous.node_id == node.id:
@@ -118,7 +124,7 @@ class Drain:
         record = Maintenance(self.name, node.id, node.availability, held=held, index=index)
         return maintenance.write(lock, record, since=maintenance.format_time(maintenance.now()), **details)
 
-    def _move_replicas(self, node: Node, plan: DrainPlan) -> None:
+    def _move_replicas(self, node: SwarmEntry, plan: DrainPlan) -> None:
         """Hand the node's replicated apps over. With `stop`, an app that no other manager can take stays."""
         for name, app in plan.handovers.items():
             job.progress(f"{self.name}: moving {app}")
@@ -131,7 +137,7 @@ class Drain:
 
     # -- moving the start-first services -------------------------------------------------------------------
 
-    def _move_services(self, lock: Lock, node: Node, record: Maintenance, plan: DrainPlan) -> Maintenance:
+    def _move_services(self, lock: Lock, node: SwarmEntry, record: Maintenance, plan: DrainPlan) -> Maintenance:
         if record.state == DRAINED:
             record = maintenance.write(lock, record, state=DRAINING)
         lock.check()
@@ -161,7 +167,7 @@ class Drain:
             self._wait(probe, f"the services of {self.name} to run on other nodes")
         return record
 
-    def _advance(self, service: Service, node: Node) -> bool:
+    def _advance(self, service: ServiceView, node: SwarmEntry) -> bool:
         """
         Take the next step to move a service off the node; return whether it has left.
 
@@ -193,7 +199,7 @@ class Drain:
     # -- draining the rest ---------------------------------------------------------------------------------
 
     def _drain_rest(
-        self, lock: Lock, node: Node, record: Maintenance, plan: DrainPlan
+        self, lock: Lock, node: SwarmEntry, record: Maintenance, plan: DrainPlan
     ) -> tuple[Maintenance, dict[str, str]]:
         """Stop the node's remaining tasks; return the record, and the services that have not restarted elsewhere."""
         for name in plan.waits:
@@ -209,13 +215,13 @@ class Drain:
         record = maintenance.write(lock, record, state=DRAINED, progress="")
         return record, late if isinstance(late, dict) else {}
 
-    def _pin(self, service_id: str, node: Node) -> None:
+    def _pin(self, service_id: str, node: SwarmEntry) -> None:
         """Constrain a service to the node, so that it waits until the node is back."""
         change = maintenance.add_constraint(maintenance.wait_constraint(node.id))
         with maintenance.unless_removed():
             retried(lambda: self.engine.update_service(service_id, change), self.engine)
 
-    def _is_empty(self, node: Node) -> bool:
+    def _is_empty(self, node: SwarmEntry) -> bool:
         tasks = [task for task in self.engine.listed("tasks", {"node": node.id}) if not task_is_over(task)]
         if tasks:
             names = {service["ID"]: service["Spec"]["Name"] for service in self.engine.services()}
@@ -246,7 +252,7 @@ class Drain:
         job.progress(f"{self.name}: {progress}")
         return maintenance.write(lock, record, progress=progress)
 
-    def _set_availability(self, node: Node, availability: str, record: Maintenance) -> None:
+    def _set_availability(self, node: SwarmEntry, availability: str, record: Maintenance) -> None:
         change = maintenance.mark_node(availability, record)
         retried(lambda: self.engine.update_node(node.id, change), self.engine)
 

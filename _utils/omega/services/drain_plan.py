@@ -16,8 +16,8 @@ from omega.consul.servers import Server
 from omega.core import constraints, quorum
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, LABEL
 from omega.services import scheduler
-from omega.services.view import NodeLoad, Service, SwarmView
-from omega.swarm.api import MANAGER, Node
+from omega.services.view import NodeLoad, ServiceView, SwarmView
+from omega.swarm.api import MANAGER, SwarmEntry
 from omega.swarm.stack.tasks import STOPPED
 
 
@@ -69,7 +69,7 @@ def plan_drain(view: SwarmView, node_id: str, stop: bool = False, replicated: Co
 
 
 def _classify(
-    service: Service, view: SwarmView, node_id: str, plan: DrainPlan, loads: dict[str, NodeLoad], stop: bool
+    service: ServiceView, view: SwarmView, node_id: str, plan: DrainPlan, loads: dict[str, NodeLoad], stop: bool
 ) -> None:
     """Add a service to the plan, and its relocated tasks to `loads`."""
     name = service.name
@@ -97,7 +97,7 @@ def _classify(
 
 
 def _relocate(
-    service: Service, view: SwarmView, node_id: str, plan: DrainPlan, loads: dict[str, NodeLoad], stop: bool
+    service: ServiceView, view: SwarmView, node_id: str, plan: DrainPlan, loads: dict[str, NodeLoad], stop: bool
 ) -> None:
     """Like `_classify`, for a service that may leave the node."""
     name = service.name
@@ -133,7 +133,7 @@ def _relocate(
         plan.moves.append(name)
 
 
-def _data_loss(service: Service, only_here: bool) -> str:
+def _data_loss(service: ServiceView, only_here: bool) -> str:
     """Describe the data that a service loses if its tasks on a node stop; "" if it loses none."""
     anonymous = [item for item in service.data if item.kind == ANONYMOUS and len(service.desired_tasks) == 1]
     if anonymous and not service.is_job:
@@ -144,7 +144,7 @@ def _data_loss(service: Service, only_here: bool) -> str:
     return ""
 
 
-def swarm_quorum_problem(nodes: Iterable[Node], node: Node, drained: Mapping[str, str]) -> str:
+def swarm_quorum_problem(nodes: Iterable[SwarmEntry], node: SwarmEntry, drained: Mapping[str, str]) -> str:
     """
     Return why the swarm's quorum needs a node; "" if the node can be switched off.
 

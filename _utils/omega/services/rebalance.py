@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from omega.core import dockerd, job
 from omega.core.polling import NotYet, TimedOut, until
 from omega.services import scheduler
-from omega.services.view import NodeLoad, Service, SwarmView, read_view
+from omega.services.view import NodeLoad, ServiceView, SwarmView, read_view
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, SwarmError, describe
 from omega.swarm.stack.tasks import STOPPED, UPDATING
@@ -24,7 +24,7 @@ from omega.swarm.waits import reconnecting, retried
 
 if TYPE_CHECKING:
     from omega.consul.lock import Lock
-    from omega.swarm.record import Store
+    from omega.swarm.record import SwarmStore
 
 REPLICAS_LABEL = "rpiomega.replicas"  # holds the original number of replicas while the service is scaled up
 MIN_SKEW = 2  # a task moves if its node has at least this many more of the service's tasks than another node
@@ -55,7 +55,7 @@ def plan_rebalance(view: SwarmView, all_services: bool = False) -> tuple[dict[st
     return moves, stays
 
 
-def _simulate_move(service: Service, view: SwarmView, loads: dict[str, NodeLoad]) -> bool:
+def _simulate_move(service: ServiceView, view: SwarmView, loads: dict[str, NodeLoad]) -> bool:
     """Move one task of a service in `loads`; return False if the service is balanced."""
     counts = {node_id: load.tasks[service.id] for node_id, load in loads.items()}
     fullest = max(counts, key=lambda node_id: (counts[node_id], node_id))
@@ -69,7 +69,7 @@ def _simulate_move(service: Service, view: SwarmView, loads: dict[str, NodeLoad]
     return True
 
 
-def _exclusion(service: Service, all_services: bool) -> str:
+def _exclusion(service: ServiceView, all_services: bool) -> str:
     """Return why a service must not be rebalanced; "" if it may be."""
     if service.mode != "replicated" or service.replicas < 2:
         return "it has a single task, or one per node"
@@ -93,7 +93,7 @@ class Rebalance:
     :param timeout: seconds for each task that moves
     """
 
-    def __init__(self, engine: Engine, store: Store, all_services: bool = False, timeout: float = 600) -> None:
+    def __init__(self, engine: Engine, store: SwarmStore, all_services: bool = False, timeout: float = 600) -> None:
         self.engine = engine
         self.store = store
         self.all_services = all_services
@@ -132,7 +132,7 @@ class Rebalance:
                 with maintenance.unless_removed():
                     self.engine.update_service(service["ID"], scale_down)
 
-    def _move_task(self, lock: Lock, service: Service) -> None:
+    def _move_task(self, lock: Lock, service: ServiceView) -> None:
         lock.check()
         retried(lambda: self.engine.update_service(service.id, scale_up), self.engine)
         try:
@@ -143,7 +143,7 @@ class Rebalance:
             retried(lambda: self.engine.update_service(service.id, scale_down), self.engine)
         self._wait(lambda: self._scaled_down(service.id), f"the old task of {service.name} to stop")
 
-    def _service(self, service_id: str) -> Service:
+    def _service(self, service_id: str) -> ServiceView:
         service = read_view(self.engine).services.get(service_id)
         if service is None:
             raise SwarmError("not_found", f"service {service_id} was removed")

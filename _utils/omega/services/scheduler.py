@@ -10,14 +10,14 @@ from __future__ import annotations
 from typing import Any
 
 from omega.core.constraints import meets
-from omega.services.view import NodeLoad, Service, SwarmView
-from omega.swarm.api import Node
+from omega.services.view import NodeLoad, ServiceView, SwarmView
+from omega.swarm.api import SwarmEntry
 
 # {architecture as the kernel reports it: as image manifests name it}
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm"}
 
 
-def rejection(service: Service, node: Node, load: NodeLoad) -> str:
+def rejection(service: ServiceView, node: SwarmEntry, load: NodeLoad) -> str:
     """Return why a node cannot run another task of a service; "" if it can."""
     name = node.hostname or node.id
     for constraint in service.constraints:
@@ -44,7 +44,9 @@ def rejection(service: Service, node: Node, load: NodeLoad) -> str:
     return ""
 
 
-def schedule(service: Service, view: SwarmView, loads: dict[str, NodeLoad], exclude: str = "") -> tuple[str, list[str]]:
+def schedule(
+    service: ServiceView, view: SwarmView, loads: dict[str, NodeLoad], exclude: str = ""
+) -> tuple[str, list[str]]:
     """
     Assign one more task of a service to the suitable node that has the fewest of its tasks.
 
@@ -72,7 +74,7 @@ def schedule(service: Service, view: SwarmView, loads: dict[str, NodeLoad], excl
     return chosen, rejections
 
 
-def _supports_platform(service: Service, raw_node: dict[str, Any]) -> bool:
+def _supports_platform(service: ServiceView, raw_node: dict[str, Any]) -> bool:
     platforms = (service.template.get("Placement") or {}).get("Platforms") or []
     node = (raw_node.get("Description") or {}).get("Platform") or {}
     architecture = node.get("Architecture", "")

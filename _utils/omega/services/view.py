@@ -8,13 +8,13 @@ from typing import Any
 
 from omega.core import service_data
 from omega.swarm import maintenance
-from omega.swarm.api import Engine, Node
+from omega.swarm.api import Engine, SwarmEntry
 from omega.swarm.stack import tasks as stack_tasks
 
 START_FIRST = "start-first"
 
 
-class Service(stack_tasks.Service):
+class ServiceView(stack_tasks.StackService):
     """
     A service with its tasks, and the properties that determine where they can run.
 
@@ -22,7 +22,7 @@ class Service(stack_tasks.Service):
     :ivar constraints: the user's placement constraints, without those of a maintenance
     """
 
-    def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, Node]) -> None:
+    def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, SwarmEntry]) -> None:
         super().__init__(attrs, tasks, nodes)
         self.template = self.spec["TaskTemplate"]
         self.desired_tasks = [task for task in tasks if task["DesiredState"] == "running"]
@@ -86,7 +86,7 @@ class NodeLoad:
     ports: dict[tuple[str, int], str] = field(default_factory=dict)  # {(protocol, port): service name}
     tasks: collections.Counter[str] = field(default_factory=collections.Counter)  # {service ID: number of tasks}
 
-    def add(self, service: Service, count: int = 1) -> None:
+    def add(self, service: ServiceView, count: int = 1) -> None:
         """Add tasks of a service; a negative `count` removes tasks."""
         cpus, memory = service.reservations()
         self.cpus += count * cpus
@@ -100,8 +100,8 @@ class NodeLoad:
 class SwarmView:
     """The swarm's nodes and services by ID."""
 
-    nodes: dict[str, Node]
-    services: dict[str, Service]
+    nodes: dict[str, SwarmEntry]
+    services: dict[str, ServiceView]
 
     def loads(self) -> dict[str, NodeLoad]:
         """Return the load of each node, by NodeID."""
@@ -112,7 +112,7 @@ class SwarmView:
                     loads[task["NodeID"]].add(service)
         return loads
 
-    def sorted_services(self) -> list[Service]:
+    def sorted_services(self) -> list[ServiceView]:
         """Return the services in the order of their names."""
         return sorted(self.services.values(), key=lambda service: service.name)
 
@@ -123,5 +123,5 @@ def read_view(engine: Engine) -> SwarmView:
     tasks: dict[str, list[dict[str, Any]]] = {}
     for task in engine.listed("tasks"):
         tasks.setdefault(task["ServiceID"], []).append(task)
-    services = {item["ID"]: Service(item, tasks.get(item["ID"], []), nodes) for item in engine.services()}
+    services = {item["ID"]: ServiceView(item, tasks.get(item["ID"], []), nodes) for item in engine.services()}
     return SwarmView(nodes, services)

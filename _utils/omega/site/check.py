@@ -21,7 +21,7 @@ SCALARS = {"string": str, "integer": int, "boolean": bool}
 CONTAINERS = {"section": dict, "mapping": dict, "list": list}
 
 
-class Problem(NamedTuple):
+class PillarProblem(NamedTuple):
     """One validation error: the dotted key path, a machine-readable kind, and the cause with a hint."""
 
     key: str
@@ -32,7 +32,7 @@ class Problem(NamedTuple):
         return f"{self.key}: {self.message}"
 
 
-def problems(site: Any, schema: dict[str, Any]) -> list[Problem]:
+def problems(site: Any, schema: dict[str, Any]) -> list[PillarProblem]:
     """Return the schema violations of a site or, if there are none, the conflicts between its keys.
 
     :param site: the value of the top-level key `rpiomega`
@@ -40,43 +40,47 @@ def problems(site: Any, schema: dict[str, Any]) -> list[Problem]:
     return list(_check(site, schema, TOP)) or [*_node_conflicts(site), *_formula(site.get("formula", {}))]
 
 
-def _formula(formula: dict[str, Any]) -> Iterator[Problem]:
+def _formula(formula: dict[str, Any]) -> Iterator[PillarProblem]:
     if git.needs_signers(formula.get("remote", "")) and not formula.get("signers"):
-        yield Problem(f"{TOP}.formula.remote", "unverified", "; ".join(git.UNVERIFIED))
+        yield PillarProblem(f"{TOP}.formula.remote", "unverified", "; ".join(git.UNVERIFIED))
 
 
-def _node_conflicts(site: dict[str, Any]) -> Iterator[Problem]:
+def _node_conflicts(site: dict[str, Any]) -> Iterator[PillarProblem]:
     nodes = f"{TOP}.nodes"
     masters = site_nodes.with_role(site, "master")
     hint = "assign the role to exactly one node"
     if not masters:
-        yield Problem(nodes, "no_master", f"no node has the role master; {hint}")
+        yield PillarProblem(nodes, "no_master", f"no node has the role master; {hint}")
     for name in masters[1:]:
-        yield Problem(f"{nodes}.{name}.roles", "second_master", f"{masters[0]} is already the master; {hint}")
+        yield PillarProblem(f"{nodes}.{name}.roles", "second_master", f"{masters[0]} is already the master; {hint}")
     if not site_nodes.with_role(site, "manager"):
-        yield Problem(nodes, "no_manager", "no node has the role manager; assign the role to 1, 3 or 5 nodes")
+        yield PillarProblem(nodes, "no_manager", "no node has the role manager; assign the role to 1, 3 or 5 nodes")
     for section, name in (("monitoring", site_nodes.monitoring_node(site)), ("backup", site_nodes.backup_node(site))):
         if name and (name not in site["nodes"] or name in site_nodes.remote(site)):
             message = f"{name} is not a node at home; name another node, or remove this key to use the master"
-            yield Problem(f"{TOP}.{section}.node", "unknown_node", message)
+            yield PillarProblem(f"{TOP}.{section}.node", "unknown_node", message)
     owners: dict[str, str] = {}
     for name in site_nodes.remote(site):
         entry = site["nodes"][name]
         if entry.get("roles", site_nodes.DEFAULT_ROLES) != ["worker"] or "address" in entry:
-            yield Problem(f"{nodes}.{name}", "remote_role", "a remote node is a worker; remove `roles` and `address`")
+            yield PillarProblem(
+                f"{nodes}.{name}", "remote_role", "a remote node is a worker; remove `roles` and `address`"
+            )
     for name, entry in site_nodes.nodes(site).items():
         if "address" not in entry:
-            yield Problem(f"{nodes}.{name}.address", "missing", "missing; add this required key")
+            yield PillarProblem(f"{nodes}.{name}.address", "missing", "missing; add this required key")
             continue
         if len({"manager", "worker"} & set(site_nodes.roles(site, name))) != 1:
-            yield Problem(f"{nodes}.{name}.roles", "swarm_role", "invalid swarm role; use either manager or worker")
+            yield PillarProblem(
+                f"{nodes}.{name}.roles", "swarm_role", "invalid swarm role; use either manager or worker"
+            )
         address = site_nodes.address(site, name)
         if owners.setdefault(address, name) != name:
             message = f"{address} is already the address of {owners[address]}; choose another address"
-            yield Problem(f"{nodes}.{name}.address", "duplicate", message)
+            yield PillarProblem(f"{nodes}.{name}.address", "duplicate", message)
 
 
-def _check(value: Any, spec: dict[str, Any], path: str) -> Iterator[Problem]:
+def _check(value: Any, spec: dict[str, Any], path: str) -> Iterator[PillarProblem]:
     if value is None and spec.get("nullable"):
         return
     if spec.get("or_single") and not isinstance(value, dict):
@@ -87,7 +91,7 @@ def _check(value: Any, spec: dict[str, Any], path: str) -> Iterator[Problem]:
     elif not isinstance(value, container):
         yield _wrong_type(path, value, "list" if container is list else "mapping", spec)
     elif len(value) < spec.get("min_length", 0):
-        yield Problem(path, "empty", "empty; add at least one entry")
+        yield PillarProblem(path, "empty", "empty; add at least one entry")
     elif spec["type"] == "section":
         yield from _check_section(value, spec, path)
     elif spec["type"] == "mapping":
@@ -99,32 +103,34 @@ def _check(value: Any, spec: dict[str, Any], path: str) -> Iterator[Problem]:
             yield from _check(child, spec["items"], f"{path}.{index}")
 
 
-def _check_section(value: dict[str, Any], spec: dict[str, Any], path: str) -> Iterator[Problem]:
+def _check_section(value: dict[str, Any], spec: dict[str, Any], path: str) -> Iterator[PillarProblem]:
     known = list(spec["keys"])
     for name in spec["required"]:
         if name not in value:
-            yield Problem(f"{path}.{name}", "missing", "missing; add this required key")
+            yield PillarProblem(f"{path}.{name}", "missing", "missing; add this required key")
     for name, child in value.items():
         if name in known:
             yield from _check(child, spec["keys"][name], f"{path}.{name}")
         else:
             close = difflib.get_close_matches(str(name), known, n=1)
             hint = f"did you mean {close[0]}?" if close else f"allowed: {', '.join(known)}"
-            yield Problem(f"{path}.{mask.key(name)}", "unknown_key", f"unknown key; {hint}")
+            yield PillarProblem(f"{path}.{mask.key(name)}", "unknown_key", f"unknown key; {hint}")
 
 
-def _check_scalar(value: Any, spec: dict[str, Any], path: str) -> Iterator[Problem]:
+def _check_scalar(value: Any, spec: dict[str, Any], path: str) -> Iterator[PillarProblem]:
     types = spec["type"].split(" or ")
     # Compare exact types, because bool is a subclass of int.
     if types != ["any"] and type(value) not in [SCALARS[name] for name in types]:
         converted_by_yaml = "string" in types and value is not None and not isinstance(value, (list, dict))
         yield _wrong_type(path, value, f"{spec['type']}; quote it" if converted_by_yaml else spec["type"], spec)
     elif "enum" in spec and value not in spec["enum"]:
-        yield Problem(path, "choice", f"{_display(value, spec)} is not allowed; use one of {', '.join(spec['enum'])}")
+        yield PillarProblem(
+            path, "choice", f"{_display(value, spec)} is not allowed; use one of {', '.join(spec['enum'])}"
+        )
     elif "min" in spec and not spec["min"] <= value <= spec["max"]:
-        yield Problem(path, "range", f"{value} is out of range; use {spec['min']} to {spec['max']}")
+        yield PillarProblem(path, "range", f"{value} is out of range; use {spec['min']} to {spec['max']}")
     elif "pattern" in spec and not all(_matches(text, spec) for text in mask.texts_in(value)):
-        yield Problem(path, "format", f"{_display(value, spec)} is not {spec['expected']}; {spec['hint']}")
+        yield PillarProblem(path, "format", f"{_display(value, spec)} is not {spec['expected']}; {spec['hint']}")
 
 
 def _matches(value: str, spec: dict[str, Any]) -> bool:
@@ -141,9 +147,9 @@ def _matches(value: str, spec: dict[str, Any]) -> bool:
     return True
 
 
-def _wrong_type(path: str, value: Any, expected: str, spec: dict[str, Any]) -> Problem:
+def _wrong_type(path: str, value: Any, expected: str, spec: dict[str, Any]) -> PillarProblem:
     cause = "no value" if value is None else f"{_display(value, spec)} has the wrong type"
-    return Problem(path, "type", f"{cause}; expected type: {expected}")
+    return PillarProblem(path, "type", f"{cause}; expected type: {expected}")
 
 
 def _display(value: Any, spec: dict[str, Any]) -> str:

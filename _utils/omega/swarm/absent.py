@@ -14,7 +14,7 @@ from omega.consul.client import ConsulError
 from omega.swarm.api import MANAGER, WORKER, Engine, LocalNode, SwarmError, demotion_problem, describe
 from omega.swarm.member.plan import PREVIOUS
 from omega.swarm.nodes import labels as spec
-from omega.swarm.record import Membership, Store
+from omega.swarm.record import SwarmMembership, SwarmStore
 from omega.swarm.waits import retried, wait
 
 
@@ -26,7 +26,9 @@ class LeaveRun:
     :param demote_timeout: seconds to wait until a manager's demotion has taken effect
     """
 
-    def __init__(self, engine: Engine, store: Store, drain_timeout: float = 120, demote_timeout: float = 60) -> None:
+    def __init__(
+        self, engine: Engine, store: SwarmStore, drain_timeout: float = 120, demote_timeout: float = 60
+    ) -> None:
         self.engine = engine
         self.store = store
         self.drain_timeout = drain_timeout
@@ -77,14 +79,14 @@ class LeaveRun:
         problem = demotion_problem(self.engine.nodes(), local.node_id) if local.control else ""
         return local, f"{self.store.node} stays in swarm {local.cluster_id}: {problem}" if problem else ""
 
-    def _published(self) -> Membership:
-        return self.store.snapshot().published.get(self.store.node) or Membership()
+    def _published(self) -> SwarmMembership:
+        return self.store.snapshot().published.get(self.store.node) or SwarmMembership()
 
-    def _withdraw(self, before: Membership, node_id: str, test: bool) -> None:
+    def _withdraw(self, before: SwarmMembership, node_id: str, test: bool) -> None:
         """Publish that this node is in no swarm, with `node_id` as a former NodeID."""
         if not test:
             previous = tuple(dict.fromkeys([*before.previous, node_id]))[-PREVIOUS:]
-            self.store.publish(Membership(address=before.address, previous=previous))
+            self.store.publish(SwarmMembership(address=before.address, previous=previous))
         if before.role_now or before.node_id:
             self.changes["published"] = {"old": before.role_now or None, "new": None}
 

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from omega.core import dockerd, swarm_conflicts
 from omega.docker import engine as docker_engine
 from omega.swarm.certificate import certificate, never_member, started_with
-from omega.swarm.model import MANAGER, WORKER, LocalNode, Node, SwarmError, demotion_problem, describe, local_of
+from omega.swarm.model import MANAGER, WORKER, LocalNode, SwarmEntry, SwarmError, demotion_problem, describe, local_of
 
 if TYPE_CHECKING:
     from docker import APIClient, DockerClient
@@ -33,7 +33,7 @@ __all__ = [
     "Change",
     "Engine",
     "LocalNode",
-    "Node",
+    "SwarmEntry",
     "SwarmError",
     "demotion_problem",
     "describe",
@@ -124,9 +124,9 @@ class Engine:
         cert = certificate(folder) if state != "inactive" else {}
         return local_of(info, cert, state in ("pending", "error") and never_member(folder))
 
-    def nodes(self) -> list[Node]:
+    def nodes(self) -> list[SwarmEntry]:
         """Return all nodes of the swarm; managers only."""
-        return [Node.of(item) for item in self.raw_nodes()]
+        return [SwarmEntry.of(item) for item in self.raw_nodes()]
 
     def raw_nodes(self) -> list[dict[str, Any]]:
         """Return the engine's decoded descriptions of all nodes; managers only."""
@@ -136,7 +136,7 @@ class Engine:
         """Return the decoded description of the node with this NodeID; managers only."""
         return self._call(f"inspecting node {node_id}", self.api.inspect_node, node_id)
 
-    def find(self, name: str) -> Node:
+    def find(self, name: str) -> SwarmEntry:
         """
         Return the node with this NodeID or hostname; managers only.
 

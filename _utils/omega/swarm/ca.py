@@ -8,8 +8,8 @@ from typing import Any
 
 from omega.core.polling import NotYet, until, until_clear
 from omega.swarm import tokens
-from omega.swarm.api import Engine, Node, SwarmError
-from omega.swarm.record import Store
+from omega.swarm.api import Engine, SwarmEntry, SwarmError
+from omega.swarm.record import SwarmStore
 from omega.swarm.waits import reconnecting
 
 HEARTBEAT_TIMEOUT = 30  # seconds in which a new leader hears from every node that is up
@@ -34,7 +34,7 @@ def down(engine: Engine, timeout: float = HEARTBEAT_TIMEOUT) -> list[str]:
     A new leader reports every node as "unknown" until its first heartbeat, so this waits up to `timeout` seconds.
     """
 
-    def unknown() -> list[Node]:
+    def unknown() -> list[SwarmEntry]:
         return [node for node in engine.nodes() if node.state == "unknown" and not node.ready]
 
     until_clear(unknown, timeout, retry_on=())
@@ -79,7 +79,7 @@ def wait(engine: Engine, timeout: float) -> str:
     return until(reconnecting(finished, engine), timeout, failure=late)
 
 
-def rotate_ca(engine: Engine, store: Store, timeout: float = 600) -> tuple[str, str]:
+def rotate_ca(engine: Engine, store: SwarmStore, timeout: float = 600) -> tuple[str, str]:
     """
     Rotate the CA, wait for every node, and publish the new worker token, which contains the CA's digest.
 

@@ -14,8 +14,8 @@ from typing import Any
 from omega.core import dockerd, remote_placement, service_data
 from omega.core.constraints import constraints_of
 from omega.swarm import maintenance
-from omega.swarm.api import Engine, Node
-from omega.swarm.stack.tasks import STOPPED, UPDATING, Service
+from omega.swarm.api import Engine, SwarmEntry
+from omega.swarm.stack.tasks import STOPPED, UPDATING, StackService
 
 
 @dataclass
@@ -45,19 +45,19 @@ def confined(spec: dict[str, Any], remote: Collection[str]) -> dict[str, Any]:
     return maintenance.with_constraints(spec, [missing, *constraints_of(spec)]) if missing else spec
 
 
-def read_plan(engine: Engine, nodes: Sequence[Node], remote: Collection[str]) -> ConfinementPlan:
+def read_plan(engine: Engine, nodes: Sequence[SwarmEntry], remote: Collection[str]) -> ConfinementPlan:
     """Return the plan for the services of a manager's engine. `remote`: the names of the site's remote nodes."""
     services = [item for item in engine.services() if remote_placement.missing_constraint(item["Spec"], remote)]
     tasks = engine.listed("tasks") if services else []
     by_id = {node.id: node for node in nodes}
     return plan(
-        [Service(item, [task for task in tasks if task["ServiceID"] == item["ID"]], by_id) for item in services],
+        [StackService(item, [task for task in tasks if task["ServiceID"] == item["ID"]], by_id) for item in services],
         remote,
         {node.id for node in nodes if node.hostname in remote or remote_placement.MEMBER not in node.labels},
     )
 
 
-def plan(services: Sequence[Service], remote: Collection[str], excluded: Collection[str]) -> ConfinementPlan:
+def plan(services: Sequence[StackService], remote: Collection[str], excluded: Collection[str]) -> ConfinementPlan:
     """Return the plan for services that need the constraint. `excluded`: the NodeIDs that are not at home."""
     result = ConfinementPlan()
     for service in services:
@@ -83,7 +83,7 @@ def plan(services: Sequence[Service], remote: Collection[str], excluded: Collect
     return result
 
 
-def _update_blocker(service: Service) -> str:
+def _update_blocker(service: StackService) -> str:
     """Return why a service must not be updated now, with a hint; "" if it can be updated."""
     recreate = "remove it, or deploy it again with that constraint"
     if service.is_job:

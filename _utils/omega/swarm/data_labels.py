@@ -18,8 +18,8 @@ from omega.core.service_data import ANONYMOUS, HERE, MISSING, Data
 from omega.docker import local_data
 from omega.docker.engine import connect
 from omega.swarm import maintenance, owner
-from omega.swarm.api import Engine, Node
-from omega.swarm.record import Store
+from omega.swarm.api import Engine, SwarmEntry
+from omega.swarm.record import SwarmStore
 
 FIND = "swarm.find_data"
 PEER_TIMEOUT = 90  # seconds; a slow board that is applying states takes long to start another job
@@ -54,7 +54,7 @@ class Peers:
             return None
 
 
-def members(engine: Engine, store: Store) -> dict[str, Node]:
+def members(engine: Engine, store: SwarmStore) -> dict[str, SwarmEntry]:
     """Return {name: entry} of the nodes that have published their NodeID in Consul. A hostname could be forged."""
     published = store.snapshot().published
     entries = {owner.current(published, node): node for node in engine.nodes()}
@@ -62,7 +62,7 @@ def members(engine: Engine, store: Store) -> dict[str, Node]:
     return entries
 
 
-def confirm(engine: Engine, store: Store, peers: Peers) -> tuple[dict[str, Any], list[str]]:
+def confirm(engine: Engine, store: SwarmStore, peers: Peers) -> tuple[dict[str, Any], list[str]]:
     """
     Change MISSING labels to HERE on the nodes that now have the data, so that their services start.
 

@@ -28,9 +28,9 @@ from omega.consul.lock import Lock
 from omega.core.constraints import constraints_of
 from omega.core.polling import until_clear
 from omega.swarm import owner
-from omega.swarm.api import Change, Engine, Node, SwarmError
+from omega.swarm.api import Change, Engine, SwarmEntry, SwarmError
 from omega.swarm.nodes import labels
-from omega.swarm.record import PREFIX, Membership, Store
+from omega.swarm.record import PREFIX, SwarmMembership, SwarmStore
 from omega.swarm.settings import seconds
 from omega.swarm.waits import reconnecting, retried
 
@@ -153,18 +153,18 @@ def write(lock: Lock, record: Maintenance, **changed: str) -> Maintenance:
 
 
 @contextlib.contextmanager
-def tasks_lock(store: Store, wait: float = consul_lock.WAIT) -> Iterator[Lock]:
+def tasks_lock(store: SwarmStore, wait: float = consul_lock.WAIT) -> Iterator[Lock]:
     """Hold the lock for moving tasks between nodes. After `wait` seconds ConsulError("timeout") names its holder."""
     with consul_lock.hold(store.client, LOCK, store.node, wait=wait) as lock:
         yield lock
 
 
-def record_name(published: Mapping[str, Membership], node: Node) -> str:
+def record_name(published: Mapping[str, SwarmMembership], node: SwarmEntry) -> str:
     """Return the name under which a node's maintenance is recorded: its name in the site file, or its hostname."""
     return owner.current(published, node) or node.hostname or node.id
 
 
-def find(engine: Engine, published: Mapping[str, Membership], name: str) -> Node | None:
+def find(engine: Engine, published: Mapping[str, SwarmMembership], name: str) -> SwarmEntry | None:
     """Return the swarm node for a site node `name`, matched by its published NodeID or else by hostname."""
     nodes = engine.nodes()
     own = [node for node in nodes if owner.current(published, node) == name]
@@ -206,7 +206,7 @@ def is_constraint_for(constraint: str, in_maintenance: Iterable[str]) -> bool:
     return any(constraint in (wait_constraint(node_id), evict_constraint(node_id)) for node_id in in_maintenance)
 
 
-def node_ids(nodes: Iterable[Node]) -> set[str]:
+def node_ids(nodes: Iterable[SwarmEntry]) -> set[str]:
     """Return the NodeIDs of the nodes that carry the maintenance label."""
     return {node.id for node in nodes if node.labels.get(labels.MAINTENANCE) == node.id}
 
@@ -277,7 +277,7 @@ def restore_node(record: Maintenance) -> Change:
 # -- ending a maintenance ------------------------------------------------------------------------------------
 
 
-def end(engine: Engine, store: Store, lock: Lock, record: Maintenance) -> list[str]:
+def end(engine: Engine, store: SwarmStore, lock: Lock, record: Maintenance) -> list[str]:
     """
     Return a node to service: restore its availability, and remove the constraints, the label and the record.
 
@@ -316,7 +316,7 @@ def end(engine: Engine, store: Store, lock: Lock, record: Maintenance) -> list[s
     return []
 
 
-def finish(engine: Engine, store: Store, lock: Lock, name: str) -> list[str]:
+def finish(engine: Engine, store: SwarmStore, lock: Lock, name: str) -> list[str]:
     """Call `end` for the node `name`, retrying while the engine restarts or the managers time out."""
 
     def once() -> list[str]:
@@ -396,28 +396,28 @@ def _waiting(engine: Engine, node_id: str) -> dict[str, str]:
     }
 
 
-def _unassigned(engine: Engine, node: Node, services: dict[str, str]) -> str:
+def _unassigned(engine: Engine, node: SwarmEntry, services: dict[str, str]) -> str:
     """Return the names of the services that have no task on the node yet, separated by commas."""
     tasks = engine.listed("tasks", {"node": node.id, "desired-state": "running"})
     assigned = {task["ServiceID"] for task in tasks}
     return ", ".join(name for service, name in services.items() if service not in assigned)
 
 
-def _starting(engine: Engine, node: Node, services: dict[str, str]) -> str:
+def _starting(engine: Engine, node: SwarmEntry, services: dict[str, str]) -> str:
     """Return the names of the services that have a task starting on the node, separated by commas."""
     tasks = engine.listed("tasks", {"node": node.id, "desired-state": "running"})
     starting = {task["ServiceID"] for task in tasks if task["Status"]["State"] in STARTING_STATES}
     return ", ".join(name for service, name in services.items() if service in starting)
 
 
-def is_due(record: Maintenance, node: Node | None, time: datetime.datetime) -> bool:
+def is_due(record: Maintenance, node: SwarmEntry | None, time: datetime.datetime) -> bool:
     """Return whether a maintenance should be ended at `time`. `node` is None if the swarm has no such node."""
     if record.state == ENDING:  # its services wait for a node that was not ready
         return node is None or node.ready
     return record.has_expired(time)
 
 
-def end_due(engine: Engine, store: Store) -> list[str]:
+def end_due(engine: Engine, store: SwarmStore) -> list[str]:
     """End every maintenance that is due, unless the tasks lock is held; return the names of the nodes."""
     known = records(store.client)
     if not known or not engine.local().control:
@@ -430,7 +430,7 @@ def end_due(engine: Engine, store: Store) -> list[str]:
     return done
 
 
-def try_end(engine: Engine, store: Store, name: str) -> bool:
+def try_end(engine: Engine, store: SwarmStore, name: str) -> bool:
     """End a node's maintenance unless another run holds the tasks lock; return whether it has ended."""
     try:
         with tasks_lock(store, wait=1) as lock:
@@ -442,7 +442,7 @@ def try_end(engine: Engine, store: Store, name: str) -> bool:
         return False
 
 
-def undrain(engine: Engine, store: Store, name: str, test: bool = False) -> dict[str, Any]:
+def undrain(engine: Engine, store: SwarmStore, name: str, test: bool = False) -> dict[str, Any]:
     """
     End the maintenance of a node, and wait for the services that resume on it.
 

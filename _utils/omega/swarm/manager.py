@@ -9,7 +9,7 @@ from typing import Any
 from omega.consul.client import ConsulError, KeyValueEntry
 from omega.site import nodes as site_nodes
 from omega.swarm.api import MANAGER, Engine, LocalNode, SwarmError, describe
-from omega.swarm.record import PREFIX, READY, Store, StoreSnapshot, snapshot_of
+from omega.swarm.record import PREFIX, READY, StoreSnapshot, SwarmStore, snapshot_of
 from omega.swarm.waits import Retries, StepFailed, missing_service
 
 TIMEOUT = 40.0  # seconds; the default for `ManagerRun.timeout`
@@ -32,7 +32,7 @@ class ManagerRun(abc.ABC):
     :param timeout: seconds to retry while the engine or Consul is unreachable, or the swarm elects a leader
     """
 
-    def __init__(self, engine: Engine, store: Store, site: dict[str, Any], timeout: float = TIMEOUT) -> None:
+    def __init__(self, engine: Engine, store: SwarmStore, site: dict[str, Any], timeout: float = TIMEOUT) -> None:
         self.engine = engine
         self.store = store
         self.site = site

@@ -8,7 +8,7 @@ from typing import Any
 from omega.consul import client
 from omega.core import pillar as salt_pillar
 from omega.swarm.api import SOCKET, Engine
-from omega.swarm.record import Store
+from omega.swarm.record import SwarmStore
 
 
 def url(opts: dict[str, Any], pillar: dict[str, Any]) -> str:
@@ -16,7 +16,7 @@ def url(opts: dict[str, Any], pillar: dict[str, Any]) -> str:
     return salt_pillar.setting(opts, pillar, "swarm.docker_url") or SOCKET
 
 
-def of_module(module: Mapping[str, Any]) -> tuple[Callable[[], Engine], Callable[[], Store]]:
+def of_module(module: Mapping[str, Any]) -> tuple[Callable[[], Engine], Callable[[], SwarmStore]]:
     """
     Return the factories of this minion's Engine and Store for a Salt module.
 
@@ -26,7 +26,7 @@ def of_module(module: Mapping[str, Any]) -> tuple[Callable[[], Engine], Callable
     def engine() -> Engine:
         return Engine(url(module["__opts__"], module["__pillar__"]))
 
-    def store() -> Store:
-        return Store(client.from_salt(module["__opts__"], module["__pillar__"]), module["__opts__"]["id"])
+    def store() -> SwarmStore:
+        return SwarmStore(client.from_salt(module["__opts__"], module["__pillar__"]), module["__opts__"]["id"])
 
     return engine, store

@@ -61,7 +61,7 @@ class LocalNode:
 
 
 @dataclass(frozen=True)
-class Node:
+class SwarmEntry:
     """One entry of the swarm's node list."""
 
     id: str
@@ -94,7 +94,7 @@ class Node:
         return self.role == WORKER and self.member
 
     @classmethod
-    def of(cls, attrs: dict[str, Any]) -> Node:
+    def of(cls, attrs: dict[str, Any]) -> SwarmEntry:
         """Create a Node from the engine's decoded description."""
         spec = attrs.get("Spec") or {}
         manager = attrs.get("ManagerStatus") or {}
@@ -152,7 +152,7 @@ def describe(local: LocalNode) -> str:
     return f"this node is a {local.role} of swarm {local.cluster_id or '(unknown)'}"
 
 
-def demotion_problem(nodes: Iterable[Node], node_id: str) -> str:
+def demotion_problem(nodes: Iterable[SwarmEntry], node_id: str) -> str:
     """
     Return why the manager `node_id` cannot be demoted, or "". The remaining managers must have a quorum.
 

@@ -10,7 +10,7 @@ from omega.core.polling import NotYet, until
 from omega.swarm import overlay_mtu
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.overlay_mtu import OversizedNetwork
-from omega.swarm.record import PREFIX, Store
+from omega.swarm.record import PREFIX, SwarmStore
 
 LOCK = PREFIX + "ingress-lock"
 # The removed network's settings, until the new network exists. Without this key, a missing ingress network is the
@@ -25,7 +25,7 @@ def oversized_networks(engine: Engine, remote: Collection[str], mtu: int) -> lis
     return overlay_mtu.oversized(engine.listed("networks", {"scope": "swarm"}), engine.services(), remote, mtu)
 
 
-def adjust_ingress_mtu(engine: Engine, store: Store, mtu: int, test: bool = False) -> dict[str, int] | None:
+def adjust_ingress_mtu(engine: Engine, store: SwarmStore, mtu: int, test: bool = False) -> dict[str, int] | None:
     """
     Re-create the ingress network if its MTU is too large and no service uses it, or finish an interrupted attempt.
 
@@ -52,7 +52,7 @@ def _current(engine: Engine) -> dict[str, Any] | None:
     return next((item for item in engine.listed("networks", {"scope": "swarm"}) if item.get("Ingress")), None)
 
 
-def _replaceable(engine: Engine, store: Store, mtu: int) -> dict[str, Any] | None:
+def _replaceable(engine: Engine, store: SwarmStore, mtu: int) -> dict[str, Any] | None:
     """Return the description of the ingress network that must be replaced now, or None."""
     network = _current(engine)
     if network is None:

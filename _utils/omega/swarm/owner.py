@@ -12,8 +12,8 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from omega.swarm.api import Node
-    from omega.swarm.record import Membership
+    from omega.swarm.api import SwarmEntry
+    from omega.swarm.record import SwarmMembership
 
 
 def same_host(name: str, hostname: str) -> bool:
@@ -21,7 +21,7 @@ def same_host(name: str, hostname: str) -> bool:
     return name.casefold() == hostname.casefold()
 
 
-def current(published: Mapping[str, Membership], node: Node, site: Collection[str] = ()) -> str:
+def current(published: Mapping[str, SwarmMembership], node: SwarmEntry, site: Collection[str] = ()) -> str:
     """
     Return the name of the node that has published this entry's NodeID as its current one; "" if none or ambiguous.
 
@@ -32,7 +32,7 @@ def current(published: Mapping[str, Membership], node: Node, site: Collection[st
     return name if name and published[name].node_id == node.id else ""
 
 
-def former(published: Mapping[str, Membership], node: Node, site: Collection[str] = ()) -> str:
+def former(published: Mapping[str, SwarmMembership], node: SwarmEntry, site: Collection[str] = ()) -> str:
     """
     Return the name of the node that previously had this NodeID; "" if none, ambiguous, or still in use.
 
@@ -44,24 +44,24 @@ def former(published: Mapping[str, Membership], node: Node, site: Collection[str
     return name
 
 
-def impersonated(published: Mapping[str, Membership], node: Node, site: Collection[str]) -> str:
+def impersonated(published: Mapping[str, SwarmMembership], node: SwarmEntry, site: Collection[str]) -> str:
     """Return the node of `site` that has this entry's hostname as its name but does not claim the entry, or ""."""
     name = next((name for name in site if same_host(name, node.hostname)), "")
     return "" if name in claimants(published, node) else name
 
 
-def claimants(published: Mapping[str, Membership], node: Node) -> list[str]:
+def claimants(published: Mapping[str, SwarmMembership], node: SwarmEntry) -> list[str]:
     """Return the names of the nodes that have published this entry's NodeID, as their current or a previous one."""
     return [name for name, entry in published.items() if node.id and node.id in (entry.node_id, *entry.previous)]
 
 
-def _claimant(published: Mapping[str, Membership], node: Node, site: Collection[str]) -> str:
+def _claimant(published: Mapping[str, SwarmMembership], node: SwarmEntry, site: Collection[str]) -> str:
     names = claimants(published, node)
     named = [name for name in names if same_host(name, node.hostname)]
     names = named or [name for name in names if name in site] or names
     return names[0] if len(names) == 1 else ""
 
 
-def shown(node: Node) -> str:
+def shown(node: SwarmEntry) -> str:
     """Return an entry's hostname for messages, or a placeholder if it has none."""
     return node.hostname or "an entry without a hostname"

@@ -9,10 +9,10 @@ from omega.core import dockerd, remote_placement
 from omega.core.polling import NotYet, until
 from omega.site import nodes as site_nodes
 from omega.swarm import maintenance
-from omega.swarm.api import Engine, Node, SwarmError
+from omega.swarm.api import Engine, SwarmEntry, SwarmError
 from omega.swarm.nodes import labels
 from omega.swarm.nodes.run import Reconciler
-from omega.swarm.record import Store
+from omega.swarm.record import SwarmStore
 from omega.swarm.waits import reconnecting, retried
 
 ACTIVATION_TIMEOUT = 60.0  # seconds for a node that has joined to become ready and active
@@ -20,7 +20,7 @@ MAX_ERROR = 500  # characters; the node reports the error
 
 
 def probe_node(
-    engine: Engine, store: Store, site: dict[str, Any], name: str, image: str, timeout: float
+    engine: Engine, store: SwarmStore, site: dict[str, Any], name: str, image: str, timeout: float
 ) -> dict[str, Any]:
     """
     Reconcile the node list, then run `consul version` as a task on a node.
@@ -43,7 +43,7 @@ def probe_node(
     return {"task": task, "seconds": round(time.monotonic() - started, 1)}
 
 
-def _reconcile(engine: Engine, store: Store, site: dict[str, Any]) -> list[str]:
+def _reconcile(engine: Engine, store: SwarmStore, site: dict[str, Any]) -> list[str]:
     """Reconcile the node list, and return the warnings."""
     run = Reconciler(engine, store, site, gather=0)
     result, comment = run.run()
@@ -52,8 +52,10 @@ def _reconcile(engine: Engine, store: Store, site: dict[str, Any]) -> list[str]:
     return run.warnings
 
 
-def _wait_until_active(engine: Engine, store: Store, site: dict[str, Any], name: str, timeout: float) -> Node:
-    def active() -> Node:
+def _wait_until_active(
+    engine: Engine, store: SwarmStore, site: dict[str, Any], name: str, timeout: float
+) -> SwarmEntry:
+    def active() -> SwarmEntry:
         warnings = _reconcile(engine, store, site)
         node = maintenance.find(engine, store.snapshot().published, name)
         if node is None or not node.ready:
@@ -67,7 +69,7 @@ def _wait_until_active(engine: Engine, store: Store, site: dict[str, Any], name:
     return until(active, timeout, f"{name} to accept tasks", pause=2, failure=failure)
 
 
-def _run_job(engine: Engine, node: Node, image: str, timeout: float) -> str:
+def _run_job(engine: Engine, node: SwarmEntry, image: str, timeout: float) -> str:
     """Run the job on a node, remove it, and return the ID of its task."""
     service = f"rpiomega-probe-{node.id}"
     spec = {

@@ -69,7 +69,7 @@ class SwarmRecord:
 
 
 @dataclass(frozen=True)
-class Membership:
+class SwarmMembership:
     """The swarm membership that a node publishes under its own key in Consul."""
 
     node_id: str = ""
@@ -103,7 +103,7 @@ class StoreSnapshot:
     record: SwarmRecord | None = None
     holder: str = ""  # name of the node that holds the election lock
     token_cluster: str = ""  # ClusterID of the swarm that the worker token belongs to
-    published: dict[str, Membership] = field(default_factory=dict)  # by name
+    published: dict[str, SwarmMembership] = field(default_factory=dict)  # by name
     stale: bool = False  # read from one server, because Consul has no leader
     unlisted: dict[str, str] = field(default_factory=dict)  # {name: NodeID that the node must discard}
     token: str = field(default="", repr=False)  # the worker token, never to be logged or returned
@@ -138,7 +138,7 @@ def _record(entry: KeyValueEntry) -> SwarmRecord:
     )
 
 
-def _published(entry: KeyValueEntry) -> Membership:
+def _published(entry: KeyValueEntry) -> SwarmMembership:
     """Parse a node's membership. An invalid value counts as empty, so that one node cannot block the others."""
     try:
         data = entry.document()
@@ -146,7 +146,7 @@ def _published(entry: KeyValueEntry) -> Membership:
         log.warning("%s; `swarm.member` on that node rewrites it", error)
         data = {}
     previous = data["previous"] if isinstance(data.get("previous"), list) else []
-    return Membership(
+    return SwarmMembership(
         node_id=_matching(_WORD, data.get("node_id")),
         cluster_id=_matching(_WORD, data.get("cluster_id")),
         address=_matching(_ADDRESS, data.get("address")),
@@ -199,7 +199,7 @@ def snapshot_of(entries: Iterable[KeyValueEntry], stale: bool = False) -> StoreS
     )
 
 
-class Store:
+class SwarmStore:
     """Access to the swarm's keys in Consul on behalf of `node`."""
 
     def __init__(self, client: Client, node: str) -> None:
@@ -292,7 +292,7 @@ class Store:
                     return
                 log.info("%s: cannot renew the presence session: %s", self.node, error)
 
-    def publish(self, published: Membership) -> None:
+    def publish(self, published: SwarmMembership) -> None:
         """Write this node's membership. After `show_presence`, also acquire the key with the run's session."""
         key = f"{NODES}{self.node}"
         value = published.value()

@@ -17,8 +17,8 @@ from omega.core import service_data
 from omega.core.dockerd import autolocked
 from omega.core.polling import until_clear
 from omega.swarm import check
-from omega.swarm.api import MANAGER, Engine, LocalNode, Node, SwarmError, describe
-from omega.swarm.record import INITIALIZING, READY, VACANT, Store, SwarmRecord
+from omega.swarm.api import MANAGER, Engine, LocalNode, SwarmEntry, SwarmError, describe
+from omega.swarm.record import INITIALIZING, READY, VACANT, SwarmRecord, SwarmStore
 from omega.swarm.waits import wait_for_leader
 
 log = logging.getLogger(__name__)
@@ -59,7 +59,7 @@ def ensure_gossip(engine: Engine, restart: Restart, timeout: float) -> bool:
     return True
 
 
-def take_over(store: Store, node: str, address: str | None) -> tuple[SwarmRecord, SwarmRecord]:
+def take_over(store: SwarmStore, node: str, address: str | None) -> tuple[SwarmRecord, SwarmRecord]:
     """
     Cancel the unfinished bootstrap of `node`; return (old record, new record).
 
@@ -92,7 +92,7 @@ class QuorumRecovery:
     def __init__(
         self,
         engine: Engine,
-        store: Store,
+        store: SwarmStore,
         managers: Mapping[str, str],
         timeout: float = 120,
         restart: Restart = lambda: "no restart function is configured",
@@ -205,7 +205,7 @@ class QuorumRecovery:
         An entry with data labels stays, so that the replacement board inherits them.
         """
 
-        def lost() -> list[Node]:
+        def lost() -> list[SwarmEntry]:
             return [node for node in self.engine.nodes() if node.id in node_ids]
 
         until_clear(lambda: [node for node in lost() if node.state != "down"], self.timeout)

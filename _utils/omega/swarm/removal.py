@@ -8,15 +8,15 @@ from typing import Any
 
 from omega.core import service_data
 from omega.swarm import maintenance, owner
-from omega.swarm.api import MANAGER, WORKER, Change, Engine, Node, SwarmError, demotion_problem
-from omega.swarm.record import NODES, UNLISTED, Membership, Store
+from omega.swarm.api import MANAGER, WORKER, Change, Engine, SwarmEntry, SwarmError, demotion_problem
+from omega.swarm.record import NODES, UNLISTED, SwarmMembership, SwarmStore
 from omega.swarm.waits import retried, wait
 
 DEMOTION_TIMEOUT = 30.0  # seconds to wait until a demoted manager has left Raft
 EVICTION_ROUNDS = 4
 
 
-def inspect(engine: Engine, store: Store, name: str) -> dict[str, Any]:
+def inspect(engine: Engine, store: SwarmStore, name: str) -> dict[str, Any]:
     """
     Return what the swarm and Consul still hold of the node `name`.
 
@@ -27,7 +27,7 @@ def inspect(engine: Engine, store: Store, name: str) -> dict[str, Any]:
     """
     published = store.snapshot().published
     entry = published.get(name)
-    own = entry or Membership()
+    own = entry or SwarmMembership()
     nodes = engine.nodes()
     entries = [node for node in nodes if (_owner_name(published, node) or node.hostname) == name]
     return {
@@ -48,7 +48,7 @@ def inspect(engine: Engine, store: Store, name: str) -> dict[str, Any]:
     }
 
 
-def _data(engine: Engine, entries: list[Node]) -> dict[str, str]:
+def _data(engine: Engine, entries: list[SwarmEntry]) -> dict[str, str]:
     """Return {service: description of its data} for services that are pinned to these entries or run only there."""
     found = {}
     tasks = engine.listed("tasks", {"desired-state": "running"})
@@ -62,7 +62,7 @@ def _data(engine: Engine, entries: list[Node]) -> dict[str, str]:
     return found
 
 
-def drop(engine: Engine, store: Store, name: str, dead: bool = False, timeout: float = 60) -> list[str]:
+def drop(engine: Engine, store: SwarmStore, name: str, dead: bool = False, timeout: float = 60) -> list[str]:
     """
     Remove the entries that the node `name` has published, and its keys in Consul; return the removed NodeIDs.
 
@@ -85,7 +85,9 @@ def drop(engine: Engine, store: Store, name: str, dead: bool = False, timeout: f
     return [node.id for node in entries]
 
 
-def untrusted_entries(nodes: list[Node], published: Mapping[str, Membership], site: Collection[str]) -> list[Node]:
+def untrusted_entries(
+    nodes: list[SwarmEntry], published: Mapping[str, SwarmMembership], site: Collection[str]
+) -> list[SwarmEntry]:
     """
     Return the entries that belong to none of the nodes `site`.
 
@@ -98,7 +100,7 @@ def untrusted_entries(nodes: list[Node], published: Mapping[str, Membership], si
     return [node for node in nodes if node.id not in current and not (node.id in former and node.state == "down")]
 
 
-def _untrusted(engine: Engine, store: Store, site: Mapping[str, str]) -> tuple[list[Node], list[Node]]:
+def _untrusted(engine: Engine, store: SwarmStore, site: Mapping[str, str]) -> tuple[list[SwarmEntry], list[SwarmEntry]]:
     """
     Return the `untrusted_entries` as two lists: those to remove, and those that may belong to a node of `site`.
 
@@ -113,12 +115,12 @@ def _untrusted(engine: Engine, store: Store, site: Mapping[str, str]) -> tuple[l
         cause = f"Consul lacks the NodeID of {store.node}, so the site's nodes cannot be told from others"
         raise SwarmError("refused", cause, "run `rpiomega apply`, then the same command again")
     node_ids = {node.id for node in nodes}
-    addresses = {site[name] for name in site if published.get(name, Membership()).node_id not in node_ids}
+    addresses = {site[name] for name in site if published.get(name, SwarmMembership()).node_id not in node_ids}
     ambiguous = [node for node in entries if node.address in addresses]
     return [node for node in entries if node not in ambiguous], ambiguous
 
 
-def _ambiguous_entry(node: Node, site: Mapping[str, str]) -> SwarmError:
+def _ambiguous_entry(node: SwarmEntry, site: Mapping[str, str]) -> SwarmError:
     name = next(name for name, address in site.items() if address == node.address)
     cause = f"the swarm entry {node.id} has the address of {name}, but {name} has not published this NodeID in Consul"
     hint = (
@@ -128,7 +130,7 @@ def _ambiguous_entry(node: Node, site: Mapping[str, str]) -> SwarmError:
     return SwarmError("refused", cause, hint)
 
 
-def exposure(engine: Engine, store: Store, site: Mapping[str, str], manager: bool) -> dict[str, Any]:
+def exposure(engine: Engine, store: SwarmStore, site: Mapping[str, str], manager: bool) -> dict[str, Any]:
     """
     Return what the `untrusted_entries` have received: the result of `swarm.exposure`.
 
@@ -162,7 +164,7 @@ def exposure(engine: Engine, store: Store, site: Mapping[str, str], manager: boo
     }
 
 
-def restore_labels(engine: Engine, store: Store, name: str, labels: Collection[str]) -> None:
+def restore_labels(engine: Engine, store: SwarmStore, name: str, labels: Collection[str]) -> None:
     """
     Give the successor of an evicted node its data labels, except those that another node has by now.
 
@@ -180,7 +182,7 @@ def restore_labels(engine: Engine, store: Store, name: str, labels: Collection[s
     engine.update_node(entry.id, lambda spec: {**spec, "Labels": {**missing, **spec["Labels"]}})
 
 
-def evict(engine: Engine, store: Store, name: str, site: Mapping[str, str]) -> list[str]:
+def evict(engine: Engine, store: SwarmStore, name: str, site: Mapping[str, str]) -> list[str]:
     """
     Revoke both join tokens, and remove the `untrusted_entries` by force; return a description of each removed entry.
 
@@ -210,25 +212,25 @@ def evict(engine: Engine, store: Store, name: str, site: Mapping[str, str]) -> l
     raise SwarmError("refused", cause, "disconnect the compromised board, then run the same command again")
 
 
-def _delete_keys(engine: Engine, store: Store, name: str) -> None:
+def _delete_keys(engine: Engine, store: SwarmStore, name: str) -> None:
     _end_maintenance(engine, store, name)
     store.client.delete(NODES + name)
     store.client.delete(UNLISTED + name)
     store.forget_demoted(name)
 
 
-def _end_maintenance(engine: Engine, store: Store, name: str) -> None:
+def _end_maintenance(engine: Engine, store: SwarmStore, name: str) -> None:
     """Delete a removed node's maintenance record and the related service constraints."""
     if name in maintenance.records(store.client):
         with maintenance.tasks_lock(store) as lock:
             maintenance.finish(engine, store, lock, name)
 
 
-def _owner_name(published: Mapping[str, Membership], node: Node) -> str:
+def _owner_name(published: Mapping[str, SwarmMembership], node: SwarmEntry) -> str:
     return owner.current(published, node) or owner.former(published, node)
 
 
-def _until_down(engine: Engine, node: Node, timeout: float) -> None:
+def _until_down(engine: Engine, node: SwarmEntry, timeout: float) -> None:
     def state() -> str:
         return next((other.state for other in engine.nodes() if other.id == node.id and other.state != "down"), "")
 
@@ -239,7 +241,7 @@ def _until_down(engine: Engine, node: Node, timeout: float) -> None:
         raise SwarmError("refused", f"{cause}; {hint}")
 
 
-def remove(engine: Engine, node: Node, force: bool = False) -> bool:
+def remove(engine: Engine, node: SwarmEntry, force: bool = False) -> bool:
     """
     Remove an entry from the node list, demoting a manager first; return False if it was already gone.
 

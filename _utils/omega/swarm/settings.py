@@ -11,7 +11,7 @@ from omega.site import nodes as site_nodes
 from omega.swarm import network_mtu
 from omega.swarm.api import Engine, LocalNode, SwarmError, describe
 from omega.swarm.manager import ManagerRun
-from omega.swarm.record import Store
+from omega.swarm.record import SwarmStore
 
 # {setting: (section, key) in the engine's spec}
 PATHS = {
@@ -77,7 +77,7 @@ class SettingsRun(ManagerRun):
     def __init__(
         self,
         engine: Engine,
-        store: Store,
+        store: SwarmStore,
         site: dict[str, Any],
         desired: Mapping[str, Any],
         address_pool: Collection[str] = (),

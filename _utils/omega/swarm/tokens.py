@@ -19,9 +19,9 @@ from omega.consul.client import ConsulError, KeyValueEntry
 from omega.consul.lock import Lock
 from omega.site import nodes as site_nodes
 from omega.swarm import owner
-from omega.swarm.api import MANAGER, WORKER, Engine, Node, SwarmError, describe
+from omega.swarm.api import MANAGER, WORKER, Engine, SwarmEntry, SwarmError, describe
 from omega.swarm.manager import TIMEOUT, ManagerRun
-from omega.swarm.record import PREFIX, TOKEN, Membership, Store
+from omega.swarm.record import PREFIX, TOKEN, SwarmMembership, SwarmStore
 
 ROTATION = PREFIX + "rotation"  # the JSON value of a Rotation
 PUBLISH_ATTEMPTS = 4
@@ -36,7 +36,7 @@ class Rotation:
     managers: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, cluster_id: str, nodes: Iterable[Node]) -> Rotation:
+    def of(cls, cluster_id: str, nodes: Iterable[SwarmEntry]) -> Rotation:
         """Return the membership in a node list. An entry of an unfinished join does not count as a member."""
         members = [node for node in nodes if node.hostname or node.ready]
         managers = frozenset(node.id for node in members if node.role == MANAGER)
@@ -65,7 +65,7 @@ class Rotation:
 
 
 def missing_nodes(
-    site: dict[str, Any], nodes: Iterable[Node], published: Mapping[str, Membership], alive: Collection[str]
+    site: dict[str, Any], nodes: Iterable[SwarmEntry], published: Mapping[str, SwarmMembership], alive: Collection[str]
 ) -> list[str]:
     """Return the site's nodes that are alive in Consul, but not ready in the swarm or not promoted yet."""
     names = site_nodes.nodes(site)
@@ -104,7 +104,7 @@ class JoinTokenRotator(ManagerRun):
     def __init__(
         self,
         engine: Engine,
-        store: Store,
+        store: SwarmStore,
         site: dict[str, Any],
         timeout: float = TIMEOUT,
         defer_while_joining: bool = False,
@@ -153,7 +153,7 @@ class JoinTokenRotator(ManagerRun):
         lock.write(ROTATION, membership.value(), self._index(ROTATION))
 
 
-def publish(engine: Engine, store: Store, cluster_id: str) -> bool:
+def publish(engine: Engine, store: SwarmStore, cluster_id: str) -> bool:
     """
     Write the swarm's worker token to Consul; return False if Consul already had it.
 
@@ -165,7 +165,7 @@ def publish(engine: Engine, store: Store, cluster_id: str) -> bool:
         return _write_token(engine, store, lock, cluster_id)
 
 
-def rotate(engine: Engine, store: Store, role: str) -> None:
+def rotate(engine: Engine, store: SwarmStore, role: str) -> None:
     """
     Rotate the join token of `role`, and publish it if it is the worker token. The manager token needs no Consul.
 
@@ -184,7 +184,7 @@ def rotate(engine: Engine, store: Store, role: str) -> None:
         _write_token(engine, store, lock, cluster_id)
 
 
-def recorded_cluster_id(engine: Engine, store: Store) -> str:
+def recorded_cluster_id(engine: Engine, store: SwarmStore) -> str:
     """
     Return the ClusterID of the swarm that `engine` manages.
 
@@ -199,7 +199,7 @@ def recorded_cluster_id(engine: Engine, store: Store) -> str:
     return local.cluster_id
 
 
-def _write_token(engine: Engine, store: Store, lock: Lock, cluster_id: str) -> bool:
+def _write_token(engine: Engine, store: SwarmStore, lock: Lock, cluster_id: str) -> bool:
     """Write the token until Consul and the engine agree, because a manual rotation does not take the lock."""
     changed = False
     for _ in range(PUBLISH_ATTEMPTS):

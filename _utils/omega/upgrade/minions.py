@@ -30,7 +30,7 @@ RESTART_ERRORS = (SaltClientError, AuthenticationError)
 ERROR_PREFIXES = ("ERROR", "The minion function", "Passed invalid", "Error running")
 
 
-class Minions:
+class UpgradeMinions:
     """The minions of the Salt master on this machine."""
 
     def __init__(self, config: str = MASTER_CONFIG):
@@ -122,7 +122,7 @@ class Minions:
 
 
 def result_of(results: dict[str, Any], name: str, function: str) -> Any:
-    """Return a node's result from `Minions.gather`. Raise UpgradeError if it is missing or an error message."""
+    """Return a node's result from `UpgradeMinions.gather`. Raise UpgradeError if it is missing or an error message."""
     if name not in results:
         hint = f"run `rpiomega doctor {name}`, then {RETRY}"
         raise UpgradeError("no_response", f"{name} did not respond to {function}", hint)

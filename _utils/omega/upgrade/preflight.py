@@ -14,7 +14,7 @@ HOUR = 3600
 
 
 @dataclass(frozen=True)
-class Member:
+class UpgradeMember:
     """A member of the swarm or Consul. `problem` continues its name, such as ``is down``; "" if it is healthy."""
 
     name: str
@@ -43,7 +43,7 @@ def check_node(name: str, facts: dict[str, Any], now: float, require_backup: boo
 
 
 def check_quorum(
-    name: str, cluster: str, voters: list[Member], skipped: tuple[str, ...] = ()
+    name: str, cluster: str, voters: list[UpgradeMember], skipped: tuple[str, ...] = ()
 ) -> Iterator[UpgradeError]:
     """Check that the other voters are healthy, and keep the quorum while a node is down.
 
@@ -66,7 +66,7 @@ def check_quorum(
         yield UpgradeError("quorum", cause, f"repair {unhealthy[0].name} first; --skip does not help here")
 
 
-def check_members(name: str, members: list[Member], skipped: tuple[str, ...] = ()) -> Iterator[UpgradeError]:
+def check_members(name: str, members: list[UpgradeMember], skipped: tuple[str, ...] = ()) -> Iterator[UpgradeError]:
     """Check that no other swarm node is down or in maintenance. The arguments are those of `check_quorum`."""
     for member in members:
         if member.problem and member.name != name and member.name not in skipped:

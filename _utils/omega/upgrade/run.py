@@ -17,7 +17,7 @@ from omega.site import nodes as site_nodes
 from omega.upgrade import changes, overlay, plan, preflight, save
 from omega.upgrade.errors import RETRY, UpgradeError
 from omega.upgrade.journal import UpgradeJournal
-from omega.upgrade.minions import QUERY_TIMEOUT, Minions, result_of
+from omega.upgrade.minions import QUERY_TIMEOUT, UpgradeMinions, result_of
 from omega.upgrade.plan import NodeState, UpgradeStep
 
 # All in seconds.
@@ -95,7 +95,7 @@ class RollingUpgrade:
         self,
         site: dict[str, Any],
         client: Client,
-        minions: Minions,
+        minions: UpgradeMinions,
         request: UpgradeRequest,
         report: Callable[[str], None],
         interrupted: Callable[[], bool],
@@ -320,14 +320,14 @@ class RollingUpgrade:
         swarm = self._swarm_status()
         skip = self.request.skip
         self._baseline = {service: tasks["running"] for service, tasks in swarm["services"].items()}
-        members = [preflight.Member(node["name"], _member_problem(node)) for node in swarm["nodes"]]
+        members = [preflight.UpgradeMember(node["name"], _member_problem(node)) for node in swarm["nodes"]]
         managers = [
-            preflight.Member(node["name"], "" if node["reachable"] else "is unreachable")
+            preflight.UpgradeMember(node["name"], "" if node["reachable"] else "is unreachable")
             for node in swarm["nodes"]
             if node["manager"]
         ]
         servers = [
-            preflight.Member(server.name, "" if server.healthy_voter else "is unhealthy")
+            preflight.UpgradeMember(server.name, "" if server.healthy_voter else "is unhealthy")
             for server in self._consul_servers()
         ]
         problems = []

@@ -13,7 +13,7 @@ from typing import Any
 from omega.core.routes import INGRESS_STACK
 from omega.site import nodes as site_nodes
 from omega.swarm.api import Engine, SwarmError
-from omega.swarm.record import Store
+from omega.swarm.record import SwarmStore
 from omega.swarm.stack.routing import SERVICE
 from omega.swarm.stack.run import INGRESS_TIMEOUT, StackOperation
 from omega.swarm.stack.tasks import Convergence
@@ -42,7 +42,7 @@ def responds(address: str) -> bool:
 class TraefikUpdate(StackOperation):
     """One run of `upgrade.update_traefik`. The arguments are those of the base class."""
 
-    def __init__(self, engine: Engine, store: Store, site: dict[str, Any]) -> None:
+    def __init__(self, engine: Engine, store: SwarmStore, site: dict[str, Any]) -> None:
         super().__init__(engine, store, INGRESS_STACK, INGRESS_TIMEOUT)
         self._site = site
 

@@ -15,7 +15,7 @@ from rpiomega.backup import kit as kits
 from rpiomega.backup.account import Account, AdminKey
 from rpiomega.backup.discovery import MAX_GENERATION, list_disk
 from rpiomega.backup.init import BackupSetup
-from rpiomega.backup.targets import BucketTarget
+from rpiomega.backup.targets import BucketAccess
 from rpiomega.errors import NodeError, Refused, Stopped
 from rpiomega.node.steps.backup_disk import ReplaceDiskLogins
 from rpiomega.node.steps.backup_secrets import BackupLoan, BackupSecrets, BackupSecretsResult
@@ -131,7 +131,7 @@ class KeyRevocation:
                     known[name] += [number for number in found if number < MAX_GENERATION]
         if names and site.backup.bucket and stored.bucket:
             with self._optional("in the bucket"):
-                bucket = BucketTarget(kits.read_from_master(self.session.master().remote, site.master.name))
+                bucket = BucketAccess(kits.read_from_master(self.session.master().remote, site.master.name))
                 for name in names:
                     known[name] += bucket.generations(name)
         return {name: max(numbers) for name, numbers in known.items()}

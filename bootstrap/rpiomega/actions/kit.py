@@ -14,7 +14,7 @@ from omega.repository.backup_disk import DiskLocation
 from rpiomega.backup import kit as kits
 from rpiomega.backup.account import kit_account
 from rpiomega.backup.repositories import Repositories, open_repositories
-from rpiomega.backup.targets import RepositoryError, Target, locate_disk
+from rpiomega.backup.targets import RepositoryError, TargetAccess, locate_disk
 from rpiomega.errors import BadInput, ChecksFailed, NodeError, Refused
 from rpiomega.node import backup_kit
 from rpiomega.node.steps.backup_secrets import BackupKit
@@ -76,7 +76,7 @@ def check(session: Session, kit: dict[str, Any], disk: DiskLocation | None = Non
     session.say(f"the kit is complete and current; {session.site.master.name} recorded the check")
 
 
-def _opens(session: Session, repositories: Repositories, target: Target, node: str) -> bool:
+def _opens(session: Session, repositories: Repositories, target: TargetAccess, node: str) -> bool:
     try:
         snapshots = repositories.snapshots_of(target, node)
     except RepositoryError as error:

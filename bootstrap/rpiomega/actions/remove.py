@@ -60,7 +60,7 @@ class RemovalRequest:
 
 
 @dataclass(frozen=True)
-class RemovalFacts:
+class NodeRemovalFacts:
     """What the cluster knows of a node.
 
     :param has_key: the master has a Salt key with the node's name, in any state
@@ -105,7 +105,7 @@ def entry_in_site_file(session: Session, name: str) -> BadInput:
     return BadInput(f"{name} is still in the site file", hint)
 
 
-def check_removal(request: RemovalRequest, facts: RemovalFacts) -> None:
+def check_removal(request: RemovalRequest, facts: NodeRemovalFacts) -> None:
     """Raise Refused unless the node can be removed safely.
 
     The kinds: ``responds`` (the minion of a node to be replaced responds), ``alive`` (only the swarm or Consul reports
@@ -138,7 +138,7 @@ def check_removal(request: RemovalRequest, facts: RemovalFacts) -> None:
         raise Refused("unreachable", "the node does not respond", hint)
 
 
-def _signs_of_life(facts: RemovalFacts) -> str:
+def _signs_of_life(facts: NodeRemovalFacts) -> str:
     """Describe which of the swarm and Consul report the node as up; "" if neither does."""
     entries = facts.swarm.get("entries", [])
     signs = []
@@ -149,7 +149,7 @@ def _signs_of_life(facts: RemovalFacts) -> str:
     return " and ".join(signs)
 
 
-def _check_quorums(request: RemovalRequest, facts: RemovalFacts) -> None:
+def _check_quorums(request: RemovalRequest, facts: NodeRemovalFacts) -> None:
     # A replaced manager keeps its swarm entry until the new board has joined, so that quorum is not affected.
     quorum_problems = [] if request.replace else [entry["refused"] for entry in facts.swarm.get("entries", [])]
     for problem in [*quorum_problems, facts.consul["refused"]]:
@@ -166,7 +166,7 @@ def unreplicated_data(data: dict[str, str], replicated_apps: Sequence[str]) -> d
     return {service: description for service, description in data.items() if service not in supervisors}
 
 
-def _describe_data(facts: RemovalFacts) -> str:
+def _describe_data(facts: NodeRemovalFacts) -> str:
     services = ", ".join(f"service {name} ({data})" for name, data in facts.swarm["data"].items())
     return f"the node has the only copy of the data of {services}"
 
@@ -175,7 +175,7 @@ class Removal:
     """One removal. Pass `phases` to the phase runner; for a replacement, call only `preflight` and `revoke`."""
 
     # Set by `gather`.
-    facts: RemovalFacts
+    facts: NodeRemovalFacts
     _master: Node
     _manager: Node
 
@@ -214,7 +214,7 @@ class Removal:
             phases.append(Phase(title, self._update_firewalls, done=lambda: self.facts.removed))
         return [*phases, Phase("Delete its Salt key", self._delete_key, done=lambda: not self.facts.has_key)]
 
-    def gather(self) -> RemovalFacts:
+    def gather(self) -> NodeRemovalFacts:
         """Query the master, Consul and a manager about the node; set and return `facts`. Changes nothing."""
         name = self.name
         self._master = self.session.master()
@@ -232,7 +232,7 @@ class Removal:
             self._replicated = replication.gather(self.session).leaving([name])
             if self._replicated:
                 swarm = {**swarm, "data": unreplicated_data(swarm["data"], self._replicated)}
-        self.facts = RemovalFacts(has_key, responds, consul, swarm)
+        self.facts = NodeRemovalFacts(has_key, responds, consul, swarm)
         return self.facts
 
     def preflight(self) -> None:

@@ -20,7 +20,7 @@ from rpiomega.node.step import Step
 from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.reset import (
     LOCAL_CONFIG,
-    DeleteData,
+    DeleteNodeData,
     Disconnect,
     ReadRemains,
     Remains,
@@ -111,7 +111,7 @@ class Reset:
         for group in ([name for name in names if name != master], [name for name in names if name == master]):
             phases.append(NodePhase("Apply the clean states", group, self._clean, done=self._has_no_minion))
             if self.request.delete_data:
-                phases.append(self._step_phase("Delete the data", group, DeleteData()))
+                phases.append(self._step_phase("Delete the data", group, DeleteNodeData()))
             phases.append(NodePhase("Remove Salt", group, self._remove_salt, done=lambda name: name not in self.marked))
         return [*phases, Phase("List what is kept", self._list_remains, done=lambda: not self.marked)]
 

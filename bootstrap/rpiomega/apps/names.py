@@ -64,7 +64,7 @@ class NameOption:
 
 
 @dataclass(frozen=True)
-class Candidate:
+class NameCandidate:
     """A port that may speak HTTP.
 
     :param port: in the container, or ANY_PORT
@@ -81,7 +81,7 @@ class Candidate:
         """Return whether a port of the running app is this one."""
         return self.service == found.service and self.port in (ANY_PORT, found.port)
 
-    def as_found(self, found: WebPort, is_restricted: Restriction) -> Candidate:
+    def as_found(self, found: WebPort, is_restricted: Restriction) -> NameCandidate:
         """Return the candidate for a port that it `covers`. On the host network, that is a port of the node."""
         if self.port == ANY_PORT and is_restricted(found.port):
             return replace(self, is_private=True)
@@ -122,7 +122,7 @@ class NamePlan:
     project: Project
     name: str = ""
     port: WebPort | None = None
-    candidates: list[Candidate] = field(default_factory=list)
+    candidates: list[NameCandidate] = field(default_factory=list)
     is_required: bool = False
     option: NameOption = NameOption()
     is_restricted: Restriction = _unrestricted
@@ -151,7 +151,7 @@ def plan_name(project: Project, facts: NameFacts) -> NamePlan:
 
 
 def _plan_route(
-    project: Project, facts: NameFacts, name: str, candidates: list[Candidate], displaced: list[Candidate]
+    project: Project, facts: NameFacts, name: str, candidates: list[NameCandidate], displaced: list[NameCandidate]
 ) -> NamePlan:
     """Do the part of `plan_name` for a project that has no name yet, and has not declined one."""
     is_required = bool(facts.option.name or displaced or facts.remembered)
@@ -203,7 +203,7 @@ def ingress_ports(service: dict[str, Any]) -> list[dict[str, Any]]:
     return [port for port in _tcp_ports(service) if _published(port) in INGRESS_PORTS]
 
 
-def _known_port(facts: NameFacts, candidates: list[Candidate], displaced: list[Candidate]) -> WebPort | None:
+def _known_port(facts: NameFacts, candidates: list[NameCandidate], displaced: list[NameCandidate]) -> WebPort | None:
     """Return the port for the name, if no probe is needed. A stack cannot be probed: its networks are overlays."""
     if facts.remembered and any(item.covers(facts.remembered) for item in candidates):
         return facts.remembered
@@ -218,7 +218,7 @@ def _known_port(facts: NameFacts, candidates: list[Candidate], displaced: list[C
     return WebPort(chosen.service, chosen.port, "https" if is_https else "http")
 
 
-def _candidates(project: Project, facts: NameFacts) -> list[Candidate]:
+def _candidates(project: Project, facts: NameFacts) -> list[NameCandidate]:
     """Return the ports that the name could lead to, the likeliest first."""
     option = facts.option
     services = {key: service for key, service in project.services.items() if ingress.is_reachable(service)}
@@ -226,23 +226,25 @@ def _candidates(project: Project, facts: NameFacts) -> list[Candidate]:
     if option.port:
         candidates = [item for item in offered if item.published == option.port]
         candidates = candidates or [item for item in offered if item.port == option.port]
-        candidates = candidates or [Candidate(key, option.port) for key in services]
+        candidates = candidates or [NameCandidate(key, option.port) for key in services]
         return [replace(item, is_private=False) for item in candidates]  # naming the port is the consent
     candidates = [item for item in offered if item.port not in OTHER_PROTOCOL_PORTS]
     # A file that is meant to run behind a proxy publishes no port for it.
-    return candidates or [Candidate(key, ANY_PORT, is_private=True) for key in services]
+    return candidates or [NameCandidate(key, ANY_PORT, is_private=True) for key in services]
 
 
-def _offered(services: Mapping[str, dict[str, Any]], facts: NameFacts) -> list[Candidate]:
+def _offered(services: Mapping[str, dict[str, Any]], facts: NameFacts) -> list[NameCandidate]:
     offered = [candidate for key, service in services.items() for candidate in _offered_by(key, service, facts)]
     backends = {key for service in services.values() for key in service.get("depends_on", {})}
     return sorted(offered, key=lambda item: (item.published not in INGRESS_PORTS, item.service in backends))
 
 
-def _offered_by(key: str, service: dict[str, Any], facts: NameFacts) -> list[Candidate]:
+def _offered_by(key: str, service: dict[str, Any], facts: NameFacts) -> list[NameCandidate]:
     if service.get("network_mode") == "host":
-        return [Candidate(key, ANY_PORT)]
-    return [Candidate(key, port["target"], _published(port), _is_private(port, facts)) for port in _tcp_ports(service)]
+        return [NameCandidate(key, ANY_PORT)]
+    return [
+        NameCandidate(key, port["target"], _published(port), _is_private(port, facts)) for port in _tcp_ports(service)
+    ]
 
 
 def _is_private(port: dict[str, Any], facts: NameFacts) -> bool:

@@ -20,10 +20,10 @@ from rpiomega.backup import restic_program
 from rpiomega.backup.kit import Kit, aws_credentials
 from rpiomega.backup.targets import (
     NEW_KIT_HINT,
-    BucketTarget,
-    DiskTarget,
+    BucketAccess,
+    DiskAccess,
     RepositoryError,
-    Target,
+    TargetAccess,
     locate_disk,
     open_disk,
 )
@@ -59,17 +59,17 @@ class Repositories:
 
     kit: Kit = field(repr=False)
     restic: str
-    disk: DiskTarget | None = None
+    disk: DiskAccess | None = None
     warn: Callable[[str], object] = lambda line: None
     # (node, snapshot ID) -> its target and generation
-    _sources: dict[tuple[str, str], tuple[Target, int]] = field(default_factory=dict, init=False)
+    _sources: dict[tuple[str, str], tuple[TargetAccess, int]] = field(default_factory=dict, init=False)
 
     @property
-    def targets(self) -> list[Target]:
+    def targets(self) -> list[TargetAccess]:
         """The targets, nearest first."""
-        targets: list[Target] = [self.disk] if self.disk else []
+        targets: list[TargetAccess] = [self.disk] if self.disk else []
         if "bucket" in self.kit:
-            targets.append(BucketTarget(self.kit))
+            targets.append(BucketAccess(self.kit))
         return targets
 
     def snapshots(self, node: str, group: str = "") -> list[dict[str, Any]]:
@@ -90,7 +90,7 @@ class Repositories:
             self.warn(f"warning: skipped the backups {place}, which may be newer: {problem.message}")
         return backup_targets.merge(listed)
 
-    def snapshots_of(self, target: Target, node: str, group: str = "") -> list[dict[str, Any]]:
+    def snapshots_of(self, target: TargetAccess, node: str, group: str = "") -> list[dict[str, Any]]:
         """Return the `snapshots` of one target."""
         tags = ["rpiomega", f"group={group}"] if group else ["rpiomega"]
         numbers = target.generations(node)
@@ -107,7 +107,7 @@ class Repositories:
         return generations.merge(listed)
 
     def place_of(self, node: str, snapshot: str) -> str:
-        """Return the `Target.place` of a snapshot."""
+        """Return the `TargetAccess.place` of a snapshot."""
         return self._sources[node, snapshot][0].place
 
     def list_files(self, node: str, snapshot: str, path: str) -> list[dict[str, Any]]:
@@ -126,7 +126,7 @@ class Repositories:
     def _read(self, node: str, snapshot: str, path: str, *command: str) -> bytes:
         return self._run(node, *self._sources[node, snapshot], *command, "--", snapshot, path)
 
-    def _run(self, node: str, target: Target, generation: int, *arguments: str) -> bytes:
+    def _run(self, node: str, target: TargetAccess, generation: int, *arguments: str) -> bytes:
         kit = self.kit
         options = target.restic_options(node, generation)
         subject = f"repository of {node} {target.place}"
@@ -172,7 +172,7 @@ def open_repositories(
         yield repositories
 
 
-def _classify(exit_code: int, message: str, target: Target) -> tuple[str, str, str]:
+def _classify(exit_code: int, message: str, target: TargetAccess) -> tuple[str, str, str]:
     """Return kind, cause and hint for restic's exit code and the last line of its standard error."""
     # A deleted key also gives the exit code of a missing repository: the response to HEAD has no error code.
     if exit_code == NO_REPOSITORY and "Access Denied" not in message:

@@ -31,7 +31,7 @@ class RepositoryError(ClassifiedFailure, NodeError):
     """A repository cannot be read. `kind`: ``no_repository``, ``wrong_phrase``, ``denied``, ``timeout``, ``failed``."""
 
 
-class Target(Protocol):
+class TargetAccess(Protocol):
     """A place with repositories. `place` completes "the backups ..."; `hint` is the next step if a read fails."""
 
     place: ClassVar[str]
@@ -45,8 +45,8 @@ class Target(Protocol):
 
 
 @dataclass(frozen=True)
-class BucketTarget:
-    """The bucket of a kit; see `Target`."""
+class BucketAccess:
+    """The bucket of a kit; see `TargetAccess`."""
 
     place: ClassVar[str] = "in the bucket"
     hint: ClassVar[str] = "check the kit's bucket and endpoint, and the network"
@@ -69,8 +69,8 @@ class BucketTarget:
 
 
 @dataclass(frozen=True)
-class DiskTarget:
-    """The backup disk; see `Target` and `open_disk`.
+class DiskAccess:
+    """The backup disk; see `TargetAccess` and `open_disk`.
 
     :param names: the entries of `folder`, which has the cluster's repositories
     :param sftp_command: connects to the machine with the disk; empty if that is this machine
@@ -105,7 +105,7 @@ def locate_disk(kit: Kit, site: Site | None, named: DiskLocation | None) -> Disk
 
 
 @contextlib.contextmanager
-def open_disk(session: Session, location: DiskLocation, cluster: str, site: Site | None) -> Iterator[DiskTarget]:
+def open_disk(session: Session, location: DiskLocation, cluster: str, site: Site | None) -> Iterator[DiskAccess]:
     """Connect to the machine with the disk, which may be a blank board.
 
     Its host key is neither checked nor stored: the machine gets no secret, and restic authenticates all that it reads.
@@ -119,7 +119,7 @@ def open_disk(session: Session, location: DiskLocation, cluster: str, site: Site
     if not location.host:
         if not os.access(folder, os.R_OK):
             raise missing
-        yield DiskTarget(location, folder, os.listdir(folder))
+        yield DiskAccess(location, folder, os.listdir(folder))
         return
     login = session.ssh_settings(site.users if site else Users())
     login = dataclasses.replace(login, user=location.user or login.user, port=location.port or login.port)
@@ -134,4 +134,4 @@ def open_disk(session: Session, location: DiskLocation, cluster: str, site: Site
         names = sftp.list_folder(remote, folder)
         if not names:
             raise missing
-        yield DiskTarget(location, folder, names, sftp.read_only_command(remote))
+        yield DiskAccess(location, folder, names, sftp.read_only_command(remote))

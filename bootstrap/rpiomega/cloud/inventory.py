@@ -17,7 +17,7 @@ _CACHE_LOCK = threading.Lock()
 
 
 @dataclass
-class Inventory:
+class CloudInventory:
     """The instances of a cluster.
 
     :param all: all that the providers have listed, including the firewall rules of ended instances
@@ -55,14 +55,14 @@ def providers_in_use(site: Site, names: Collection[str] = ()) -> set[str]:
     return {provider for name, provider, _ in _locations(site) if name in names or not names}
 
 
-def refresh(session: Session) -> Inventory:
+def refresh(session: Session) -> CloudInventory:
     """Look for the instances of the site's cloud nodes, and update `session.site`. A failure is only a warning.
 
     The nodes of a provider that cannot be queried keep their last known addresses.
     """
     site = session.site
     if not site.cloud_nodes:
-        return Inventory()
+        return CloudInventory()
     running = {instance.provider for instance in instances.read(site.cluster).values()}
     inventory = _query(session, {(provider, location) for _, provider, location in _locations(site)})
     for provider, error in inventory.errors.items():
@@ -71,7 +71,7 @@ def refresh(session: Session) -> Inventory:
     return inventory
 
 
-def survey(session: Session, providers: Iterable[str] = PROVIDERS) -> Inventory:
+def survey(session: Session, providers: Iterable[str] = PROVIDERS) -> CloudInventory:
     """List the cluster's instances in all regions, and update `session.site`. The caller checks `errors`."""
     return _query(session, {(provider, "") for provider in providers})
 
@@ -101,10 +101,10 @@ def _locations(site: Site) -> list[tuple[str, str, str]]:
     return [(name, cloud.provider, cloud.location) for name, cloud in site.cloud_nodes.items()] + cached
 
 
-def _query(session: Session, places: set[tuple[str, str]]) -> Inventory:
+def _query(session: Session, places: set[tuple[str, str]]) -> CloudInventory:
     """List the instances at each (provider, location); an empty location stands for all."""
     site = session.site
-    inventory = Inventory()
+    inventory = CloudInventory()
     cached = instances.read(site.cluster)
 
     def list_provider(provider: str) -> list[Instance]:

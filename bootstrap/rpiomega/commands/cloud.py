@@ -100,7 +100,7 @@ def down(session: Session, name: str, orphans: bool, force: bool) -> None:
     _require_complete(session, inventory)
 
 
-def _survey(session: Session) -> inventories.Inventory:
+def _survey(session: Session) -> inventories.CloudInventory:
     """Query all providers, not only those in the site file: an orphan's entry has been deleted from it."""
     in_use = inventories.providers_in_use(session.site)
     inventory = inventories.survey(session)
@@ -111,7 +111,7 @@ def _survey(session: Session) -> inventories.Inventory:
     return inventory
 
 
-def _require_complete(session: Session, inventory: inventories.Inventory) -> None:
+def _require_complete(session: Session, inventory: inventories.CloudInventory) -> None:
     """Print the error of each provider that could not be queried, and raise ChecksFailed if there is any."""
     for provider, error in sorted(inventory.errors.items()):
         session.warn(f"{provider} may have instances that are not listed: {error.message}", f"  next: {error.hint}")

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from omega.core import apt_rules
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.shell import Result
+from rpiomega.node.shell import ShellResult
 
 LOCKS = ("/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock")
 LOCK_TIMEOUT = 180.0
@@ -75,7 +75,7 @@ def update(board: Board) -> None:
         raise _error("fetching package lists", result)
 
 
-def _apt(board: Board, arguments: list[str], env: dict[str, str] | None = None) -> Result:
+def _apt(board: Board, arguments: list[str], env: dict[str, str] | None = None) -> ShellResult:
     environment = {**apt_rules.ENVIRONMENT, **(env or {})}
     # An interrupted dpkg has to be repaired, so apt may finish even if the user cancels.
     return board.shell.run([*apt_rules.APT, *arguments], timeout=1800, env=environment, finish=True)
@@ -116,6 +116,6 @@ def _is_locked(path: str) -> bool:
     return False
 
 
-def _error(doing: str, result: Result) -> StepError:
+def _error(doing: str, result: ShellResult) -> StepError:
     cause, hint = apt_rules.explain(result.output)
     return StepError(f"{doing}: {cause}", hint)

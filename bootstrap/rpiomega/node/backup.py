@@ -35,7 +35,7 @@ UnitState = Annotated[dict[str, Any], Keys({}, load=str, active=str, next=Timest
 
 
 @dataclass(frozen=True)
-class Kit:
+class KitState:
     """The state of the recovery kit on the master.
 
     :param checked: the Unix time of the last check; 0 if never
@@ -71,7 +71,7 @@ class BackupState:
     units: dict[str, UnitState] = field(default_factory=dict)
     running: str = ""
     retention: dict[str, Any] = field(default_factory=dict)
-    kit: Optional[Kit] = None
+    kit: Optional[KitState] = None
     exposed_keys: list[str] = field(default_factory=list)
     disk: Optional[DiskHealth] = None
 
@@ -194,12 +194,12 @@ def journal(board: Board, unit: str) -> str:
     return lines[-1] if lines else ""
 
 
-def kit(board: Board) -> Kit | None:
+def kit(board: Board) -> KitState | None:
     """Return the state of the recovery kit, or None on a node without backup secrets."""
     if not board.exists(backup_kit.FOLDER):
         return None
     try:
         mark = backup_kit.mark(board)
     except StepError as error:
-        return Kit(checked=0, stale=True, problem=str(error))
-    return Kit(mark["checked"], mark["stale"])
+        return KitState(checked=0, stale=True, problem=str(error))
+    return KitState(mark["checked"], mark["stale"])

@@ -47,7 +47,7 @@ _NETWORK = "check the board's network, or set salt.source to pip in the site fil
 
 
 @dataclass(frozen=True)
-class Repository:
+class AptRepository:
     """Salt's apt repository, or a mirror of it."""
 
     uri: str
@@ -91,7 +91,7 @@ class Onedir:
     :param lock: the text of the lock file with the libraries that the formula needs
     """
 
-    def __init__(self, board: Board, version: str, master: bool, repository: Repository, lock: str = ""):
+    def __init__(self, board: Board, version: str, master: bool, repository: AptRepository, lock: str = ""):
         self.board = board
         self.lock = lock
         self.uri = repository.uri
@@ -196,7 +196,7 @@ class Onedir:
             raise StepError(f"Salt's signing key cannot be fetched from {self.key_url}: {error}", _NETWORK) from None
         try:
             return openpgp.pinned(data, self.fingerprint)
-        except openpgp.KeyFileError as error:
+        except openpgp.SigningKeyError as error:
             hint = "a proxy, captive portal or attacker may have replied: compare the key with Salt's install guide"
             raise StepError(f"{self.key_url} is not Salt's signing key: {error}", hint) from None
 
@@ -213,10 +213,10 @@ class Onedir:
             return None, None
         try:
             return current, openpgp.pinned(current, self.fingerprint)
-        except openpgp.KeyFileError:
+        except openpgp.SigningKeyError:
             return current, None
 
-    def _sources(self) -> apt_sources.Change:
+    def _sources(self) -> apt_sources.SourceChange:
         """Return what has to change in apt's sources: ours is the only entry for Salt's packages."""
         stanza = (
             "Types: deb\n"

@@ -20,7 +20,7 @@ from omega.core import layout
 from rpiomega.node import apt, files
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.shell import Result
+from rpiomega.node.shell import ShellResult
 from rpiomega.node.step import Diff
 
 HOME = "/opt/rpiomega/salt.d"
@@ -229,7 +229,7 @@ def install_locked(board: Board, pip: list[str], lock: str, options: list[str], 
         raise _error(result)
 
 
-def _error(result: Result) -> StepError:
+def _error(result: ShellResult) -> StepError:
     output = result.output
     if "DO NOT MATCH THE HASHES" in output:
         cause = "pip: a downloaded package does not match its hash in the lock file"

@@ -21,7 +21,7 @@ ENVIRONMENT = {
 
 
 @dataclass
-class Result:
+class ShellResult:
     """The exit code and combined output of a command."""
 
     code: int
@@ -53,7 +53,7 @@ class Shell:
 
     def run(
         self, argv: list[str], timeout: float = 60, env: dict[str, str] | None = None, finish: bool = False
-    ) -> Result:
+    ) -> ShellResult:
         """Run a command and return its Result, whatever its exit code.
 
         With `finish`, the command completes even if the user cancels, as a package manager must.
@@ -84,9 +84,9 @@ class Shell:
         timer = Timer()
         while reader.is_alive() and (remaining := timer.remaining(2)) > 0:
             reader.join(remaining)
-        return Result(process.returncode, "".join(lines))
+        return ShellResult(process.returncode, "".join(lines))
 
-    def must(self, argv: list[str], hint: str, **options: Any) -> Result:
+    def must(self, argv: list[str], hint: str, **options: Any) -> ShellResult:
         """Run a command that has to succeed; raise StepError with its last line and `hint` otherwise."""
         result = self.run(argv, **options)
         if result.code:

@@ -25,7 +25,7 @@ from rpiomega.node.steps.veth import UnmanageVeth
 from rpiomega.provision import firewall, keys, prepare, salt_builds, static_address, upload
 from rpiomega.provision.preflight import Preflight, warn_about_memory, warn_about_pool
 from rpiomega.provision.reboot import reboot
-from rpiomega.provision.salt_builds import Builders, Cache
+from rpiomega.provision.salt_builds import Builders, SaltBuildCache
 from rpiomega.provision.tunnel import TunnelSetup
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node, Outcomes
@@ -55,12 +55,12 @@ class Options:
 class Bootstrap:
     """One bootstrap run. Afterwards `keys` has the minions' keys."""
 
-    def __init__(self, session: Session, options: Options | None = None, cache: Cache | None = None):
+    def __init__(self, session: Session, options: Options | None = None, cache: SaltBuildCache | None = None):
         self.session = session
         self.site = session.site
         self.site_file = session.site_file
         self.pool = session.pool
-        self.builders = Builders(self.site, cache or Cache(salt_builds.folder(self.site.cluster)))
+        self.builders = Builders(self.site, cache or SaltBuildCache(salt_builds.folder(self.site.cluster)))
         self.options = options or Options()
         self.master_fingerprint: Future[str] = Future()
         self.fingerprints: dict[str, str] = {}

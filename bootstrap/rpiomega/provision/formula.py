@@ -18,7 +18,7 @@ LINKS = ("_modules", "_states", "_utils")  # salt/NAME -> ../NAME, so that the m
 
 
 @dataclass(frozen=True)
-class Formula:
+class FormulaSource:
     """The formula in the folder `root`.
 
     :param commit: the ID that the master receives: a checkout's HEAD, or that of the snapshot
@@ -41,7 +41,7 @@ class Formula:
         return target
 
 
-def find(root: Path = paths.FORMULA) -> Formula:
+def find(root: Path = paths.FORMULA) -> FormulaSource:
     """Return the formula in the folder `root`. Raise NodeError if it is incomplete, or if git is missing or fails."""
     if not (root / "salt" / "top.sls").is_file():
         raise NodeError(f"the formula is missing: {root} has no salt/top.sls", "install rpiomega again", "formula")
@@ -53,9 +53,9 @@ def find(root: Path = paths.FORMULA) -> Formula:
         shallow = _git(root, "rev-parse", "--is-shallow-repository") == "true"
         # A partial clone (`git clone --filter`) lacks the objects of older commits.
         if not shallow and ".promisor=true" not in _git(root, "config", "--list"):
-            return Formula(root, _git(root, "rev-parse", "HEAD"), dirty, snapshot=False)
+            return FormulaSource(root, _git(root, "rev-parse", "HEAD"), dirty, snapshot=False)
     with tempfile.TemporaryDirectory(prefix="rpiomega-") as folder:
-        return Formula(root, _snapshot(root, _scratch_repository(root, Path(folder))), dirty, snapshot=True)
+        return FormulaSource(root, _snapshot(root, _scratch_repository(root, Path(folder))), dirty, snapshot=True)
 
 
 def _scratch_repository(root: Path, folder: Path) -> Path:

@@ -55,7 +55,7 @@ def build_step(site: Site, present: SaltKind, is_master: bool) -> Salt:
     return Salt("pip", version, is_master, key=key, lock=lock, build_lock=build_lock)
 
 
-class Cache:
+class SaltBuildCache:
     """The builds of one cluster, by builder and key."""
 
     def __init__(self, folder: Path):
@@ -98,7 +98,7 @@ class Builders:
     A node waits only for builders that precede it in `names` and have started, so the nodes cannot deadlock.
     """
 
-    def __init__(self, site: Site, cache: Cache):
+    def __init__(self, site: Site, cache: SaltBuildCache):
         self.names = list(dict.fromkeys(node.name for node in [site.master, *site.managers]))
         self.cache = cache
         self._running: dict[str, str] = {}  # node -> the key that it needs, "" until that is known

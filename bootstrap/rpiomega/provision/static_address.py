@@ -16,7 +16,7 @@ from typing import Any
 from omega.core.polling import TimedOut, until
 from omega.core.process import last_line
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node.network.stack import Wifi
+from rpiomega.node.network.stack import WifiSettings
 from rpiomega.node.network.wifi import derive_psk
 from rpiomega.node.steps.network import Network, NetworkConfirm, NetworkResult, ReadNetworkStatus
 from rpiomega.remote import known_hosts
@@ -128,7 +128,7 @@ def _await_rollback(
     return NodeError(cause, hint, "network")
 
 
-def wifi_settings(site: Site, base: Path) -> Wifi | None:
+def wifi_settings(site: Site, base: Path) -> WifiSettings | None:
     """Return the wireless settings. The key is derived from the passphrase, which is not sent to the board."""
     wifi = site.network.wifi
     if wifi is None:
@@ -141,7 +141,7 @@ def wifi_settings(site: Site, base: Path) -> Wifi | None:
     else:
         cause = f"the Wi-Fi secret has {len(secret.encode())} bytes"
         raise NodeError(cause, "use a passphrase of 8 to 63 bytes, or a key of 64 hexadecimal digits", "network")
-    return Wifi(wifi.ssid, psk, wifi.country)
+    return WifiSettings(wifi.ssid, psk, wifi.country)
 
 
 def _secret_file(base: Path, name: str) -> str:

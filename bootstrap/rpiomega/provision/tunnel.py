@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from omega.network import wireguard
-from omega.network.wireguard import Peer
+from omega.network.wireguard import TunnelPeer
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.tunnel import ProbeTunnel, RecordPeers, Tunnel, TunnelKey
 from rpiomega.remote import reach, ssh_config
@@ -29,7 +29,7 @@ class TunnelSetup:
         self.site = session.site
         self.bulk = bulk
         self._nodes: dict[str, Node] = {}
-        self._peers: dict[str, Peer] = {}
+        self._peers: dict[str, TunnelPeer] = {}
         entries = {name: node.model_dump() for name, node in self.site.all_nodes.items()}
         self._settings: dict[str, Any] = self.site.model_dump() | {"nodes": entries}
 
@@ -73,7 +73,7 @@ class TunnelSetup:
             if other != name and peer.public_key == key:
                 raise NodeError(f"{name} has the WireGuard key of {other}", f"delete {wireguard.CONFIG} on {name}")
         self._nodes[name] = node
-        self._peers[name] = Peer(key, _public_address(remote) if is_remote else "")
+        self._peers[name] = TunnelPeer(key, _public_address(remote) if is_remote else "")
 
     def _node(self, row: Row) -> Node:
         return Node(self._nodes[row.name].remote, row.event)
@@ -92,7 +92,7 @@ class TunnelSetup:
         return [name for name, row in stage.rows.items() if not row.error]
 
 
-def _public_address(remote: reach.Board) -> str:
+def _public_address(remote: reach.BoardConnection) -> str:
     """Return the IPv4 address of a remote node's `host`, which may be an alias in ssh_config."""
     host = ssh_config.value(remote.effective(), "hostname", remote.at)
     try:

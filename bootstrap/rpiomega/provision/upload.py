@@ -13,7 +13,7 @@ from omega.core import files as core_files
 from omega.docker import image_archive
 from rpiomega.backup import phrase
 from rpiomega.errors import NodeError
-from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.salt_onedir import AptRepository
 from rpiomega.node.step import Step
 from rpiomega.node.steps.backup_secrets import RecoveryPhrase
 from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
@@ -30,7 +30,7 @@ INCOMING = "/srv/rpiomega/incoming"
 
 def salt_spec(site: Site) -> SaltSpec:
     """Return the Salt release and source that the site selects."""
-    return SaltSpec(site.salt.version, site.salt.source, Repository(**site.salt.repository.model_dump()))
+    return SaltSpec(site.salt.version, site.salt.source, AptRepository(**site.salt.repository.model_dump()))
 
 
 def check_workstation(session: Session) -> None:

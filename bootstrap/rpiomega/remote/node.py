@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 from omega.core import mask
 from rpiomega.errors import CallError, NodeError, about_node
 from rpiomega.node.step import Step
-from rpiomega.node.steps.call import Call, CallResult, Request
+from rpiomega.node.steps.call import CallResult, SaltCall, SaltRequest
 from rpiomega.remote import agent
 from rpiomega.remote.boundary import decode, invalid
 from rpiomega.remote.ssh import Remote, SshError
@@ -128,7 +128,7 @@ class Node:
         """
         if cleanup and not detach:
             raise ValueError("cleanup needs detach=True")
-        request = Request(function, {**(arguments or {}), **keywords}, local, detach, timeout, cleanup)
+        request = SaltRequest(function, {**(arguments or {}), **keywords}, local, detach, timeout, cleanup)
         job = _Job(self.remote, request, read_only)
         self.on_event({"event": "start", "step": function})
         with self._attributed():
@@ -174,11 +174,11 @@ class Node:
 class _Job:
     """The workstation's state of one call, which outlives a connection."""
 
-    def __init__(self, remote: Remote, request: Request, read_only: bool):
+    def __init__(self, remote: Remote, request: SaltRequest, read_only: bool):
         self.timeout = request.timeout + QUERY_TIMEOUT if request.timeout else CALL_TIMEOUT
         self._remote = remote
         self._read_only = read_only
-        self._step = Call(request, uuid.uuid4().hex)
+        self._step = SaltCall(request, uuid.uuid4().hex)
         self._result: CallResult | None = None
 
     def run(self, on_event: Callable[[Event], None]) -> CallResult:

@@ -58,19 +58,21 @@ def parse_machine(text: str) -> Machine:
 
 def board(
     pool: Pool, site: Site, node: Node, log: Callable[[str], None] = lambda line: None, any_mark: bool = False
-) -> Board:
+) -> BoardConnection:
     """Return the connection to a node of a site, not connected yet.
 
     :param any_mark: also accept a machine with another node's mark, as on a copied SD card; bootstrap and doctor
         evaluate the mark themselves
     """
-    found = Board(pool, node.destinations, log, site=site, node=node, any_mark=any_mark)
+    found = BoardConnection(pool, node.destinations, log, site=site, node=node, any_mark=any_mark)
     pool.add(found)
     found.inherit_host_settings()
     return found
 
 
-def connected(pool: Pool, site: Site, name: str, wait: float, log: Callable[[str], None] = lambda line: None) -> Board:
+def connected(
+    pool: Pool, site: Site, name: str, wait: float, log: Callable[[str], None] = lambda line: None
+) -> BoardConnection:
     """Return the connection to the node `name`, as soon as it answers. Raise SshError if it does not in `wait` s."""
     found = board(pool, site, site.nodes[name], log)
     with explain_master_down(site, name):
@@ -91,7 +93,7 @@ def explain_master_down(site: Site, name: str) -> Iterator[None]:
 
 
 @dataclass
-class Board(Remote):
+class BoardConnection(Remote):
     """An SSH connection to a node. `machine` identifies the machine once it is connected."""
 
     site: Site = None  # type: ignore[assignment]

@@ -53,7 +53,7 @@ def offer_passwordless_on_nodes(session: Session, names: Sequence[str]) -> None:
     offer_passwordless(session, {name: boards[name] for name, is_fresh in zip(boards, are_fresh) if is_fresh})
 
 
-def _is_fresh(board: reach.Board) -> bool:
+def _is_fresh(board: reach.BoardConnection) -> bool:
     """Return whether a board answers, and is no node yet. A node has no reason to ask for the admin's password."""
     try:
         board.connect(0)

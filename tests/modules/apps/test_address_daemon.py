@@ -13,7 +13,7 @@ import pytest
 from address_network import DAEMON, SERVER, ask, await_arp, holders, program, wait
 
 from omega.apps.node import lease
-from omega.apps.node.address.claims import Claim
+from omega.apps.node.address.claims import AddressClaim
 from omega.core import files, layout
 
 UDP = socket.SOCK_DGRAM
@@ -40,7 +40,7 @@ class Worker:
 
     def claim(self, address, **fields):
         """Return why the daemon refuses a claim, or ""."""
-        claim = Claim(address, **fields)
+        claim = AddressClaim(address, **fields)
         files.write(f"{self.root}{layout.APP_ADDRESSES}/dns", json.dumps(asdict(claim)))
         wait("the answer", lambda: self.answer()[0] == claim.id)
         return self.answer()[1]

@@ -9,7 +9,7 @@ from app_project import Project
 
 pytestmark = pytest.mark.cluster
 
-# A stand-in for the unit rpiomega-needs, with shorter intervals. It ends with its standard input.
+# A stand-in for the unit rpiomega-requirements, with shorter intervals. It ends with its standard input.
 WATCHER = """
 import sys, threading
 from omega.apps import watcher
@@ -24,7 +24,9 @@ SHUT_DOWN = "mountpoint {0}; python3 -c \"import fcntl, os; fcntl.ioctl(os.open(
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     with app_site.running(["pi1"], tmp_path_factory.mktemp("workstation")) as site:
-        site.master.run("mkdir -p /var/lib/rpiomega/needs; touch /var/lib/rpiomega/needs/keeps-it-running")
+        site.master.run(
+            "mkdir -p /var/lib/rpiomega/requirements; touch /var/lib/rpiomega/requirements/keeps-it-running"
+        )
         command = [*site.master.shell, "-c", f"cd {app_site.PROGRAMS} && exec python3 -Es -c '{WATCHER}'"]
         with subprocess.Popen(command, stdin=subprocess.PIPE):
             yield site

@@ -86,7 +86,7 @@ def test_a_renewed_login_reaches_a_worker_and_its_update_check(site, app):
     app.command("update")
     app.publish("b")
     app.host.run(UPDATE_CHECK)
-    assert app.name in app.host.run(f"cat {layout.APP_VERSIONS}/{app.name}/sightings.json")
+    assert app.name in app.host.run(f"cat {layout.APP_VERSIONS}/{app.name}/observations.json")
 
 
 @pytest.mark.long

@@ -63,8 +63,8 @@ class Master:
         version = AppVersion({"name": "shop", "services": {}, "volumes": {"db": {"name": "shop_db"}}})
         record_store.save(str(root), "shop", DeploymentRecord(1.0, 1, False, {}, {}, [], version=version, node="a"))
 
-    def placement_history(self, *placement_history):
-        entries = [{"node": node, "since": day * DAY} for node, day in placement_history]
+    def assign(self, *assignments):
+        entries = [{"node": node, "since": day * DAY} for node, day in assignments]
         files.write(record_store.placement_history_path(str(self.root), "shop"), json.dumps(entries))
 
     def back_up(self, repository, day, *tags, volumes=(FOLDER,), host="pi"):
@@ -90,7 +90,7 @@ def master(tmp_path):
 
 
 def test_only_the_node_that_had_the_app_at_the_time_counts(master):
-    master.stays(("a", 0), ("gone", 10), ("b", 20), ("a", 30))
+    master.assign(("a", 0), ("gone", 10), ("b", 20), ("a", 30))
     for repository, day in itertools.product(("a", "b", "c", "gone.1"), (5, 15, 25, 35)):
         master.back_up(repository, day)
     master.back_up("a", 26, "run=0", volumes=("shop_db",))
@@ -102,7 +102,7 @@ def test_only_the_node_that_had_the_app_at_the_time_counts(master):
 
 
 def test_only_a_manager_with_the_lease_counts_for_a_replicated_app(master):
-    master.stays(("a", 0), (MANAGERS, 10))
+    master.assign(("a", 0), (MANAGERS, 10))
     master.back_up("m", 11, "primary=shop")
     master.back_up("n", 12, "primary=shop")
     master.back_up("m", 13)
@@ -131,7 +131,7 @@ def test_a_run_that_failed_halfway_is_marked(master):
 
 
 def test_a_former_nodes_snapshots_expire_only_once_the_new_node_has_a_backup(master):
-    master.stays(("a", 0), ("b", 10))
+    master.assign(("a", 0), ("b", 10))
     master.back_up("a", 9, volumes=(FOLDER, "other_db"))
     master.back_up("a", 30, volumes=("third_db",))
     snapshots = history.merged([master.catalog().repository("a", "bucket")])

@@ -288,7 +288,7 @@ def test_election_candidate_is_the_minion(consul, name):
 
 
 def test_elect_and_the_swarm_bootstrap_take_part_in_the_same_election(consul, consul_server):
-    store = record.Store(consul_server.client(), "pi2")
+    store = record.SwarmStore(consul_server.client(), "pi2")
     with store.hold(wait=0) as bootstrap:
         assert consul("leader", key=record.LOCK) == "pi2"
         assert consul("elect", key=record.LOCK)["elected"] is False

@@ -84,7 +84,7 @@ def test_simultaneous_restarts_are_serialized(site):
 def test_an_engine_that_fails_to_restart_is_reported_with_its_last_error(site, monkeypatch, consul):
     monkeypatch.setattr(engine_lock, "REJOIN_TIMEOUT", 1)
     last = "failed to start daemon: error initializing graphdriver"
-    monkeypatch.setattr(service.Service, "last_error", lambda self: last)
+    monkeypatch.setattr(service.DockerUnit, "last_error", lambda self: last)
     lost = "pi3 was restarted and is not back as a healthy voter"
     if consul == "does not return":  # as where Consul's server is a container of that engine
         monkeypatch.setattr(consul_restart, "with_lock", lambda client, node, act: (act() or lost, ""))

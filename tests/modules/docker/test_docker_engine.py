@@ -17,7 +17,7 @@ from omega.docker import settings as docker_settings
 pytestmark = pytest.mark.cluster
 
 
-class Service(service.Service):
+class Service(service.DockerUnit):
     """A fake systemd for an engine in separate namespaces."""
 
     daemon = None
@@ -51,7 +51,7 @@ def daemon():
 def configured(daemon, states, tmp_path, monkeypatch):
     """Run the state; what others wrote into the file is one key."""
     monkeypatch.setattr(Service, "daemon", daemon)
-    monkeypatch.setattr(service, "Service", Service)
+    monkeypatch.setattr(service, "DockerUnit", Service)
     monkeypatch.setattr(layout, "DOCKER_RECORD", str(tmp_path / "record"))
     monkeypatch.setattr(docker_settings, "MOUNT_DROP_INS", (str(tmp_path / "drop-in"),))
     path = daemon.root / "daemon.json"

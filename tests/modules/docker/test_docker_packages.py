@@ -132,7 +132,7 @@ def test_a_hung_program_is_reported():
         packages.download(PackagePlan({"docker-ce": ""}))
     assert "`apt-get` timed out" in packages.execute(PackagePlan({"docker-ce": ""}))
     assert "`apt-mark` timed out" in packages.apply_holds(PackagePlan(hold=["docker-ce"]))
-    service = docker_service.Service()
+    service = docker_service.DockerUnit()
     assert "`systemctl` timed out after 0.2 s" in service.restart()
     assert service.active() is False
 
@@ -143,4 +143,4 @@ def test_the_units_flags_are_read_without_variables(tmp_path, monkeypatch):
     program.write_text(f"#!/bin/sh\necho '{{ path=/usr/sbin/dockerd ; argv[]={command} ; ignore_errors=no }}'\n")
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    assert docker_service.Service().program() == ("/usr/sbin/dockerd", command.split()[1:-1])
+    assert docker_service.DockerUnit().program() == ("/usr/sbin/dockerd", command.split()[1:-1])

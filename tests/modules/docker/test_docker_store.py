@@ -50,7 +50,7 @@ BLOB = f"{data.CONTAINERD_CONTENT[0]}/0f"
 VOLUME = "volumes/db/_data/file"
 
 
-class Systemd(docker_service.Service):
+class Systemd(docker_service.DockerUnit):
     """A fake systemd that records its calls. The next restart of the engine fails with `error`."""
 
     def __init__(self):
@@ -94,7 +94,7 @@ class Node:
     def apply(self, root):
         """Return the changes, or the error message after a rollback."""
         site = {"data-root": str(root)} if root else {}
-        settings = docker_settings.Settings(str(self.etc / "daemon.json"), site, self.service, {})
+        settings = docker_settings.DockerSettings(str(self.etc / "daemon.json"), site, self.service, {})
         return (settings.check(None) and settings.apply("")) or settings.changes
 
 

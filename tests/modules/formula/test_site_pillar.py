@@ -97,7 +97,7 @@ print(json.dumps([sys.argv[2] in sys.path, check.__file__]))
 @pytest.mark.parametrize("connected", [False, True])
 def test_a_remote_node_gets_an_address_and_secrets_only_while_it_is_in_the_tunnel(load, tmp_path, connected):
     for name, endpoint in (("pi1", ""), ("pi2", "203.0.113.1")) if connected else ():
-        wireguard.write_peer(str(tmp_path / "secrets"), name, wireguard.Peer("A" * 43 + "=", endpoint))
+        wireguard.write_peer(str(tmp_path / "secrets"), name, wireguard.TunnelPeer("A" * 43 + "=", endpoint))
     pillar = load(GOOD.replace("{address: 192.168.1.11, roles: [manager]}", "{host: vps, remote: true}").encode())
     if connected:
         address = pillar["rpiomega"]["nodes"]["pi2"]["address"]

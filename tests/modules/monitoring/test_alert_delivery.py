@@ -24,7 +24,7 @@ from omega.monitoring.settings import DeputySettings
 from omega.site import nodes as site_nodes
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.shell import Result
+from rpiomega.node.shell import ShellResult
 from rpiomega.node.steps.alerts import SendTestAlert
 
 SECRET = "s3cret-t0pic"
@@ -73,7 +73,7 @@ def alertmanager(tmp_path, machine_grains, monkeypatch):
         stack.callback(stack.enter_context(subprocess.Popen(command, stderr=sed.stdin)).terminate)
         until(lambda: local_api.request(f"http://{listen}", "GET", "/-/ready", 5), 30, retry_on=ConnectionError)
         board = Board()
-        monkeypatch.setattr(board.shell, "run", lambda _journalctl: Result(0, log.read_text()))
+        monkeypatch.setattr(board.shell, "run", lambda _journalctl: ShellResult(0, log.read_text()))
         return SendTestAlert("omega", f"http://{listen}").on(board)
 
     with contextlib.ExitStack() as stack:

@@ -20,7 +20,7 @@ from omega.recovery import swarm as recovery_swarm
 from omega.restore.common import RestoreOptions
 from omega.swarm import check, data_labels
 from omega.swarm.api import Engine
-from omega.swarm.record import Store
+from omega.swarm.record import SwarmStore
 
 pytestmark = pytest.mark.cluster
 
@@ -111,7 +111,7 @@ def test_a_swarm_is_restored_from_one_managers_state(tmp_path, monkeypatch):
             daemon.wipe()
 
         others = {name: daemons[name].address for name in names[1:]}
-        store = Store(consul.client(timeout=20), "pi1")
+        store = SwarmStore(consul.client(timeout=20), "pi1")
         engine = Engine(daemons["pi1"].base_url)
         unit = Unit(daemons["pi1"], deaf=True)
 
@@ -147,7 +147,7 @@ def test_an_abandoned_swarm_is_recreated_and_the_losses_are_reported(tmp_path):
     with Dockerds(["pi1"]) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:
         site = Site(daemons, {"pi1": "manager"}, consul, tmp_path / "site", inside=True)
         site.form()
-        engine, store = Engine(daemons["pi1"].base_url), Store(consul.client(timeout=20), "pi1")
+        engine, store = Engine(daemons["pi1"].base_url), SwarmStore(consul.client(timeout=20), "pi1")
         (old,) = site.clusters()
         engine.api.create_secret("word", b"x")
         node = Node(tmp_path / "node", daemons["pi1"]).init()
@@ -180,7 +180,7 @@ def test_an_abandoned_swarm_is_recreated_and_the_losses_are_reported(tmp_path):
 def test_a_manually_autolocked_swarm_fails_its_backup_and_its_restore(tmp_path):
     with Dockerds(["pi1"]) as daemons, ConsulServer("pi1", acl=True, address=f"{daemons.subnet}.1") as consul:
         Site(daemons, {"pi1": "manager"}, consul, tmp_path / "site", inside=True).form()
-        engine, store = Engine(daemons["pi1"].base_url), Store(consul.client(timeout=20), "pi1")
+        engine, store = Engine(daemons["pi1"].base_url), SwarmStore(consul.client(timeout=20), "pi1")
         engine.update_swarm(lambda spec: {**spec, "EncryptionConfig": {"AutoLockManagers": True}})
         until(lambda: autolocked(engine.local().data_root), 30, "the encrypted key")
         node = Node(tmp_path / "node", daemons["pi1"]).init()

@@ -13,7 +13,7 @@ from omega.docker import containers
 from omega.removal import node as removal_node
 from omega.swarm import removal
 from omega.swarm.api import Engine
-from omega.swarm.record import NODES, Store
+from omega.swarm.record import NODES, SwarmStore
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 consul, kv = swarm_site.consul, swarm_site.kv
@@ -23,7 +23,7 @@ consul, kv = swarm_site.consul, swarm_site.kv
 def test_a_worker_that_lies_and_has_joined_twice_is_removed_from_the_swarm(consul, kv, tmp_path):
     with Dockerds(["pi1", "pi2", "second"]) as dockerds:
         Site(dockerds, {"pi1": "manager", "pi2": "worker"}, consul, tmp_path).form()
-        engine, store, client = Engine(dockerds["pi1"].base_url), Store(kv, "pi1"), dockerds["pi1"].client(40)
+        engine, store, client = Engine(dockerds["pi1"].base_url), SwarmStore(kv, "pi1"), dockerds["pi1"].client(40)
         manager, second, token = f"{dockerds['pi1'].address}:2377", dockerds["second"], engine.worker_token()
         second.client(40).swarm.join([manager], token, advertise_addr=second.address)
         kv.put(NODES + "pi2", {"node_id": engine.local().node_id})

@@ -22,7 +22,7 @@ from omega.core.service_data import HERE, MISSING, VOLUME, Data
 from omega.services import view
 from omega.swarm import network_mtu, overlay_mtu, probe
 from omega.swarm.api import Engine, SwarmError
-from omega.swarm.record import Store
+from omega.swarm.record import SwarmStore
 from rpiomega.node.steps import services
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
@@ -164,7 +164,7 @@ def remote(swarm):
     node_id = swarm.engine.find("pi3").id
     swarm.site.set_node("pi3", remote=True)
     swarm.engine.update_node(node_id, lambda spec: {**spec, "Availability": "drain", "Labels": {}})
-    yield Store(consul_client.connect(swarm.site.consul_url, swarm.site.tokens["pi1"]), "pi1")
+    yield SwarmStore(consul_client.connect(swarm.site.consul_url, swarm.site.tokens["pi1"]), "pi1")
     swarm.site.set_node("pi3", remote=None)
     swarm.engine.update_node(node_id, lambda spec: {**spec, "Availability": "active", "Labels": {}})
     swarm.site.vouch()

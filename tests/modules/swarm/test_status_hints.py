@@ -13,7 +13,7 @@ from rpiomega.health.status import evaluate, view
 from rpiomega.node import api
 from rpiomega.node.board import Board
 from rpiomega.node.steps import cluster
-from rpiomega.node.steps.cluster import ClusterStatus, Consul
+from rpiomega.node.steps.cluster import ClusterStatus, ConsulStatus
 from rpiomega.site.schema import Site
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
@@ -67,7 +67,7 @@ def findings(dockerds, names=NAMES, **changed):
         swarm = dataclasses.replace(cluster._swarm(info, ""), **changed.get(name, {}))
         nodes = listed(dockerds) if name == "pi1" else []
         services = {"salt-minion": True, "salt-master": True}
-        consul = Consul(record={"state": "ready", "cluster_id": swarm.cluster_id} if name == "pi1" else {})
+        consul = ConsulStatus(record={"state": "ready", "cluster_id": swarm.cluster_id} if name == "pi1" else {})
         facts[name] = ClusterStatus(swarm, nodes, consul=consul, services=services)
     roles = {name: ["manager", *(["master"] if name == "pi1" else [])] for name in names}
     nodes = {name: {"name": name, "address": dockerds[name].address, "roles": roles[name]} for name in names}

@@ -21,7 +21,7 @@ from omega.swarm import absent, maintenance, removal, settings, waits
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.member import loop
 from omega.swarm.member import run as member_run
-from omega.swarm.record import PREFIX, RECORD, TOKEN, Store
+from omega.swarm.record import PREFIX, RECORD, TOKEN, SwarmStore
 from omega.swarm.stack import run as stack_run
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
@@ -64,7 +64,7 @@ def engine_of(site, name):
 
 def member(site, name, engine=None, **timeouts):
     """A run of swarm.member in this process."""
-    store = Store(consul_client.connect(site.consul_url, site.tokens[name]), name)
+    store = SwarmStore(consul_client.connect(site.consul_url, site.tokens[name]), name)
     spec = member_run.member_spec(site.pillar["rpiomega"], name)
     return member_run.MemberRun(engine or engine_of(site, name), store, spec, member_run.Timeouts(gather=0, **timeouts))
 
@@ -109,13 +109,13 @@ class Late(Engine):
 
 
 def test_an_unanswered_init_remains_the_nodes_own_attempt(site, kv, monkeypatch):
-    written, write = [], Store.write_record
+    written, write = [], SwarmStore.write_record
 
     def noted(store, lock, state, *args, **kwargs):
         written.append(state)
         return write(store, lock, state, *args, **kwargs)
 
-    monkeypatch.setattr(Store, "write_record", noted)
+    monkeypatch.setattr(SwarmStore, "write_record", noted)
     made(member(site, "pi1", Late(site.dockerds["pi1"].base_url)))
     assert written == ["initializing", "initializing", "ready"]
     assert site.clusters() == {kv.get(RECORD).json()["cluster_id"]}
@@ -154,7 +154,7 @@ class Restarting(Engine):
 def test_polling_continues_while_the_engine_restarts(site):
     made(member(site, "pi1"))
     made(member(site, "pi2"))
-    stores = {name: Store(consul_client.connect(site.consul_url, site.tokens[name]), name) for name in ROLES}
+    stores = {name: SwarmStore(consul_client.connect(site.consul_url, site.tokens[name]), name) for name in ROLES}
     pi1, store, settled = site.dockerds["pi1"], stores["pi1"], engine_of(site, "pi1")
     node_id = settled.find("pi2").id
     made(absent.LeaveRun(Restarting(site.dockerds["pi2"], "reading /info"), stores["pi2"]))
@@ -176,7 +176,7 @@ def test_polling_continues_while_the_engine_restarts(site):
 def test_removing_a_node_clears_its_maintenance_record(site):
     made(member(site, "pi1"))
     made(member(site, "pi2"))
-    stores = {name: Store(consul_client.connect(site.consul_url, site.tokens[name]), name) for name in ROLES}
+    stores = {name: SwarmStore(consul_client.connect(site.consul_url, site.tokens[name]), name) for name in ROLES}
     engine = engine_of(site, "pi1")
     Drain(engine, stores["pi1"], "pi2", {"reason": "a new fan"}, 60).run()
     assert list(maintenance.records(stores["pi1"].client)) == ["pi2"]

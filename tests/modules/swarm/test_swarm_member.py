@@ -17,7 +17,7 @@ from omega.swarm.api import Engine, SwarmError
 from omega.swarm.member import loop
 from omega.swarm.member import run as member_run
 from omega.swarm.member.gather import gather_facts
-from omega.swarm.record import PREFIX, RECORD, TOKEN, Membership, Store, snapshot_of
+from omega.swarm.record import PREFIX, RECORD, TOKEN, SwarmMembership, SwarmStore, snapshot_of
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
@@ -196,7 +196,7 @@ def paused(folder, module, function):
 
 
 def test_a_stale_decision_to_initialise_is_not_executed(site, tmp_path):
-    patch, reached, go_on = paused(tmp_path, "omega.swarm.record.Store", "hold")
+    patch, reached, go_on = paused(tmp_path, "omega.swarm.record.SwarmStore", "hold")
     run = site.member("pi2", patch=patch)
     until(reached.exists, 60, "pi2 to decide")
     assert site.apply("pi1", timeouts={"gather": 0, "promote": 0})["pi1"]["result"] is True
@@ -209,7 +209,7 @@ def test_a_stale_decision_to_initialise_is_not_executed(site, tmp_path):
 
 
 def test_f17_a_holder_that_was_frozen_past_its_lock_does_not_initialise(site, kv, tmp_path):
-    patch, reached, go_on = paused(tmp_path, "omega.swarm.record.Store", "write_record")
+    patch, reached, go_on = paused(tmp_path, "omega.swarm.record.SwarmStore", "write_record")
     run = site.member("pi1", patch=f"{SHORT_LOCK}; {patch}", timeouts={"promote": 0})
     until(reached.exists, 60, "pi1 to hold the lock")
     run.process.send_signal(signal.SIGSTOP)
@@ -236,9 +236,9 @@ def store(consul, kv):
     runs = []
 
     def begin():
-        runs.append(Store(consul.client(), "pi2"))
+        runs.append(SwarmStore(consul.client(), "pi2"))
         runs[-1].show_presence()
-        runs[-1].publish(Membership(address="192.0.2.2"))
+        runs[-1].publish(SwarmMembership(address="192.0.2.2"))
         return runs[-1]
 
     yield begin
@@ -259,13 +259,13 @@ def test_a_stalled_run_restores_its_presence(kv, store):
     run = store()
     kv.session_destroy(run._session)
     assert not present(kv)
-    run.publish(Membership(role_now="worker"))
+    run.publish(SwarmMembership(role_now="worker"))
     assert present(kv)
 
 
 def test_presence_is_published_after_an_initial_consul_failure(site, kv, consul):
     spec = member_run.member_spec(site.pillar["rpiomega"], "pi2")
-    run = member_run.MemberRun(Engine(site.dockerds["pi2"].base_url), Store(consul.client(), "pi2"), spec)
+    run = member_run.MemberRun(Engine(site.dockerds["pi2"].base_url), SwarmStore(consul.client(), "pi2"), spec)
     facts = gather_facts(run)
     with consul.frozen(), pytest.raises(ConsulError):
         loop._show_presence(run, facts)

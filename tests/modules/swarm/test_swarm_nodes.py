@@ -35,7 +35,7 @@ from omega.swarm import waits
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.nodes import plan
 from omega.swarm.nodes import run as nodes_run
-from omega.swarm.record import DEMOTED, NODES, PREFIX, TOKEN, Store
+from omega.swarm.record import DEMOTED, NODES, PREFIX, TOKEN, SwarmStore
 from omega.swarm.tokens import ROTATION
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
@@ -277,7 +277,7 @@ def test_nothing_is_reconciled_without_the_clusters_record_or_a_leader_in_consul
     assert (result, "Consul" in comment) == (False, True)
     alone = reconciler(site, "pi1")
     with ConsulServer("alone", servers=2).leaderless() as server:
-        alone.store = Store(consul_client.connect(server.url), "pi1")
+        alone.store = SwarmStore(consul_client.connect(server.url), "pi1")
         for result, comment in (alone.run(test=True), alone.run()):
             assert result is True, comment
     assert "no leader" in alone.warnings[0]

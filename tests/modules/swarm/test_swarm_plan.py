@@ -13,7 +13,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "_utils"))
 
 from omega.swarm import removal
-from omega.swarm.api import LocalNode, Node, SwarmError
+from omega.swarm.api import LocalNode, SwarmEntry, SwarmError
 from omega.swarm.member import loop, plan, repair_plan
 from omega.swarm.member.facts import MemberFacts
 from omega.swarm.member.plan import decide, membership_of
@@ -21,7 +21,7 @@ from omega.swarm.member.predict import changes, simulate
 from omega.swarm.member.run import MemberRun, MemberSpec, Timeouts
 from omega.swarm.member.steps import STEPS, WaitHandler
 from omega.swarm.nodes import plan as nodes_plan
-from omega.swarm.record import Membership, StoreSnapshot, SwarmRecord
+from omega.swarm.record import StoreSnapshot, SwarmMembership, SwarmRecord
 from omega.swarm.tokens import Rotation
 
 ADDRESSES = {"pi1": "192.0.2.1", "pi2": "192.0.2.2", "pi3": "192.0.2.3", "pi4": "192.0.2.4"}
@@ -39,11 +39,11 @@ def inside(node, control, **changed):
 
 
 def said(node, role_now, **changed):
-    return replace(Membership(f"id-{node}", "C1", ADDRESSES[node], role_now), **changed)
+    return replace(SwarmMembership(f"id-{node}", "C1", ADDRESSES[node], role_now), **changed)
 
 
 def swarm_node(name, role="worker", state="ready", **changed):
-    return replace(Node(f"id-{name}", name, role, "active", state, reachable=role == "manager"), **changed)
+    return replace(SwarmEntry(f"id-{name}", name, role, "active", state, reachable=role == "manager"), **changed)
 
 
 def at(node, role="manager", **known):
@@ -124,7 +124,7 @@ CASES = {
         "pi1",
     ),
     "the initialiser has come back and is at it": (
-        at("pi2", record=INITIALIZING, alive=frozenset({"pi1"}), published={"pi1": Membership(present=True)}),
+        at("pi2", record=INITIALIZING, alive=frozenset({"pi1"}), published={"pi1": SwarmMembership(present=True)}),
         "wait_bootstrap",
         "by pi1",
     ),
@@ -294,7 +294,7 @@ CASES = {
         "",
     ),
     "a manager-to-be is joining right now": (
-        member("pi1", "manager", published={"pi2": Membership(present=True)}),
+        member("pi1", "manager", published={"pi2": SwarmMembership(present=True)}),
         "await_managers",
         "pi2",
     ),

@@ -19,7 +19,7 @@ from omega.core.polling import until
 from omega.swarm.api import Engine
 from omega.swarm.member import loop, roles
 from omega.swarm.member import run as member_run
-from omega.swarm.record import NODES, PREFIX, RECORD, Store
+from omega.swarm.record import NODES, PREFIX, RECORD, SwarmStore
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
@@ -200,7 +200,7 @@ def leaderless(site, name):
 
 def run_of(site, name, timeouts=None, restart=None, **allowed):
     """A run of `swarm.member` in this process, which reaches all nodes."""
-    store = Store(consul_client.connect(site.consul_url, site.tokens[name]), name)
+    store = SwarmStore(consul_client.connect(site.consul_url, site.tokens[name]), name)
     spec = member_run.member_spec(site.pillar["rpiomega"], name, **allowed)
     given = {"timeouts": timeouts, "restart": restart}
     return member_run.MemberRun(

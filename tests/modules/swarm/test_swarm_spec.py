@@ -15,7 +15,7 @@ from swarm_site import Site, until
 from omega.swarm import record as swarm_record
 from omega.swarm import settings
 from omega.swarm.api import Engine
-from omega.swarm.record import RECORD, TOKEN, Store
+from omega.swarm.record import RECORD, TOKEN, SwarmStore
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
 
@@ -167,7 +167,7 @@ def test_a_token_is_rotated_by_one_manager_at_a_time(site, swarm, engines, consu
     kv, before = consul.client(), engines["pi1"].worker_token()
     monkeypatch.setattr(swarm_record, "ROTATION_WAIT", 1)
     with (
-        Store(kv, "pi2").hold_rotation(),
+        SwarmStore(kv, "pi2").hold_rotation(),
         pytest.raises(CommandExecutionError, match="held by pi2"),
     ):
         swarm["pi1"].call("swarm.rotate_tokens", "worker")

@@ -51,7 +51,7 @@ def run(tmp_path, monkeypatch):
         options = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path)]
         return CliRunner().invoke(cli.main, [*command.split(), *options]), sum(waits)
 
-    monkeypatch.setattr(reach.Board, "connect", connect)
+    monkeypatch.setattr(reach.BoardConnection, "connect", connect)
     return invoke
 
 

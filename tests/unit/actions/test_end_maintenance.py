@@ -9,9 +9,9 @@ from salt.exceptions import CommandExecutionError
 
 from omega.core.remote_placement import AT_HOME
 from omega.swarm import maintenance
-from omega.swarm.api import Node, SwarmError
+from omega.swarm.api import SwarmEntry, SwarmError
 from omega.swarm.nodes.labels import HELD, MEMBER, REMOTE
-from omega.swarm.record import Membership
+from omega.swarm.record import SwarmMembership
 
 MODULE = Path(__file__).parents[3] / "_modules" / "swarm_tasks.py"
 
@@ -48,8 +48,8 @@ def test_a_service_that_cannot_be_started_keeps_no_node_in_maintenance(module, m
 )
 def test_the_schedule_reconciles_the_nodes_if_a_hostname_is_stolen(module, monkeypatch, hostname, availability, calls):
     engine, store, reconcile = MagicMock(), MagicMock(), MagicMock()
-    engine.nodes.return_value = [Node("id", hostname, "worker", availability, "ready", labels={MEMBER: "true"})]
-    store.snapshot().published = {"evil": Membership("id")}
+    engine.nodes.return_value = [SwarmEntry("id", hostname, "worker", availability, "ready", labels={MEMBER: "true"})]
+    store.snapshot().published = {"evil": SwarmMembership("id")}
     module.__pillar__ = {"rpiomega": {"nodes": {"db": {}, "evil": {}}}}
     module.__salt__ = {"swarm.reconcile_nodes": reconcile}
     monkeypatch.setattr(module, "_engine", lambda: engine)
@@ -75,9 +75,9 @@ def test_the_schedule_confines_services_and_admits_or_pauses_nodes(
     module, labels, availability, published, constraints, due
 ):
     engine, store = MagicMock(), MagicMock()
-    engine.nodes.return_value = [Node("id", "vps", "worker", availability, "ready", labels=labels)]
+    engine.nodes.return_value = [SwarmEntry("id", "vps", "worker", availability, "ready", labels=labels)]
     spec = {"Name": "web", "Mode": {"Replicated": {}}, "TaskTemplate": {"Placement": {"Constraints": constraints}}}
     engine.services.return_value = [{"ID": "web", "Spec": spec}]
-    store.snapshot().published = {"vps": Membership(published)}
+    store.snapshot().published = {"vps": SwarmMembership(published)}
     module.__pillar__ = {"rpiomega": {"nodes": {"vps": {}}}}  # older than the node's role
     assert module._needs_reconciling(engine, store) == due

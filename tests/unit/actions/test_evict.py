@@ -15,8 +15,8 @@ from omega.consul import discovery
 from omega.core import layout
 from omega.secrets.store import Store
 from omega.swarm import removal
-from omega.swarm.api import Node, SwarmError
-from omega.swarm.record import Membership as Published
+from omega.swarm.api import SwarmEntry, SwarmError
+from omega.swarm.record import SwarmMembership as Published
 from rpiomega.actions import replication
 from rpiomega.actions.replace.run import Replacement, ReplaceRequest
 from rpiomega.cloud import driver
@@ -277,7 +277,7 @@ def test_commenting_out_keeps_every_other_line():
 
 def test_the_entries_of_a_compromised_node_are_found_by_exclusion():
     states = {"m": "ready", "w": "down", "w-before": "down", "w-clone": "ready", "stolen": "ready", "second": "ready"}
-    nodes = [Node(node_id, "w", "worker", "active", state) for node_id, state in states.items()]
+    nodes = [SwarmEntry(node_id, "w", "worker", "active", state) for node_id, state in states.items()]
     published = {"m": Published("m"), "w": Published("w", previous=("w-before", "w-clone")), "stolen": Published("m")}
     found = removal.untrusted_entries(nodes, published, ["m", "w"])
     assert [node.id for node in found] == ["w-clone", "stolen", "second"]
@@ -287,9 +287,9 @@ def test_the_entries_of_a_compromised_node_are_found_by_exclusion():
 def swarm(monkeypatch):
     """The engine and the store of the manager `m`. The entry `stolen` has taken the hostname of the worker `w`."""
     entries = [
-        Node("m", "m", "manager", "active", "ready", "192.168.1.10"),
-        Node("stolen", "w", "worker", "active", "ready", "192.168.1.11", labels={"rpiomega.volume.lost": "here"}),
-        Node("w", "w", "worker", "active", "ready", "192.168.1.12", labels={"rpiomega.volume.kept": "here"}),
+        SwarmEntry("m", "m", "manager", "active", "ready", "192.168.1.10"),
+        SwarmEntry("stolen", "w", "worker", "active", "ready", "192.168.1.11", labels={"rpiomega.volume.lost": "here"}),
+        SwarmEntry("w", "w", "worker", "active", "ready", "192.168.1.12", labels={"rpiomega.volume.kept": "here"}),
     ]
     engine, store = Mock(), Mock(node="m")
     engine.nodes = lambda: list(entries)
@@ -317,7 +317,7 @@ def test_a_remaining_node_without_its_key_keeps_its_entry_but_the_compromised_no
 
 
 def test_the_hostname_and_address_of_a_node_with_a_known_entry_protect_no_other_entry(swarm):
-    swarm.entries.append(Node("forged", "w", "worker", "active", "ready", ADDRESSES["w"]))
+    swarm.entries.append(SwarmEntry("forged", "w", "worker", "active", "ready", ADDRESSES["w"]))
     removal.evict(swarm.engine, swarm.store, "stolen", ADDRESSES)
     assert [node.id for node in swarm.entries] == ["m", "w"]
 

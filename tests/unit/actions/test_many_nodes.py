@@ -15,12 +15,12 @@ from rpiomega.backup.render import print_status
 from rpiomega.commands import services
 from rpiomega.errors import NodeError
 from rpiomega.health.dashboard import page
-from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.doctor import ports
 from rpiomega.health.finding import Finding
 from rpiomega.health.status import evaluate, render, view
 from rpiomega.node.backup import BackupState
-from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Swarm, SwarmNode, as_seen_by
+from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember, ConsulStatus, SwarmNode, SwarmStatus, as_seen_by
 from rpiomega.remote import bulk as bulks
 from rpiomega.remote import report
 from rpiomega.site.schema import Site
@@ -38,14 +38,14 @@ def site_of(names):
 
 
 SITE = site_of(NAMES)
-MEMBERS = {name: Member("alive", name in MANAGERS, node.address) for name, node in SITE.nodes.items()}
+MEMBERS = {name: ConsulMember("alive", name in MANAGERS, node.address) for name, node in SITE.nodes.items()}
 SWARM_NODES = [SwarmNode(name, name, "ready", name in MANAGERS, True, name == NAMES[0]) for name in NAMES]
 
 
 def healthy_facts(name, version="29.0"):
-    consul = Consul(members=MEMBERS, leader=MEMBERS[NAMES[0]].address)
+    consul = ConsulStatus(members=MEMBERS, leader=MEMBERS[NAMES[0]].address)
     return ClusterStatus(
-        swarm=Swarm("", "active", name in MANAGERS, name, SITE.nodes[name].address, "swarm1", version, 1),
+        swarm=SwarmStatus("", "active", name in MANAGERS, name, SITE.nodes[name].address, "swarm1", version, 1),
         nodes=SWARM_NODES if name in MANAGERS else [],
         consul=as_seen_by(name, consul),
         services={"salt-minion": True, "salt-master": True},
@@ -84,7 +84,7 @@ def test_the_page_folds_away_the_workers_without_a_problem(facts):
     facts["pi060"].services["salt-minion"] = False
     del facts["pi070"]
     site = SITE.model_copy(update={"backup": SITE.backup.model_copy(update={"bucket": "omega-backup"})})
-    html = page.render(Snapshot(view.compose(site, facts, {"pi070": NodeError("no answer")})), live=False)
+    html = page.render(DashboardSnapshot(view.compose(site, facts, {"pi070": NodeError("no answer")})), live=False)
     for section in ("nodes", "backups"):
         shown, folded = re.search(f'<section id="{section}"(.*?)<details>(.*?)</section>', html, re.DOTALL).groups()
         assert names_in(shown) == [*MANAGERS, "pi060", "pi070"]

@@ -35,7 +35,7 @@ def run(tmp_path, monkeypatch):
             if board.name == down:
                 raise SshError(kind, "no route", "switch it on")
 
-        monkeypatch.setattr(reach.Board, "connect", connect)
+        monkeypatch.setattr(reach.BoardConnection, "connect", connect)
         (tmp_path / "site.sls").write_text(SITE % role)
         name, *arguments = command.split()
         return CliRunner().invoke(cli.main, [name, *arguments, "--site", str(tmp_path / "site.sls")])

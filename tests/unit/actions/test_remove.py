@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from rpiomega.actions.remove import RemovalFacts, RemovalRequest, check_removal
+from rpiomega.actions.remove import NodeRemovalFacts, RemovalRequest, check_removal
 from rpiomega.commands import cli
 from rpiomega.errors import CallError, Refused
 from rpiomega.node.steps.formula import SiteFile
@@ -52,7 +52,7 @@ def test_bad_input_fails_before_any_request(site_file, arguments):
 
 def facts(responds=False, entries=(), published="x", data=None, **consul):
     swarm = {"published": published, "entries": list(entries), "data": data or {}}
-    return RemovalFacts(True, responds, {**GONE, **consul}, swarm)
+    return NodeRemovalFacts(True, responds, {**GONE, **consul}, swarm)
 
 
 @pytest.mark.parametrize(

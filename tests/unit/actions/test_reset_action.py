@@ -17,7 +17,7 @@ from rpiomega.node.errors import StepError
 from rpiomega.node.steps.hostname import edit_hosts
 from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
 from rpiomega.node.steps.membership import Membership, ReadMembership
-from rpiomega.node.steps.reset import DeleteData, Disconnect, ReadRemains, Remains, RemoveSalt, SnapshotConsul
+from rpiomega.node.steps.reset import DeleteNodeData, Disconnect, ReadRemains, Remains, RemoveSalt, SnapshotConsul
 from rpiomega.node.steps.services import IsManager
 from rpiomega.remote import reach
 from rpiomega.remote.ssh import SshError
@@ -56,7 +56,7 @@ def cluster(tmp_path, monkeypatch):
     fake.changes, fake.off = [], set()
     fake.boards = {name: Membership([], name, "omega", "192.168.1.10", swarm=True) for name in ("m", "w", "old")}
     results = {
-        **dict.fromkeys([SnapshotConsul, Disconnect, DeleteData, RemoveSalt, DeleteKey]),
+        **dict.fromkeys([SnapshotConsul, Disconnect, DeleteNodeData, RemoveSalt, DeleteKey]),
         **dict.fromkeys(["state.apply", "state.single"], SUCCESS),
         **dict.fromkeys(["service.disable", "service.stop"], True),
         **{f"rpiomega.{name}": [] for name in ("leave_consul", "leave_clock", "leave_backup", "forget")},
@@ -107,7 +107,7 @@ def test_no_job_follows_the_removal_of_the_cached_agent(cluster):
 
 def test_data_is_deleted_only_on_request_and_before_the_mark(cluster):
     assert cluster.reset("--all", "--yes", "--delete-data").exit_code == 0
-    assert cluster.on("m") == cluster.on("w") == [Disconnect, "state.apply", DeleteData, RemoveSalt]
+    assert cluster.on("m") == cluster.on("w") == [Disconnect, "state.apply", DeleteNodeData, RemoveSalt]
 
 
 def test_a_failed_state_keeps_salt_on_all_boards(cluster):
@@ -119,7 +119,7 @@ def test_a_failed_state_keeps_salt_on_all_boards(cluster):
 def test_an_interrupted_reset_resumes(cluster):
     cluster.boards.update(w=BLANK, m=replace(cluster.boards["m"], master="", swarm=False))
     assert cluster.reset("--all", "--yes", "--delete-data").exit_code == 0
-    assert cluster.changes == [("m", Disconnect), ("m", DeleteData), ("m", RemoveSalt)]
+    assert cluster.changes == [("m", Disconnect), ("m", DeleteNodeData), ("m", RemoveSalt)]
 
 
 def test_a_node_that_was_removed_is_reset_by_its_address(cluster):
@@ -217,13 +217,13 @@ def test_removing_salt_keeps_data_and_access(board):
 
 
 def test_deleting_data_keeps_other_files_on_dockers_disk(board):
-    assert run(DeleteData(), board) == sorted(KEPT + REMOVED)
+    assert run(DeleteNodeData(), board) == sorted(KEPT + REMOVED)
 
 
 def test_a_mounted_volume_is_never_emptied(board, monkeypatch):
     monkeypatch.setattr(mounts, "known", lambda: {"/": "ext4", board.path("/disk/volumes/db/_data"): "nfs4"})
     with pytest.raises(StepError):
-        DeleteData().on(board).apply()
+        DeleteNodeData().on(board).apply()
     assert all(map(board.exists, DATA))
 
 

@@ -12,7 +12,7 @@ from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.alerts import SilenceAlerts
-from rpiomega.node.steps.cluster import ClusterStatus, Member, ReadClusterStatus, Swarm
+from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember, ReadClusterStatus, SwarmStatus
 from rpiomega.remote import reach
 from rpiomega.remote.ssh_errors import SshError
 
@@ -39,7 +39,7 @@ def cluster_view(up=3, total=3):
     names = ["m", "a", "b"]
     seen = ClusterView(None, {}, {}, swarm=Quorum(total, up), consul=Quorum(total, up))
     seen.swarm_nodes = [NodeEntry(name=n, manager=True, reachable=names.index(n) < up) for n in names]
-    seen.members = {n: Member("alive" if names.index(n) < up else "failed", server=True) for n in names}
+    seen.members = {n: ConsulMember("alive" if names.index(n) < up else "failed", server=True) for n in names}
     return seen
 
 
@@ -93,7 +93,7 @@ def test_all_reachable_nodes_are_powered_off_even_if_one_fails(site_file, tmp_pa
         return boards[name]
 
     monkeypatch.setattr(reach, "connected", connected)
-    FakeNode({ReadClusterStatus: ClusterStatus(Swarm())}).install(monkeypatch)
+    FakeNode({ReadClusterStatus: ClusterStatus(SwarmStatus())}).install(monkeypatch)
     done = CliRunner().invoke(cli.main, ["shutdown", "--yes", "--site", str(site_file), "--log-dir", str(tmp_path)])
     assert (done.exit_code, list(done.exception.__cause__.errors), sorted(sent)) == (1, ["b"], sorted(boards))
     assert all(board.asked == [] for name, board in boards.items() if name != "b")
@@ -129,6 +129,6 @@ def test_alerts_are_silenced_first_and_a_failure_to_do_so_is_ignored(site_file, 
         sent.append((node.remote.name, step.names))
         raise NodeError("read-only file system")
 
-    FakeNode({ReadClusterStatus: ClusterStatus(Swarm()), SilenceAlerts: silence}).install(monkeypatch)
+    FakeNode({ReadClusterStatus: ClusterStatus(SwarmStatus()), SilenceAlerts: silence}).install(monkeypatch)
     arguments = ["shutdown", "w", "--yes", "--site", str(site_file), "--log-dir", str(site_file.parent)]
     assert (CliRunner().invoke(cli.main, arguments).exit_code, sent) == (0, expected)

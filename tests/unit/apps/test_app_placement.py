@@ -130,7 +130,7 @@ def place(sizes, needs):
 
 
 @pytest.mark.parametrize(
-    ("sizes", "needs", "nodes"),
+    ("sizes", "requirements", "nodes"),
     [
         ({"a": PI_5, "worker": ZERO}, [1024, 1024, 0, 64], "a a a worker"),
         ({"a": PI_3, "worker": PI_5}, [1024, 1024, 256], "worker worker a"),

@@ -21,7 +21,7 @@ def app(tmp_path, monkeypatch):
     for name in ("APP_DATA", "APP_VERSIONS", "APP_RUNTIME"):
         (tmp_path / name / "shop").mkdir(parents=True)
         monkeypatch.setattr(layout, name, str(tmp_path / name))
-    monkeypatch.setattr(layout, "APP_NEEDS", str(tmp_path / "needs"))
+    monkeypatch.setattr(layout, "APP_REQUIREMENTS", str(tmp_path / "requirements"))
     monkeypatch.setattr(runtime.service_data, "is_system_path", lambda path: False)  # /tmp is one
     return runtime.App("shop")
 

@@ -9,7 +9,7 @@ import pytest
 from simulated_docker import SimulatedNode, version_of
 
 from omega.apps.node import activity, control, journal, logs, recovery, release
-from omega.apps.node.activity import Usage
+from omega.apps.node.activity import ContainerUsage
 from omega.apps.node.release import Activation, ReleaseOptions
 from omega.apps.node.runtime import App
 from omega.apps.version import Forward
@@ -20,12 +20,12 @@ TIMEOUT = 300
 MIGRATION = 1800  # seconds
 # {what a version does: its usage and its newest log line after so many seconds}
 BEHAVIOURS = {
-    "nothing": lambda seconds: (Usage(seconds / 100), "started"),
-    "logs errors": lambda seconds: (Usage(), f"attempt {seconds} failed"),
-    "logs the time": lambda seconds: (Usage(), f"12:00:{seconds} alive"),
-    "logs progress": lambda seconds: (Usage(), f"converted row {seconds}"),
-    "computes": lambda seconds: (Usage(seconds), ""),
-    "writes": lambda seconds: (Usage(io=seconds * 10**6), ""),
+    "nothing": lambda seconds: (ContainerUsage(seconds / 100), "started"),
+    "logs errors": lambda seconds: (ContainerUsage(), f"attempt {seconds} failed"),
+    "logs the time": lambda seconds: (ContainerUsage(), f"12:00:{seconds} alive"),
+    "logs progress": lambda seconds: (ContainerUsage(), f"converted row {seconds}"),
+    "computes": lambda seconds: (ContainerUsage(seconds), ""),
+    "writes": lambda seconds: (ContainerUsage(io=seconds * 10**6), ""),
 }
 
 
@@ -155,4 +155,4 @@ def test_the_usage_of_a_process_includes_its_children_and_no_other():
     with subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
         shell.stdout.readline()
         assert 0 < activity.usage_of([shell.pid]).cpu < activity.usage_of([os.getpid()]).cpu
-    assert activity.usage_of([0]) == Usage()
+    assert activity.usage_of([0]) == ContainerUsage()

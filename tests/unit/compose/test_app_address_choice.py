@@ -8,7 +8,7 @@ import pytest
 from simulated_apps import APP, record_of, version_of
 
 from omega.apps import naming
-from omega.apps.node.address.claims import Claim
+from omega.apps.node.address.claims import AddressClaim
 from omega.names import daemon
 from omega.plans.gate import restored_record
 from rpiomega.apps import address, compose
@@ -62,7 +62,9 @@ def test_a_private_port_stays_private_and_a_replicated_app_needs_its_lease():
         {"target": 53, "protocol": "udp"},
         {"target": 80, "published": "8080", "host_ip": "127.0.0.1"},
     ]
-    assert Claim.of(version) == Claim(FREE, needs_lease=True, ports={"tcp": ["2222"], "udp": ["53"]}, has_routes=True)
+    assert AddressClaim.of(version) == AddressClaim(
+        FREE, needs_lease=True, ports={"tcp": ["2222"], "udp": ["53"]}, has_routes=True
+    )
 
 
 def test_an_apps_names_resolve_to_its_address_and_it_takes_no_other_name():

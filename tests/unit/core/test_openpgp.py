@@ -97,7 +97,7 @@ def shown(gpg, data):
 
 @pytest.mark.parametrize("before", [b"\xef\xbb\xbf", b"Our key:\n", b"Comment: key\n\n"])
 def test_text_before_the_armor_is_reported(before):
-    with pytest.raises(openpgp.KeyFileError, match="there is something before its armor"):
+    with pytest.raises(openpgp.SigningKeyError, match="there is something before its armor"):
         openpgp.primary_fingerprints(before + openpgp.armored(b"").encode())
 
 
@@ -135,10 +135,10 @@ def test_revoked_and_expired_keys_are_the_pinned_ones_and_left_to_apt(gpg, short
 
 def test_another_key_or_a_second_one_is_refused_by_name(gpg):
     one, two = gpg.fingerprints.values()
-    with pytest.raises(openpgp.KeyFileError, match=f"contains key {two}.*{one}"):
+    with pytest.raises(openpgp.SigningKeyError, match=f"contains key {two}.*{one}"):
         openpgp.pinned(gpg.export(two), one)
     for both in (gpg.export(one) + gpg.export(two), gpg.export(two) + gpg.export(one), gpg.export(one) * 2):
-        with pytest.raises(openpgp.KeyFileError, match="contains the keys .*is pinned"):
+        with pytest.raises(openpgp.SigningKeyError, match="contains the keys .*is pinned"):
             openpgp.pinned(both, one)
 
 
@@ -186,7 +186,7 @@ def test_another_key_or_a_second_one_is_refused_by_name(gpg):
 def test_unknown_packets_next_to_the_pinned_key_are_rejected(what, addition, armor):
     data = openpgp.pinned(KEY, FINGERPRINT) + addition
     data = openpgp.armored(data).encode() if armor else data
-    with pytest.raises(openpgp.KeyFileError, match=what):
+    with pytest.raises(openpgp.SigningKeyError, match=what):
         openpgp.pinned(data, FINGERPRINT)
 
 
@@ -196,7 +196,7 @@ def test_the_position_of_an_unknown_packet_does_not_matter(order):
     end = 6 + int.from_bytes(whole[2:6], "big")
     for addition in (key(6), key(3), packet(12, b"\x00\x00")):
         data = addition + whole if order == "before" else whole[:end] + addition + whole[end:]
-        with pytest.raises(openpgp.KeyFileError):
+        with pytest.raises(openpgp.SigningKeyError):
             openpgp.pinned(data, FINGERPRINT)
 
 
@@ -227,7 +227,7 @@ def test_the_position_of_an_unknown_packet_does_not_matter(order):
 )
 def test_anything_else_is_refused(data):
     for call in (openpgp.primary_fingerprints, lambda data: openpgp.pinned(data, FINGERPRINT)):
-        with pytest.raises(openpgp.KeyFileError):
+        with pytest.raises(openpgp.SigningKeyError):
             call(data)
 
 
@@ -236,7 +236,7 @@ def test_a_truncated_key_is_rejected_or_is_a_valid_shorter_key():
     for length in range(len(whole)):
         try:
             assert openpgp.pinned(whole[:length], FINGERPRINT) == whole[:length]
-        except openpgp.KeyFileError:
+        except openpgp.SigningKeyError:
             continue
 
 
@@ -261,7 +261,7 @@ def box(tmp_path, gpg):
 
 @pytest.mark.parametrize("data", [b"# our key\n", b"700", b"?", b"not found\n", b"<html>", b'{"error": 404}'])
 def test_text_that_is_not_a_key_is_reported(data):
-    with pytest.raises(openpgp.KeyFileError, match="not an OpenPGP key"):
+    with pytest.raises(openpgp.SigningKeyError, match="not an OpenPGP key"):
         openpgp.primary_fingerprints(data)
 
 
@@ -286,7 +286,7 @@ def test_armor_variants(headers, line):
 
 def test_a_keyring_of_many_keys_is_reported_in_a_short_line():
     keys = b"".join(packet(6, bytes([4, 0, 0, 0, number, 22, 1])) for number in range(100))
-    with pytest.raises(openpgp.KeyFileError, match="and 95 more") as refused:
+    with pytest.raises(openpgp.SigningKeyError, match="and 95 more") as refused:
         openpgp.pinned(keys, FINGERPRINT)
     assert len(str(refused.value)) < 400
 

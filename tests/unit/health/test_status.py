@@ -13,7 +13,7 @@ from omega.apps.naming import SERVICES_LABEL
 from omega.core import schema
 from rpiomega import __version__
 from rpiomega.cloud.driver import CloudError, Instance
-from rpiomega.cloud.inventory import Inventory
+from rpiomega.cloud.inventory import CloudInventory
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError, Refused
 from rpiomega.health.status import evaluate, gather, render, view
@@ -770,17 +770,17 @@ SILENT = SshError("unreachable", "203.0.113.1 does not answer", "")
 @pytest.mark.parametrize(
     ("ssh_error", "inventory", "expected"),
     [
-        (None, Inventory(by_node={"w": INSTANCE}), {"link": "error", "lifetime": "note"}),
-        (SILENT, Inventory(by_node={"w": INSTANCE}), {"node": "error", "lifetime": "note"}),
-        (SILENT, Inventory(errors={"aws": CloudError("unreachable", "no connection")}), {"link": "error"}),
-        (None, Inventory(), {"instance": "warning"}),
+        (None, CloudInventory(by_node={"w": INSTANCE}), {"link": "error", "lifetime": "note"}),
+        (SILENT, CloudInventory(by_node={"w": INSTANCE}), {"node": "error", "lifetime": "note"}),
+        (SILENT, CloudInventory(errors={"aws": CloudError("unreachable", "no connection")}), {"link": "error"}),
+        (None, CloudInventory(), {"instance": "warning"}),
     ],
     ids=["tunnel", "node", "internet", "ended"],
 )
 def test_b16_a_dead_link_is_told_from_a_dead_node(site, facts, ssh_error, inventory, expected):
     worker = Node.model_validate({"name": "w", "address": ADDRESS["w"], "cloud": CLOUD})
     site = site.model_copy(update={"nodes": site.nodes | {"w": worker}})
-    site = site.with_instances({"w": INSTANCE.address} if inventory != Inventory() else {})
+    site = site.with_instances({"w": INSTANCE.address} if inventory != CloudInventory() else {})
     for name in "mab":
         facts[name]["nodes"][-1]["state"] = "down"
         facts[name]["consul"]["members"]["w"]["state"] = "failed"

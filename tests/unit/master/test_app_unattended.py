@@ -1,4 +1,4 @@
-"""Nights of unattended updates on a cluster in memory, with the real plan, sightings and journal."""
+"""Nights of unattended updates on a cluster in memory, with the real plan, observations and journal."""
 
 import contextlib
 import dataclasses

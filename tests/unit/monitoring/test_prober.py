@@ -34,7 +34,7 @@ def test_a_hung_probe_counts_after_its_grace_period(board, load, grace):
             verdicts.append(check.verdict())
         return ""
 
-    check = prober.Check(ENGINE, hang)
+    check = prober.UrlCheck(ENGINE, hang)
     check.probe_once()
     assert verdicts[0] == Verdict()
     assert verdicts[1].problem
@@ -46,7 +46,7 @@ def test_a_hung_probe_counts_after_its_grace_period(board, load, grace):
 
 def test_only_uninterrupted_failures_count(board):
     results = iter(["down", "", "down", "down"])
-    check = prober.Check(ENGINE, lambda: next(results))
+    check = prober.UrlCheck(ENGINE, lambda: next(results))
     problems = []
     for _ in range(4):
         check.probe_once()

@@ -9,7 +9,7 @@ from omega.core import layout
 from rpiomega.node import api, salt_pip, saltkeys, service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.shell import Result
+from rpiomega.node.shell import ShellResult
 from rpiomega.node.steps.cluster import ReadClusterStatus, _node
 from rpiomega.node.steps.inventory import SUMS, ServedFile, known_sums, missing_files
 from rpiomega.node.steps.minion import Minion
@@ -69,7 +69,7 @@ def test_a_unit_that_does_not_start_is_reported_with_the_cause_from_its_journal(
         "salt-minion.service: Consumed 9.1s CPU time, 70M memory peak.",
     ]
     monkeypatch.setattr(board.shell, "must", lambda *_: None)
-    monkeypatch.setattr(board.shell, "run", lambda *_, **__: Result(1, "\n".join(journal)))
+    monkeypatch.setattr(board.shell, "run", lambda *_, **__: ShellResult(1, "\n".join(journal)))
     with pytest.raises(StepError) as error:
         service.ensure(board, "salt-minion.service")
     assert cause in error.value.message

@@ -19,8 +19,8 @@ from rpiomega.node import steps as step_package
 from rpiomega.node.backup import BackupState
 from rpiomega.node.board import Board
 from rpiomega.node.files import FileStep
-from rpiomega.node.network.stack import Wifi
-from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.network.stack import WifiSettings
+from rpiomega.node.salt_onedir import AptRepository
 from rpiomega.node.step import Action, Step
 from rpiomega.node.steps.backup import ReadBackupState
 from rpiomega.node.steps.clock import Clock
@@ -270,8 +270,8 @@ def test_an_invalid_job_is_rejected_before_its_first_step(board, run, item, said
 
 
 def test_requests_round_trip_to_the_board():
-    repository = Repository("http://salt", "http://salt/key", "AB")
-    wifi = Wifi("home", "ab" * 32, "GB")
+    repository = AptRepository("http://salt", "http://salt/key", "AB")
+    wifi = WifiSettings("home", "ab" * 32, "GB")
     steps = [
         Clock(),
         Network("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi),
@@ -309,7 +309,7 @@ def test_the_board_imports_only_the_steps_of_its_job():
 
 
 def test_results_round_trip_to_the_workstation(board, run):
-    wanted = SaltSpec("3008", "onedir", Repository("http://salt", "http://salt/key", "AB"))
+    wanted = SaltSpec("3008", "onedir", AptRepository("http://salt", "http://salt/key", "AB"))
     steps = [
         (ReadMembership(), Membership),
         (ReadIdentity(), Identity),

@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from rpiomega.node import files, saltkeys
 from rpiomega.node.board import Board
-from rpiomega.node.shell import Result
+from rpiomega.node.shell import ShellResult
 from rpiomega.node.steps import keys
 from rpiomega.node.steps.eviction import BlockNode
 
@@ -64,7 +64,7 @@ SITE = {"pi1": "10.0.0.1", "pi2": "10.0.0.2", "pi3": "10.0.0.3"}
 
 def connections(peers):
     """What `ss` prints of a master to which these are connected."""
-    return Result(0, "".join(f"0      0      10.0.0.1:4505    {peer}:51260 \n" for peer in peers))
+    return ShellResult(0, "".join(f"0      0      10.0.0.1:4505    {peer}:51260 \n" for peer in peers))
 
 
 @pytest.mark.parametrize(
@@ -80,6 +80,6 @@ def connections(peers):
 def test_a_minion_responds_if_it_is_connected_and_answers_a_ping(monkeypatch, peers, pings, unresponsive):
     board = Board()
     monkeypatch.setattr(
-        board.shell, "run", lambda argv, **_: connections(peers) if argv[0] == "ss" else Result(0, pings)
+        board.shell, "run", lambda argv, **_: connections(peers) if argv[0] == "ss" else ShellResult(0, pings)
     )
     assert keys.WaitForMinions(SITE, list(SITE), 0).on(board).result() == unresponsive

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.shell import Result, Shell
+from rpiomega.node.shell import Shell, ShellResult
 from rpiomega.node.steps import sshd as sshd_step
 from rpiomega.node.steps.locale import Locale, edit_default, edit_gen
 from rpiomega.node.steps.machineid import MachineId
@@ -221,7 +221,7 @@ def test_interrupted_sshd_reload_is_repeated(tmp_path, monkeypatch):
 def test_an_overridden_sshd_setting_is_reported(tmp_path, monkeypatch, value):
     tree = plant(tmp_path, "trixie")
     settle(Sshd, tree, passwords="off", proven=True)
-    effective = Result(0, f"passwordauthentication {value}\nkbdinteractiveauthentication no\n")
+    effective = ShellResult(0, f"passwordauthentication {value}\nkbdinteractiveauthentication no\n")
     monkeypatch.setattr(tree.shell, "run", lambda argv, **_: effective)
     monkeypatch.setattr(tree, "path", lambda absolute: f"{tmp_path}{absolute}")
     monkeypatch.setattr(tree, "root", "/")

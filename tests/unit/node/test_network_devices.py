@@ -11,8 +11,8 @@ from rpiomega.node import service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import dhcpcd, guard, links, networkd, secret_files, wifi
-from rpiomega.node.network.stack import InterfaceConfig, Wifi, ip_version, is_replaced
-from rpiomega.node.shell import Result
+from rpiomega.node.network.stack import InterfaceConfig, WifiSettings, ip_version, is_replaced
+from rpiomega.node.shell import ShellResult
 from rpiomega.node.steps import minion, network
 
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
@@ -131,14 +131,16 @@ class Tools(Board):
     def __init__(self, root, *commands, state="20 (unavailable)"):
         super().__init__(root)
         self.commands = commands
-        self.shell.run = lambda *words, **options: Result(0, f"{state}\n")
+        self.shell.run = lambda *words, **options: ShellResult(0, f"{state}\n")
 
     def has(self, command):
         return command in self.commands
 
 
 def test_the_radio_is_switched_on_in_networkmanager_too(tmp_path):
-    config = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32, "GB"))
+    config = InterfaceConfig(
+        "wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, WifiSettings("home", "ab" * 32, "GB")
+    )
     found = [" ".join(argv) for argv in wifi.country_commands(Tools(str(tmp_path), "raspi-config", "nmcli"), config)]
     assert found == [
         "-raspi-config nonint do_wifi_country GB",
@@ -149,7 +151,9 @@ def test_the_radio_is_switched_on_in_networkmanager_too(tmp_path):
 
 
 def test_unmanaged_radio_is_not_enabled_through_networkmanager(tmp_path):
-    config = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32, "GB"))
+    config = InterfaceConfig(
+        "wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, WifiSettings("home", "ab" * 32, "GB")
+    )
     board = Tools(str(tmp_path), "rfkill", "nmcli", state="10 (unmanaged)")
     assert wifi.country_commands(board, config) == [["rfkill", "unblock", "wifi"]]
 
@@ -170,12 +174,12 @@ class Unit(Board):
             verb = argv[1]
             if verb.startswith("is-"):
                 yes = self.running if verb == "is-active" else self.enabled
-                return Result(0 if yes else 1, f"{'enabled' if yes else 'disabled'}\n")
+                return ShellResult(0 if yes else 1, f"{'enabled' if yes else 'disabled'}\n")
             if verb in ("enable", "disable"):
                 self.enabled = verb == "enable"
             if verb in ("restart", "stop") or "--now" in argv:
                 self.running = verb == "restart"
-        return Result(0, "")
+        return ShellResult(0, "")
 
 
 @pytest.mark.parametrize("stack", [networkd.Networkd, dhcpcd.Dhcpcd])
@@ -187,7 +191,7 @@ def test_rollback_restores_the_wpa_supplicant_unit(monkeypatch, stack, enabled, 
     board = Unit(enabled, running)
     changed = stack(board, "wlan0")
     activate = changed.activate(
-        InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32))
+        InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, WifiSettings("home", "ab" * 32))
     )
     restore, boot = changed.restore(), changed.boot()
     for argv in activate:
@@ -206,7 +210,7 @@ def test_a_name_server_line_without_an_address_is_kept(tmp_path):
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc/resolv.conf").write_text("nameserver \nnameserver 192.168.1.3\n")
     board = Board(str(tmp_path))
-    board.shell.run = lambda *words, **options: Result(3, "inactive\n")
+    board.shell.run = lambda *words, **options: ShellResult(3, "inactive\n")
     *_, file = networkd.resolver(board, ("9.9.9.9",))
     assert file.text.splitlines()[1:] == ["nameserver ", "nameserver 9.9.9.9"]
 

@@ -10,7 +10,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import dhcpcd, supplicant
 from rpiomega.node.network.secret_files import SecretFile, redact
-from rpiomega.node.network.stack import InterfaceConfig, Wifi
+from rpiomega.node.network.stack import InterfaceConfig, WifiSettings
 
 text = st.text(st.characters(exclude_categories=("Cs",), exclude_characters="\r\x0b\x0c\x1c\x1d\x1e\x85\u2028\u2029"))
 
@@ -73,7 +73,7 @@ def test_diff_reports_a_changed_key_without_showing_it(tmp_path):
 @pytest.mark.parametrize("ssid", ["home", 'a "quoted" \\ name', "Café ☕", "x=1;y", "# no"])
 def test_any_ssid_is_written_losslessly(ssid):
     psk = hashlib.pbkdf2_hmac("sha1", b"password", ssid.encode(), 4096, 32).hex()
-    config = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi(ssid, psk, "GB"))
+    config = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, WifiSettings(ssid, psk, "GB"))
     lines = [line.strip() for line in supplicant.edit("", "p", config.wifi).splitlines()]
     found = next(line.partition("=")[2] for line in lines if line.startswith("ssid="))
     assert bytes.fromhex(found).decode() == ssid
@@ -105,18 +105,18 @@ network={
 def test_the_owners_networks_stay_in_wpa_supplicants_file(written):
     key = hashlib.pbkdf2_hmac("sha1", b"correct horse", b"home", 4096, 32).hex()
     old = OWNERS % (written, "old secret")
-    new = supplicant.edit(old, "p", Wifi("home", key, "GB"))
+    new = supplicant.edit(old, "p", WifiSettings("home", key, "GB"))
     assert set(old.splitlines()) - set(new.splitlines()) == {"country=DE", '\tpsk="old secret"', "\tdisabled=1"}
     assert set(new.splitlines()) - set(old.splitlines()) == {"country=GB", f"\tpsk={key}"}
-    assert supplicant.edit(new, "p", Wifi("home", key, "GB")) == new
+    assert supplicant.edit(new, "p", WifiSettings("home", key, "GB")) == new
     same = OWNERS % (written, "correct horse")
-    assert 'psk="correct horse"' in supplicant.edit(same, "p", Wifi("home", key, "GB"))
-    assert supplicant.edit(old, "p", Wifi("new", key, "")).count("network={") == 3
+    assert 'psk="correct horse"' in supplicant.edit(same, "p", WifiSettings("home", key, "GB"))
+    assert supplicant.edit(old, "p", WifiSettings("new", key, "")).count("network={") == 3
 
 
 def test_a_network_with_another_kind_of_key_is_refused():
     with pytest.raises(StepError, match="p: key_mgmt=WPA-EAP"):
-        supplicant.edit('network={\n ssid="home"\n key_mgmt=WPA-EAP\n}\n', "p", Wifi("home", "ab" * 32))
+        supplicant.edit('network={\n ssid="home"\n key_mgmt=WPA-EAP\n}\n', "p", WifiSettings("home", "ab" * 32))
 
 
 def test_interface_file_is_derived_from_the_shared_file(tmp_path):
@@ -124,7 +124,9 @@ def test_interface_file_is_derived_from_the_shared_file(tmp_path):
     for path, text in ((supplicant.HOOK, ""), (supplicant.SHARED, OWNERS % ('"home"', "old secret"))):
         (tmp_path / path.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path.lstrip("/")).write_text(text)
-    config = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, Wifi("home", "ab" * 32, "GB"))
+    config = InterfaceConfig(
+        "wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, WifiSettings("home", "ab" * 32, "GB")
+    )
     (file,) = supplicant.files(board, config)
     assert file.path.endswith("wpa_supplicant-wlan0.conf") and "garden" in file.text and "p2p_disabled=1" in file.text
     file.apply(board)

@@ -10,12 +10,14 @@ import yaml
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import netplan, netplan_check, netplan_edit
-from rpiomega.node.network.stack import InterfaceConfig, Wifi
+from rpiomega.node.network.stack import InterfaceConfig, WifiSettings
 
 pytestmark = pytest.mark.skipif(not shutil.which("netplan"), reason="netplan.io is not installed")
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
 PSK = netplan_edit.derive_psk("correct horse", "home")
-WIRELESS = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True, Wifi("home", PSK, "GB"))
+WIRELESS = InterfaceConfig(
+    "wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True, WifiSettings("home", PSK, "GB")
+)
 CARD_WIFI = ["optional: true", "regulatory-domain: GB", f'access-points: {{home: {{password: "{PSK}", hidden: true}}}}']
 
 

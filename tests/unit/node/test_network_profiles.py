@@ -17,7 +17,7 @@ from rpiomega.node.network import (
     secret_files,
     supplicant,
 )
-from rpiomega.node.network.stack import InterfaceConfig, Wifi
+from rpiomega.node.network.stack import InterfaceConfig, WifiSettings
 
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1", "9.9.9.9"))
 WIRELESS = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True)
@@ -137,7 +137,7 @@ WIFI = "[connection]\nid=home\ntype=wifi\n\n[wifi]\nssid=home\nband=a\npowersave
 
 def test_the_wifi_of_a_profile_stays_and_only_the_key_is_replaced():
     config = InterfaceConfig(
-        "wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True, Wifi("home", "ab" * 32, "GB")
+        "wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True, WifiSettings("home", "ab" * 32, "GB")
     )
     new = _pairs(keyfile.rewrite(WIFI, "p", config, "rpiomega-wlan0", UUID))
     assert {("wifi", "band", "a"), ("wifi-security", "pmf", "2"), ("wifi-security", "psk", "ab" * 32)} < new
@@ -354,7 +354,7 @@ def test_a_name_server_cleared_by_a_drop_in_stays_cleared():
 
 def test_wpa_supplicant_block_with_comments_is_recognized():
     text = 'network={ # at home\n\tssid="home"\n\tpsk="old secret"\n} # end\n'
-    new = supplicant.edit(text, "p", Wifi("home", "ab" * 32, ""))
+    new = supplicant.edit(text, "p", WifiSettings("home", "ab" * 32, ""))
     assert new.count("network={") == 1 and "old secret" not in new and f"psk={'ab' * 32}" in new
 
 

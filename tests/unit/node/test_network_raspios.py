@@ -14,8 +14,8 @@ import pytest
 from rpiomega.node.board import Board
 from rpiomega.node.files import apply_all
 from rpiomega.node.network import guard, ini, keyfile, links, netplan_check, networkmanager, rollback
-from rpiomega.node.network.stack import InterfaceConfig, Wifi
-from rpiomega.node.shell import Result
+from rpiomega.node.network.stack import InterfaceConfig, WifiSettings
+from rpiomega.node.shell import ShellResult
 from rpiomega.node.steps import network, veth
 
 pytestmark = pytest.mark.skipif(not shutil.which("netplan"), reason="netplan.io is not installed")
@@ -85,8 +85,8 @@ class Pi(Board):
     def run(self, argv, **options):
         self.commands.append(argv)
         if "device" in argv:
-            return Result(0, f"100 (connected)\n{self.active[argv[-1]]}\n")
-        return Result(0, "".join(f"{uuid}:{path}\n" for uuid, path in self.profiles().items()))
+            return ShellResult(0, f"100 (connected)\n{self.active[argv[-1]]}\n")
+        return ShellResult(0, "".join(f"{uuid}:{path}\n" for uuid, path in self.profiles().items()))
 
     def profiles(self):
         paths = self.glob("/*/NetworkManager/system-connections/*")
@@ -122,7 +122,7 @@ def test_the_address_goes_into_one_keyfile_that_fits_one_interface(pi, config):
     assert ini.last(profile, "ipv4", "address1") == "192.168.1.10/24,192.168.1.1"
 
 
-@pytest.mark.parametrize("wifi", [None, Wifi("home", "ab" * 32, "GB"), Wifi("garden", "ab" * 32, "GB")])
+@pytest.mark.parametrize("wifi", [None, WifiSettings("home", "ab" * 32, "GB"), WifiSettings("garden", "ab" * 32, "GB")])
 def test_the_wifi_key_is_only_in_the_keyfile(pi, wifi):
     config = dataclasses.replace(WIRELESS, wifi=wifi)
     key = wifi.psk if wifi else IMAGER_KEY

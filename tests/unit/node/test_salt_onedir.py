@@ -11,7 +11,7 @@ from omega.core import apt_rules, openpgp
 from rpiomega.node import salt_onedir
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.salt_onedir import KEYRING, PYTHON, Onedir, Repository
+from rpiomega.node.salt_onedir import KEYRING, PYTHON, AptRepository, Onedir
 
 KEY = Path(__file__).parents[1] / "data/signing-key.asc"
 FINGERPRINT = "8C0A2905CB4B81EFD65769070A5492EAC361C6AB"
@@ -24,7 +24,7 @@ def board(tmp_path):
 
 def lines(board, fingerprint=FINGERPRINT, lock=""):
     repository = {"uri": "http://mirror.test/salt/", "key_url": "http://mirror.test/key", "fingerprint": fingerprint}
-    return Onedir(board, "3008", False, Repository(**repository), lock).check().lines
+    return Onedir(board, "3008", False, AptRepository(**repository), lock).check().lines
 
 
 def place(board, path, data, mode=0o644):
@@ -81,7 +81,7 @@ def site(tmp_path, short_folder, monkeypatch):
     def onedir(**more):
         uri, key_url = f"file:{box.www}", f"file://{tmp_path}/key.asc"
         return Onedir(
-            box.board, "3008", False, Repository(**{"uri": uri, "key_url": key_url, "fingerprint": box.key, **more})
+            box.board, "3008", False, AptRepository(**{"uri": uri, "key_url": key_url, "fingerprint": box.key, **more})
         )
 
     box.onedir = onedir

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from rpiomega.node.board import Board
-from rpiomega.node.shell import Result
+from rpiomega.node.shell import ShellResult
 from rpiomega.node.steps.swap import Swap, edit_fstab
 
 ROOT = "PARTUUID=deadbeef-02 / ext4 defaults,noatime 0 1\n"
@@ -86,7 +86,7 @@ def test_dphys_swapfile_is_disabled_and_its_swap_ended_if_it_fits_into_memory(bo
         if argv == ["swapoff", "/var/swap"]:
             put(board, "/proc/swaps", heading)
         is_disabled = any("disable" in command for command in commands)
-        return Result(1 if "is-enabled" in argv and is_disabled else 0, "")
+        return ShellResult(1 if "is-enabled" in argv and is_disabled else 0, "")
 
     monkeypatch.setattr(board, "has", lambda command: command == "dphys-swapfile")
     monkeypatch.setattr(board.shell, "run", run)

@@ -14,7 +14,7 @@ from rpiomega.errors import Refused
 from rpiomega.node import api
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.shell import Result
+from rpiomega.node.shell import ShellResult
 from rpiomega.node.steps.usb_disk import ListUsbDisks, MountUsbDisk, UsbDisk, parse_disks
 
 GB = 10**9
@@ -80,7 +80,7 @@ def test_no_disk_is_guessed(disks, kind):
 def list_passport(root, blkid_code, **columns):
     """Run `ListUsbDisks` on a board whose blkid prints nothing."""
     listed = json.dumps({"blockdevices": [passport(**columns)]})
-    results = {"lsblk": Result(0, listed), "blkid": Result(blkid_code, "")}
+    results = {"lsblk": ShellResult(0, listed), "blkid": ShellResult(blkid_code, "")}
     board = Board(str(root))
     board.shell.run = lambda argv, **_: results[argv[0]]
     return ListUsbDisks().on(board).result()
@@ -201,8 +201,8 @@ class Machine:
         elif argv == ["systemctl", "start", "mnt-usb.automount"] and "/mnt/usb" not in self.mounted:
             self.unit["ActiveState"] = "active"
         else:
-            return Result(1, "refused")
-        return Result(0, "")
+            return ShellResult(1, "refused")
+        return ShellResult(0, "")
 
     def access(self, _path="/mnt/usb"):
         """Return why the disk is not there, or ""."""

@@ -12,7 +12,7 @@ from rpiomega.errors import Stopped
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.provision.preflight import refusals
-from rpiomega.provision.salt_builds import Cache
+from rpiomega.provision.salt_builds import SaltBuildCache
 from rpiomega.remote.bulk import Bulk
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Settings
@@ -166,7 +166,7 @@ def bootstrap(cluster, pool, tmp_path, text):
     bulk.on_event = lambda event: steps.append(event.get("step")) if event["event"] == "start" else None
     session = Session(path, dry_run=True, wait=5)
     session.pool = pool(settings)
-    run = Bootstrap(session, cache=Cache(tmp_path / "cache"))
+    run = Bootstrap(session, cache=SaltBuildCache(tmp_path / "cache"))
     assert run.run(bulk)
     return bulk.rows, steps
 

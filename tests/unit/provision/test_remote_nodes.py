@@ -13,7 +13,7 @@ from site_problems import kinds, on_master, on_workstation
 
 from omega.core import schema
 from omega.network import address_ranges, wireguard
-from omega.network.wireguard import Peer
+from omega.network.wireguard import TunnelPeer
 from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.tunnel import ProbeTunnel, RecordPeers, Tunnel, TunnelKey
 from rpiomega.provision import firewall, tunnel
@@ -133,9 +133,9 @@ def sections_of(config):
 
 def test_home_dials_out_and_each_peer_may_use_only_its_own_address():
     site = settings({"a": {**VPS, "address": "172.16.0.1"}, "b": {**VPS, "address": "172.16.0.2"}})
-    peers = {"m": Peer(key("m")), "w": Peer(key("w")), "removed": Peer(key("removed"), "203.0.113.3")}
+    peers = {"m": TunnelPeer(key("m")), "w": TunnelPeer(key("w")), "removed": TunnelPeer(key("removed"), "203.0.113.3")}
     assert wireguard.render(site, peers, "m") == ""
-    peers |= {"a": Peer(key("a"), "203.0.113.1"), "b": Peer(key("b"), "203.0.113.2")}
+    peers |= {"a": TunnelPeer(key("a"), "203.0.113.1"), "b": TunnelPeer(key("b"), "203.0.113.2")}
 
     interface, remote = sections_of(wireguard.render(site, peers, "w"))
     assert (interface["address"], "listenport" in interface) == ("192.168.1.11/32", False)
@@ -157,7 +157,7 @@ def test_a_node_cannot_send_anything_but_a_key(answer):
 @pytest.fixture
 def set_up(tmp_path, monkeypatch):
     """`set_up(answers)` connects the bootstrapped node vps; returns the errors, and node -> its peers' addresses."""
-    path, records, configured, started = site_file(tmp_path, {"vps": VPS}), {"m": Peer(key("m"))}, {}, []
+    path, records, configured, started = site_file(tmp_path, {"vps": VPS}), {"m": TunnelPeer(key("m"))}, {}, []
 
     def connected(pool, site, name, *_):
         machine = SimpleNamespace(mark=SimpleNamespace(node=name))
@@ -184,7 +184,7 @@ def test_a_new_remote_node_becomes_a_peer_of_the_nodes_outside_the_run(set_up):
     done = set_up({})
     address = wireguard.tunnel_address("vps", address_ranges.USUAL.tunnel) + "/32"
     assert done.configured == {"m": {address}, "w": {address}, "vps": {"192.168.1.10/32", "192.168.1.11/32"}}
-    assert (done.errors, done.started, done.records["vps"]) == ({}, ["vps"], Peer(key("vps"), VPS["host"]))
+    assert (done.errors, done.started, done.records["vps"]) == ({}, ["vps"], TunnelPeer(key("vps"), VPS["host"]))
 
 
 def test_a_node_that_claims_the_key_of_another_is_not_recorded(set_up):

@@ -21,7 +21,7 @@ from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import Salt
 from rpiomega.provision import upload
 from rpiomega.provision.bootstrap import Bootstrap
-from rpiomega.provision.salt_builds import Cache
+from rpiomega.provision.salt_builds import SaltBuildCache
 from rpiomega.remote.bulk import Bulk
 from rpiomega.remote.session import Session
 from rpiomega.site import locks
@@ -145,7 +145,7 @@ def test_only_a_locked_version_is_built(bootstrap):
 
 
 def test_a_build_is_returned_until_it_is_damaged(tmp_path):
-    cache = Cache(tmp_path)
+    cache = SaltBuildCache(tmp_path)
     build = cache.put("master", "arm64", CHECKSUM, lambda path: path.write_text("build"))
     assert cache.get("master", "arm64") == build
     build.path.write_text("bui")
@@ -154,5 +154,5 @@ def test_a_build_is_returned_until_it_is_damaged(tmp_path):
 
 def test_a_build_that_arrives_damaged_is_not_stored(tmp_path):
     with pytest.raises(NodeError):
-        Cache(tmp_path).put("master", "arm64", CHECKSUM, lambda path: path.write_text("bui"))
+        SaltBuildCache(tmp_path).put("master", "arm64", CHECKSUM, lambda path: path.write_text("bui"))
     assert not list((tmp_path / "master").iterdir())

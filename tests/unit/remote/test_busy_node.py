@@ -121,7 +121,9 @@ def test_a_call_shows_that_salt_has_not_started_yet(tmp_path, monkeypatch):
         told.append(event)
         events.write_text('{"event": "serving"}\n{"event": "result", "value": 7}\n')
 
-    step = call.Call(call.Request("test.ping", {}, False, False, 0, ""), "id").on(Board(str(tmp_path), tell=tell))
+    step = call.SaltCall(call.SaltRequest("test.ping", {}, False, False, 0, ""), "id").on(
+        Board(str(tmp_path), tell=tell)
+    )
     monkeypatch.setattr(step, "_runs", lambda folder: False)
     assert (step._follow(tmp_path).value, told) == (7, ["waiting"])
 

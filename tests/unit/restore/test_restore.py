@@ -25,7 +25,7 @@ from rpiomega.commands import cli
 from rpiomega.errors import CallError
 from rpiomega.node import backup
 from rpiomega.node.board import Board
-from rpiomega.node.shell import Result
+from rpiomega.node.shell import ShellResult
 
 NAME = "no\nte: {x} \udcff"  # a line break, what YAML reads as a mapping, and a byte that is no text
 
@@ -228,7 +228,7 @@ def test_the_failure_cause_omits_generic_systemd_messages(tmp_path, monkeypatch)
         "Started x.service - Restore.\nno space\nx.service: Failed with result 'signal'.\nx.service: Consumed 2.9s CPU."
     )
     monkeypatch.setattr(board, "has", lambda name: True)
-    monkeypatch.setattr(board.shell, "run", lambda *_, **__: Result(0, text))
+    monkeypatch.setattr(board.shell, "run", lambda *_, **__: ShellResult(0, text))
     assert backup.journal(board, "x") == "x.service: Failed with result 'signal'."
 
 

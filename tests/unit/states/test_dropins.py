@@ -11,7 +11,7 @@ from rpiomega.node import salt_config, salt_onedir, service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
-from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.salt_onedir import AptRepository
 from rpiomega.node.step import Diff
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import CONF, Minion
@@ -171,7 +171,7 @@ def test_units_and_links_of_pip_salt_are_removed_for_the_packages(board):
     os.symlink("/opt/rpiomega/salt/bin/salt-call", link)
     assert f"remove {unit}" in Minion(**MINION).on(board).check().lines
     repository = {"uri": "http://salt", "key_url": "http://salt/key", "fingerprint": "AB"}
-    lines = salt_onedir.Onedir(board, "3008", False, Repository(**repository)).check().lines
+    lines = salt_onedir.Onedir(board, "3008", False, AptRepository(**repository)).check().lines
     assert any(line.startswith("remove the link /usr/local/bin/salt-call") for line in lines)
     put(board, unit, "[Service]\nExecStart=/usr/bin/salt-minion\n")
     assert f"remove {unit}" not in Minion(**MINION).on(board).check().lines, "the owner's"

@@ -11,9 +11,9 @@ from omega.core.constraints import meets
 from omega.services import rebalance
 from omega.services.drain import Drain
 from omega.services.drain_plan import consul_quorum_problem, plan_drain, swarm_quorum_problem
-from omega.services.view import Service, SwarmView
+from omega.services.view import ServiceView, SwarmView
 from omega.swarm import maintenance
-from omega.swarm.api import Node, SwarmError
+from omega.swarm.api import SwarmEntry, SwarmError
 from omega.swarm.nodes import labels
 
 GB = 2**30
@@ -58,8 +58,8 @@ def service(name, *on, order="start-first", template=None, mode=None, ports=(), 
 
 
 def view(nodes, *services):
-    known = {one["ID"]: Node.of(one) for one in nodes}
-    return SwarmView(known, {attrs["ID"]: Service(attrs, tasks, known) for attrs, tasks in services})
+    known = {one["ID"]: SwarmEntry.of(one) for one in nodes}
+    return SwarmView(known, {attrs["ID"]: ServiceView(attrs, tasks, known) for attrs, tasks in services})
 
 
 def constrained(*constraints):
@@ -176,11 +176,11 @@ def test_a_service_with_a_running_replica_is_not_reported_as_down(monkeypatch):
 
 
 def test_a_manager_stays_while_the_quorum_needs_it():
-    nodes = [Node.of(node(name)) for name in "abc"]
+    nodes = [SwarmEntry.of(node(name)) for name in "abc"]
     assert swarm_quorum_problem(nodes, nodes[0], {}) == ""
     refused = swarm_quorum_problem(nodes, nodes[0], {"id-b": "b"})
     assert "rpiomega maintenance b --end" in refused
-    down = [nodes[0], nodes[1], Node.of(node("c", state="down"))]
+    down = [nodes[0], nodes[1], SwarmEntry.of(node("c", state="down"))]
     assert swarm_quorum_problem(down, nodes[0], {})
     assert swarm_quorum_problem(nodes[:1], nodes[0], {}) == "", "the only manager could never be updated"
 
@@ -218,7 +218,7 @@ class Removing:
     """A manager's engine with one service, which is removed after a given number of service listings."""
 
     local = staticmethod(lambda: SimpleNamespace(control=True, leaderless=False))
-    nodes = staticmethod(lambda: [Node.of(node("a")), Node.of(node("b"))])
+    nodes = staticmethod(lambda: [SwarmEntry.of(node("a")), SwarmEntry.of(node("b"))])
     close = staticmethod(lambda: None)
 
     def __init__(self, looks):

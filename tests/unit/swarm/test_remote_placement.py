@@ -11,11 +11,11 @@ from omega.core.constraints import constraints_of, meets
 from omega.core.remote_placement import AT_HOME, LABEL, MEMBER, ON_MEMBERS
 from omega.services.drain_plan import plan_drain
 from omega.swarm import confinement, overlay_mtu
-from omega.swarm.api import Node, SwarmError
+from omega.swarm.api import SwarmEntry, SwarmError
 from omega.swarm.member.run import member_spec
 from omega.swarm.nodes import labels
 from omega.swarm.stack import data_rules
-from omega.swarm.stack.tasks import Convergence, Service
+from omega.swarm.stack.tasks import Convergence, StackService
 from rpiomega.health.doctor.evaluate import evaluate
 from tests.unit.health import test_doctor
 
@@ -96,7 +96,7 @@ def test_a_remote_node_is_no_candidate_for_a_drain():
 
 def deployed(*mounts, on="home", state="running", update="", **changed):
     attrs = {"ID": "s", "Spec": {**spec("s", *mounts), **changed}, "UpdateStatus": {"State": update}}
-    return Service(attrs, [{"NodeID": on, "DesiredState": "running", "Status": {"State": state}}], {})
+    return StackService(attrs, [{"NodeID": on, "DesiredState": "running", "Status": {"State": state}}], {})
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_a_remote_node_stays_drained_until_the_services_are_confined(availabilit
 def test_an_admitted_node_keeps_its_availability_and_passes_it_on(availability, services_confined):
     admitted = {"Availability": availability, "Labels": {LABEL: "true", MEMBER: "true"}}
     assert reconciled(admitted, services_confined) == admitted
-    former = [Node("old", "vps", "worker", availability, "down", labels={LABEL: "true"})]
+    former = [SwarmEntry("old", "vps", "worker", availability, "down", labels={LABEL: "true"})]
     successor = reconciled({"Availability": "drain", "Labels": {}}, services_confined, former)
     assert reconciled(successor, True) == admitted
 
@@ -167,7 +167,7 @@ def test_an_admitted_node_keeps_its_availability_and_passes_it_on(availability, 
 def test_waiting_for_an_unavailable_remote_node_is_a_warning(constraint, remote, status, update, only_warns):
     service_spec = test_stack_state.spec({"Constraints": [constraint]}, ONE)
     engine = test_stack_state.Engine(service_spec, service_spec)
-    engine.nodes = lambda: [Node.of(node("vps"))]
+    engine.nodes = lambda: [SwarmEntry.of(node("vps"))]
     engine.task["Status"] = status
     engine.now["UpdateStatus"] = {"State": update}
     convergence = Convergence(engine, "web", True, remote)

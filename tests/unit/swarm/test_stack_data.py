@@ -9,9 +9,9 @@ from omega.apps import naming
 from omega.core.constraints import constraints_of, meets
 from omega.core.service_data import BIND, VOLUME, Data
 from omega.swarm import data_labels
-from omega.swarm.api import Node, SwarmError
+from omega.swarm.api import SwarmEntry, SwarmError
 from omega.swarm.nodes import labels
-from omega.swarm.record import Membership
+from omega.swarm.record import SwarmMembership
 from omega.swarm.stack import data_guard, data_rules
 
 SITE = {"nodes": {"a": {"roles": ["manager"]}, "b": {}, "c": {}, "vps": {"remote": True}}}
@@ -51,13 +51,13 @@ class Swarm:
         return {name: {"found": self.disks[name]} for name in names}
 
     def snapshot(self):
-        return SimpleNamespace(published={name: Membership(entry["ID"]) for name, entry in self.entries.items()})
+        return SimpleNamespace(published={name: SwarmMembership(entry["ID"]) for name, entry in self.entries.items()})
 
     def raw_nodes(self):
         return list(self.entries.values())
 
     def nodes(self):
-        return [Node.of(entry) for entry in self.raw_nodes()]
+        return [SwarmEntry.of(entry) for entry in self.raw_nodes()]
 
     def services(self):
         return [{"ID": item["Name"], "Spec": item} for item in self.specs]
@@ -235,7 +235,7 @@ def test_a_mistyped_label_is_refused(swarm, label):
 
 def test_labels_of_data_outlast_the_site_files_and_are_unconfirmed_on_a_new_entry():
     site = {"nodes": {"a": {}}, "swarm": {"labels": "replace"}}
-    former = Node.of(node("a", state="down", **{MEDIA.label: "here"}))
-    before = labels.of(Node.of(node("a", own="x", **{DB.label: "here"})))
+    former = SwarmEntry.of(node("a", state="down", **{MEDIA.label: "here"}))
+    before = labels.of(SwarmEntry.of(node("a", own="x", **{DB.label: "here"})))
     expected = {DB.label: "here", MEDIA.label: "missing", labels.MEMBER: "true", labels.REMOTE: "false"}
     assert labels.from_site(site, "a", [former])(before)["Labels"] == expected

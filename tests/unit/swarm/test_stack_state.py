@@ -7,9 +7,9 @@ import pytest
 
 from omega.core.dockerd import STACK_NAME
 from omega.swarm import maintenance
-from omega.swarm.api import Node, SwarmError
+from omega.swarm.api import SwarmEntry, SwarmError
 from omega.swarm.stack import diff, routing, tasks
-from omega.swarm.stack.command import Command
+from omega.swarm.stack.command import StackCommand
 from omega.swarm.stack.run import StackDeployment
 from omega.swarm.stack.tasks import Convergence
 
@@ -98,7 +98,7 @@ class Engine:
         return [NODE]
 
     def nodes(self):
-        return [Node.of(NODE)]
+        return [SwarmEntry.of(NODE)]
 
 
 def test_a_task_goes_on_where_only_the_placement_has_changed():
@@ -154,7 +154,9 @@ def test_a_service_that_waits_for_a_node_in_maintenance_is_reported_and_not_depl
     [(8080, "8080"), (30000, "30000"), (True, "true"), (123456, "[hidden]"), ("s3cret", "[hidden]")],
 )
 def test_a_port_in_env_is_in_the_message_about_it_and_a_password_is_not(value, shown):
-    said = Command("web", env={"X": value}).redact(f"port {str(value).lower()}/tcp is published by service old_web")
+    said = StackCommand("web", env={"X": value}).redact(
+        f"port {str(value).lower()}/tcp is published by service old_web"
+    )
     assert said == f"port {shown}/tcp is published by service old_web"
 
 

@@ -11,26 +11,26 @@ import pytest
 
 from omega.consul.client import KeyValueEntry
 from omega.swarm import check, clock, recover
-from omega.swarm.api import LocalNode, Node
+from omega.swarm.api import LocalNode, SwarmEntry
 from omega.swarm.member import join
 from omega.swarm.member import plan as member_plan
 from omega.swarm.member.facts import MemberFacts, MemberSpec
 from omega.swarm.nodes import labels, plan
 from omega.swarm.nodes import run as nodes_run
-from omega.swarm.record import NODES, Membership, StoreSnapshot, SwarmRecord, snapshot_of
+from omega.swarm.record import NODES, StoreSnapshot, SwarmMembership, SwarmRecord, snapshot_of
 from rpiomega.node.steps import cluster
 
 ADDRESSES = {"boss": "192.0.2.1", "db": "192.0.2.2", "evil": "192.0.2.3"}
 SITE = {"nodes": {name: {"address": address, "roles": ["worker"]} for name, address in ADDRESSES.items()}}
 VOUCHED = {labels.MEMBER: "true", labels.REMOTE: "false"}
 DATA = {"rpiomega.volume.db": "here", "disk": "ssd", **VOUCHED}
-DB = Node("id-db", "db", "worker", "active", "ready", ADDRESSES["db"], labels=DATA)
-EVIL = Node("id-evil", "evil", "worker", "active", "ready", ADDRESSES["evil"], labels=VOUCHED)
+DB = SwarmEntry("id-db", "db", "worker", "active", "ready", ADDRESSES["db"], labels=DATA)
+EVIL = SwarmEntry("id-evil", "evil", "worker", "active", "ready", ADDRESSES["evil"], labels=VOUCHED)
 THIEF = replace(EVIL, hostname="db")
 
 
 def membership(name, **changed):
-    return replace(Membership(f"id-{name}", "C1", ADDRESSES[name], "worker"), **changed)
+    return replace(SwarmMembership(f"id-{name}", "C1", ADDRESSES[name], "worker"), **changed)
 
 
 def reconciled(*nodes, site=SITE, alive=ADDRESSES, **published):
@@ -57,7 +57,7 @@ def reconciled(*nodes, site=SITE, alive=ADDRESSES, **published):
     "published",
     [
         {},
-        {"evil": Membership()},
+        {"evil": SwarmMembership()},
         {"evil": membership("evil", node_id="", previous=("id-evil",))},
         {"evil": membership("evil", node_id="id-db")},
         {"evil": membership("evil", previous=("id-db",))},
@@ -120,7 +120,7 @@ def test_a_hostname_that_no_node_has_drains_nothing():
 
 def test_a_worker_inherits_nothing_from_an_entry_that_its_node_does_not_claim():
     old = replace(DB, state="down")
-    after = reconciled(old, EVIL, db=Membership(), evil=membership("evil", previous=("id-db",)))
+    after = reconciled(old, EVIL, db=SwarmMembership(), evil=membership("evil", previous=("id-db",)))
     assert (after["id-evil"], DATA.items() <= after["id-db"].labels.items()) == (EVIL, True)
 
 
@@ -140,7 +140,7 @@ def test_a_new_board_is_not_drained_and_inherits_from_its_old_entry(evil):
 
 
 def test_a_worker_cannot_have_a_node_drained_by_claiming_its_unpublished_entry():
-    after = reconciled(DB, db=Membership(), evil=membership("evil", node_id="id-db"))
+    after = reconciled(DB, db=SwarmMembership(), evil=membership("evil", node_id="id-db"))
     assert after["id-db"].availability == "active"
 
 
@@ -162,7 +162,7 @@ def test_a_node_joins_through_the_sites_managers_before_a_node_that_only_claims_
 
 
 def test_only_a_managers_time_proves_that_a_clock_is_behind():
-    future = Membership(at="2036-01-01T00:00:00+00:00")
+    future = SwarmMembership(at="2036-01-01T00:00:00+00:00")
     assert clock.evidence_of_lag(member_facts(boss=future))
     assert not clock.evidence_of_lag(member_facts(evil=future))
 
@@ -186,7 +186,7 @@ def parsed(value):
 def test_text_that_cannot_be_printed_or_returned_counts_as_empty(text):
     value = dict.fromkeys(["node_id", "cluster_id", "address", "role_now", "request", "at"], text)
     entry = parsed({**value, "previous": [text]})
-    assert (entry, entry.at) == (Membership(), "")
+    assert (entry, entry.at) == (SwarmMembership(), "")
 
 
 @pytest.mark.parametrize("address", ["a..b", "192.0.2.1:\u00b2", "192.0.2.1:" + "9" * 30])

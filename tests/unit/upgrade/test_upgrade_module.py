@@ -28,7 +28,7 @@ def run(cluster, monkeypatch, tmp_path):
     function.__wrapped__.__globals__.update(_site=lambda: cluster.site, _client=lambda: None)
     monkeypatch.setattr(layout, "UPGRADE_LOCK", str(tmp_path / "lock"))
     monkeypatch.setattr(layout, "UPGRADE_JOURNAL", str(tmp_path / "journal.json"))
-    monkeypatch.setattr(minions, "Minions", lambda: cluster.minions)
+    monkeypatch.setattr(minions, "UpgradeMinions", lambda: cluster.minions)
     monkeypatch.setenv(job.FOLDER_VARIABLE, str(tmp_path))
     return lambda *arguments, **keywords: schema.decode(UpgradeResult, function(*arguments, **keywords), "result")
 

@@ -68,7 +68,7 @@ def kinds(problems):
 
 
 def members(names, down=""):
-    return [preflight.Member(name, "is down" if name == down else "") for name in names]
+    return [preflight.UpgradeMember(name, "is down" if name == down else "") for name in names]
 
 
 @pytest.mark.parametrize(

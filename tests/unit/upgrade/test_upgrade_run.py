@@ -559,8 +559,8 @@ def test_a_node_that_an_upgrade_has_drained_is_undrained_even_if_the_journal_is_
 def salt_minions(monkeypatch):
     """The real `Minions`, whose `_client` a test replaces."""
     monkeypatch.setattr(minions, "FIND_JOB_INTERVAL", 0)
-    monkeypatch.setattr(minions.Minions, "_connect", lambda self: None)
-    return minions.Minions()
+    monkeypatch.setattr(minions.UpgradeMinions, "_connect", lambda self: None)
+    return minions.UpgradeMinions()
 
 
 def test_an_offline_minion_is_abandoned_long_before_the_timeout(salt_minions, monkeypatch):

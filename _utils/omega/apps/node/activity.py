@@ -22,14 +22,14 @@ _NO_PROGRESS = re.compile(r"(?i)error|fatal|fail|refused|retry|waiting|\b(GET|HE
 
 
 @dataclass(frozen=True)
-class Usage:
+class ContainerUsage:
     """What some processes have used since they started: `cpu` in seconds, `io` in bytes."""
 
     cpu: float = 0.0
     io: int = 0
 
 
-def usage_of(pids: Collection[int]) -> Usage:
+def usage_of(pids: Collection[int]) -> ContainerUsage:
     """
     Return the usage of these processes with their descendants, also those that have ended (proc_pid_stat(5)).
 
@@ -46,7 +46,7 @@ def usage_of(pids: Collection[int]) -> Usage:
     family = [pid for pid in pids if pid in usages]
     for pid in family:
         family.extend(children.pop(pid, []))
-    return Usage(sum(usages[pid] for pid in family), sum(map(_disk_bytes, family)))
+    return ContainerUsage(sum(usages[pid] for pid in family), sum(map(_disk_bytes, family)))
 
 
 def _disk_bytes(pid: int) -> int:
@@ -62,7 +62,7 @@ class Activity:
 
     def __init__(self, wait_policy: float) -> None:
         self._wait_policy = wait_policy
-        self._usage = Usage()
+        self._usage = ContainerUsage()
         self._messages: set[int] = set()
         self._sampled_at = time.monotonic()
         self._sustained_at = self._sampled_at
@@ -73,7 +73,7 @@ class Activity:
         """The seconds between the last sign of work and the last sample."""
         return self._sampled_at - self._active_at
 
-    def add_sample(self, usage: Usage, lines: list[str]) -> None:
+    def add_sample(self, usage: ContainerUsage, lines: list[str]) -> None:
         """Account for the current usage, and for the lines that the app has logged since the last sample."""
         now = time.monotonic()
         elapsed = now - self._sampled_at

@@ -1,7 +1,7 @@
 """
 The disks, shares and devices that an app needs of its node, and their faults.
 
-Each start of an app registers its needs. `omega.apps.node.watcher` keeps checking them, and publishes their faults.
+Each start of an app registers its requirements. `omega.apps.node.watcher` checks them, and publishes their faults.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from omega.core.service_data import MEMORY_FILE_SYSTEMS, NETWORK_FILE_SYSTEMS, b
 DISK = "disk"
 SHARE = "share"
 DEVICE = "device"
-REPLICATION = "rpiomega-replication.service"  # registers its needs like an app, which cannot have this name
+REPLICATION = "rpiomega-replication.service"  # registers its requirements like an app, which cannot have this name
 GUIDE = "see `rpiomega help files when-a-disk-fails`"
 QUICK_TIMEOUT = 3.0  # seconds for a mount to respond, where a wrong verdict stops no app
 VOLUME_FAILURE = "cannot mount a volume"
@@ -66,7 +66,7 @@ class Requirement:
 
 @dataclass(frozen=True)
 class Fault:
-    """What is wrong with a need. `kind`: the need's; `state`: a constant of `omega.core.mount_health`."""
+    """What is wrong with a requirement. `kind`: the requirement's; `state`: a constant of `omega.core.mount_health`."""
 
     kind: str
     state: str
@@ -75,7 +75,7 @@ class Fault:
 
     @classmethod
     def of(cls, requirement: Requirement, state: str) -> Fault:
-        """Describe a need in a state."""
+        """Describe a requirement in a state."""
         return cls(requirement.kind, state, _MESSAGES[state].format(requirement), _hint(requirement, state))
 
     @property
@@ -166,8 +166,8 @@ def volume_failure(error: str) -> Failure | None:
 
 
 def register(app: str, requirements: Iterable[Requirement]) -> None:
-    """Replace an app's needs. They are on the card, because no supervisor starts without the disk of its folder."""
-    path = f"{layout.APP_NEEDS}/{app}"
+    """Replace an app's requirements. They are on the card: no supervisor starts without the disk of its folder."""
+    path = f"{layout.APP_REQUIREMENTS}/{app}"
     entries = [asdict(requirement) for requirement in requirements]
     with contextlib.suppress(OSError):  # a full card must not keep the app from starting
         if not entries:
@@ -177,8 +177,8 @@ def register(app: str, requirements: Iterable[Requirement]) -> None:
 
 
 def registered_apps() -> list[str]:
-    """Return the apps that have needs."""
-    return sorted(map(os.path.basename, glob.glob(f"{layout.APP_NEEDS}/*")))
+    """Return the apps that have requirements."""
+    return sorted(map(os.path.basename, glob.glob(f"{layout.APP_REQUIREMENTS}/*")))
 
 
 def set_idle(app: str, is_idle: bool) -> None:
@@ -195,13 +195,13 @@ def _idle_file(app: str) -> str:
 
 
 def current(app: str) -> list[Requirement]:
-    """Return an app's registered needs; none while it is idle."""
+    """Return an app's registered requirements; none while it is idle."""
     return [] if os.path.exists(_idle_file(app)) else registered(app)
 
 
 def registered(app: str) -> list[Requirement]:
-    """Return an app's registered needs, even while it is idle."""
-    return _read(list[Requirement], f"{layout.APP_NEEDS}/{app}") or []
+    """Return an app's registered requirements, even while it is idle."""
+    return _read(list[Requirement], f"{layout.APP_REQUIREMENTS}/{app}") or []
 
 
 def _read(shape: Any, path: str) -> Any:
@@ -215,7 +215,7 @@ def _read(shape: Any, path: str) -> Any:
 
 
 def probe(requirement: Requirement, timeout: float) -> str:
-    """Return the state of a need, as `omega.core.mount_health.probe` does."""
+    """Return the state of a requirement, as `omega.core.mount_health.probe` does."""
     if requirement.kind == DEVICE:
         return "" if os.path.exists(requirement.path) else ABSENT
     state = mount_health.probe(requirement.path, timeout)
@@ -223,7 +223,7 @@ def probe(requirement: Requirement, timeout: float) -> str:
 
 
 def publish(path: str, fault: Fault | None) -> None:
-    """Record what the watcher knows of the need at a path."""
+    """Record what the watcher knows of the requirement at a path."""
     if fault:
         files.write(_fault_file(path), json.dumps(asdict(fault)))
     else:
@@ -235,7 +235,7 @@ def _fault_file(path: str) -> str:
 
 
 def worst_fault(requirements: Iterable[Requirement], timeout: float) -> Fault | None:
-    """Return a fault of these needs, preferably one that `blocks_data`. `timeout`: seconds for a mount to respond."""
+    """Return a requirement's fault, preferably one that `blocks_data`. `timeout`: seconds for a mount to respond."""
     minor = None
     for requirement in requirements:
         fault = _fault(requirement, timeout)

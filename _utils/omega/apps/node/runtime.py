@@ -323,7 +323,7 @@ class App:
                 claims.acquire(version, self.wait)
                 self._up(version, image_ids)
         finally:
-            self._register_needs(version)  # again, because Compose has created the volumes
+            self._register_requirements(version)  # again, because Compose has created the volumes
             self.record_finished(version)
         self.connect_supervisor(version)
         files.remove(self.error_file)
@@ -366,12 +366,12 @@ class App:
         for network in version.external("networks"):
             if not engine("GET", f"/networks/{quote(network)}"):
                 engine("POST", "/networks/create", {"Name": network, "CheckDuplicate": True})
-        self._register_needs(version)
+        self._register_requirements(version)
         os.makedirs(naming.gate_of(self.name), exist_ok=True)
         local_names.write_certificates(self.name)
         files.write(naming.running_file_of(self.name), _compose_file(version), 0o600)
 
-    def _register_needs(self, version: AppVersion) -> None:
+    def _register_requirements(self, version: AppVersion) -> None:
         if naming.is_sealed(self.name):
             return
         found = [*requirements.mounts_of(version), *requirements.devices_of(version)]

@@ -1,8 +1,9 @@
 """
 Keeps checking the `requirements` of this node's apps: stops an app whose disk has failed, and mounts the disk again.
 
-systemd runs this module while any app has needs (salt/apps/needs.sls). A supervisor could not mount anything, and does
-not even start without the disk of its folder. Each need has a thread, so that a share that hangs delays no other.
+systemd runs this module while any app has requirements (salt/apps/requirements.sls). A supervisor could not mount
+anything, and does not even start without the disk of its folder. Each requirement has a thread, so that a share that
+hangs delays no other.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class Watch:
         self._retry_interval = INTERVAL / 2
 
     def run(self) -> None:
-        """Check the need for as long as an app has it."""
+        """Check the requirement for as long as an app has it."""
         last_error = ""
         with open("/proc/self/mounts", "rb") as table:
             while users := users_of(self.path):
@@ -63,7 +64,7 @@ class Watch:
         requirements.publish(self.path, None)
 
     def check(self, users: dict[str, Requirement]) -> None:
-        """Probe the need of {app: its need} once, and take the next steps to recover. Raise Failure or OSError."""
+        """Probe {app: its requirement} once, and take the next steps to recover. Raise Failure or OSError."""
         requirement = max(users.values(), key=lambda requirement: requirement.writable)
         apps = [App(name, log.info, time.sleep) for name in users]
         state = requirements.probe(requirement, mount_health.TIMEOUT)
@@ -187,7 +188,7 @@ class Watch:
 
 
 def users_of(path: str) -> dict[str, Requirement]:
-    """Return {app: its need} of the apps that need the mount or device at a path now."""
+    """Return {app: its requirement} of the apps that need the mount or device at a path now."""
     return {
         app: requirement
         for app in requirements.registered_apps()
@@ -200,7 +201,7 @@ def interrupt(app: App) -> None:
     """Close an app's gate at once, without its lock. The renamed gate records that the app must be restarted."""
     gate = naming.gate_of(app.name)
     if os.path.isdir(gate):
-        with contextlib.suppress(FileNotFoundError):  # the thread of another need was faster
+        with contextlib.suppress(FileNotFoundError):  # the thread of another requirement was faster
             os.rename(gate, f"{gate}{naming.INTERRUPTED}{time.monotonic_ns()}")
 
 
@@ -244,7 +245,7 @@ def _unmount_pool() -> None:
 
 
 def main() -> None:
-    """Run until no app has needs."""
+    """Run until no app has requirements."""
     logging.basicConfig(format="%(message)s", level=logging.INFO)
     threads: dict[str, threading.Thread] = {}
     while apps := requirements.registered_apps():

@@ -19,7 +19,7 @@ MANAGERS = "*"  # the node of a replicated app, which fails over without the mas
 
 @dataclass(frozen=True)
 class Assignment:
-    """An app was on `node` from the Unix time `since` until the next stay."""
+    """An app was on `node` from the Unix time `since` until the next assignment."""
 
     node: str
     since: float = 0.0
@@ -49,12 +49,12 @@ class AppBackup:
 
 def read(path: str) -> list[Assignment]:
     """
-    Return the stays in the file of `record_store.placement_history_path`, oldest first.
+    Return the assignments in the file of `record_store.placement_history_path`, oldest first.
 
     Raise Failure if it is damaged.
     """
     try:
-        return list(schema.decode(list[Assignment], json.loads(files.read(path) or "[]"), "stays"))
+        return list(schema.decode(list[Assignment], json.loads(files.read(path) or "[]"), "assignments"))
     except ValueError:
         hint = "delete it; `rpiomega restore app --from NODE` still finds a former node's backups"
         raise Failure(f"on the master, {path} is damaged", hint) from None

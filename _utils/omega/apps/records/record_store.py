@@ -105,7 +105,7 @@ def path(secrets: str, name: str) -> str:
 
 def placement_history_path(secrets: str, name: str) -> str:
     """Return the path of the list of an app's nodes; see `omega.apps.records.placement_history`."""
-    return os.path.join(secrets, FOLDER, f"{name}.stays")
+    return os.path.join(secrets, FOLDER, f"{name}.placements")
 
 
 def read_all(secrets: str) -> dict[str, str]:

@@ -101,7 +101,7 @@ class UnattendedRun:
 
     def _consider(self, app: str, record: DeploymentRecord) -> Outcome:
         options = UpdateOptions(record.timeout, origin=history.AUTOMATIC)
-        # The sightings need the true digests. `_candidates` leaves out those that the owner has rolled back.
+        # The observations need the true digests. `_candidates` leaves out those that the owner has rolled back.
         facts = find_update(self._cluster, app, record, replace(options, retry=True))
         candidates = self._candidates(facts)
         if facts.unavailable:  # the other images may need the successor of this one
@@ -121,15 +121,17 @@ class UnattendedRun:
         return self._update(facts, options)
 
     def _candidates(self, facts: UpdateFacts) -> list[Candidate]:
-        """Add the registries' answers to the sightings of the app's node, and return those."""
+        """Add the registries' answers to the observations of the app's node, and return those."""
         record = facts.record
         digests = {image: pin.partition("@")[2] for image, pin in facts.pins.items()}
         save = not self._cluster.dry_run
         candidates = []
-        for sighting in self._cluster.call(record.node, update_check.observe, record.app_version, digests, save):
-            pins = {image: f"{image}@{digest}" for image, digest in sighting.digests.items() if image in record.images}
+        for observation in self._cluster.call(record.node, update_check.observe, record.app_version, digests, save):
+            pins = {
+                image: f"{image}@{digest}" for image, digest in observation.digests.items() if image in record.images
+            }
             pins = without_rejected(self._cluster, ResolvedImages(pins, {}), record).pins
-            seconds = max(time.time() - sighting.first_seen, 0) if sighting.first_seen else 0
+            seconds = max(time.time() - observation.first_seen, 0) if observation.first_seen else 0
             candidates.append(Candidate(pins, _new_images(replace(facts, pins=pins)), seconds / policy.DAY))
         return candidates
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 from omega.swarm import check
-from omega.swarm.api import LocalNode, Node
-from omega.swarm.record import Membership, StoreSnapshot, SwarmRecord
+from omega.swarm.api import LocalNode, SwarmEntry
+from omega.swarm.record import StoreSnapshot, SwarmMembership, SwarmRecord
 
 
 @dataclass(frozen=True)
@@ -70,14 +70,14 @@ class MemberFacts:
     holder: str = ""  # name of the node that holds the election lock
     token_cluster: str = ""  # ClusterID of the swarm that the worker token belongs to
     token_outdated: bool = False  # the published worker token differs from the swarm's
-    published: dict[str, Membership] = field(default_factory=dict)  # by name
+    published: dict[str, SwarmMembership] = field(default_factory=dict)  # by name
     unlisted: str = ""  # a NodeID that the managers have marked for this node to discard
     demoted: dict[str, str] = field(default_factory=dict)  # {name: NodeID} of managers that others demoted
     stale: bool = False  # read from one server, because Consul has no leader
     alive: frozenset[str] | None = None  # names of the nodes that are alive in Consul; None if not queried
 
     # Other nodes.
-    nodes: tuple[Node, ...] = ()  # the swarm's node list, if a decision needs it
+    nodes: tuple[SwarmEntry, ...] = ()  # the swarm's node list, if a decision needs it
     listening: tuple[str, ...] = ()  # names of manager candidates that listen on the swarm port
     # {address: why it is unreachable, or ""} of the other managers; None if not probed
     reachability: dict[str, str] | None = None
@@ -121,6 +121,6 @@ class MemberFacts:
         return cast(SwarmRecord, self.record)
 
     @property
-    def own(self) -> Membership:
+    def own(self) -> SwarmMembership:
         """This node's published membership; empty if it has published none."""
-        return self.published.get(self.node) or Membership()
+        return self.published.get(self.node) or SwarmMembership()

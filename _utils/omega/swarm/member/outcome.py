@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from omega.swarm.api import MANAGER, WORKER, LocalNode, Node
+from omega.swarm.api import MANAGER, WORKER, LocalNode, SwarmEntry
 from omega.swarm.member.plan import membership_of
-from omega.swarm.record import READY, Membership, SwarmRecord
+from omega.swarm.record import READY, SwarmMembership, SwarmRecord
 
 if TYPE_CHECKING:
     from omega.swarm.member.facts import MemberFacts, MemberStep
@@ -87,14 +87,18 @@ def released(facts: MemberFacts, step: MemberStep) -> MemberFacts:
 
 def managers_joined(facts: MemberFacts, step: MemberStep) -> MemberFacts:
     """The step's nodes have joined and are managers."""
-    others = {name: Membership(role_now=MANAGER, cluster_id=facts.local.cluster_id) for name in step.names}
+    others = {name: SwarmMembership(role_now=MANAGER, cluster_id=facts.local.cluster_id) for name in step.names}
     return replace(facts, published={**facts.published, **others})
 
 
 def successors_promoted(facts: MemberFacts, step: MemberStep) -> MemberFacts:
     """The step's nodes are reachable managers."""
-    known = {name: replace(facts.published.get(name, Membership()), node_id=f"{NEW} {name}") for name in step.names}
-    nodes = [Node(entry.node_id, name, MANAGER, "active", "ready", reachable=True) for name, entry in known.items()]
+    known = {
+        name: replace(facts.published.get(name, SwarmMembership()), node_id=f"{NEW} {name}") for name in step.names
+    }
+    nodes = [
+        SwarmEntry(entry.node_id, name, MANAGER, "active", "ready", reachable=True) for name, entry in known.items()
+    ]
     others = [node for node in facts.nodes if node.hostname not in known]
     facts = replace(facts, published={**facts.published, **known}, nodes=(*others, *nodes))
     return managers_joined(promoted(facts, step), step)

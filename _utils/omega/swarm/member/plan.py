@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from omega.swarm.api import MANAGER, WORKER, LocalNode, demotion_problem, describe
 from omega.swarm.member import repair_plan
 from omega.swarm.member.facts import MemberFacts, MemberStep
-from omega.swarm.record import INITIALIZING, READY, VACANT, Membership
+from omega.swarm.record import INITIALIZING, READY, VACANT, SwarmMembership
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -162,7 +162,7 @@ def promotion_problems(facts: MemberFacts) -> list[str]:
 
 def missed(facts: MemberFacts, expected: Container[str]) -> list[str]:
     """Return a message for each expected candidate that has not joined and has no run in progress."""
-    entries = {name: facts.published.get(name, Membership()) for name in facts.managers if name in expected}
+    entries = {name: facts.published.get(name, SwarmMembership()) for name in facts.managers if name in expected}
     missing = [name for name, entry in entries.items() if not entry.role_now and not entry.present]
     return [f"{name} is alive in Consul but has not joined: apply the state there" for name in missing]
 
@@ -205,7 +205,7 @@ def _unreached_managers(facts: MemberFacts) -> tuple[str, ...]:
 def _eligible_candidates(facts: MemberFacts) -> tuple[str, ...]:
     """Return the candidates that have published no problem. Their runs may start later than this one."""
     others = [name for name in facts.managers if name != facts.node]
-    return tuple(name for name in others if not facts.published.get(name, Membership()).problem)
+    return tuple(name for name in others if not facts.published.get(name, SwarmMembership()).problem)
 
 
 def _worker(facts: MemberFacts) -> MemberStep:
@@ -233,7 +233,7 @@ def candidates(facts: MemberFacts) -> tuple[str, ...]:
         name
         for name in facts.managers
         if name != facts.node
-        and facts.published.get(name, Membership()).role_now == WORKER
+        and facts.published.get(name, SwarmMembership()).role_now == WORKER
         and facts.published[name].cluster_id == facts.local.cluster_id
     )
 
@@ -353,7 +353,7 @@ def _other_initializer(facts: MemberFacts) -> MemberStep:
 # -- the published membership --------------------------------------------------------------------------------
 
 
-def membership_of(facts: MemberFacts, request: str = "") -> Membership:
+def membership_of(facts: MemberFacts, request: str = "") -> SwarmMembership:
     """
     Return the membership that this node should publish.
 
@@ -366,7 +366,7 @@ def membership_of(facts: MemberFacts, request: str = "") -> Membership:
     previous = tuple(former for former in own.previous if former != node_id)  # after an aborted leave
     if own.node_id and own.node_id != node_id:
         previous = (*previous, own.node_id)[-PREVIOUS:]
-    return Membership(
+    return SwarmMembership(
         node_id=node_id,
         cluster_id=local.cluster_id,
         address=facts.address,

@@ -15,7 +15,7 @@ from omega.swarm.waits import POLL_INTERVAL, StepFailed
 
 if TYPE_CHECKING:
     from omega.swarm.member.run import MemberRun
-    from omega.swarm.record import Store
+    from omega.swarm.record import SwarmStore
 
 LISTEN_TIMEOUT = 10  # seconds until an engine that has just joined listens on all its ports
 
@@ -29,7 +29,7 @@ def set_role(engine: Engine, node_id: str, role: str) -> bool:
 # -- other nodes ---------------------------------------------------------------------------------------------
 
 
-def accept(engine: Engine, store: Store, facts: MemberFacts, name: str) -> bool:
+def accept(engine: Engine, store: SwarmStore, facts: MemberFacts, name: str) -> bool:
     """Promote a candidate and delete the record of an earlier demotion; return whether its role changed."""
     changed = set_role(engine, facts.published[name].node_id, MANAGER)
     if name in facts.demoted:
@@ -37,13 +37,13 @@ def accept(engine: Engine, store: Store, facts: MemberFacts, name: str) -> bool:
     return changed
 
 
-def release(engine: Engine, store: Store, name: str, node_id: str) -> None:
+def release(engine: Engine, store: SwarmStore, name: str, node_id: str) -> None:
     """Demote a manager that has requested it, and record the demotion in Consul for that node."""
     set_role(engine, node_id, WORKER)
     store.write_demoted(name, node_id)
 
 
-def promote_waiting(engine: Engine, store: Store, spec: MemberSpec) -> tuple[list[str], list[str]]:
+def promote_waiting(engine: Engine, store: SwarmStore, spec: MemberSpec) -> tuple[list[str], list[str]]:
     """
     Promote every candidate that is ready, and demote a manager that has requested it in order to rejoin.
 

@@ -16,7 +16,7 @@ from omega.swarm.nodes.labels import DRAIN, KEEP
 from omega.swarm.waits import StepFailed
 
 if TYPE_CHECKING:
-    from omega.swarm.record import Store
+    from omega.swarm.record import SwarmStore
 
 JOINED_EVENT = "rpiomega/swarm/joined"
 
@@ -102,7 +102,7 @@ class MemberRun:
     """One run on one node, which omega.swarm.member.loop executes."""
 
     engine: Engine
-    store: Store
+    store: SwarmStore
     spec: MemberSpec
     timeouts: Timeouts = field(default_factory=Timeouts)
     # Called with this node's name when it is waiting for a manager; best effort.

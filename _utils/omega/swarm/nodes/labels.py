@@ -14,7 +14,7 @@ from omega.core.service_data import MISSING, is_node_label
 from omega.site import nodes as site_nodes
 
 if TYPE_CHECKING:
-    from omega.swarm.api import Node
+    from omega.swarm.api import SwarmEntry
 
 GIVEN = "rpiomega.given"  # names of the labels that came from the site file, separated by spaces
 HELD = "rpiomega.held"  # "<current availability>:<previous availability>" of a node that rpiomega paused or drained
@@ -27,8 +27,8 @@ Spec = dict[str, Any]  # a decoded node spec
 Change = Callable[[Spec], Spec]
 
 
-def of(node: Node) -> Spec:
-    """Return the part of a node's spec that an omega.swarm.api.Node contains."""
+def of(node: SwarmEntry) -> Spec:
+    """Return the part of a node's spec that an omega.swarm.api.SwarmEntry contains."""
     return {"Role": node.role, "Availability": node.availability, "Labels": dict(node.labels)}
 
 
@@ -58,7 +58,7 @@ def release(spec: Spec) -> Spec:
     return {**spec, "Availability": availability, "Labels": {key: own[key] for key in own if key != HELD}}
 
 
-def inherit(former: Sequence[Node]) -> Change:
+def inherit(former: Sequence[SwarmEntry]) -> Change:
     """Return a change that copies the settings of a node's `former` entries; its own settings take precedence."""
 
     def change(spec: Spec) -> Spec:
@@ -81,7 +81,7 @@ def inherit(former: Sequence[Node]) -> Change:
     return change
 
 
-def from_site(site: dict[str, Any], name: str, former: Sequence[Node] = ()) -> Change:
+def from_site(site: dict[str, Any], name: str, former: Sequence[SwarmEntry] = ()) -> Change:
     """Return a change that vouches for a node, and applies the site file's settings on top of the inherited ones."""
     entry = site_nodes.nodes(site).get(name) or {}
     desired = {key: str(value) for key, value in (entry.get("labels") or {}).items()}

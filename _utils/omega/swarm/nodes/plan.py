@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.site import nodes as site_nodes
 from omega.swarm import maintenance, owner
-from omega.swarm.api import MANAGER, WORKER, Node, demotion_problem
+from omega.swarm.api import MANAGER, WORKER, SwarmEntry, demotion_problem
 from omega.swarm.nodes import labels as spec
 from omega.swarm.tokens import Rotation, missing_nodes
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from omega.swarm.maintenance import Maintenance
-    from omega.swarm.record import Membership
+    from omega.swarm.record import SwarmMembership
 
 # Seconds after which an entry without a hostname counts as a failed join; `swarm.member` times out after 120.
 JOIN_EXPIRY = 600
@@ -35,10 +35,10 @@ class NodeListFacts:
 
     site: dict[str, Any]  # the pillar's `rpiomega`
     cluster_id: str  # ClusterID of the local engine's swarm
-    nodes: tuple[Node, ...]  # the swarm's node list
+    nodes: tuple[SwarmEntry, ...]  # the swarm's node list
     now: datetime.datetime | None = None  # local time
     # From Consul.
-    published: dict[str, Membership] = field(default_factory=dict)  # by name
+    published: dict[str, SwarmMembership] = field(default_factory=dict)  # by name
     # {name: address} of the live nodes; queried only if `needs_alive_nodes`
     alive: dict[str, str] = field(default_factory=dict)
     unlisted: dict[str, str] = field(default_factory=dict)  # {name: NodeID} of nodes that are marked to rejoin
@@ -52,7 +52,7 @@ class NodeListFacts:
 class NodeUpdate:
     """An update of one node's spec, with the reason."""
 
-    node: Node
+    node: SwarmEntry
     change: spec.Change
     why: str
 
@@ -61,7 +61,7 @@ class NodeUpdate:
 class NodeRemoval:
     """The removal of an obsolete entry, with the reason."""
 
-    node: Node
+    node: SwarmEntry
     why: str
 
 
@@ -136,34 +136,34 @@ def _membership_changed(facts: NodeListFacts) -> bool:
     return Rotation.of(facts.cluster_id, facts.nodes) != facts.rotation
 
 
-def member(facts: NodeListFacts, name: str) -> Node | None:
+def member(facts: NodeListFacts, name: str) -> SwarmEntry | None:
     """Return the entry whose NodeID the node `name` has published, or None."""
     return next((node for node in facts.nodes if name and _owner(facts, node) == name), None)
 
 
-def label(facts: NodeListFacts, node: Node) -> str:
+def label(facts: NodeListFacts, node: SwarmEntry) -> str:
     """Return an entry's name for messages: the node's name, or else its hostname and NodeID."""
     return _owner(facts, node) or f"{owner.shown(node)} ({node.id})"
 
 
-def _owner(facts: NodeListFacts, node: Node) -> str:
+def _owner(facts: NodeListFacts, node: SwarmEntry) -> str:
     return owner.current(facts.published, node, site_nodes.nodes(facts.site))
 
 
-def _refers(facts: NodeListFacts, name: str, entry: Membership, nodes: Iterable[Node]) -> bool:
+def _refers(facts: NodeListFacts, name: str, entry: SwarmMembership, nodes: Iterable[SwarmEntry]) -> bool:
     """Return whether the Consul key of `name` is needed to identify one of these entries."""
     mine = [node for node in nodes if node.id in (entry.node_id, *entry.previous)]
     return any((_owner(facts, node) or _former_owner(facts, node) or name) == name for node in mine)
 
 
-def _former_owner(facts: NodeListFacts, node: Node) -> str:
+def _former_owner(facts: NodeListFacts, node: SwarmEntry) -> str:
     return owner.former(facts.published, node, site_nodes.nodes(facts.site))
 
 
 # -- one node -----------------------------------------------------------------------------------------------
 
 
-def _evaluate(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
+def _evaluate(facts: NodeListFacts, node: SwarmEntry, result: NodeListPlan) -> None:
     name = _owner(facts, node)
     before = _former_owner(facts, node)
     if _is_impostor(facts, node):
@@ -188,7 +188,7 @@ def _evaluate(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
         _plan_unknown(node, node.hostname in site_nodes.nodes(facts.site), result)
 
 
-def _is_impostor(facts: NodeListFacts, node: Node) -> bool:
+def _is_impostor(facts: NodeListFacts, node: SwarmEntry) -> bool:
     """
     Return whether an entry has the hostname of a site's node, and belongs to another machine.
 
@@ -200,7 +200,7 @@ def _is_impostor(facts: NodeListFacts, node: Node) -> bool:
     return bool(owner.claimants(facts.published, node) or (node.state != "down" and member(facts, victim)))
 
 
-def _plan_impostor(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
+def _plan_impostor(facts: NodeListFacts, node: SwarmEntry, name: str, result: NodeListPlan) -> None:
     """Drain an entry that meets another node's constraints on node.hostname, and would get its tasks and secrets."""
     line = f"{name or 'an unknown machine'} ({node.id}, {node.address or 'no address'}) is drained"
     hint = f"to remove it: {_removal_hint(node)}"
@@ -210,11 +210,11 @@ def _plan_impostor(facts: NodeListFacts, node: Node, name: str, result: NodeList
     _update(node, spec.hold(spec.DRAIN), f"it has the hostname of {node.hostname}", result)
 
 
-def _publishers(facts: NodeListFacts, node: Node) -> list[str]:
+def _publishers(facts: NodeListFacts, node: SwarmEntry) -> list[str]:
     return [name for name, entry in facts.published.items() if entry.node_id == node.id]
 
 
-def _seen_in_consul(facts: NodeListFacts, node: Node) -> bool:
+def _seen_in_consul(facts: NodeListFacts, node: SwarmEntry) -> bool:
     """
     Return whether Consul lists the site's node with this hostname at this entry's address.
 
@@ -224,7 +224,7 @@ def _seen_in_consul(facts: NodeListFacts, node: Node) -> bool:
     return node.ready and facts.alive.get(node.hostname) == node.address != ""
 
 
-def _plan_known(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
+def _plan_known(facts: NodeListFacts, node: SwarmEntry, name: str, result: NodeListPlan) -> None:
     former = _former_entries(facts, node, name)
     change = spec.from_site(facts.site, name, former)
     if name in site_nodes.remote(facts.site):
@@ -257,23 +257,23 @@ def _plan_maintenance(facts: NodeListFacts, result: NodeListPlan) -> None:
             result.findings.append(f"{name} is {record.text()}")
 
 
-def _former_entries(facts: NodeListFacts, node: Node, name: str) -> list[Node]:
+def _former_entries(facts: NodeListFacts, node: SwarmEntry, name: str) -> list[SwarmEntry]:
     """Return the former entries of the node `name`, whose current entry is `node`."""
     return [old for old in facts.nodes if node.ready and old.state == "down" and _former_owner(facts, old) == name]
 
 
-def _update(node: Node, change: spec.Change, why: str, result: NodeListPlan) -> None:
+def _update(node: SwarmEntry, change: spec.Change, why: str, result: NodeListPlan) -> None:
     if change(spec.of(node)) != spec.of(node):
         result.updates.append(NodeUpdate(node, change, why))
 
 
-def _plan_surplus(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
+def _plan_surplus(facts: NodeListFacts, node: SwarmEntry, name: str, result: NodeListPlan) -> None:
     line = f"{name} is not in the site file any more: `rpiomega remove {name}` takes it out of the cluster"
     result.warn(f"{line}; until then it is drained" if node.ready else f"{line}; it is down")
     _update(node, spec.hold(spec.DRAIN), "not in the site file any more", result)
 
 
-def _plan_unknown(node: Node, in_site: bool, result: NodeListPlan) -> None:
+def _plan_unknown(node: SwarmEntry, in_site: bool, result: NodeListPlan) -> None:
     line = f"{owner.shown(node)} ({node.id}, {node.address or 'no address'}, {node.state}) is in the swarm, but "
     if in_site:
         line += f"the site's {node.hostname} has not published this NodeID: it gets no new tasks until it does"
@@ -285,7 +285,7 @@ def _plan_unknown(node: Node, in_site: bool, result: NodeListPlan) -> None:
     _update(node, spec.hold(spec.PAUSE), "unknown to the site", result)
 
 
-def _removal_hint(node: Node) -> str:
+def _removal_hint(node: SwarmEntry) -> str:
     # The engine neither removes a manager nor lets it leave.
     demoted = f"docker node demote {node.id} && " if node.role == MANAGER else ""
     if node.state == "down":
@@ -296,7 +296,7 @@ def _removal_hint(node: Node) -> str:
     )
 
 
-def _plan_unfinished_join(facts: NodeListFacts, node: Node, result: NodeListPlan) -> None:
+def _plan_unfinished_join(facts: NodeListFacts, node: SwarmEntry, result: NodeListPlan) -> None:
     """
     Plan the removal of an entry without a hostname once its join must have failed.
 
@@ -334,7 +334,7 @@ def _plan_rejoins(facts: NodeListFacts, result: NodeListPlan) -> None:
     result.unmark = [name for name in facts.unlisted if name not in marked]
 
 
-def _plan_former(facts: NodeListFacts, node: Node, name: str, result: NodeListPlan) -> None:
+def _plan_former(facts: NodeListFacts, node: SwarmEntry, name: str, result: NodeListPlan) -> None:
     entry = facts.published[name]
     replacement = member(facts, name)
     if node.state != "down":

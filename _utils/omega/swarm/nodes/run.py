@@ -22,7 +22,7 @@ from omega.swarm.member import run as member_run
 from omega.swarm.member.roles import promote_waiting
 from omega.swarm.nodes import labels, plan
 from omega.swarm.owner import shown
-from omega.swarm.record import NODES, UNLISTED, Store
+from omega.swarm.record import NODES, UNLISTED, SwarmStore
 from omega.swarm.waits import POLL_INTERVAL
 
 CONVERGE_TIMEOUT = 60.0  # seconds after which a run fails if another manager keeps reverting its changes
@@ -42,7 +42,7 @@ class Reconciler(ManagerRun):
     def __init__(
         self,
         engine: Engine,
-        store: Store,
+        store: SwarmStore,
         site: dict[str, Any],
         gather: float = 20,
         timeout: float = TIMEOUT,

@@ -22,7 +22,7 @@ RESOLVE = ("always", "changed", "never")
 _PLAIN = re.compile(r"(?is).{0,3}|true|false|\d{4,5}")
 
 
-class Command:
+class StackCommand:
     """
     `docker stack deploy` of one stack.
 

@@ -18,11 +18,11 @@ from omega.core.service_data import BIND, HERE, Data
 from omega.docker.local_data import DATA
 from omega.site import nodes as site_nodes
 from omega.swarm import data_labels, maintenance, owner
-from omega.swarm.api import Engine, Node, SwarmError
+from omega.swarm.api import Engine, SwarmEntry, SwarmError
 from omega.swarm.data_labels import Peers
-from omega.swarm.record import Store
+from omega.swarm.record import SwarmStore
 from omega.swarm.stack import data_rules
-from omega.swarm.stack.data_rules import Claim, Spec
+from omega.swarm.stack.data_rules import DataClaim, Spec
 
 JOIN_TIMEOUT = 120.0  # seconds for a node to join the swarm; all nodes apply their states concurrently
 MOVE_HINT = "to move the data or to start empty, see `rpiomega help stacks move-a-service-with-its-data`"
@@ -36,13 +36,13 @@ class DataGuard:
     :param site: the pillar's `rpiomega`
     """
 
-    def __init__(self, engine: Engine, store: Store, peers: Peers, site: dict[str, Any]) -> None:
+    def __init__(self, engine: Engine, store: SwarmStore, peers: Peers, site: dict[str, Any]) -> None:
         self.engine = engine
         self.store = store
         self.peers = peers
         self.site = site
         self.warnings: list[str] = []
-        self._claims: list[Claim] = []
+        self._claims: list[DataClaim] = []
         self._labels: dict[str, str] = {}  # {label to set: NodeID}
 
     def check(self, specs: Sequence[Spec]) -> None:
@@ -82,7 +82,7 @@ class DataGuard:
         for label, node_id in self._labels.items():
             data_labels.set_labels(self.engine, node_id, [label], HERE)
 
-    def _needs_label(self, claim: Claim) -> bool:
+    def _needs_label(self, claim: DataClaim) -> bool:
         """Return whether the named node must get the data's label. Raise SwarmError if it must not run the service."""
         data = claim.data
         holders = self._holders(data)
@@ -107,7 +107,7 @@ class DataGuard:
             raise SwarmError("refused", f"{claim.node} does not have {data} of service {claim.service}", hint)
         return True
 
-    def _check_not_elsewhere(self, claim: Claim) -> None:
+    def _check_not_elsewhere(self, claim: DataClaim) -> None:
         """Raise SwarmError if the data is on another node than the named one."""
         data = claim.data
         is_required = self._is_required(data)
@@ -138,7 +138,7 @@ class DataGuard:
                 return name
         return "NODE"
 
-    def _is_at_home(self, claim: Claim) -> bool:
+    def _is_at_home(self, claim: DataClaim) -> bool:
         """Return whether the claim gets a label. A cloud instance loses its data by design, so remote nodes do not."""
         return claim.node not in site_nodes.remote(self.site)
 
@@ -180,8 +180,8 @@ class DataGuard:
             raise SwarmError("refused", f"{name} does not respond to {data_labels.FIND}, and may have {data}", hint)
         return found
 
-    def _wait_for_member(self, name: str) -> Node:
-        def vouched_entry() -> Node | None:
+    def _wait_for_member(self, name: str) -> SwarmEntry:
+        def vouched_entry() -> SwarmEntry | None:
             node = data_labels.members(self.engine, self.store).get(name)
             return node if node and remote_placement.MEMBER in node.labels else None
 
@@ -198,7 +198,9 @@ class AppGuard(DataGuard):
     :param node: the node in the app's record
     """
 
-    def __init__(self, engine: Engine, store: Store, peers: Peers, site: dict[str, Any], app: str, node: str) -> None:
+    def __init__(
+        self, engine: Engine, store: SwarmStore, peers: Peers, site: dict[str, Any], app: str, node: str
+    ) -> None:
         super().__init__(engine, store, peers, site)
         self._app = app
         self._node = node

@@ -22,7 +22,7 @@ Spec = dict[str, Any]  # a ServiceSpec of the Engine API
 
 
 @dataclass(frozen=True)
-class Claim:
+class DataClaim:
     """
     A service's need for a volume or directory on the node that it names.
 
@@ -35,7 +35,7 @@ class Claim:
     is_external: bool = False
 
 
-def claims(specs: Sequence[Spec], nodes: Collection[str], suggest: Callable[[Spec], str]) -> list[Claim]:
+def claims(specs: Sequence[Spec], nodes: Collection[str], suggest: Callable[[Spec], str]) -> list[DataClaim]:
     """
     Return the claims of a stack's services. A global service has none: each of its tasks has its own data.
 
@@ -55,7 +55,7 @@ def claims(specs: Sequence[Spec], nodes: Collection[str], suggest: Callable[[Spe
             continue
         if node := _named_node(spec, nodes):
             external = service_data.owner_labels(spec).get(record_store.EXTERNAL, "").split(",")
-            result += [Claim(spec["Name"], mount, node, mount.source in external) for mount in mounts]
+            result += [DataClaim(spec["Name"], mount, node, mount.source in external) for mount in mounts]
         else:
             problems.append(
                 f"service {spec['Name']} has local data ({', '.join(map(str, mounts))}) and must name one node of the "
@@ -74,7 +74,7 @@ def _named_node(spec: Spec, nodes: Collection[str]) -> str:
     return next((name for name in nodes if hostnames == {name.casefold()}), "")
 
 
-def _check_shared_data(stack_claims: Sequence[Claim]) -> None:
+def _check_shared_data(stack_claims: Sequence[DataClaim]) -> None:
     for first, second in itertools.combinations(stack_claims, 2):
         if first.node != second.node and first.data.overlaps(second.data):
             cause = f"{first.service} on {first.node} and {second.service} on {second.node} cannot share {first.data}"

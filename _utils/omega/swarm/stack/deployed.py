@@ -27,11 +27,11 @@ from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.data_labels import Peers
-from omega.swarm.record import PREFIX, Store
+from omega.swarm.record import PREFIX, SwarmStore
 from omega.swarm.stack import built
 from omega.swarm.stack.data_guard import AppGuard
 from omega.swarm.stack.run import StackDeployment, StackOperation, StackRemoval
-from omega.swarm.stack.tasks import Convergence, CrashLoop, Service
+from omega.swarm.stack.tasks import Convergence, CrashLoop, StackService
 from omega.swarm.waits import RETRY_TIMEOUT, retried
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ LOG_LINE_LENGTH = 500
 LOG_TIMEOUT = 15  # seconds; the logs of a task on a dead node never arrive
 
 
-def names(store: Store) -> list[str]:
+def names(store: SwarmStore) -> list[str]:
     """Return the stacks that have been deployed. Unlike a scheduled job's pillar, Consul is always up to date."""
     return [entry.key[len(COMMITS) :] for entry in store.client.list(COMMITS) if entry.document().get("present")]
 
@@ -58,7 +58,7 @@ def parse(name: str, text: str) -> DeploymentRecord:
         raise SwarmError("refused", f"stack {name}: its record is damaged", "run `rpiomega deploy` again") from None
 
 
-def _is_outdated(store: Store, name: str, record: DeploymentRecord) -> bool:
+def _is_outdated(store: SwarmStore, name: str, record: DeploymentRecord) -> bool:
     # Consul may be electing a leader during an apply. In a tuple, because `until` takes None for "not yet".
     (entry,) = until(lambda: (store.client.get(COMMITS + name),), RETRY_TIMEOUT, failure=lambda late: late.error)
     return entry is not None and entry.document().get("time", 0) > record.created
@@ -75,7 +75,7 @@ class RecordDeployment(StackDeployment):
     def __init__(
         self,
         engine: Engine,
-        store: Store,
+        store: SwarmStore,
         name: str,
         record: DeploymentRecord,
         peers: Peers,
@@ -103,7 +103,7 @@ class RecordDeployment(StackDeployment):
             self._guard = AppGuard(engine, store, peers, site, name, record.node)
         self.record = record
         self.modified = False
-        self.failing: list[Service] = []
+        self.failing: list[StackService] = []
 
     def _skip_reason(self) -> str:
         if _is_outdated(self.store, self.name, self.record):
@@ -185,7 +185,7 @@ class Transaction(StackOperation):
     def __init__(
         self,
         engine: Engine,
-        store: Store,
+        store: SwarmStore,
         name: str,
         timeout: float,
         site: dict[str, Any],

@@ -22,9 +22,9 @@ from omega.site import nodes as site_nodes
 from omega.swarm import confinement, maintenance, network_mtu, overlay_mtu
 from omega.swarm.api import Change, Engine, SwarmError, describe
 from omega.swarm.data_labels import Peers
-from omega.swarm.record import PREFIX, Store
+from omega.swarm.record import PREFIX, SwarmStore
 from omega.swarm.stack import check, data_rules, diff, files, route_networks, routing
-from omega.swarm.stack.command import Command
+from omega.swarm.stack.command import StackCommand
 from omega.swarm.stack.data_guard import DataGuard
 from omega.swarm.stack.tasks import Convergence, restart_stopped
 from omega.swarm.waits import reconnecting, retried
@@ -90,7 +90,7 @@ class StackOperation:
     """
 
     def __init__(
-        self, engine: Engine, store: Store, name: str, timeout: float = 300, site: dict[str, Any] | None = None
+        self, engine: Engine, store: SwarmStore, name: str, timeout: float = 300, site: dict[str, Any] | None = None
     ) -> None:
         files.check_name(name)
         self.engine = engine
@@ -152,7 +152,7 @@ class StackDeployment(StackOperation):
     def __init__(
         self,
         engine: Engine,
-        store: Store,
+        store: SwarmStore,
         name: str,
         compose: files.Compose,
         fetch: Callable[[str, str], str],
@@ -165,7 +165,7 @@ class StackDeployment(StackOperation):
         self.compose = compose
         self.fetch = fetch
         self.wait = options.pop("wait", True)
-        self._command = Command(name, **options)
+        self._command = StackCommand(name, **options)
         self._guard = DataGuard(engine, store, peers, self._site)
         self._mutations: list[Mutation] = []
         self._deployed_specs: dict[str | None, dict[str, Any]] = {}

@@ -17,7 +17,7 @@ from omega.core import constraints, dockerd, remote_placement, rfc3339, service_
 from omega.core.dockerd import STACK_NAME
 from omega.core.timer import Timer
 from omega.swarm import maintenance
-from omega.swarm.api import Engine, Node, SwarmError
+from omega.swarm.api import Engine, SwarmEntry, SwarmError
 from omega.swarm.stack import hints
 
 SCHEDULING_GRACE = 10  # seconds in which a global service without tasks may still get some
@@ -55,7 +55,7 @@ class Convergence:
         self._first_seen: dict[str, float] = {}  # {task ID: when it was first seen running}
         self.warnings: list[str] = []
         self.idle: list[str] = []
-        self.pending: list[Service] = []
+        self.pending: list[StackService] = []
         self.pulling = False
 
     def unfinished(self) -> list[str]:
@@ -71,7 +71,7 @@ class Convergence:
         self.pulling = any(service.pulling for service in services)
         return [message for service in services for message in self._check(service)]
 
-    def _check(self, service: Service) -> Iterator[str]:
+    def _check(self, service: StackService) -> Iterator[str]:
         state = service.update
         node = service.awaited_node()
         if node:
@@ -112,10 +112,10 @@ class Convergence:
         elif service.ended():
             self.idle.append(f"{service.name} (ended with exit code 0)")
 
-    def _replicated(self, service: Service) -> tuple[int, int, bool]:
+    def _replicated(self, service: StackService) -> tuple[int, int, bool]:
         return self._count(service.slots().values(), service), service.replicas, False
 
-    def _global(self, service: Service) -> tuple[int, int, bool]:
+    def _global(self, service: StackService) -> tuple[int, int, bool]:
         slots = service.slots()
         desired = [tasks for node, tasks in slots.items() if service.should_run_on(node, tasks)]
         has_tasks = any(service.current(task) for tasks in slots.values() for task in tasks)
@@ -127,7 +127,7 @@ class Convergence:
             )
         return self._count(desired, service), len(desired), starting
 
-    def _replicated_job(self, service: Service) -> tuple[int, int, bool]:
+    def _replicated_job(self, service: StackService) -> tuple[int, int, bool]:
         total = service.detail.get("TotalCompletions") or 1
         slots = service.slots()
         unhealthy = [tasks for tasks in slots.values() if not self._is_healthy(tasks, service)]
@@ -135,14 +135,14 @@ class Convergence:
         healthy = min(total, service.completed + len(slots) - len(unhealthy))
         return (healthy, total, False) if unhealthy or not healthy else (total, total, False)
 
-    def _global_job(self, service: Service) -> tuple[int, int, bool]:
+    def _global_job(self, service: StackService) -> tuple[int, int, bool]:
         slots = [tasks for node, tasks in service.slots().items() if service.node_ready(node)]
         return self._count(slots, service), len(slots), not slots and service.age() < SCHEDULING_GRACE
 
-    def _count(self, slots: Iterable[list[dict[str, Any]]], service: Service) -> int:
+    def _count(self, slots: Iterable[list[dict[str, Any]]], service: StackService) -> int:
         return len([tasks for tasks in slots if self._is_healthy(tasks, service)])
 
-    def _is_healthy(self, tasks: list[dict[str, Any]], service: Service) -> bool:
+    def _is_healthy(self, tasks: list[dict[str, Any]], service: StackService) -> bool:
         """Return whether a slot has a stable running task, or its last task completed as expected."""
         live = [task for task in tasks if service.current(task) and task["DesiredState"] in ("running", "complete")]
         if any(self._is_stable(task, tasks, service) for task in live if task["Status"]["State"] == "running"):
@@ -150,7 +150,7 @@ class Convergence:
         last = max(tasks, key=_created)
         return service.current(last) and last["Status"]["State"] == "complete" and service.ends(tasks)
 
-    def _is_stable(self, task: dict[str, Any], tasks: list[dict[str, Any]], service: Service) -> bool:
+    def _is_stable(self, task: dict[str, Any], tasks: list[dict[str, Any]], service: StackService) -> bool:
         """
         Return whether a running task has outlived its failed predecessors, by a factor of two because start times vary.
         """
@@ -176,7 +176,7 @@ class CrashLoop:
         self._seen: set[str] = set()  # task IDs; the engine keeps only the last few tasks
         self._failures = 0
 
-    def detect(self, pending: list[Service]) -> bool:
+    def detect(self, pending: list[StackService]) -> bool:
         """Return whether the services that have not converged keep failing. Call this after each check."""
         failed = [
             {task["ID"] for task in service.tasks if service.current(task) and service.failed(task)}
@@ -230,20 +230,20 @@ def _forced(spec: dict[str, Any], count: int) -> dict[str, Any]:
     return {**spec, "TaskTemplate": {**spec["TaskTemplate"], "ForceUpdate": count}}
 
 
-def _services(engine: Engine, stack: str) -> list[Service]:
+def _services(engine: Engine, stack: str) -> list[StackService]:
     label = {"label": f"{STACK_NAME}={stack}"}
     nodes = {node.id: node for node in engine.nodes()}
     tasks = engine.listed("tasks", label)
     return [
-        Service(attrs, [task for task in tasks if task["ServiceID"] == attrs["ID"]], nodes)
+        StackService(attrs, [task for task in tasks if task["ServiceID"] == attrs["ID"]], nodes)
         for attrs in engine.listed("services", label, status=True)
     ]
 
 
-class Service:
+class StackService:
     """A service and its tasks, as returned by the Engine API. `nodes` is {NodeID: Node} for the whole swarm."""
 
-    def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, Node]) -> None:
+    def __init__(self, attrs: dict[str, Any], tasks: list[dict[str, Any]], nodes: dict[str, SwarmEntry]) -> None:
         spec = attrs["Spec"]
         update = attrs.get("UpdateStatus") or {}
         self.id = attrs["ID"]

@@ -14,14 +14,14 @@ from omega.apps.version import Forward, WebPort
 from omega.plans.cluster import Cluster
 from rpiomega.apps import names
 from rpiomega.apps.compose import Project
-from rpiomega.apps.names import INGRESS_PORTS, NONE, Candidate, NamePlan
+from rpiomega.apps.names import INGRESS_PORTS, NONE, NameCandidate, NamePlan
 from rpiomega.errors import Refused
 
 
 @dataclass(frozen=True)
 class _Choice:
     found: WebPort
-    candidate: Candidate
+    candidate: NameCandidate
 
     @property
     def number(self) -> int:

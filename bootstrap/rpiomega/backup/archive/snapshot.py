@@ -25,7 +25,7 @@ OTHER_BACKUP = "choose an older backup with `rpiomega restore cluster --at`, or 
 
 
 @dataclass(frozen=True)
-class Snapshot:
+class MasterSnapshot:
     """A snapshot in a node's repository. `time`: seconds since 1970; `paths`: the paths that were backed up."""
 
     node: str
@@ -37,7 +37,7 @@ class Snapshot:
         return f"snapshot {self.id[:8]} of {self.node}"
 
 
-def find(repositories: Repositories, master: str, at: float) -> Snapshot:
+def find(repositories: Repositories, master: str, at: float) -> MasterSnapshot:
     """Return the newest snapshot of a master's files.
 
     Any node can write a group `salt` to its own repository, with any date, so no other repository is searched.
@@ -56,10 +56,10 @@ def find(repositories: Repositories, master: str, at: float) -> Snapshot:
     if not entries:
         cause = f"found no backup of the master {master}{' from that time or earlier' if at else ''}"
         raise Refused("no_snapshot", cause, "choose another --at, or name the cluster's site file with --site")
-    return Snapshot(master, entries[-1]["id"], seconds(entries[-1]["time"]), entries[-1]["paths"])
+    return MasterSnapshot(master, entries[-1]["id"], seconds(entries[-1]["time"]), entries[-1]["paths"])
 
 
-def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
+def read(repositories: Repositories, snapshot: MasterSnapshot) -> MasterArchive:
     """Return the archive in a snapshot, after checking that it belongs to the kit's cluster. restic verifies the data.
 
     :raises Refused: ``other_cluster``, ``damaged``, or as `content.create`
@@ -85,7 +85,7 @@ def read(repositories: Repositories, snapshot: Snapshot) -> MasterArchive:
     return archive
 
 
-def read_file(repositories: Repositories, snapshot: Snapshot, path: str) -> bytes:
+def read_file(repositories: Repositories, snapshot: MasterSnapshot, path: str) -> bytes:
     """Return the content of a file in a snapshot; empty if the snapshot does not contain it."""
     entries = repositories.list_files(snapshot.node, snapshot.id, path)
     if [entry["type"] for entry in entries] != ["file"]:
@@ -93,7 +93,7 @@ def read_file(repositories: Repositories, snapshot: Snapshot, path: str) -> byte
     return repositories.dump(snapshot.node, snapshot.id, path)
 
 
-def _read_folder(repositories: Repositories, snapshot: Snapshot, folder: str) -> list[MasterFile]:
+def _read_folder(repositories: Repositories, snapshot: MasterSnapshot, folder: str) -> list[MasterFile]:
     return content.read_tar(repositories.dump_folder(snapshot.node, snapshot.id, folder), str(snapshot))
 
 

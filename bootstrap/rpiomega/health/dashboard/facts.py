@@ -19,7 +19,7 @@ from omega.core import schema
 from omega.core.errors import Failure
 from rpiomega.errors import NodeError, Refused
 from rpiomega.health.dashboard.gauges import READ_HISTORY
-from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.site_outline import SiteOutline, read_outline
 from rpiomega.health.status import query
 from rpiomega.node.board import Board
@@ -33,7 +33,7 @@ TIMEOUT = 60.0  # seconds; after the leader's death, a manager answers when ther
 MAX_BYTES = 2 << 20
 
 
-def take(site: SiteOutline) -> Snapshot:
+def take(site: SiteOutline) -> DashboardSnapshot:
     """Query all nodes at once."""
     with ThreadPoolExecutor(len(site.nodes)) as pool:
         answers = {name: pool.submit(_ask, site, name) for name in site.nodes}
@@ -41,7 +41,11 @@ def take(site: SiteOutline) -> Snapshot:
     results = {name: answer.result() for name, answer in answers.items() if name not in errors}
     history = results.get(site.monitoring_node, {}).get(ReadHistory) or errors.get(site.monitoring_node) or History()
     cluster = query.compose(site, results, errors)
-    return Snapshot(cluster, history) if isinstance(history, History) else Snapshot(cluster, history_error=history)
+    return (
+        DashboardSnapshot(cluster, history)
+        if isinstance(history, History)
+        else DashboardSnapshot(cluster, history_error=history)
+    )
 
 
 def answer(site: SiteOutline, name: str) -> dict[str, dict[str, Any]]:

@@ -13,7 +13,7 @@ import jinja2
 from markupsafe import Markup
 
 from rpiomega.health.dashboard import apps, gauges, shortcuts, timeline
-from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.doctor import backup_targets
 from rpiomega.health.finding import Finding, grouped
 from rpiomega.health.status import cells
@@ -99,7 +99,7 @@ class BackupDay:
     proven: bool
 
 
-def render(snapshot: Snapshot, live: bool, host: str = "") -> str:
+def render(snapshot: DashboardSnapshot, live: bool, host: str = "") -> str:
     """Return the page.
 
     :param live: include the script that refreshes the page and loads the apps' own icons from its server
@@ -202,7 +202,7 @@ def _folded_nodes(cluster: ClusterView, nodes: list[NodeRow], findings: list[Fin
     return {node.name for node in nodes} - exceptions
 
 
-def _node_row(snapshot: Snapshot, name: str) -> NodeRow:
+def _node_row(snapshot: DashboardSnapshot, name: str) -> NodeRow:
     cluster = snapshot.cluster
     address = cluster.site.all_nodes[name].address
     if name not in cluster.site.nodes:

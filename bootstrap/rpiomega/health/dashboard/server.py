@@ -20,7 +20,7 @@ from rpiomega.errors import BadInput, Stopped
 from rpiomega.health.dashboard import apps, icon_search, outage, page
 from rpiomega.health.dashboard.icon_cache import IconCache
 from rpiomega.health.dashboard.login import Login
-from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 
 ADDRESS = "127.0.0.1"
 MAX_AGE = 5.0  # seconds for which a snapshot is used again, so that many tabs do not multiply the load on the nodes
@@ -37,10 +37,10 @@ HEADERS = {
 class LivePage:
     """The current page and its icons. A snapshot is taken only on request, by one thread at a time."""
 
-    def __init__(self, take: Callable[[], Snapshot]):
+    def __init__(self, take: Callable[[], DashboardSnapshot]):
         self._take = take
         self._lock = threading.Lock()
-        self._snapshot: Snapshot | None = None
+        self._snapshot: DashboardSnapshot | None = None
         self._expires = 0.0
         self._icons = IconCache()
 

@@ -10,7 +10,7 @@ from rpiomega.node.steps.history import History
 
 
 @dataclass(frozen=True)
-class Snapshot:
+class DashboardSnapshot:
     """The cluster view of `rpiomega status`, and the history or the error that prevented reading it."""
 
     cluster: ClusterView

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from omega.core.events import BOOTED, Event
-from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.node.steps.history import ALERT_DAYS, PastAlert
 from rpiomega.remote import report
 
@@ -23,7 +23,7 @@ class TimelineEntry:
     nodes: list[str]
 
 
-def entries(snapshot: Snapshot) -> list[TimelineEntry]:
+def entries(snapshot: DashboardSnapshot) -> list[TimelineEntry]:
     """Return the entries of the last DAYS days, the newest first."""
     now = snapshot.cluster.now
     result = list[TimelineEntry]()
@@ -41,7 +41,7 @@ def entries(snapshot: Snapshot) -> list[TimelineEntry]:
     return result[:MAX_ENTRIES]
 
 
-def _events(snapshot: Snapshot) -> Iterator[tuple[str, Event]]:
+def _events(snapshot: DashboardSnapshot) -> Iterator[tuple[str, Event]]:
     cluster = snapshot.cluster
     for node, facts in cluster.facts.items():
         yield from ((node, event) for event in facts.log)

@@ -6,14 +6,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 from rpiomega.errors import NodeError
 from rpiomega.health.dashboard.gauges import READ_HISTORY
-from rpiomega.health.dashboard.snapshot import Snapshot
+from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.status.gather import gather
 from rpiomega.node.steps.history import History
 from rpiomega.remote.session import Session
 from rpiomega.site import instances, load
 
 
-def take(session: Session) -> Snapshot:
+def take(session: Session) -> DashboardSnapshot:
     """Query all nodes, and meanwhile Prometheus in one more SSH job. Raise Stopped if interrupted."""
     monitoring_node = session.site.monitoring_node
     _ = session.pool  # created on first use, which must not happen in two threads at once
@@ -21,12 +21,12 @@ def take(session: Session) -> Snapshot:
         history = background.submit(_read_history, session, monitoring_node)
         cluster = gather(session, show_progress=False)
         try:
-            return Snapshot(cluster, history.result())
+            return DashboardSnapshot(cluster, history.result())
         except NodeError as error:
-            return Snapshot(cluster, history_error=error)
+            return DashboardSnapshot(cluster, history_error=error)
 
 
-def take_again(session: Session) -> Snapshot:
+def take_again(session: Session) -> DashboardSnapshot:
     """Return `take` for the site file as it is now. Raise SiteError if it has become invalid."""
     session.site = instances.located(load(session.site_file))
     return take(session)

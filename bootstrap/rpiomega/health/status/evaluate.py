@@ -15,7 +15,7 @@ from rpiomega.health.status import remote, replication, services
 from rpiomega.health.status.service_state import waits_for_maintenance
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.alerts import NO_SAMPLES_HINT, MonitoringHealth
-from rpiomega.node.steps.cluster import ClusterStatus, Member, Swarm
+from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember, SwarmStatus
 from rpiomega.remote.report import node_list
 
 # Checks that are expected to fail on a node that is switched off or rebooting.
@@ -424,7 +424,7 @@ def _swarm_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
         yield Finding(name, "swarm", "error", f"Docker reports: {swarm.error}", f"rpiomega doctor {name}")
 
 
-def _readdress_hint(cluster: ClusterView, name: str, swarm: Swarm) -> str:
+def _readdress_hint(cluster: ClusterView, name: str, swarm: SwarmStatus) -> str:
     managers = [node for node in cluster.swarm_nodes if node.manager]
     if swarm.manager and len(managers) < 2:
         return f"write {swarm.address} into the site file, or see `rpiomega help troubleshooting`"
@@ -434,7 +434,7 @@ def _readdress_hint(cluster: ClusterView, name: str, swarm: Swarm) -> str:
 
 def _consul_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
     error = cluster.facts[name].consul.error
-    state = cluster.members.get(name, Member()).state
+    state = cluster.members.get(name, ConsulMember()).state
     servers = {cluster.site.master.name, *(node.name for node in cluster.site.managers)}
     if error and cluster.consul_stale and servers & cluster.unreachable.keys():
         return  # a consequence of the unreachable server

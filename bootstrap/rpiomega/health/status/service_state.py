@@ -10,7 +10,7 @@ from rpiomega.health.status.view import ClusterView
 from rpiomega.node.steps.services import Service
 
 
-class Symptom(enum.Enum):
+class ServiceSymptom(enum.Enum):
     """A reason why a service does not work as deployed."""
 
     AWAITS_MAINTENANCE = enum.auto()
@@ -41,22 +41,22 @@ def waits_for_maintenance(service: Service, record: dict[str, str]) -> bool:
     return bool(service.awaited_node) and service.awaited_node == record.get("node_id")
 
 
-def symptoms_of(cluster: ClusterView, name: str, service: Service) -> set[Symptom]:
+def symptoms_of(cluster: ClusterView, name: str, service: Service) -> set[ServiceSymptom]:
     """Return the symptoms of a service. A maintenance or a missing primary explains all others, and comes alone."""
     if any(waits_for_maintenance(service, record) for record in cluster.maintenance.values()):
-        return {Symptom.AWAITS_MAINTENANCE}
+        return {ServiceSymptom.AWAITS_MAINTENANCE}
     if name in replication.without_primary(cluster):
-        return {Symptom.NO_PRIMARY}
+        return {ServiceSymptom.NO_PRIMARY}
     running = cluster.running_tasks(service)
     if running <= 0:
-        return {Symptom.NO_TASK} if service.desired else set()
+        return {ServiceSymptom.NO_TASK} if service.desired else set()
     symptoms = set()
     if running < service.desired:
-        symptoms.add(Symptom.TOO_FEW_TASKS)
+        symptoms.add(ServiceSymptom.TOO_FEW_TASKS)
     elif service.crash_looping:
-        symptoms.add(Symptom.CRASH_LOOP)
+        symptoms.add(ServiceSymptom.CRASH_LOOP)
     if service.silent and _should_answer(cluster, name, service):
-        symptoms.add(Symptom.NO_ANSWER)
+        symptoms.add(ServiceSymptom.NO_ANSWER)
     return symptoms
 
 
@@ -70,21 +70,21 @@ def _should_answer(cluster: ClusterView, name: str, service: Service) -> bool:
 def state_of(cluster: ClusterView, name: str, service: Service, app: AppState) -> State:
     """Return the state of a service. `app`: what its node reports, if the service supervises an app; else empty."""
     symptoms = symptoms_of(cluster, name, service)
-    if Symptom.AWAITS_MAINTENANCE in symptoms:
+    if ServiceSymptom.AWAITS_MAINTENANCE in symptoms:
         return State.IN_MAINTENANCE
     if not service.desired:
         return State.STOPPED
     # Swarm lists the tasks of a dead node as running until it has missed the node's heartbeats.
     nodes = cluster.nodes_of(service)
     nodes_are_lost = bool(nodes) and all(cluster.may_be_lost(node.name) for node in nodes)
-    if nodes_are_lost or symptoms & {Symptom.NO_TASK, Symptom.NO_PRIMARY}:
+    if nodes_are_lost or symptoms & {ServiceSymptom.NO_TASK, ServiceSymptom.NO_PRIMARY}:
         is_starting = app.version and not app.problem and not service.error
         return State.STARTING if is_starting else State.DOWN
-    if Symptom.NO_ANSWER in symptoms:
+    if ServiceSymptom.NO_ANSWER in symptoms:
         return State.NOT_ANSWERING
     if service.silent and app.is_busy:
         return State.BUSY
-    if symptoms & {Symptom.TOO_FEW_TASKS, Symptom.CRASH_LOOP}:
+    if symptoms & {ServiceSymptom.TOO_FEW_TASKS, ServiceSymptom.CRASH_LOOP}:
         return State.DEGRADED
     return state_of_containers(app)
 

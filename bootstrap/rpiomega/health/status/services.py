@@ -10,7 +10,7 @@ from omega.apps.state import FAILING, RUNNING, STOPPED, ServiceState
 from omega.core import service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.finding import Finding, apply_hint
-from rpiomega.health.status.service_state import Symptom, symptoms_of
+from rpiomega.health.status.service_state import ServiceSymptom, symptoms_of
 from rpiomega.health.status.view import ClusterView, NodeEntry
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.services import ENDED, Service
@@ -34,15 +34,15 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
 def _symptoms(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
     """Yield a finding for each symptom of a service, and those about the containers of an app."""
     symptoms = symptoms_of(cluster, name, service)
-    if symptoms & {Symptom.AWAITS_MAINTENANCE, Symptom.NO_PRIMARY}:
+    if symptoms & {ServiceSymptom.AWAITS_MAINTENANCE, ServiceSymptom.NO_PRIMARY}:
         return  # the findings about the maintenance and about replication name the service
-    if symptoms & {Symptom.NO_TASK, Symptom.TOO_FEW_TASKS}:
+    if symptoms & {ServiceSymptom.NO_TASK, ServiceSymptom.TOO_FEW_TASKS}:
         yield _missing_tasks(cluster, name, service)
-    if Symptom.CRASH_LOOP in symptoms:
+    if ServiceSymptom.CRASH_LOOP in symptoms:
         node, cause, hint = _diagnose_tasks(cluster, name, service)
         yield Finding(node, "service", "warning", f"{name} keeps restarting: {cause}", hint)
     yield from _app_services(cluster, name, service)
-    if Symptom.NO_ANSWER in symptoms:
+    if ServiceSymptom.NO_ANSWER in symptoms:
         yield _no_answer(cluster, name, service)
 
 

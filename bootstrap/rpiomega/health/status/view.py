@@ -16,7 +16,7 @@ from omega.core.errors import ClassifiedFailure
 from rpiomega.errors import NodeError, is_busy
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.alerts import MonitoringHealth
-from rpiomega.node.steps.cluster import ClusterStatus, Consul, Member, Published, SwarmNode
+from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember, ConsulStatus, Published, SwarmNode
 from rpiomega.node.steps.services import Service
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class ClusterView:
     swarm_nodes: list[NodeEntry] = field(default_factory=list)
     consul_leader: str = ""
     consul: Quorum = field(default_factory=Quorum)
-    members: dict[str, Member] = field(default_factory=dict)  # Consul's agents
+    members: dict[str, ConsulMember] = field(default_factory=dict)  # Consul's agents
     record: dict[str, Any] = field(default_factory=dict)  # the swarm's record in Consul
     published: dict[str, Published] = field(default_factory=dict)  # node -> its NodeIDs in Consul
     maintenance: dict[str, dict[str, str]] = field(default_factory=dict)  # node -> its record in Consul
@@ -116,7 +116,7 @@ class ClusterView:
     def seen_alive(self, name: str) -> bool:
         """Return whether Consul or the swarm is in contact with a node, whatever its SSH connection did."""
         ready = any(node.name == name and node.state == "ready" for node in self.swarm_nodes)
-        return ready or self.members.get(name, Member()).state == "alive"
+        return ready or self.members.get(name, ConsulMember()).state == "alive"
 
     def may_be_lost(self, name: str) -> bool:
         """Return whether neither SSH nor the other nodes show that a node's board is running."""
@@ -204,7 +204,7 @@ def compose(
     return cluster
 
 
-def _with_each_other(workers: dict[str, Consul]) -> list[Consul]:
+def _with_each_other(workers: dict[str, ConsulStatus]) -> list[ConsulStatus]:
     """Return the view of the worker that sees the most servers, with what the other workers say about themselves."""
     if not workers:
         return []
@@ -213,7 +213,7 @@ def _with_each_other(workers: dict[str, Consul]) -> list[Consul]:
     return [replace(best, members=members | best.members), *workers.values()]
 
 
-def _count_alive(consul: Consul) -> int:
+def _count_alive(consul: ConsulStatus) -> int:
     return sum(member.state == "alive" for member in consul.members.values())
 
 
@@ -264,7 +264,7 @@ def _identify(cluster: ClusterView, node: SwarmNode) -> NodeEntry:
     return NodeEntry(**{**vars(node), "hostname": hostname, "reachable": node.reachable and not offline, **identity})
 
 
-def _add_consul(cluster: ClusterView, agents: list[Consul]) -> None:
+def _add_consul(cluster: ClusterView, agents: list[ConsulStatus]) -> None:
     if not agents:
         return
     cluster.record = next((consul.record for consul in agents if consul.record), {})
@@ -284,7 +284,7 @@ def _consul_quorum(cluster: ClusterView, peers: list[str]) -> Quorum:
     """Return the quorum of Raft's peers or, if those are unknown, of the servers that gossip lists."""
     servers = [name for name, member in cluster.members.items() if member.server and member.state != "left"]
     voters = peers or servers
-    up = {name for name in voters if cluster.members.get(name, Member()).state == "alive"}
+    up = {name for name in voters if cluster.members.get(name, ConsulMember()).state == "alive"}
     if not cluster.consul_leader:  # gossip needs some time to notice that a server is off
         up -= cluster.unreachable.keys() - cluster.busy
     return Quorum(len(voters), len(up))

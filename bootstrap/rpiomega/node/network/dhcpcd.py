@@ -11,7 +11,7 @@ import re
 from rpiomega.node.files import File
 from rpiomega.node.network import supplicant, wifi
 from rpiomega.node.network.secret_files import backup_copy
-from rpiomega.node.network.stack import InterfaceConfig, Stack, ip_version
+from rpiomega.node.network.stack import InterfaceConfig, NetworkStack, ip_version
 
 CONF = "/etc/dhcpcd.conf"
 UNIT = "dhcpcd.service"
@@ -63,7 +63,7 @@ def rewrite(text: str, config: InterfaceConfig) -> str:
     return edit("".join(lines), config.interface, settings)
 
 
-class Dhcpcd(Stack):
+class Dhcpcd(NetworkStack):
     """The default DHCP client of Raspberry Pi OS before bookworm; it also configures static addresses."""
 
     name = "dhcpcd"

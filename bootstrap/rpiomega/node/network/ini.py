@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass
-class Section:
+class IniSection:
     """An INI section. `items` are (key, value, raw lines); comments and blank lines have an empty key."""
 
     name: str
@@ -27,18 +27,18 @@ class Section:
         self.items.insert(at, (key, value, [f"{key}={value}"]))
 
 
-def parse(text: str, continued: bool = False) -> list[Section]:
+def parse(text: str, continued: bool = False) -> list[IniSection]:
     """Return the sections of a text. The first has no name and holds the lines before the first header.
 
     With `continued`, a trailing backslash continues the line (systemd.syntax(7)).
     """
-    found = [Section("")]
+    found = [IniSection("")]
     lines = text.splitlines()
     while lines:
         line = lines.pop(0)
         bare = line.strip()
         if bare.startswith("[") and bare.endswith("]"):
-            found.append(Section(bare[1:-1], line))
+            found.append(IniSection(bare[1:-1], line))
             continue
         if not bare or bare[0] in "#;" or "=" not in bare:
             found[-1].items.append(("", "", [line]))
@@ -52,7 +52,7 @@ def parse(text: str, continued: bool = False) -> list[Section]:
     return found
 
 
-def render(sections: list[Section]) -> str:
+def render(sections: list[IniSection]) -> str:
     """Return the text of sections, one empty line between them."""
     blocks = []
     for section in sections:
@@ -65,17 +65,17 @@ def render(sections: list[Section]) -> str:
     return "\n\n".join(blocks) + "\n"
 
 
-def last(sections: list[Section], name: str, key: str) -> str:
+def last(sections: list[IniSection], name: str, key: str) -> str:
     """Return the effective (last) value of a single-valued key, or ""."""
     return next((section.values(key)[-1] for section in reversed(sections)
                  if section.name == name and section.values(key)), "")  # fmt: skip
 
 
-def merged(sections: list[Section], name: str) -> Section:
+def merged(sections: list[IniSection], name: str) -> IniSection:
     """Merge all sections called `name` into the first and return it; append the section if it is missing."""
     same = [section for section in sections if section.name == name]
     if not same:
-        sections.append(Section(name))
+        sections.append(IniSection(name))
         return sections[-1]
     for other in same[1:]:
         same[0].items += other.items

@@ -34,7 +34,7 @@ WIRED_METRIC = "90"
 WIRELESS_METRIC = "95"
 
 
-def sections(text: str) -> list[ini.Section]:
+def sections(text: str) -> list[ini.IniSection]:
     """Parse a profile, and normalize legacy section names."""
     found = ini.parse(text)
     for section in found:
@@ -42,7 +42,7 @@ def sections(text: str) -> list[ini.Section]:
     return found
 
 
-def ssid(profile: list[ini.Section]) -> bytes:
+def ssid(profile: list[ini.IniSection]) -> bytes:
     """Return the SSID of a profile: text with GKeyFile's escapes, or a list of bytes."""
     value = ini.last(profile, "wifi", "ssid")
     if re.fullmatch(r"(\d{1,3};)+", value):
@@ -93,7 +93,7 @@ def rewrite(base: str, path: str, config: InterfaceConfig, name: str, uuid: str)
     return ini.render(profile)
 
 
-def _check_conflicts(profile: list[ini.Section], path: str, config: InterfaceConfig) -> None:
+def _check_conflicts(profile: list[ini.IniSection], path: str, config: InterfaceConfig) -> None:
     mode = ini.last(profile, "wifi", "mode")
     if mode not in ("", "infrastructure"):
         raise StepError(f"{path} has mode={mode}, but only Wi-Fi clients are supported", MANUAL_HINT)
@@ -106,7 +106,7 @@ def _check_conflicts(profile: list[ini.Section], path: str, config: InterfaceCon
         raise StepError(cause, WIFI_HINT)
 
 
-def _set_address(ipv4: ini.Section, config: InterfaceConfig) -> None:
+def _set_address(ipv4: ini.IniSection, config: InterfaceConfig) -> None:
     """Set the address, gateway and name servers in [ipv4]; unrelated addresses and routes are preserved."""
     entries = [value.partition(",") for key, value, _ in ipv4.items if _ADDRESS.fullmatch(key)]
     gateways = {*ipv4.values("gateway"), *(gateway for _, _, gateway in entries)}
@@ -125,7 +125,7 @@ def _set_address(ipv4: ini.Section, config: InterfaceConfig) -> None:
     ipv4.add("dns", "".join(f"{server};" for server in config.dns if ip_version(server) != 6))
 
 
-def _default_routes(ipv4: ini.Section) -> list[tuple[str, str, str]]:
+def _default_routes(ipv4: ini.IniSection) -> list[tuple[str, str, str]]:
     """Return key, gateway and metric ("" if unset) of the main table's default routes: netplan's form of a gateway."""
     found = []
     for key, value, _ in ipv4.items:

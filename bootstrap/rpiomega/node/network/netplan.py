@@ -13,7 +13,7 @@ from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import links, netplan_check, netplan_edit, networkd, wifi
 from rpiomega.node.network.secret_files import SecretFile, backup_copy
-from rpiomega.node.network.stack import MANUAL_HINT, MARK, InterfaceConfig, Stack
+from rpiomega.node.network.stack import MANUAL_HINT, MARK, InterfaceConfig, NetworkStack
 
 FOLDER = "/etc/netplan"
 # Our file takes the first of these names that sorts after all existing files. It must be last so that its
@@ -32,7 +32,7 @@ def own_name(others: list[str]) -> str:
     return found
 
 
-class Netplan(Stack):
+class Netplan(NetworkStack):
     """Manages the definitions that netplan renders for networkd. Those for NetworkManager belong to that stack."""
 
     name = "netplan"

@@ -15,7 +15,15 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from rpiomega.node.errors import StepError
-from rpiomega.node.network.stack import CONFLICT_HINT, MARK, WIFI_HINT, InterfaceConfig, Wifi, ip_version, is_replaced
+from rpiomega.node.network.stack import (
+    CONFLICT_HINT,
+    MARK,
+    WIFI_HINT,
+    InterfaceConfig,
+    WifiSettings,
+    ip_version,
+    is_replaced,
+)
 from rpiomega.node.network.wifi import derive_psk
 
 # Options of a default route that are carried over to the new route.
@@ -291,7 +299,7 @@ def _check_references(node: Any, path: str, removed: set[str]) -> None:
                     raise StepError(cause, "update or remove the rule")
 
 
-def _set_wifi_key(definition: Definition, wifi: Wifi) -> None:
+def _set_wifi_key(definition: Definition, wifi: WifiSettings) -> None:
     """Set the Wi-Fi key in the existing access point definition, because netplan rejects a second definition."""
     for path, node in definition.nodes.items():
         point = value(node, "access-points", wifi.ssid)
@@ -352,12 +360,12 @@ def _own(
     return "\n".join(lines) + "\n"
 
 
-def _wifi(before: Any) -> Wifi:
+def _wifi(before: Any) -> WifiSettings:
     """Return the wireless settings in our current file; missing values are empty."""
     country = value(before, "regulatory-domain")
     points = value(before, "access-points")
     ssid, point = points.value[0] if _mapping(points) and points.value else (None, None)
-    return Wifi(ssid.value if ssid else "", _entry(point).get("password", ""), country.value if country else "")
+    return WifiSettings(ssid.value if ssid else "", _entry(point).get("password", ""), country.value if country else "")
 
 
 def _options(definition: Definition, defaults: list[tuple[str, dict[str, str]]], before: Any) -> dict[str, int | bool]:

@@ -36,7 +36,7 @@ def rewrite(base: str, path: str, config: InterfaceConfig) -> str:
     return ini.render(sections)
 
 
-def _default_route(sections: list[ini.Section], path: str) -> ini.Section | None:
+def _default_route(sections: list[ini.IniSection], path: str) -> ini.IniSection | None:
     """Return the section of the default route, or None. If DHCP has a route metric, add a section that keeps it."""
     routes = [section for section in sections if _is_default_route(section)]
     if len(routes) > 1:
@@ -45,14 +45,14 @@ def _default_route(sections: list[ini.Section], path: str) -> ini.Section | None
         return routes[0]
     for name in _DHCP_SECTIONS:
         if metric := ini.last(sections, name, "RouteMetric"):
-            route = ini.Section("Route")
+            route = ini.IniSection("Route")
             route.add("Metric", metric)
             sections.append(route)
             return route
     return None
 
 
-def _is_default_route(section: ini.Section) -> bool:
+def _is_default_route(section: ini.IniSection) -> bool:
     """Return whether a section is a default route of IPv4 in the main table."""
     settings = {key: value for key, value, _ in section.items}
     return (
@@ -65,7 +65,7 @@ def _is_default_route(section: ini.Section) -> bool:
 
 
 def _remove_addresses(
-    sections: list[ini.Section], network: ini.Section, config: InterfaceConfig, gateways: set[str]
+    sections: list[ini.IniSection], network: ini.IniSection, config: InterfaceConfig, gateways: set[str]
 ) -> None:
     """Remove the addresses that the static address replaces."""
     network.items = [
@@ -76,7 +76,7 @@ def _remove_addresses(
             sections.remove(section)
 
 
-def _set(network: ini.Section, route: ini.Section | None, config: InterfaceConfig) -> None:
+def _set(network: ini.IniSection, route: ini.IniSection | None, config: InterfaceConfig) -> None:
     """Set the address, default route and name servers in [Network]; IPv6 settings are preserved."""
     dhcp = (network.values("DHCP") or ["no"])[-1].lower()
     both = ini.true(dhcp) or dhcp in ("both", "ipv6", "v6")

@@ -16,7 +16,7 @@ from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import keyfile, wifi
 from rpiomega.node.network.secret_files import SecretFile, backup_copy
-from rpiomega.node.network.stack import InterfaceConfig, Stack
+from rpiomega.node.network.stack import InterfaceConfig, NetworkStack
 
 FOLDER = "/etc/NetworkManager/system-connections"
 GENERATED = "/run/NetworkManager/system-connections"
@@ -24,7 +24,7 @@ WAIT = "45"
 _UUID_NAMESPACE = uuid.UUID("6a5e1a4e-3a1c-4b57-9d5f-0f2b8c3c7d11")
 
 
-class NetworkManager(Stack):
+class NetworkManager(NetworkStack):
     """Manages a keyfile for any interface of NetworkManager, wherever its active profile comes from."""
 
     name = "networkmanager"

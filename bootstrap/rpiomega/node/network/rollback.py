@@ -15,7 +15,7 @@ from typing import Any
 from rpiomega.node import files
 from rpiomega.node.board import Board
 from rpiomega.node.network import guard, links
-from rpiomega.node.network.stack import InterfaceConfig, Stack
+from rpiomega.node.network.stack import InterfaceConfig, NetworkStack
 
 FOLDER, PYTHON = guard.FOLDER, guard.PYTHON
 TIMER = "rpiomega-network-rollback"
@@ -51,7 +51,7 @@ def outcome(board: Board) -> dict[str, Any]:
     return json.loads(board.read(f"{FOLDER}/outcome.json") or "{}")
 
 
-def arm(board: Board, stack: Stack, config: InterfaceConfig, changed: list[files.File], timeout: int) -> str:
+def arm(board: Board, stack: NetworkStack, config: InterfaceConfig, changed: list[files.File], timeout: int) -> str:
     """Save the current files and start a timer that restores them in `timeout` seconds; return the change's token."""
     token = secrets.token_hex(8)
     data = {

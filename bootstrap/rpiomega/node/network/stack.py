@@ -16,7 +16,7 @@ WIFI_HINT = "remove network.wifi from the site file to keep the board's own Wi-F
 
 
 @dataclass(frozen=True)
-class Wifi:
+class WifiSettings:
     """A wireless network. `psk` is the 256-bit key as 64 hexadecimal digits, never the passphrase."""
 
     ssid: str
@@ -56,7 +56,7 @@ class InterfaceConfig:
     gateway: str
     dns: tuple[str, ...]
     wireless: bool = False
-    wifi: Wifi | None = None
+    wifi: WifiSettings | None = None
 
     @property
     def cidr(self) -> str:
@@ -69,7 +69,7 @@ class InterfaceConfig:
         return ipaddress.IPv4Interface(self.cidr).network
 
 
-class Stack:
+class NetworkStack:
     """A network stack, which configures interfaces. Its commands are argument lists, which guard.py runs."""
 
     name = ""

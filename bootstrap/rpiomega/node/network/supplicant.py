@@ -13,7 +13,7 @@ from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.network import links
 from rpiomega.node.network.secret_files import SecretFile, backup_copy
-from rpiomega.node.network.stack import MARK, WIFI_HINT, InterfaceConfig, Wifi
+from rpiomega.node.network.stack import MARK, WIFI_HINT, InterfaceConfig, WifiSettings
 from rpiomega.node.network.wifi import derive_psk
 
 FOLDER = "/etc/wpa_supplicant"
@@ -56,7 +56,7 @@ def _value(block: str, key: str) -> str:
     return found[-1] if found else ""
 
 
-def edit(text: str, source: str, wifi: Wifi) -> str:
+def edit(text: str, source: str, wifi: WifiSettings) -> str:
     """Return `text`, read from `source`, with the site's wireless network added or updated.
 
     Raise StepError if an existing entry for this network does not use a pre-shared key.
@@ -90,7 +90,7 @@ def edit(text: str, source: str, wifi: Wifi) -> str:
     return _country(text.rstrip("\n") + "\n" + "\n".join(lines) + "\n", wifi)
 
 
-def _country(text: str, wifi: Wifi) -> str:
+def _country(text: str, wifi: WifiSettings) -> str:
     if not wifi.country or re.search(rf"^country={wifi.country}\s*$", text, re.M):
         return text
     rest = re.sub(r"^country=.*\n", "", text, flags=re.M)

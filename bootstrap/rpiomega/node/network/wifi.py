@@ -8,7 +8,7 @@ import re
 from rpiomega.node.board import Board
 from rpiomega.node.files import File
 from rpiomega.node.network import guard
-from rpiomega.node.network.stack import MARK, InterfaceConfig, Wifi
+from rpiomega.node.network.stack import MARK, InterfaceConfig, WifiSettings
 
 
 def derive_psk(passphrase: str, ssid: str) -> str:
@@ -16,7 +16,7 @@ def derive_psk(passphrase: str, ssid: str) -> str:
     return hashlib.pbkdf2_hmac("sha1", passphrase.encode(), ssid.encode(), 4096, 32).hex()
 
 
-def country(wifi: Wifi | None) -> list[File]:
+def country(wifi: WifiSettings | None) -> list[File]:
     """Return the modprobe file that sets the regulatory country, for stacks that cannot set it."""
     if not wifi or not wifi.country:
         return []

@@ -2,7 +2,7 @@
 
 A job is a folder ``/run/rpiomega/jobs/ID/`` that only root can read:
 
-- ``request``: the `Request` as JSON. No argument is on a command line, where Salt would parse it as YAML.
+- ``request``: the `SaltRequest` as JSON. No argument is on a command line, where Salt would parse it as YAML.
 - ``events``: JSON lines. The function appends `progress`, `waiting` and `note` (`omega.core.job`),
   `rpiomega_call.serve` appends `serving` and then `result` or `failed`, and the script appends `exit`. A state run adds
   `state` and `state_failed`.
@@ -35,7 +35,7 @@ from omega.core import files
 from omega.core.polling import REPORT_INTERVAL
 from omega.core.process import NOT_STARTED, TIMED_OUT
 from rpiomega.node.errors import Cancelled
-from rpiomega.node.shell import ENVIRONMENT, Result, Shell
+from rpiomega.node.shell import ENVIRONMENT, Shell, ShellResult
 from rpiomega.node.step import Diff, Step
 
 JOBS = "/run/rpiomega/jobs"
@@ -55,7 +55,7 @@ RETRY_HINT = "run the same command again"
 
 
 @dataclass(frozen=True)
-class Request:
+class SaltRequest:
     """A call of a Salt function; `Node.call` describes the fields."""
 
     function: str
@@ -85,7 +85,7 @@ class CallResult:
 
 
 @dataclass
-class Call(Step[None]):
+class SaltCall(Step[None]):
     """Starts a job, or reattaches to it, and follows it to its end.
 
     Sends the events `job` (``id``, ``attached``), `progress` and `note` (each with its ``offset``), then `result` with
@@ -99,7 +99,7 @@ class Call(Step[None]):
     step_name = "call"
     locks = False
 
-    request: Request
+    request: SaltRequest
     job_id: str
     started: bool = False
     offset: int = 0
@@ -227,7 +227,7 @@ class Call(Step[None]):
             return _failed("no_salt", "Salt is not installed on this board", "run `rpiomega bootstrap`")
         if code > SIGNALLED:
             return self._killed()
-        output = Result(code, files.read(str(folder / "output")) or "").last
+        output = ShellResult(code, files.read(str(folder / "output")) or "").last
         return _failed("no_result", f"{function} ended without a result: {output}", "run `rpiomega doctor`")
 
     def _killed(self) -> CallResult:

@@ -38,7 +38,7 @@ SwarmRecord = Annotated[dict[str, Any], Keys({}, state=str, by=Name, cluster_id=
 
 
 @dataclass(frozen=True)
-class Swarm:
+class SwarmStatus:
     """The engine's swarm state. `error`: a connection or swarm error; `running`: the number of containers."""
 
     error: str = ""
@@ -69,7 +69,7 @@ class SwarmNode:
 
 
 @dataclass(frozen=True)
-class Member:
+class ConsulMember:
     """A Consul agent; `state` is its Serf status: alive, leaving, left or failed."""
 
     state: str = "absent"
@@ -86,7 +86,7 @@ class Published:
 
 
 @dataclass(frozen=True)
-class Consul:
+class ConsulStatus:
     """`leader`, `peers`: addresses; `record`: that of the swarm; `maintenance`: node -> record of its maintenance.
 
     A worker's `members` and `published` have only the servers and itself: the full lists of all nodes would grow with
@@ -94,7 +94,7 @@ class Consul:
     """
 
     error: str = ""
-    members: dict[str, Member] = field(default_factory=dict)
+    members: dict[str, ConsulMember] = field(default_factory=dict)
     leader: str = ""
     peers: list[str] = field(default_factory=list)
     record: SwarmRecord = field(default_factory=dict)
@@ -128,10 +128,10 @@ class ClusterStatus:
         incomplete
     """
 
-    swarm: Swarm = field(default_factory=Swarm)
+    swarm: SwarmStatus = field(default_factory=SwarmStatus)
     nodes: list[SwarmNode] = field(default_factory=list)
     deployed: dict[str, Service] = field(default_factory=dict)
-    consul: Consul = field(default_factory=Consul)
+    consul: ConsulStatus = field(default_factory=ConsulStatus)
     services: dict[str, bool] = field(default_factory=dict)
     b2: str = ""
     saved: dict[str, Any] = field(default_factory=dict)
@@ -200,19 +200,19 @@ class ReadClusterStatus(Step[ClusterStatus]):
             busy=api.busy_daemon(self.board),  # after all queries
         )
 
-    def _consul(self) -> Consul:
+    def _consul(self) -> ConsulStatus:
         members, error = api.consul(self.board, "/v1/agent/members")
         if error:
-            return Consul(error=error)
+            return ConsulStatus(error=error)
         leader, error = api.consul(self.board, "/v1/status/leader")
         peers, _ = api.consul(self.board, "/v1/status/peers?stale")
         record, _ = api.consul(self.board, RECORD)
         published, _ = api.consul(self.board, PUBLISHED)
         maintained, _ = api.consul(self.board, MAINTENANCE)
-        return Consul(
+        return ConsulStatus(
             error=error,
             members={
-                member["Name"]: Member(
+                member["Name"]: ConsulMember(
                     state=MEMBER.get(member["Status"], "unknown"),
                     server=member["Tags"].get("role") == "consul",
                     address=member["Addr"],
@@ -227,7 +227,7 @@ class ReadClusterStatus(Step[ClusterStatus]):
             maintenance=maintenance(maintained),
         )
 
-    def _ingress_to_probe(self, swarm: Swarm, nodes: list[dict[str, Any]]) -> str:
+    def _ingress_to_probe(self, swarm: SwarmStatus, nodes: list[dict[str, Any]]) -> str:
         """Return `ingress` on the swarm's leader, otherwise "": one manager's probe is enough."""
         is_leader = any(node.leader and node.id == swarm.node_id for node in map(_node, nodes))
         return self.ingress if is_leader else ""
@@ -238,7 +238,7 @@ class ReadClusterStatus(Step[ClusterStatus]):
         return {name: values.get("SubState") in ("start", "running") for name, values in units.items()}
 
 
-def as_seen_by(name: str, consul: Consul) -> Consul:
+def as_seen_by(name: str, consul: ConsulStatus) -> ConsulStatus:
     """Return what a node that is no manager reports: everything if it is a server, else the servers and itself."""
     servers = {other for other, member in consul.members.items() if member.server}
     if name in servers:
@@ -251,9 +251,9 @@ def as_seen_by(name: str, consul: Consul) -> Consul:
     )
 
 
-def _swarm(info: dict[str, Any], error: str) -> Swarm:
+def _swarm(info: dict[str, Any], error: str) -> SwarmStatus:
     swarm = info.get("Swarm") or {}
-    return Swarm(
+    return SwarmStatus(
         error=error or swarm.get("Error") or "",
         state=dockerd.swarm_state(swarm) if swarm else "",
         manager=bool(swarm.get("ControlAvailable")),

@@ -10,7 +10,7 @@ from typing import Any
 from rpiomega.node import formula_tree, salt_onedir, salt_pip, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.salt_onedir import AptRepository
 from rpiomega.node.step import Step
 
 SERVED = "/srv/rpiomega/served"  # files that the master serves to all nodes
@@ -24,7 +24,7 @@ class SaltSpec:
 
     version: str
     source: str
-    repository: Repository
+    repository: AptRepository
 
 
 @dataclass(frozen=True)
@@ -114,7 +114,7 @@ class ReadInventory(Step[Inventory]):
         kind = self._kind(spec.source, package, pip, spec.repository)
         return SaltKind(kind, salt_pip.platform(self.board) if kind == "pip" else "", pip.get("key", ""))
 
-    def _kind(self, source: str, package: str, pip: dict[str, Any], repository: Repository) -> str:
+    def _kind(self, source: str, package: str, pip: dict[str, Any], repository: AptRepository) -> str:
         if source == "pip" and package:
             hint = "remove them (`apt-get purge 'salt-*'`) or set salt.source to onedir in the site file"
             raise StepError(f"Salt {package} is installed from packages, but salt.source is pip", hint)

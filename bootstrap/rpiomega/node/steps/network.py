@@ -24,7 +24,7 @@ from rpiomega.node.network.dhcpcd import Dhcpcd
 from rpiomega.node.network.netplan import Netplan
 from rpiomega.node.network.networkd import Networkd
 from rpiomega.node.network.networkmanager import NetworkManager
-from rpiomega.node.network.stack import MANUAL_HINT, MARK, InterfaceConfig, Stack, Wifi
+from rpiomega.node.network.stack import MANUAL_HINT, MARK, InterfaceConfig, NetworkStack, WifiSettings
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps import minion
 
@@ -70,7 +70,7 @@ class NetworkStatus:
     outcome: dict[str, Any]
 
 
-def detect_stack(board: Board, interface: str) -> Stack:
+def detect_stack(board: Board, interface: str) -> NetworkStack:
     """Return the stack that configures an interface; raise StepError unless exactly one supported stack does."""
     owners = [stack for stack in (kind(board, interface) for kind in STACKS) if stack.owns()]
     if len(owners) > 1:
@@ -122,7 +122,7 @@ class Network(Step[NetworkResult]):
     gateway: str = ""
     dns: list[str] = field(default_factory=list)
     interface: str = ""
-    wifi: Optional[Wifi] = None
+    wifi: Optional[WifiSettings] = None
     timeout: int = 120
 
     _result = NetworkResult("", "", [])

@@ -100,7 +100,7 @@ BOOTSTRAP_FOLDERS = (
 
 @dataclass(frozen=True)
 class Remains:
-    """What a reset leaves on a board, as path -> description. `data` is the part that `DeleteData` deletes."""
+    """What a reset leaves on a board, as path -> description. `data` is the part that `DeleteNodeData` deletes."""
 
     data: dict[str, str] = field(default_factory=dict)
     other: dict[str, str] = field(default_factory=dict)
@@ -218,7 +218,7 @@ class StageStates(Step[None]):
 
 
 @dataclass
-class DeleteData(Step[None]):
+class DeleteNodeData(Step[None]):
     """Deletes the data that `ReadRemains` lists. This is no state, because `file.absent` descends into mounts."""
 
     step_name = "delete_data"

@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import Optional
 
 from rpiomega.node import salt_onedir, salt_pip, service
-from rpiomega.node.salt_onedir import Repository
+from rpiomega.node.salt_onedir import AptRepository
 from rpiomega.node.salt_pip import Packed
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.master import UNIT as MASTER
@@ -32,7 +32,7 @@ class Salt(Step[Optional[Packed]]):
     kind: str
     version: str
     master: bool = False
-    repository: Optional[Repository] = None
+    repository: Optional[AptRepository] = None
     key: str = ""
     lock: str = ""
     build_lock: str = ""

@@ -12,7 +12,7 @@ from typing import Annotated
 from omega.core import layout
 from omega.core.schema import Ipv4Address, Matches
 from omega.network import wireguard
-from omega.network.wireguard import Peer
+from omega.network.wireguard import TunnelPeer
 from rpiomega.node import apt
 from rpiomega.node.doctor import identity
 from rpiomega.node.errors import StepError
@@ -73,12 +73,12 @@ def _overlap(first: str, second: str) -> bool:
 
 
 @dataclass
-class RecordPeers(Step[dict[str, Peer]]):
+class RecordPeers(Step[dict[str, TunnelPeer]]):
     """Records nodes of the tunnel on the master; returns all records. `rpiomega.forget` deletes a record."""
 
     step_name = "tunnel_peers"
 
-    peers: dict[str, Peer] = field(default_factory=dict)
+    peers: dict[str, TunnelPeer] = field(default_factory=dict)
 
     def check(self) -> Diff:
         recorded = self.result()
@@ -88,7 +88,7 @@ class RecordPeers(Step[dict[str, Peer]]):
         for name, peer in self.peers.items():
             wireguard.write_peer(self.board.path(layout.SECRETS), name, peer)
 
-    def result(self) -> dict[str, Peer]:
+    def result(self) -> dict[str, TunnelPeer]:
         return wireguard.read_peers(self.board.path(layout.SECRETS))
 
 

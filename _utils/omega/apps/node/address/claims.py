@@ -28,7 +28,7 @@ NO_LINK = "the node's network is down"
 
 
 @dataclass(frozen=True)
-class Claim:
+class AddressClaim:
     """
     What the daemon needs of an app.
 
@@ -42,7 +42,7 @@ class Claim:
     uses_host_network: bool = False
 
     @classmethod
-    def of(cls, version: AppVersion) -> Claim:
+    def of(cls, version: AppVersion) -> AddressClaim:
         """Return the claim of a version that has an address."""
         ports: dict[str, list[str]] = {}
         for service in version.with_bound_ports().services.values():
@@ -58,13 +58,13 @@ class Claim:
         return naming.digest(asdict(self))
 
 
-def read(app: str) -> Claim | None:
+def read(app: str) -> AddressClaim | None:
     """Return the claim of an app, if it has one."""
     text = files.read(_claim_file(app))
-    return Claim(**json.loads(text)) if text else None
+    return AddressClaim(**json.loads(text)) if text else None
 
 
-def read_all() -> dict[str, Claim]:
+def read_all() -> dict[str, AddressClaim]:
     """Return the claims by app."""
     apps = sorted(os.path.basename(path) for path in glob.glob(_claim_file("*")))
     return {app: claim for app in apps if (claim := read(app))}
@@ -87,7 +87,7 @@ def acquire(version: AppVersion, wait: Callable[[str, Callable[[], bool], float]
             raise NotYet(cause)
         return True
 
-    files.write(_claim_file(app), json.dumps(asdict(Claim.of(version))))
+    files.write(_claim_file(app), json.dumps(asdict(AddressClaim.of(version))))
     with contextlib.suppress(TimedOut):
         wait(f"the address {version.address}", is_held, TIMEOUT)
     if failure := problem(app):
@@ -100,7 +100,7 @@ def withdraw(app: str) -> None:
     files.remove(_answer_file(app))
 
 
-def answer(app: str, claim: Claim, cause: str) -> bool:
+def answer(app: str, claim: AddressClaim, cause: str) -> bool:
     """Record why this node does not hold a claimed address, or "" if it does. Return whether that is new."""
     text = f"{claim.id}\n{cause}"
     if files.read(_answer_file(app)) == text:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from omega.apps.node import lease
 from omega.apps.node.address import claims, conntrack, interface, rules
-from omega.apps.node.address.claims import Claim
+from omega.apps.node.address.claims import AddressClaim
 from omega.apps.node.address.interface import Interface
 from omega.apps.node.address.rules import NodeSettings
 from omega.core import arp, systemd
@@ -29,7 +29,7 @@ RENEW_BELOW = 0.85  # of the lifetime that an address could have. Each renewal w
 NO_LEASE = "the node has no lease"
 
 
-def lifetime(app: str, claim: Claim) -> int:
+def lifetime(app: str, claim: AddressClaim) -> int:
     """Return for how many seconds from now this node may hold an address."""
     return int(min(LIFETIME, lease.remaining(app))) if claim.needs_lease else LIFETIME
 
@@ -44,7 +44,7 @@ class AddressHolder:
         self._taken_at = 0.0
         self._announced_at = 0.0
 
-    def step(self, claimed: dict[str, Claim]) -> dict[str, str]:
+    def step(self, claimed: dict[str, AddressClaim]) -> dict[str, str]:
         """Run one round for {app: its claim}. Return {app: why it lacks its address}. Raise OSError."""
         lan = interface.find(self._node.address)
         causes = self._refusals(claimed) if lan else dict.fromkeys(claimed, claims.NO_LINK)
@@ -70,7 +70,7 @@ class AddressHolder:
         self._announce(lan)
         return causes
 
-    def _refusals(self, claimed: dict[str, Claim]) -> dict[str, str]:
+    def _refusals(self, claimed: dict[str, AddressClaim]) -> dict[str, str]:
         wanted = {(claim.address, app) for app, claim in claimed.items()}
         self._owners = dict(self._owners.items() & wanted)
         of_node = {entry.address for entry in interface.addresses() if not entry.is_of_app}
@@ -92,7 +92,7 @@ class AddressHolder:
             if entry.is_of_app and entry.address not in kept:
                 interface.remove(entry.address)
 
-    def _renew(self, lan: Interface, granted: dict[str, Claim]) -> list[str]:
+    def _renew(self, lan: Interface, granted: dict[str, AddressClaim]) -> list[str]:
         """Renew the addresses that the interface has, and return their apps."""
         remaining = {entry.address: entry.lifetime for entry in interface.addresses() if entry.link == lan.link}
         held = [app for app, claim in granted.items() if claim.address in remaining]
@@ -103,7 +103,7 @@ class AddressHolder:
                 interface.assign(lan.link, address, seconds)
         return held
 
-    def _probe(self, lan: Interface, missing: dict[str, Claim]) -> dict[str, str]:
+    def _probe(self, lan: Interface, missing: dict[str, AddressClaim]) -> dict[str, str]:
         if not missing:
             return {}
         holders = arp.quick_probe(lan.name, lan.mac, [claim.address for claim in missing.values()], PROBE_TIME)

@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from omega.apps.node.address.claims import Claim
+from omega.apps.node.address.claims import AddressClaim
 from omega.apps.node.address.interface import Interface
 from omega.core import process
 
@@ -54,7 +54,7 @@ class NodeSettings:
         return "" if self.is_manager else self.ingress
 
 
-def render(claims: Iterable[Claim], node: NodeSettings, lan: Interface) -> str:
+def render(claims: Iterable[AddressClaim], node: NodeSettings, lan: Interface) -> str:
     """Return the commands of nft that fill the table."""
     lines = [f"add table {TABLE}"]
     lines += [f"add chain {TABLE} {name} {{ type {hook}; }}" for name, hook in HOOKS.items()]
@@ -75,7 +75,7 @@ def load(commands: str, node: NodeSettings) -> None:
         _run(["iptables", "--wait", "--delete" if exists else "--insert", *rule])
 
 
-def _rules(claim: Claim, node: NodeSettings, lan: Interface) -> Iterator[str]:
+def _rules(claim: AddressClaim, node: NodeSettings, lan: Interface) -> Iterator[str]:
     """Yield the rules of an address, each after the name of its chain."""
     subnet = str(ipaddress.ip_network((node.address, lan.prefix), strict=False))
     new = f"ct state new ct original ip daddr {claim.address}"

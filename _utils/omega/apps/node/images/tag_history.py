@@ -2,7 +2,7 @@
 What the tags of an app have named since its deployment, and when its node first saw that.
 
 An image's own date is that of its build, and its publisher chooses it, so it does not tell how long the image has been
-public. A sighting has all tags of the app, because services that are released together must be updated together.
+public. An observation has all tags of the app, because services that are released together must be updated together.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ def deployed_digests(version: AppVersion) -> dict[str, str]:
 
 
 def read(version: AppVersion) -> list[TagObservation]:
-    """Return a sighting of the version's own digests, and then the later ones."""
+    """Return an observation of the version's own digests, and then the later ones."""
     deployed = deployed_digests(version)
     known: list[TagObservation] = []
     with contextlib.suppress(ValueError):
-        known = schema.decode(list[TagObservation], json.loads(files.read(_path(version)) or "[]"), "sightings")
+        known = schema.decode(list[TagObservation], json.loads(files.read(_path(version)) or "[]"), "observations")
     for index, observation in enumerate(known):
         if observation.digests == deployed:
             return known[index:]
@@ -49,7 +49,7 @@ def read(version: AppVersion) -> list[TagObservation]:
 
 
 def write(version: AppVersion, known: list[TagObservation]) -> None:
-    """Save sightings. On a full disk they are lost, which only delays an update."""
+    """Save observations. On a full disk they are lost, which only delays an update."""
     if known != read(version):
         with contextlib.suppress(OSError):
             files.write(_path(version), json.dumps(known, default=asdict))
@@ -57,7 +57,7 @@ def write(version: AppVersion, known: list[TagObservation]) -> None:
 
 def with_current(known: list[TagObservation], digests: dict[str, str], now: float) -> list[TagObservation]:
     """
-    Return the sightings of `read`, ending with what the tags name now.
+    Return the observations of `read`, ending with what the tags name now.
 
     :param now: the Unix time; 0 if the clock is not synchronised, as after the boot of a board without a battery
     """
@@ -83,4 +83,4 @@ def is_outdated(version: AppVersion) -> bool:
 
 
 def _path(version: AppVersion) -> str:
-    return f"{layout.APP_VERSIONS}/{version.name}/sightings.json"
+    return f"{layout.APP_VERSIONS}/{version.name}/observations.json"

@@ -26,7 +26,7 @@ def check() -> None:
 
 def observe(version: AppVersion, digests: dict[str, str], save: bool) -> list[TagObservation]:
     """
-    Return the sightings that are newer than a version, the oldest first.
+    Return the observations that are newer than a version, the oldest first.
 
     :param digests: {image: what its tag names now}, without the tags that their registries no longer offer
     :param save: False in a dry run

@@ -69,7 +69,7 @@ def test_the_apt_source_is_pinned_to_its_key(host, docker):
     assert key.exists, f"{KEY} is missing"
     try:
         actual = openpgp.primary_fingerprints(key.content)
-    except openpgp.KeyFileError as error:
+    except openpgp.SigningKeyError as error:
         pytest.fail(f"{KEY} is not the pinned key: {error}")
     expected = docker["repository"]["fingerprint"].replace(" ", "").upper()
     assert actual == [expected], f"{KEY} has fingerprint {', '.join(actual)}"

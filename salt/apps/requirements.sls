@@ -4,12 +4,12 @@
 include:
   - rpiomega.library
 
-apps.needs:
+apps.requirements:
   file.managed:
     - names:
-      - /etc/systemd/system/rpiomega-needs.service:
+      - /etc/systemd/system/rpiomega-requirements.service:
         - contents: |
-            # Managed by Salt, salt/apps/needs.sls.
+            # Managed by Salt, salt/apps/requirements.sls.
             # Library: {{ omega.package.library }}
             [Unit]
             Description=Watches the disks, shares and devices of apps
@@ -21,16 +21,16 @@ apps.needs:
             # No option here may create a mount namespace.
             ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.node.watcher
             Environment=MALLOC_ARENA_MAX=1
-            RuntimeDirectory=rpiomega-needs
+            RuntimeDirectory=rpiomega-requirements
             Restart=on-failure
             RestartSec=10
             # A running fsck, and the daemon of a FUSE mount such as ntfs-3g, must outlast a restart.
             KillMode=process
-      - /etc/systemd/system/rpiomega-needs.path:
+      - /etc/systemd/system/rpiomega-requirements.path:
         - contents: |
-            # Managed by Salt, salt/apps/needs.sls.
+            # Managed by Salt, salt/apps/requirements.sls.
             [Path]
-            DirectoryNotEmpty=/var/lib/rpiomega/needs
+            DirectoryNotEmpty=/var/lib/rpiomega/requirements
             MakeDirectory=true
     - require:
       - rpiomega_library: rpiomega.library

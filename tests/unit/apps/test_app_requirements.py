@@ -172,7 +172,7 @@ def test_the_pool_is_unmounted_only_with_its_own_disk(share, monkeypatch, has_po
 def test_a_standby_mounts_the_share_that_a_takeover_would_need(share):
     requirements.register("shop", [])
     files.write(f"{layout.POOL}/shop/version-1", share.version.to_text())
-    host.register_needs()
+    host.register_requirements()
     share.table.clear()
     share.check()
     assert share.actions == ["mount"]
@@ -191,7 +191,7 @@ def test_needs_follow_links_and_include_the_mounts_below_a_path(share, tmp_path)
 def test_an_app_without_needs_keeps_no_watcher_running(share):
     (share.node.folder / "project").mkdir()
     share.node.app.start(version_with(f"{share.node.folder}/project"))
-    assert os.listdir(layout.APP_NEEDS) == []
+    assert os.listdir(layout.APP_REQUIREMENTS) == []
 
 
 def test_only_a_disk_that_was_used_is_read(tmp_path, monkeypatch):
