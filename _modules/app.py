@@ -4,6 +4,9 @@ Operate the apps that `rpiomega deploy` has deployed, with the same code as the 
 `list`, `status`, `start`, `stop`, `restart` and `kept_list` act on the minion that runs them. The others run on the
 master's minion, and reach the other nodes by themselves. No function takes or returns an app's settings or logs,
 which may be secret.
+
+Where a command asks for confirmation, its function needs ``force=True``. Like --yes, that accepts no risk that has an
+argument of its own.
 """
 
 import contextlib
@@ -11,15 +14,17 @@ import os
 from dataclasses import asdict
 
 from omega.apps.node import control, inspection, kept, runtime
-from omega.apps.records import record_store
+from omega.apps.records import in_progress, record_store
 from omega.core import execution, files, job, layout, rpc
 from omega.core import pillar as salt_pillar
 from omega.core.errors import BadInput
 from omega.master import channel
 from omega.master import cluster as master
 from omega.master.unattended.run import UnattendedRun, UpdateSettings
+from omega.plans import kept as kept_plan
+from omega.plans import move as move_plan
 from omega.plans.cluster import SiteFacts
-from omega.plans.rollback import RollbackRequest, read_versions
+from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.plans.update import UpdateOptions
 from omega.site import nodes as site_nodes
 from omega.upgrade import minions
@@ -155,8 +160,8 @@ def update(*names, backup=True, new_data_path=False, retry=False, timeout=300, t
     options = UpdateOptions(
         _seconds(timeout), with_backup=backup is not False, new_data_path=new_data_path is True, retry=retry is True
     )
-    with _cluster(test) as cluster:
-        outcomes = master.update(cluster, [str(name) for name in names], options)
+    with _job(test) as salt_job:
+        outcomes = salt_job.update([str(name) for name in names], options)
     return {name: _report(outcome) for name, outcome in outcomes.items()}
 
 
@@ -178,22 +183,22 @@ def history(name):
 
         salt rpiomega-master app.history shop
     """
-    with _cluster(test=True) as cluster:
-        return [asdict(version) for version in read_versions(cluster, str(name))]
+    with _job(test=True) as salt_job:
+        return [asdict(version) for version in read_versions(salt_job.cluster, str(name))]
 
 
 @execution.errors
-def rollback(name, version="", with_data=False, backup=True, timeout=300, test=False):
+def rollback(name, version="", with_data=False, backup=True, allow=(), timeout=300, force=False, test=False):
     """
     Return an app to an earlier version, as `rpiomega rollback` does. Run it on the master.
-
-    A version with other services, routes or more permissions needs the workstation.
 
     :param name: the app
     :param version: a number from `history`; default: the previous version
     :param with_data: True: also return to that version's data, which sets the later writes aside
     :param backup: False: do not save the current data first
+    :param allow: the permissions that the app may regain, as a list or comma-separated
     :param timeout: seconds for the services to become ready
+    :param force: must be True
     :param test: only return the plan
     :return: dict: ``result``, ``plan`` and ``comment``, as for `update`
     :raises CommandExecutionError: this is not the master; there is no such app, version or checkpoint
@@ -204,9 +209,14 @@ def rollback(name, version="", with_data=False, backup=True, timeout=300, test=F
 
         salt rpiomega-master app.rollback shop 4 with_data=True test=True
     """
-    request = RollbackRequest(_seconds(timeout), str(version), with_data is True, with_backup=backup is not False)
-    with _cluster(test) as cluster:
-        return _report(master.roll_back(cluster, str(name), request))
+    request = RollbackRequest(
+        _seconds(timeout), str(version), with_data is True, with_backup=backup is not False, allow=_words(allow)
+    )
+
+    def prepare(cluster):
+        return plan_rollback(gather_rollback(cluster, str(name), request), request)
+
+    return _run(name, prepare, timeout, force, test)
 
 
 @execution.errors
@@ -229,8 +239,9 @@ def auto_update(now=False, test=False):
         salt rpiomega-master app.auto_update test=True
     """
     site = _site()
-    with _cluster(test, site) as cluster:
-        run = UnattendedRun(cluster, _update_settings(site, now), __salt__["upgrade.health_problem"], _upgrade_lock)
+    with _job(test, site=site) as salt_job:
+        settings = _update_settings(site, now)
+        run = UnattendedRun(salt_job.cluster, settings, __salt__["upgrade.health_problem"], _upgrade_lock)
         outcomes = run.run(record_store.auto_updated(layout.SECRETS))
     if any(outcome.result is False for outcome in outcomes.values()):
         __context__["retcode"] = EXIT_REPORTED
@@ -247,7 +258,7 @@ def move(name, to, timeout=300, force=False, test=False):
     :param name: the app
     :param to: the target node
     :param timeout: seconds for the services to become ready
-    :param force: True: move a replicated app whose node is down, which loses the writes since its last copy
+    :param force: must be True. A replicated app whose node is down loses the writes since its last copy
     :param test: only return the plan
     :return: dict: ``result``, ``plan`` and ``comment``, as for `update`
     :raises CommandExecutionError: this is not the master; the app cannot move; another update or move is running
@@ -258,8 +269,11 @@ def move(name, to, timeout=300, force=False, test=False):
 
         salt rpiomega-master app.move shop rpiomega-3 test=True
     """
-    with _cluster(test) as cluster:
-        return _report(master.move(cluster, str(name), str(to), _seconds(timeout), force is True))
+
+    def prepare(cluster):
+        return move_plan.prepare(cluster, str(name), _node(cluster, to), timeout)
+
+    return _run(name, prepare, timeout, force, test)
 
 
 @execution.errors_of_node
@@ -289,7 +303,7 @@ def kept_restore(name, snapshot, timeout=300, force=False, test=False):
     :param force: must be True. The app's present data becomes another kept snapshot
     :param test: only return the plan
     :return: dict: ``result``, ``plan`` and ``comment``, as for `update`
-    :raises CommandExecutionError: this is not the master; there is no such snapshot; its version has other routes
+    :raises CommandExecutionError: this is not the master; there is no such snapshot
 
     CLI Example:
 
@@ -297,8 +311,11 @@ def kept_restore(name, snapshot, timeout=300, force=False, test=False):
 
         salt rpiomega-master app.kept_restore shop kept-20261231-090700 force=True
     """
-    with _cluster(test) as cluster:
-        return _report(master.restore_kept(cluster, str(name), str(snapshot), _seconds(timeout), force is True))
+
+    def prepare(cluster):
+        return kept_plan.plan_restore(kept_plan.gather_restore(cluster, str(name), str(snapshot), timeout))
+
+    return _run(name, prepare, timeout, force, test)
 
 
 @execution.errors
@@ -319,17 +336,20 @@ def kept_delete(name, snapshot, force=False, test=False):
 
         salt rpiomega-master app.kept_delete shop kept-20261231-090700 force=True
     """
-    with _cluster(test) as cluster:
-        return _report(master.delete_kept(cluster, str(name), str(snapshot), force is True))
+
+    def prepare(cluster):
+        return kept_plan.plan_deletion(cluster, str(name), str(snapshot))
+
+    return _run(name, prepare, in_progress.DEFAULT_TIMEOUT, force, test)
 
 
 @execution.errors_of_node
 def serve():
     """
-    Connect to the master, and do this node's part of its `update` or `move`. Those functions start this job.
+    Connect to the master, and do this node's part of a plan. Functions such as `update` start this job.
 
     :return: True, when the master has finished
-    :raises CommandExecutionError: the master is running neither
+    :raises CommandExecutionError: the master is running no plan
 
     CLI Example:
 
@@ -346,7 +366,9 @@ def serve():
     return True
 
 
-def _call_salt(function, arguments):
+def _call_salt(function, arguments, local):
+    if not local:  # as with salt-call, the function gets the current pillar
+        __pillar__.update(execution.current_pillar(__opts__, __grains__))
     return execution.call(__salt__, function, arguments)
 
 
@@ -395,13 +417,31 @@ def _update_settings(site, now):
     return UpdateSettings(site["cluster"], window, updates["min_age"], site_nodes.alerting_node(site))
 
 
-def _cluster(test, site=None):
-    """Return a context manager for the cluster of this master."""
+def _words(value):
+    words = value if isinstance(value, (list, tuple)) else str(value).split(",")
+    return [str(word) for word in words]
+
+
+def _node(cluster, name):
+    if str(name) not in cluster.site.addresses:
+        raise BadInput(f"there is no node {name}", f"choose one of {', '.join(cluster.site.addresses)}")
+    return str(name)
+
+
+def _run(name, prepare, timeout, force, test):
+    with _job(test, force) as salt_job:
+        return _report(salt_job.run(str(name), _seconds(timeout), prepare))
+
+
+def _job(test, force=False, site=None):
+    """Return a context manager for a `SaltJob` on this master."""
     site = site or _site()
     master_name = site_nodes.master(site)
     if master_name != __opts__["id"]:
         raise BadInput(f"{__opts__['id']} is not the master", f"run this function on {master_name}")
     ingress = site.get("ingress") or {}
+    backup = site.get("backup") or {}
+    has_only_disk = backup.get("disk") and not backup.get("bucket")
     facts = SiteFacts(
         addresses={name: site_nodes.address(site, name) for name in site_nodes.nodes(site)},
         managers=site_nodes.with_role(site, "manager"),
@@ -411,8 +451,9 @@ def _cluster(test, site=None):
         domain=ingress.get("domain", ""),
         has_pools=bool((site.get("replication") or {}).get("size")),
         master=master_name,
+        only_backup_disk=(site_nodes.backup_node(site), backup["disk"]) if has_only_disk else None,
     )
-    return contextlib.closing(master.MasterCluster(facts, master_name, minions.UpgradeMinions(), dry_run=bool(test)))
+    return contextlib.closing(master.SaltJob(facts, minions.UpgradeMinions(), bool(test), force is True))
 
 
 def _report(outcome):

@@ -28,6 +28,7 @@ from omega.core import routes, service_data
 from omega.core.errors import Failure
 from omega.core.urls import Answer
 from omega.plans.cluster import Cluster, SiteFacts
+from omega.plans.transport import User
 
 APP = "shop"
 FOLDER = naming.folder_of(APP)
@@ -125,17 +126,17 @@ class SimulatedCluster(Cluster):
     """With a record, the app runs on its node. The method MODULE_FUNCTION stands for that function of a node."""
 
     manager = "m"
-    dry_run = False
 
     def __init__(self, record=None):
-        self.site = SiteFacts(ADDRESSES, managers=["m"], backed_up=list(ADDRESSES), ingress="192.0.2.9", master="m")
+        site = SiteFacts(ADDRESSES, managers=["m"], backed_up=list(ADDRESSES), ingress="192.0.2.9", master="m")
+        super().__init__(site, transport=self, user=self)
         self.nodes = {name: Node(name) for name in ADDRESSES}
         self.record = None
         self.supervisor = None
         self.down = set()  # the nodes that Swarm lists as down
         self.history = {}
         self.entries = []
-        self.answer = False  # to each question
+        self.answer = None  # to each question; None: its default
         self.labels = {}  # {label: node}
         self.replicas = Replicas()
         self.registry = {TAG: Resolution(NEW.partition("@")[2])}
@@ -213,9 +214,6 @@ class SimulatedCluster(Cluster):
         return self._perform(node, name, functools.partial(getattr(self, name), self.nodes[node], *args))
 
     query = call
-
-    def send(self, node, request, read_only):
-        raise NotImplementedError
 
     @property
     def placement(self):
@@ -295,8 +293,17 @@ class SimulatedCluster(Cluster):
     def lock(self, name, timeout):
         return contextlib.nullcontext()
 
-    def agrees(self, statement):
-        return self.answer
+    def require_locks(self):
+        pass
+
+    def ask(self, question, default):
+        return default if self.answer is None else self.answer
+
+    def confirm(self, plan):
+        return True
+
+    show_plan = User.show_plan
+    on_interrupt = User.on_interrupt
 
     def delete_earlier_records(self, app):
         self._perform("m", "delete_earlier_records", self.history.clear)
@@ -308,8 +315,9 @@ class SimulatedCluster(Cluster):
 
         self._perform("m", "deploy_supervisor" if wait else "submit_supervisor", effect)
 
-    def deploy_stack(self, name, record):
+    def deploy_services(self, name, record, wait):
         self._perform("m", "deploy_stack", lambda: self._store(record))
+        return {"changes": {}, "services": {}}
 
     def remove_stack(self, name, timeout):
         def effect():

@@ -6,12 +6,25 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import fcntl
 import json
 import os
+from collections.abc import Callable, Iterator
 from typing import Any
 
 FOLDER_VARIABLE = "RPIOMEGA_JOB"
+_on_event: contextvars.ContextVar[Callable[[dict[str, Any]], object]] = contextvars.ContextVar("on_event")
+_is_closed: contextvars.ContextVar[Callable[[], bool]] = contextvars.ContextVar("is_closed")
+
+
+@contextlib.contextmanager
+def redirected(on_event: Callable[[dict[str, Any]], object], is_closed: Callable[[], bool]) -> Iterator[None]:
+    """Report to a connection of this process, in place of a job's folder."""
+    with contextlib.ExitStack() as stack:
+        stack.callback(_on_event.reset, _on_event.set(on_event))
+        stack.callback(_is_closed.reset, _is_closed.set(is_closed))
+        yield
 
 
 def progress(what: str, **values: Any) -> None:
@@ -34,6 +47,8 @@ def note(text: str) -> None:
 
 def disconnected() -> bool:
     """Return whether the caller has disconnected or pressed Ctrl-C; always False in a detached job."""
+    if is_closed := _is_closed.get(None):
+        return is_closed()
     folder = os.environ.get(FOLDER_VARIABLE)
     if not folder:
         return False
@@ -46,6 +61,9 @@ def disconnected() -> bool:
 
 
 def _append(event: dict[str, Any]) -> None:
+    if on_event := _on_event.get(None):
+        on_event(event)
+        return
     folder = os.environ.get(FOLDER_VARIABLE)
     if folder:
         # A full /run must not fail the function.

@@ -64,6 +64,7 @@ FUNCTIONS = (
     "omega.apps.records.history.read",
     "omega.apps.records.placement_history.read",
     "omega.apps.records.record_store.delete_history",
+    "omega.apps.records.record_store.read_all",
     "omega.apps.records.record_store.read_earlier",
     "omega.apps.records.record_store.save",
     "omega.apps.records.record_store.save_earlier",

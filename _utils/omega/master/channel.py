@@ -5,7 +5,7 @@ A version has passwords, and a move has gigabytes. Neither can be the argument o
 that, and the job cache keeps it. So the job `app.serve` only tells a node to connect to the master, over TLS with the
 certificates of the Consul agents. The master listens only while it runs a plan, and reads nothing but answers.
 
-Messages are lines of JSON. The master sends ``request`` (an `rpc.Request`) or ``copy``; the node sends any number of
+Messages are lines of JSON. The master sends ``request`` (an `rpc.Request`), ``salt`` or ``copy``; the node sends
 ``status`` messages, then ``result`` or ``error``. For a copy, the node opens a second connection for rsync's protocol.
 """
 
@@ -24,7 +24,7 @@ from typing import Any, Optional
 
 from omega.apps.node import replicas
 from omega.apps.node.transfer import rsync
-from omega.core import rpc, schema
+from omega.core import job, rpc, schema
 from omega.core.errors import Cancelled, Failure, NodeError, Refused
 from omega.core.polling import until
 from omega.core.schema import Name
@@ -39,7 +39,7 @@ MAX_MESSAGE = 8 << 20  # bytes
 MAX_STATUS = 500  # characters
 CHUNK = 1 << 16  # bytes
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-SaltCaller = Callable[[str, dict[str, Any]], Any]  # runs a Salt function with these arguments; raises Failure
+SaltCaller = Callable[[str, dict[str, Any], bool], Any]  # takes a function, its arguments and `local`; raises Failure
 
 
 @dataclass(frozen=True)
@@ -50,6 +50,7 @@ class Command:
     salt: Optional[rpc.Request] = None
     copy: Optional[rsync.CopyPass] = None
     role: str = ""
+    local: bool = False  # the Salt function needs no pillar
 
 
 @dataclass(frozen=True)
@@ -61,6 +62,7 @@ class Reply:
     kind: Name = "failed"
     hint: str = ""
     result: Any = None
+    commit: bool = False  # with a status: see `SaltCall.on_commit`
 
 
 def _send(connection: socket.socket, message: Command | Reply) -> None:
@@ -124,8 +126,8 @@ class NodeChannel:
         except OSError:
             raise self._broken() from None
 
-    def result(self) -> Any:
-        """Wait for the end of the last command, and return its result."""
+    def result(self, on_commit: Callable[[], object] | None = None) -> Any:
+        """Wait for the end of the last command, and return its result. `on_commit`: as in `SaltCall`."""
         while True:
             try:
                 reply: Reply = schema.decode(Reply, json.loads(self._reader.readline(MAX_MESSAGE)), "reply")
@@ -135,7 +137,17 @@ class NodeChannel:
                 raise Refused(reply.kind, reply.error, reply.hint, self._node)
             if reply.status is None:
                 return reply.result
-            self._report(f"{self._node}: {reply.status[:MAX_STATUS]}")
+            if reply.commit and on_commit:
+                self._commit(on_commit)
+            else:
+                self._report(f"{self._node}: {reply.status[:MAX_STATUS]}")
+
+    def _commit(self, on_commit: Callable[[], object]) -> None:
+        try:
+            on_commit()
+        except Failure:
+            self.close()  # the next command must not take the transaction's answer for its own
+            raise
 
     def close(self) -> None:
         """End the node's job. A function that is still running is cancelled."""
@@ -155,16 +167,23 @@ def serve(master: str, address: str, call_salt: SaltCaller) -> None:
     """Connect to the node `master`, and run its commands until it closes the connection. Raise Failure."""
     with _connect(master, address) as connection, connection.makefile("rb") as reader:
 
-        def report(text: str) -> None:
+        def report(text: str, commit: bool = False) -> None:
             with contextlib.suppress(OSError):  # a rollback goes on without the master
-                _send(connection, Reply(status=text))
+                _send(connection, Reply(status=text, commit=commit))
+
+        def is_closed(seconds: float = 0) -> bool:
+            # The master sends nothing while it waits, so a readable socket has been closed.
+            return bool(select.select([connection], [], [], seconds)[0])
 
         def sleep(seconds: float) -> None:
-            # The master sends nothing while it waits, so a readable socket has been closed.
-            if select.select([connection], [], [], seconds)[0]:
+            if is_closed(seconds):
                 raise Cancelled
 
-        with contextlib.suppress(OSError, Cancelled):  # the master is gone
+        def on_event(event: dict[str, Any]) -> None:
+            if "percent" not in event:  # nobody watches, and the result would consist of these
+                report(event.get("what") or event["text"], bool(event.get("commit")))
+
+        with contextlib.suppress(OSError, Cancelled), job.redirected(on_event, is_closed):  # the master may be gone
             for line in reader:
                 command = schema.decode(Command, json.loads(line), "command")
                 reply = _execute(command, rpc.Caller(report, sleep), call_salt, lambda: _connect(master, address))
@@ -182,12 +201,14 @@ def _connect(master: str, address: str) -> ssl.SSLSocket:
     return connection
 
 
-def _execute(command: Command, caller: rpc.Caller, call_salt: SaltCaller, connect: Callable[[], socket.socket]) -> Reply:
+def _execute(
+    command: Command, caller: rpc.Caller, call_salt: SaltCaller, connect: Callable[[], socket.socket]
+) -> Reply:
     try:
         if command.request:
             return Reply(result=rpc.execute(command.request, caller))
         if command.salt:
-            return Reply(result=call_salt(command.salt.function, command.salt.arguments))
+            return Reply(result=call_salt(command.salt.function, command.salt.arguments, command.local))
         if command.copy:
             _copy(command.role, command.copy, connect())
     except Failure as error:

@@ -1,36 +1,32 @@
-"""`update`, `rollback` and `move` on the Salt master, without the workstation. See _modules/app.py."""
+"""Runs plans on the Salt master, without the workstation. See _modules/app.py."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
 from typing import Any, Protocol
 
-from omega.apps.node import control, placement
-from omega.apps.node.placement import Placement
-from omega.apps.node.replicas import Replicas
 from omega.apps.node.transfer.rsync import RECEIVE, SEND, CopyPass
-from omega.apps.records import history, in_progress, record_store
-from omega.apps.records.record_store import FAILURE_LOG, DeploymentRecord
-from omega.core import files, layout, rpc
+from omega.apps.records import in_progress
+from omega.apps.records.record_store import FAILURE_LOG
+from omega.core import files, rpc
 from omega.core.errors import BadInput, Failure, NodeError, Refused
 from omega.master import channel
 from omega.master.channel import Command, NodeChannel
-from omega.plans import kept
-from omega.plans import move as move_plan
 from omega.plans.base import Plan
 from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.facts import read_app_record
-from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback
+from omega.plans.transport import SaltCall, Transport, User
 from omega.plans.update import UpdateOptions, gather_app, plan_update
 
 log = logging.getLogger(__name__)
 
 MAX_MESSAGES = 1000  # of one app
+UNCONFIRMED = "unconfirmed"  # the kind of an error
+RECORD_FUNCTIONS = "omega.apps.records."
 
 
 class Minions(Protocol):
@@ -58,79 +54,69 @@ class Outcome:
     comment: list[str] = field(default_factory=list)
 
 
-def update(cluster: MasterCluster, names: Sequence[str], options: UpdateOptions) -> dict[str, Outcome]:
-    """Update these apps, or all, one after the other. Raise BadInput for a name that is no app."""
-    apps = [name for name, record in cluster.read_records().items() if record.version]
-    for name in names:
-        if name not in apps:
-            raise BadInput(f"there is no app {name}", "`salt '*' app.list` lists them; for a stack: rpiomega update")
-    outcomes = {}
-    for name in names or apps:
+class SaltJob:
+    """A Salt function on the master that runs plans. `force` confirms them. Call `close` at the end."""
+
+    def __init__(self, site: SiteFacts, minions: Minions, test: bool, force: bool = False) -> None:
+        self._user = SaltUser(site.master, force)
+        self._transport = TlsTransport(site, minions, self._user.say)
+        self.cluster = Cluster(site, self._transport, self._user, dry_run=test)
+
+    def close(self) -> None:
+        """End the nodes' jobs."""
+        self._transport.close()
+
+    def run(self, app: str, timeout: float, prepare: Callable[[Cluster], Plan]) -> Outcome:
+        """
+        Prepare and execute a plan under an app's lock.
+
+        :param timeout: seconds to wait for another command
+        :raises Failure: the plan was refused or lacks `force`, and nothing was changed
+        """
+        with self.cluster.lock(app, timeout):
+            plan = prepare(self.cluster)
+            outcome = Outcome(True, plan.phrases())
+            try:
+                if not self.cluster.execute(plan) and not plan.is_empty:
+                    outcome.result = None
+            except Failure as error:
+                if error.kind == UNCONFIRMED:
+                    raise
+                outcome.result = False
+                self._user.warn(str(error), *getattr(error, "__notes__", ()))
+        outcome.comment = self._user.take_messages()
+        return outcome
+
+    def update(self, names: Sequence[str], options: UpdateOptions) -> dict[str, Outcome]:
+        """Update these apps, or all, one after the other. Raise BadInput for a name that is no app."""
+        apps = [name for name, record in self.cluster.read_records().items() if record.version]
+        for name in names:
+            if name not in apps:
+                hint = "`salt '*' app.list` lists them; for a stack: rpiomega update"
+                raise BadInput(f"there is no app {name}", hint)
+        return {name: self._update(name, options) for name in names or apps}
+
+    def _update(self, app: str, options: UpdateOptions) -> Outcome:
+        def prepare(cluster: Cluster) -> Plan:
+            return plan_update(gather_app(cluster, app, read_app_record(cluster, app), options), options)
+
         try:
-            with cluster.lock(name, options.timeout):
-                facts = gather_app(cluster, name, read_app_record(cluster, name), options)
-                outcomes[name] = cluster.execute(plan_update(facts, options))
+            return self.run(app, options.timeout, prepare)
         except Failure as error:
-            outcomes[name] = Outcome(False, comment=[*cluster.take_messages(), str(error)])
-    return outcomes
+            return Outcome(False, comment=[*self._user.take_messages(), str(error)])
 
 
-def move(cluster: MasterCluster, name: str, target: str, timeout: float, force: bool) -> Outcome:
-    """
-    Move an app.
+class TlsTransport(Transport):
+    """The master's connections. `report` receives the nodes' status. The base class documents the methods."""
 
-    :param force: in place of the command's question, agree to a move that loses writes
-    :raises Failure: the move was refused, and nothing was changed
-    """
-    if target not in cluster.site.addresses:
-        raise BadInput(f"there is no node {target}", f"choose one of {', '.join(cluster.site.addresses)}")
-    with cluster.lock(name, timeout):
-        return _execute_confirmed(cluster, move_plan.prepare(cluster, name, target, timeout), force)
+    fails_fast = False  # a minion that is off looks like a slow one
 
-
-def restore_kept(cluster: MasterCluster, name: str, snapshot: str, timeout: int, force: bool) -> Outcome:
-    """Start an app from a kept snapshot. `force` and the errors are as for `move`."""
-    with cluster.lock(name, timeout):
-        facts = kept.gather_restore(cluster, name, snapshot, timeout)
-        if facts.target.compose != facts.current.compose:
-            cause = "its version has other services or routes, which only the workstation deploys"
-            raise Refused("other_routes", cause, f"rpiomega kept restore {name} {snapshot}")
-        return _execute_confirmed(cluster, kept.plan_restore(facts), force)
-
-
-def delete_kept(cluster: MasterCluster, name: str, snapshot: str, force: bool) -> Outcome:
-    """Delete a kept snapshot. `force` and the errors are as for `move`."""
-    return _execute_confirmed(cluster, kept.plan_deletion(cluster, name, snapshot), force)
-
-
-def _execute_confirmed(cluster: MasterCluster, plan: Plan, force: bool) -> Outcome:
-    if plan.loses_writes and not force and not cluster.dry_run:
-        raise Refused("loses_writes", "; ".join(plan.notes), "to accept that, add force=True")
-    return cluster.execute(plan)
-
-
-def roll_back(cluster: MasterCluster, name: str, request: RollbackRequest) -> Outcome:
-    """Return an app to an earlier version. Raise Failure if that was refused, and nothing was changed."""
-    with cluster.lock(name, request.timeout):
-        facts = gather_rollback(cluster, name, request)
-        if facts.target.compose != facts.current.compose:
-            cause = "that version has other services or routes, which only the workstation deploys"
-            raise Refused("other_routes", cause, f"rpiomega rollback {name} {facts.entry.number}")
-        return cluster.execute(plan_rollback(facts, request))
-
-
-class MasterCluster(Cluster):
-    """The cluster as the node `master` reaches it. The base class documents the methods. Call `close` at the end."""
-
-    def __init__(self, site: SiteFacts, master: str, minions: Minions, dry_run: bool) -> None:
-        self.site = site
-        self.dry_run = dry_run
-        self._master = master
+    def __init__(self, site: SiteFacts, minions: Minions, report: Callable[[str], object]) -> None:
+        self._master = site.master
         self._minions = minions
-        self._listener = channel.Listener(site.addresses[master])
+        self._report = report
+        self._listener = channel.Listener(site.addresses[site.master])
         self._channels: dict[str, NodeChannel] = {}
-        self._messages: deque[str] = deque(maxlen=MAX_MESSAGES)
-        self._failure_log: list[str] = []
 
     def close(self) -> None:
         """End the nodes' jobs, and stop listening."""
@@ -138,47 +124,29 @@ class MasterCluster(Cluster):
             node_channel.close()
         self._listener.close()
 
-    def execute(self, plan: Plan) -> Outcome:
-        """Run a plan, unless this is a dry run."""
-        self.say(*plan.notes)
-        outcome = Outcome(True, plan.phrases())
-        if not self.dry_run:
-            try:
-                plan.run(self)
-            except Failure as error:
-                outcome.result = False
-                self.warn(str(error), *getattr(error, "__notes__", ()))
-        elif not plan.is_empty:
-            outcome.result = None
-        outcome.comment = self.take_messages()
-        return outcome
-
-    # -- nodes ---------------------------------------------------------------------------------------------
-
     def _channel(self, node: str) -> NodeChannel:
         if node not in self._channels or not self._channels[node].is_open:
             self._minions.start(node, "app.serve")
-            self._channels[node] = NodeChannel(node, self._listener.accept(node), self.say)
+            self._channels[node] = NodeChannel(node, self._listener.accept(node), self._report)
         return self._channels[node]
 
     def send(self, node: str, request: rpc.Request, read_only: bool) -> Any:
+        if node == self._master and request.function.startswith(RECORD_FUNCTIONS):
+            return self._execute_here(request)  # at a commit, the master's own channel is busy with the transaction
         node_channel = self._channel(node)
         node_channel.send(Command(request=request))
         return node_channel.result()
 
-    def call_salt(
-        self,
-        node: str,
-        function: str,
-        arguments: Mapping[str, Any],
-        *,
-        read_only: bool = False,
-        local: bool = False,
-        detach: bool = False,
-    ) -> Any:
+    def _execute_here(self, request: rpc.Request) -> Any:
+        try:
+            return rpc.execute(request, rpc.Caller(self._report))
+        except OSError as error:
+            raise NodeError(f"cannot access the records: {error}", "see `df -h`", subject=self._master) from None
+
+    def call_salt(self, node: str, call: SaltCall) -> Any:
         node_channel = self._channel(node)
-        node_channel.send(Command(salt=rpc.Request(function, dict(arguments))))
-        return node_channel.result()
+        node_channel.send(Command(salt=rpc.Request(call.function, dict(call.arguments)), local=call.local))
+        return node_channel.result(call.on_commit)
 
     def copy(self, source: str, target: str, copy_pass: CopyPass) -> int:
         sender = self._channel(source)
@@ -204,88 +172,32 @@ class MasterCluster(Cluster):
             raise NodeError(f"the copy failed: {'; '.join(errors)}")
         return sent
 
-    @cached_property
-    def _swarm(self) -> tuple[str, Placement]:
-        """The first manager that has a leader, and its view."""
-        problems = []
-        for node in sorted(self.site.managers, key=lambda node: node != self._master):
-            try:
-                return node, Placement(self.site.addresses, self.query(node, placement.read))
-            except Failure as error:
-                problems.append(f"{node}: {error.message}")
-        raise Refused("no_manager", f"no swarm manager is available: {'; '.join(problems)}", "rpiomega status")
+    def lock(self, name: str, timeout: float) -> contextlib.AbstractContextManager[None]:
+        return in_progress.hold(name, timeout)
 
-    @property
-    def manager(self) -> str:
-        return self._swarm[0]
 
-    @property
-    def placement(self) -> Placement:
-        return self._swarm[1]
+class SaltUser(User):
+    """Collects the lines of a job's result, and answers no question. The base class documents the methods."""
 
-    def read_replicas(self) -> Replicas:
-        replicas = Replicas()
-        if not self.site.has_pools:
-            return replicas
-        for node_id, details in self.placement.swarm.nodes.items():
-            node = self.placement.node_name(node_id)
-            if details.down or node not in self.site.managers:
-                continue
-            with contextlib.suppress(Failure):  # as on the workstation, a manager that does not respond is left out
-                if pool := self.query(node, control.read_pool):
-                    replicas.pools[node] = pool
-        return replicas
-
-    # -- the records ---------------------------------------------------------------------------------------
-
-    def read_records(self) -> dict[str, DeploymentRecord]:
-        """Return the records of all apps and stacks."""
-        return record_store.parse_all(record_store.read_all(layout.SECRETS))
-
-    def read_record(self, name: str) -> DeploymentRecord | None:
-        return self.read_records().get(name)
-
-    def save_earlier_record(self, app: str, record: DeploymentRecord) -> None:
-        try:
-            record_store.save_earlier(layout.SECRETS, app, record)
-        except OSError as error:
-            raise NodeError(f"cannot save a record of {app}: {error}", "see `df -h`", subject=self._master) from None
-
-    def save_record(self, name: str, record: DeploymentRecord) -> None:
-        try:
-            record_store.save(layout.SECRETS, name, record)
-        except OSError as error:
-            raise NodeError(f"cannot save the record of {name}: {error}", "see `df -h`", subject=self._master) from None
-
-    def read_earlier_record(self, app: str, version_id: str) -> DeploymentRecord | None:
-        return record_store.read_earlier(layout.SECRETS, app, version_id)
-
-    def read_history(self, app: str) -> list[history.HistoryEntry]:
-        return history.read(layout.SECRETS, app)
-
-    def add_to_history(self, app: str, entry: history.HistoryEntry, current: str) -> None:
-        history.append(layout.SECRETS, app, entry, current)
-
-    @contextlib.contextmanager
-    def lock(self, name: str, timeout: float) -> Iterator[None]:
-        if not record_store.NAME.fullmatch(name):  # it becomes a path
-            raise BadInput(f"invalid name {name!r}", "`salt '*' app.list` lists the apps")
-        if self.dry_run:
-            yield
-            return
-        with in_progress.hold(name, timeout):
-            vars(self).pop("_swarm", None)
-            yield
-
-    # -- the job's result ----------------------------------------------------------------------------------
+    def __init__(self, master: str, force: bool) -> None:
+        self._master = master
+        self._force = force
+        self._messages: deque[str] = deque(maxlen=MAX_MESSAGES)
+        self._failure_log: list[str] = []
 
     def say(self, *lines: str) -> None:
         for text in lines:
             log.info("%a", text)
             self._messages.append(text)
 
-    def warn(self, *lines: str) -> None:
-        self.say(*lines)
+    def show_plan(self, plan: Plan) -> None:
+        """Do nothing: each `Outcome` has its plan."""
+
+    def confirm(self, plan: Plan) -> bool:
+        if not self._force:
+            cause = "; ".join([*plan.notes, *[f"would {phrase}" for phrase in plan.phrases()]])
+            raise Refused(UNCONFIRMED, cause, "to do that, add force=True")
+        return True
 
     def show_logs(self, lines: list[str]) -> None:
         # Not in the result, which the job cache keeps.

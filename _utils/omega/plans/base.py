@@ -28,9 +28,9 @@ class Operation(abc.ABC):
 @dataclass
 class Question(Operation):
     """
-    A risk that the owner must accept, at a terminal or with the option in `hint`. --yes does not answer it.
+    A risk that the owner must accept, at a terminal or with the option in `hint`. --yes and force=True do not.
 
-    It comes before all changes, and raises Refused with its `kind` unless the owner agrees. Salt never agrees.
+    It comes before all changes, and raises Refused with its `kind` unless the owner agrees.
     """
 
     kind: str
@@ -41,7 +41,7 @@ class Question(Operation):
         return [f"ask: {self.statement}"]
 
     def run(self, cluster: Cluster) -> None:
-        if not cluster.agrees(self.statement):
+        if not cluster.ask(f"{self.statement}\nContinue?", default=False):
             raise Refused(self.kind, self.statement, self.hint)
 
 
@@ -53,14 +53,14 @@ class Plan:
     :param operations: if one fails, all are undone
     :param follow_up: these run afterwards, and their failure undoes nothing
     :param notes: the changes and warnings that the user sees first, in a real run too
-    :param loses_writes: the app continues with older data than it has now
+    :param needs_confirmation: `Cluster.execute` runs it only with --yes or force=True, or after showing it and asking
     :param interrupt_hint: what the user should know after Ctrl-C
     """
 
     operations: list[Operation] = field(default_factory=list)
     follow_up: list[Operation] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
-    loses_writes: bool = False
+    needs_confirmation: bool = True
     interrupt_hint: str = "Run the same command again."
 
     @property

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -38,6 +38,7 @@ class DeployFacts:
     :param report: of the record's node
     :param sources: {path on the node: the file, directory or content} of all the project's files
     :param started: the `time.monotonic` at which the command began
+    :param upload: sends (node, app, some `sources`) to the app's `naming.incoming_of`; required with `sources`
     :param images: of the new version, and those that they replace
     :param new_data_path: like `retry` and `with_backup`, as in `UpdateOptions`
     :param proposal: of `with_proposal`
@@ -51,6 +52,7 @@ class DeployFacts:
     report: NodeReport
     sources: Mapping[str, Path | bytes] = field(default_factory=dict, repr=False)
     started: float | None = None
+    upload: Callable[[str, str, Mapping[str, Path | bytes]], object] | None = None
     name_search: NameSearch | None = None
     images: Mapping[str, ImageFacts] = field(default_factory=dict)
     new_data_path: bool = False
@@ -92,7 +94,8 @@ def plan_deploy(facts: DeployFacts) -> Plan:
     app = version.name
     node = facts.record.node
     old = facts.previous.version if facts.previous else None
-    plan = Plan(notes=list(describe_changes(old, version, node, facts.images)), interrupt_hint=RELEASE_INTERRUPTED)
+    notes = list(describe_changes(old, version, node, facts.images))
+    plan = Plan(notes=notes, needs_confirmation=False, interrupt_hint=RELEASE_INTERRUPTED)
 
     plan.operations += _questions(facts)
     checkpoint = add_checkpoint(plan, facts.proposal, facts.with_backup) if facts.is_update else ""
@@ -100,7 +103,8 @@ def plan_deploy(facts: DeployFacts) -> Plan:
         plan.operations.append(AssignNode(app, node))
     sources = {path: source for path, source in facts.sources.items() if path in facts.report.files_to_send}
     if sources:
-        plan.operations.append(Upload(app, node, sources))
+        assert facts.upload
+        plan.operations.append(Upload(app, node, sources, facts.upload))
 
     deployed = facts.previous if app in facts.placement.apps else None
     has_same_routes = deployed is not None and deployed.compose == facts.record.compose
@@ -284,6 +288,7 @@ class Upload(Operation):
     app: str
     node: str
     sources: Mapping[str, Path | bytes] = field(repr=False)
+    upload: Callable[[str, str, Mapping[str, Path | bytes]], object]
 
     def describe(self) -> list[str]:
         prefix = naming.folder_of(self.app) + "/"
@@ -294,7 +299,7 @@ class Upload(Operation):
         return [f"send to {self.node}: {', '.join(names)}"]
 
     def run(self, cluster: Cluster) -> None:
-        cluster.upload(self.node, self.app, self.sources)
+        self.upload(self.node, self.app, self.sources)
 
 
 @dataclass

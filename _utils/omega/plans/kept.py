@@ -100,7 +100,6 @@ def plan_restore(facts: KeptRestoreFacts) -> Plan:
         operations,
         follow_up=[StartRestoredVersion(facts.current, facts.target.timeout, is_data_missing=False)],
         notes=notes,
-        loses_writes=True,
     )
 
 
@@ -111,7 +110,7 @@ def plan_deletion(cluster: Cluster, app: str, name: str) -> Plan:
     notes = [f"{snapshot.name} may have writes that are nowhere else, not even in a backup"]
     if app in replicas.apps and not replicas.apps[app].leased:
         notes.append(f"{app} is down, so this may be its only data")
-    return Plan([DeleteKept(snapshot)], notes=notes, loses_writes=True)
+    return Plan([DeleteKept(snapshot)], notes=notes)
 
 
 @dataclass

@@ -47,7 +47,6 @@ def plan_replica_move(
     if target != state.standby:
         raise Refused("cannot_move", cause, f"rpiomega move {app} --to {state.standby}")
     plan.notes.append(f"{state.primary} does not run {app}: {replicas.describe_loss(app)}")
-    plan.loses_writes = True
     return plan
 
 

@@ -7,20 +7,19 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from omega.apps import naming
-from omega.apps.node import control, crashes, placement, release
+from omega.apps.node import control, placement, release
 from omega.apps.node.checkpoints.model import PLACES, POOL
 from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.state import RUNNING, STARTING
 from omega.core import routes
-from omega.core.errors import Failure, Refused
+from omega.core.errors import Failure
 from omega.plans import endpoints
 from omega.plans.base import Operation
-from omega.plans.cluster import Cluster
+from omega.plans.cluster import ROLLED_BACK, Cluster, not_deployed
 
 RELEASE_INTERRUPTED = "A new version that has started keeps running, unless it fails: `rpiomega ps` shows the result."
 # The kinds of a `Release`'s errors. After any other, `facts.reconcile` finds out which version the node has.
 NOT_CHANGED = "not_changed"  # the new version has not run
-ROLLED_BACK = "not_deployed"
 STILL_STARTING = "still_starting"  # it is the installed and the recorded version
 VERSION_FAILED = (ROLLED_BACK, "no_answer", "rejected")
 
@@ -255,17 +254,3 @@ class AssignNode(Operation):
 
     def _label(self, cluster: Cluster, node: str) -> None:
         cluster.call(cluster.manager, placement.move_label, naming.label_of(self.app), cluster.placement.node_id(node))
-
-
-def not_deployed(
-    cluster: Cluster, cause: str, outcome: str, logs: dict[str, list[str]], kind: str = ROLLED_BACK
-) -> Refused:
-    """Show {failing service: its last log lines}, and return the error of a failed app or stack."""
-    hint = ""
-    for service, lines in logs.items():
-        if known := crashes.find_cause(lines):
-            hint = crashes.KNOWN_CAUSES[known].hint.format(node=f"the node of {service}")
-    cluster.show_service_logs(logs)
-    error = Refused(kind, cause, hint)
-    error.add_note(outcome)
-    return error

@@ -45,7 +45,7 @@ def plan_override(site: SiteFacts, replicas: Replicas, app: str, timeout: float)
         f"make sure that {others} are off: if they are only cut off, {app} runs twice",
         f"when they return, {app} keeps the data of {node}; writes that only they have become a kept snapshot",
     ]
-    return Plan([StartAlone(app, node, timeout)], notes=notes, loses_writes=True)
+    return Plan([StartAlone(app, node, timeout)], notes=notes)
 
 
 @dataclass

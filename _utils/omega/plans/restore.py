@@ -89,7 +89,6 @@ def plan_restore(facts: RestoreFacts, timeout: int) -> Plan:
         # No rollback: the newer version must not start on the older data.
         follow_up=[StartRestoredVersion(facts.record, timeout, facts.is_data_missing)],
         notes=notes,
-        loses_writes=True,
         interrupt_hint=f"A restore that has started continues on {facts.record.node}; run the same command again.",
     )
 

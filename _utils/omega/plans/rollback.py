@@ -195,7 +195,7 @@ def _require_runnable(cluster: Cluster, node: str, version: AppVersion) -> None:
 
 def plan_rollback(facts: RollbackFacts, request: RollbackRequest) -> Plan:
     """Return the plan of a rollback."""
-    plan = Plan(notes=list(_notes(facts)), loses_writes=bool(facts.checkpoint), interrupt_hint=RELEASE_INTERRUPTED)
+    plan = Plan(notes=list(_notes(facts)), interrupt_hint=RELEASE_INTERRUPTED)
     regained = sorted(facts.target.permissions.keys() - facts.current.permissions.keys() - set(request.allow))
     if regained and "all" not in request.allow:
         statement = f"that version needs permissions which the app no longer has: {', '.join(regained)}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
@@ -36,6 +36,9 @@ from omega.plans.facts import (
     without_rejected,
 )
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
+from omega.plans.stack import deploy_stack
+
+NodeBackup = Callable[[list[str]], dict[str, str]]
 
 
 @dataclass(frozen=True)
@@ -66,6 +69,7 @@ class UpdateFacts:
     :param pins: as `record.images`, with the current digests
     :param now: the Unix time
     :param data_nodes: the nodes that have a stack's data
+    :param back_up: backs up some `data_nodes` now, and returns {node: error} of the backups that have failed
     :param proposal: how its node would save an app's data
     :param is_stopped: the owner has stopped a service
     :param images: the deployed ones and their successors
@@ -81,6 +85,7 @@ class UpdateFacts:
     pins: Mapping[str, str]
     now: float
     data_nodes: Collection[str] = ()
+    back_up: NodeBackup | None = None
     proposal: Proposal = field(default_factory=Proposal)
     is_stopped: bool = False
     images: Mapping[str, ImageFacts] = field(default_factory=dict)
@@ -150,12 +155,14 @@ def prepare_update(cluster: Cluster, facts: UpdateFacts, options: UpdateOptions)
     return replace(facts, proposal=cluster.query(node, store.propose, new))
 
 
-def gather_stack(cluster: Cluster, name: str, record: DeploymentRecord, data_nodes: Collection[str]) -> UpdateFacts:
+def gather_stack(
+    cluster: Cluster, name: str, record: DeploymentRecord, data_nodes: Collection[str], back_up: NodeBackup
+) -> UpdateFacts:
     """Return the facts for a stack. Raise Refused, with a kind of `registry_errors`."""
     resolved = _current_pins(cluster, cluster.manager, record)
     unavailable = list(resolved.errors.values())
     facts = UpdateFacts(cluster.site, name, record, resolved.pins, time.time(), data_nodes, unavailable=unavailable)
-    return replace(facts, images=read_stack_images(cluster, facts.newer))
+    return replace(facts, back_up=back_up, images=read_stack_images(cluster, facts.newer))
 
 
 def _current_pins(cluster: Cluster, node: str, record: DeploymentRecord) -> ResolvedImages:
@@ -177,7 +184,7 @@ def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
     """Return the plan of an update. It deploys nothing if no tag has moved, or if a service is stopped."""
     name = facts.name
     old = facts.record
-    plan = Plan(interrupt_hint=RELEASE_INTERRUPTED)
+    plan = Plan(needs_confirmation=False, interrupt_hint=RELEASE_INTERRUPTED)
     if facts.unavailable:
         plan.follow_up.append(ReportUnavailable(list(facts.unavailable)))
     if facts.has_new_logins:
@@ -250,7 +257,8 @@ def _add_backup(plan: Plan, facts: UpdateFacts, with_backup: bool) -> None:
         hint = "see `rpiomega help backup`; to go on anyway, add --no-backup"
         plan.operations.append(Question("no_backup", statement, hint))
     if backed_up := sorted(nodes.intersection(facts.site.backed_up)):
-        plan.operations.append(BackUp(backed_up))
+        assert facts.back_up
+        plan.operations.append(BackUp(backed_up, facts.back_up))
 
 
 @dataclass
@@ -288,13 +296,14 @@ class BackUp(Operation):
     """Backs up the nodes of a stack, which keeps running."""
 
     nodes: list[str]
+    back_up: NodeBackup
     _finished: float = field(default=0.0, init=False)
 
     def describe(self) -> list[str]:
         return [f"back up {', '.join(self.nodes)}"]
 
     def run(self, cluster: Cluster) -> None:
-        if errors := cluster.back_up(self.nodes):
+        if errors := self.back_up(self.nodes):
             cause = "; ".join(f"the backup of {node} failed: {error}" for node, error in errors.items())
             raise Refused("no_backup", cause, "fix that, or add --no-backup")
         self._finished = time.time() + 1  # --at takes whole seconds
@@ -319,4 +328,4 @@ class DeployStack(Operation):
         return [f"update the services of {self.name}, and return to the previous version if that fails"]
 
     def run(self, cluster: Cluster) -> None:
-        cluster.deploy_stack(self.name, self.record)
+        deploy_stack(cluster, self.name, self.record)

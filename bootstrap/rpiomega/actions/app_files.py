@@ -9,7 +9,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -248,7 +247,7 @@ def _offer_restart(app: DeployedApp, location: Location, timeout: int) -> None:
         session.say(f"{name} reads it at its next start")
         return
     words = name if len(app.record.app_version.services) == len(services) else " ".join([name, *services])
-    if session.yes or (sys.stdin.isatty() and input(f"Restart {words}? [y/N] ").strip().lower() in ("y", "yes")):
+    if session.yes or session.ask(f"Restart {words}?", default=False):
         app.cluster.call(app.node, control.start, name, services, timeout, restart=True)
         session.say(f"restarted {words}")
     else:

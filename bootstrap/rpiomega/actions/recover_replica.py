@@ -26,18 +26,18 @@ def restore_kept(session: Session, app: str, name: str, timeout: int) -> None:
     session.require_confirmable()
     cluster = SshCluster(session)
     with cluster.lock(app, timeout):
-        cluster.execute(kept.plan_restore(kept.gather_restore(cluster, app, name, timeout)), confirm=True)
+        cluster.execute(kept.plan_restore(kept.gather_restore(cluster, app, name, timeout)))
 
 
 def delete_kept(session: Session, app: str, name: str) -> None:
     """Delete a kept snapshot after a confirmation."""
     session.require_confirmable()
     cluster = SshCluster(session)
-    cluster.execute(kept.plan_deletion(cluster, app, name), confirm=True)
+    cluster.execute(kept.plan_deletion(cluster, app, name))
 
 
 def start_without_quorum(session: Session, app: str, timeout: int) -> None:
     """Run a replicated app on the last manager after a confirmation. `timeout`: as for `restore_kept`."""
     session.require_confirmable()
     cluster = SshCluster(session)
-    cluster.execute(plan_override(cluster.site, cluster.read_replicas(), app, timeout), confirm=True)
+    cluster.execute(plan_override(cluster.site, cluster.read_replicas(), app, timeout))

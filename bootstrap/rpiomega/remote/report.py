@@ -7,34 +7,18 @@ breaks, with which a node could print a line that seems to be about another node
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import TextIO
 
 from omega.core import rfc3339
+from omega.core.node_list import MAX_LISTED_NODES as MAX_LISTED_NODES
+from omega.core.node_list import node_list as node_list
 from omega.core.units import age as age
 from omega.core.units import count as count
 from omega.core.units import short_age as short_age
 from omega.core.units import size as size
 
 MAX_LINE = 4000  # characters
-MAX_LISTED_NODES = 12  # for more nodes, a command prints a summary with the exceptions
-_SAMPLE = 3  # names that stand for a longer list
-
-
-def node_list(names: Iterable[str], among: Collection[str] = ()) -> str:
-    """Return ``a, b, c``; for many names ``a, b, c and 17 more``.
-
-    :param among: all nodes in question, for ``all nodes`` and ``all nodes but d``
-    """
-    names = list(names)
-    left_out = sorted(set(among) - set(names))
-    if len(among) > 1 and not left_out:
-        return "all nodes"
-    if len(names) <= MAX_LISTED_NODES:
-        return ", ".join(names)
-    if 0 < len(left_out) <= MAX_LISTED_NODES:
-        return f"all nodes but {', '.join(left_out)}"
-    return f"{', '.join(names[:_SAMPLE])} and {len(names) - _SAMPLE} more"
 
 
 def write(stream: TextIO, lines: Iterable[str]) -> None:

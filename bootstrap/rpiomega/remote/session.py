@@ -235,15 +235,32 @@ class Session:
             reason = "with --json" if self.as_json else "without a terminal"
             raise BadInput(f"cannot ask for confirmation {reason}", "add --yes, or --dry-run to preview the changes")
 
-    def confirm(self) -> bool:
+    def confirm(self, statement: str = "", hint: str = "") -> bool:
         """Return whether to make the changes: False in a dry run, True with `yes`, otherwise the user's answer.
 
-        :raises BadInput: see `require_confirmable`
+        :param statement: what the user agrees to, unless the command has printed that
+        :param hint: with `statement`, what to do without a terminal
+        :raises BadInput: nobody can be asked
         """
-        self.require_confirmable()
         if self.dry_run:
+            if statement:
+                self.say(f"would ask: {statement}")
             return False
-        return self.yes or input("Continue? [y/N] ").strip().lower() in ("y", "yes")
+        if self.yes:
+            return True
+        if statement and not sys.stdin.isatty():
+            raise BadInput(statement, hint)
+        self.require_confirmable()
+        return self.ask(f"{statement}\nContinue?".lstrip(), default=False)
+
+    def ask(self, question: str, default: bool) -> bool:
+        """Return the answer to a yes-or-no question. A script, which has `yes` or no terminal, gets `default`."""
+        if self.yes or self.as_json or not sys.stdin.isatty():
+            return default
+        *context, prompt = question.split("\n")
+        self.say(*context)
+        answer = input(f"{report.printable(prompt)} [{'Y/n' if default else 'y/N'}] ").strip().lower()
+        return answer in ("y", "yes") if answer else default
 
 
 def require_board(site: Site, name: str, hint: str) -> None:

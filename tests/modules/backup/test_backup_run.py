@@ -18,8 +18,8 @@ from backup_site import Node, entry
 from dockerds import missing
 
 from omega.backup import run as backup_run
+from omega.plans import backup_summary
 from omega.repository import restic
-from rpiomega.actions.deploy import backup_summary
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 
@@ -365,9 +365,9 @@ def test_deploy_says_paused_only_of_what_the_backup_pauses(node, load_modules):
         node.container(volumes=[volume], labels={"rpiomega.backup": mode})
     node.write_settings()
     salt = load_modules(**{"backup.settings_dir": node.dirs.settings, "backup.state_dir": node.dirs.state})
-    connection = SimpleNamespace(call=lambda function, volumes, **_options: salt[function](volumes))
+    transport = SimpleNamespace(call_salt=lambda _node, call: salt[call.function](**call.arguments))
     for mode, volume in volumes.items():
-        (line,) = backup_summary.read(connection, [volume.name])
+        (line,) = backup_summary.read(transport, "pi1", [volume.name])
         assert volume.name in line
         assert ("paused" in line) == (mode == "pause")
 

@@ -1,7 +1,6 @@
 """The size of an upload: what is read for it, what is asked, and what is refused."""
 
 import os
-from types import SimpleNamespace
 
 import pytest
 
@@ -10,6 +9,7 @@ from omega.core import files
 from rpiomega.actions.deploy.upload import PendingUpload
 from rpiomega.apps import app, compose
 from rpiomega.errors import BadInput
+from rpiomega.remote.session import Session
 
 GB = 10**9
 
@@ -43,10 +43,6 @@ def upload(converted):
     return PendingUpload(converted, NodeReport(files_to_send=list(converted.sources), free=252 * GB))
 
 
-def session(yes=False):
-    return SimpleNamespace(yes=yes, dry_run=False)
-
-
 def test_what_would_fill_the_disk_is_refused_unless_the_node_has_it(convert):
     assert upload(convert(250 * GB)).problems()
     assert not upload(convert(200 * GB)).problems()
@@ -54,10 +50,10 @@ def test_what_would_fill_the_disk_is_refused_unless_the_node_has_it(convert):
 
 
 def test_only_a_large_upload_needs_consent(convert):
-    assert upload(convert(1000)).confirm(session(), "a")
-    assert upload(convert(2 * GB)).confirm(session(yes=True), "a")
+    assert upload(convert(1000)).confirm(Session(), "a")
+    assert upload(convert(2 * GB)).confirm(Session(yes=True), "a")
     with pytest.raises(BadInput):
-        upload(convert(2 * GB)).confirm(session(), "a")
+        upload(convert(2 * GB)).confirm(Session(), "a")
 
 
 def test_a_change_of_large_files_is_noticed(convert):

@@ -9,9 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from omega.core import mount_health
+from omega.plans.backup_summary import same_disk_warnings
 from omega.repository import backup_disk, disk_health
 from omega.repository.disk_health import DiskHealth
-from rpiomega.actions.deploy.backup_summary import same_disk_warnings
+from rpiomega.actions.deploy.cluster import site_facts
 from rpiomega.health.doctor import backup, backup_targets
 from rpiomega.node.backup import BackupState
 from rpiomega.site import Site
@@ -123,4 +124,4 @@ def test_only_a_backup_in_the_bucket_is_a_copy_away_from_home(more, has_copy):
 def test_deploy_warns_about_data_on_the_only_backup_disk():
     site, _ = cluster(HEALTHY, disk=SAVED)
     volumes = ["db", "/mnt/usb2", "/mnt/usb/photos"]
-    assert [len(same_disk_warnings(site, node, volumes)) for node in ("m", "w")] == [1, 0]
+    assert [len(same_disk_warnings(site_facts(site), node, volumes)) for node in ("m", "w")] == [1, 0]

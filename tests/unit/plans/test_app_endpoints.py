@@ -29,7 +29,7 @@ def check(ingress, working):
     ]
     cluster = SimulatedCluster()
     cluster.site = replace(cluster.site, ingress=ingress, domain="example.org")
-    cluster.endpoints_request_all = lambda node, urls, *_: {url: Answer(url in working) for url in urls}
+    cluster.url_probe_request_all = lambda node, urls, *_: {url: Answer(url in working) for url in urls}
     return endpoints.check_app(cluster, record_of(version))
 
 

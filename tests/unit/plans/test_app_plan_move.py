@@ -279,7 +279,7 @@ def replicated(is_primary_up=True, copy_age=5.0):
 def test_a_running_primary_hands_over_all_writes(target):
     cluster = replicated()
     plan = prepare(cluster, APP, target, TIMEOUT)
-    assert not plan.loses_writes
+    assert plan.is_empty or not plan.notes  # a note would describe a loss
     assert plan.is_empty == (target == "a")
     plan.run(cluster)
     assert cluster.running == {target: OLD}
@@ -290,7 +290,7 @@ def test_the_standby_takes_over_without_the_master_and_the_loss_is_announced():
     cluster = replicated(is_primary_up=False)
     cluster.nodes["m"].is_reachable = False
     plan = prepare(cluster, APP, "b", TIMEOUT)
-    assert plan.loses_writes
+    assert plan.needs_confirmation and plan.notes
     assert plan.notes
     assert "all its data" not in str(plan.phrases())
     plan.run(cluster)

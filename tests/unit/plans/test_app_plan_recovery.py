@@ -56,7 +56,7 @@ def test_a_restore_runs_the_snapshots_version_on_its_node(holder, leased, moves)
     facts = kept.gather_restore(cluster_with_snapshot(holder, leased=leased), APP, "kept-1", TIMEOUT)
     assert (facts.target.node, facts.target.version.images) == (holder, [OLD])
     plan = kept.plan_restore(facts)
-    assert plan.loses_writes
+    assert plan.needs_confirmation
     assert any(isinstance(operation, SwitchPrimary) for operation in plan.operations) == moves
 
 

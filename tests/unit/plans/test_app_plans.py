@@ -69,7 +69,9 @@ def notes(error):
 def deploy(cluster, record=NEW_RECORD, to_send=(f"{FOLDER}/changed",)):
     installed = cluster.nodes["a"].installed
     report = NodeReport(files_to_send=list(to_send), installed=installed.id if installed else "")
-    plan = plan_deploy(DeployFacts(cluster.site, cluster.placement, record, cluster.record, report, SOURCES))
+    plan = plan_deploy(
+        DeployFacts(cluster.site, cluster.placement, record, cluster.record, report, SOURCES, upload=cluster.upload)
+    )
     assert "hunter2" not in str(plan.notes + plan.phrases())
     plan.run(cluster)
 
@@ -115,7 +117,7 @@ def test_a_deployment_without_changes_only_starts_the_app():
     cluster.nodes["a"].running = None
     deploy(cluster, replace(cluster.record, created=2.0), to_send=[])
     assert_runs(cluster, OLD)
-    assert [call.function for call in cluster.calls] == ["release_activate", "endpoints_request_all"]
+    assert [call.function for call in cluster.calls] == ["release_activate", "url_probe_request_all"]
     assert "up to date" in cluster.output[0]
 
 
@@ -316,7 +318,7 @@ def test_a_stack_is_updated_after_a_backup_of_all_its_nodes():
     record = replace(record_of(version_of()), version=None, compose=stack)
 
     def update_stack(*nodes):
-        plan_update(gather_stack(cluster, APP, record, nodes), UpdateOptions(TIMEOUT)).run(cluster)
+        plan_update(gather_stack(cluster, APP, record, nodes, cluster.back_up), UpdateOptions(TIMEOUT)).run(cluster)
 
     cluster.backup_errors["a"] = "the bucket is full"
     for node in ("a", "without backups"):
@@ -405,7 +407,7 @@ def restore(cluster):
         cluster.record, AppBackup("a", "a", "disk", 0, ["0"], 1, []), is_data_missing=not cluster.labels
     )
     plan = plan_restore(facts, TIMEOUT)
-    assert plan.loses_writes
+    assert plan.needs_confirmation
     plan.run(cluster)
 
 

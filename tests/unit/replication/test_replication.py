@@ -25,7 +25,6 @@ from rpiomega.commands import cli
 from rpiomega.errors import BadInput
 from rpiomega.health.status import replication as findings
 from rpiomega.health.status.view import ClusterView
-from rpiomega.node.steps.apps import ReadPool
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.service_list import ListServices, NodeDetails, ServiceList
 from rpiomega.remote import reach
@@ -165,7 +164,7 @@ def test_move_takes_over_only_on_the_standby_of_a_dead_primary(folder, monkeypat
     monkeypatch.setattr(reach, "connected", lambda pool, site, name, *_: SimpleNamespace(name=name))
     answers = {
         ListServices: ServiceList({}, members),
-        ReadPool: lambda node, step: reported.get(node.remote.name),
+        control.read_pool: lambda node, step: reported.get(node.remote.name),
         control.call_replica: lambda node, call: made.append((node.remote.name, call["operation"])),
         control.resume: None,
         control.read_state: AppState(services={"web": ServiceState(STOPPED)}),

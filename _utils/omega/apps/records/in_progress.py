@@ -20,6 +20,7 @@ from omega.core.errors import Refused
 from omega.core.schema import Name
 
 FOLDER = "/run/rpiomega/deployments"
+DEFAULT_TIMEOUT = 300  # seconds that a command without a timeout of its own waits for the lock
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -33,7 +34,7 @@ from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.deploy.name_search import PortSearch
-from rpiomega.actions.deploy.upload import PendingUpload
+from rpiomega.actions.deploy.upload import PendingUpload, send_files
 from rpiomega.apps import address, compose, ingress
 from rpiomega.apps import app as apps
 from rpiomega.apps.compose import OFF, Project
@@ -128,6 +129,7 @@ class AppDeployment:
         sources = self.converted.sources
         facts = DeployFacts(cluster.site, cluster.placement, record, self.previous, report, sources, self.started)
         facts = replace(facts, images=self._image_facts, new_data_path=request.new_data_path, retry=request.retry)
+        facts = replace(facts, upload=functools.partial(send_files, self.session))
         facts = with_proposal(cluster, replace(facts, with_backup=not request.no_backup))
         facts = with_removed(cluster, facts)
         if name_plan.candidates:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import sys
 from collections.abc import Collection
 from dataclasses import dataclass
 
@@ -45,16 +44,4 @@ class PermissionRequest:
         hint = f"if you trust the project, add {shlex.join(f'--allow={key}' for key in missing)}"
         if session.yes and not session.dry_run:  # a script's --yes cannot cover what a later version wants
             raise BadInput(statement, hint)
-        return agrees(session, statement, hint, default=False)
-
-
-def agrees(session: Session, statement: str, hint: str, default: bool) -> bool:
-    """Ask whether to go on. A dry run goes on. Raise BadInput if there is no terminal."""
-    if session.dry_run:
-        session.say(f"would ask: {statement}")
-        return True
-    if not sys.stdin.isatty():
-        raise BadInput(statement, hint)
-    session.say(statement)
-    answer = input(f"Continue? [{'Y/n' if default else 'y/N'}] ").strip().lower()
-    return answer in ("y", "yes") if answer else default
+        return session.confirm(statement, hint) or session.dry_run

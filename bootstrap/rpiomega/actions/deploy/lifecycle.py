@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -14,6 +15,7 @@ from omega.plans.operations import STILL_STARTING
 from omega.plans.remove import RemovalFacts, plan_removal
 from omega.plans.rollback import ListedVersion, RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
+from rpiomega.actions import backup
 from rpiomega.actions.build import collect_images
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
@@ -56,7 +58,16 @@ def _update_facts(cluster: SshCluster, name: str, options: UpdateOptions) -> Upd
     for service in cluster.swarm.services.values():
         if service.state.stack == name and service.state.data:
             node_ids += service.state.nodes
-    return gather_stack(cluster, name, record, cluster.swarm.node_names(node_ids))
+    return gather_stack(
+        cluster, name, record, cluster.swarm.node_names(node_ids), functools.partial(_back_up, cluster.session)
+    )
+
+
+def _back_up(session: Session, nodes: list[str]) -> dict[str, str]:
+    bulk = backup.run(session, nodes, "backup").bulk
+    if session.pool.stop.is_set():
+        bulk.check()  # an interrupted backup has no error
+    return {node: str(error) for node, error in bulk.errors.items()}
 
 
 def list_versions(session: Session, name: str) -> list[ListedVersion]:
@@ -71,7 +82,7 @@ def roll_back(session: Session, name: str, request: RollbackRequest) -> None:
     session.require_confirmable()
     cluster = SshCluster(session)
     with cluster.lock(name, request.timeout):
-        cluster.execute(plan_rollback(gather_rollback(cluster, name, request), request), confirm=True)
+        cluster.execute(plan_rollback(gather_rollback(cluster, name, request), request))
 
 
 def move(session: Session, name: str, target: str, timeout: int) -> None:
@@ -88,10 +99,10 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
         replicas = cluster.read_replicas()
         if name in replicas.apps:
             plan = plan_replica_move(cluster.site, cluster.placement, replicas, name, target, timeout)
-            cluster.execute(plan, confirm=True)
+            cluster.execute(plan)
             return
     with cluster.lock(name, timeout):
-        cluster.execute(move_plan.prepare(cluster, name, target, timeout), confirm=True)
+        cluster.execute(move_plan.prepare(cluster, name, target, timeout))
 
 
 def _master_responds(session: Session) -> bool:
@@ -114,7 +125,7 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
     cluster = SshCluster(session)
     with cluster.lock(name, timeout):
         plan = plan_removal(_removal_facts(cluster, name, with_data), with_data, timeout)
-        if cluster.execute(plan, confirm=True):
+        if cluster.execute(plan):
             collect_images(session, name, {})
 
 

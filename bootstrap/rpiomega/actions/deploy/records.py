@@ -1,4 +1,4 @@
-"""Reads and writes the records of the deployments on the master."""
+"""Reads the records of the deployments on the master."""
 
 from __future__ import annotations
 
@@ -6,11 +6,8 @@ from omega.apps import naming
 from omega.apps.records import record_store
 from omega.apps.records.record_store import DeploymentRecord
 from omega.core import layout, routes
-from omega.core.rpc import Request
-from rpiomega.actions.managers import connect_manager, connect_master
-from rpiomega.errors import BadInput, NodeError, Refused, about_node
-from rpiomega.node.steps.apps import ChangeApps
-from rpiomega.remote.node import Event, Node
+from rpiomega.actions.managers import connect_master
+from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote
 
@@ -40,22 +37,3 @@ def _output(remote: Remote, script: str) -> str:
     if result.returncode:
         raise NodeError(result.stderr.decode(errors="replace").strip(), "rpiomega doctor", subject=remote.name)
     return result.stdout.decode()
-
-
-def save(session: Session, name: str, record: DeploymentRecord | None) -> None:
-    """Write or delete a record."""
-    with about_node(session.site.master.name):
-        session.master().step(ChangeApps(Request.of(record_store.save, layout.SECRETS, name, record)))
-
-
-def transaction(session: Session, name: str, record: DeploymentRecord | None) -> Node:
-    """Return a connection to a manager that saves or deletes a record when the manager's transaction asks for it."""
-    manager = connect_manager(session)[1]
-
-    def on_event(event: Event) -> None:
-        if event["event"] == "progress" and event.get("commit"):
-            save(session, name, record)
-        else:
-            manager.on_event(event)
-
-    return Node(manager.remote, on_event, session.wait)

@@ -54,7 +54,7 @@ def restore_app(session: Session, request: AppRestoreRequest) -> None:
     with cluster.lock(request.name, request.timeout):
         facts = gather(cluster, request)
         session.say(*app_backups.describe(request.name, facts.backup))
-        cluster.execute(plan_restore(facts, request.timeout), confirm=True)
+        cluster.execute(plan_restore(facts, request.timeout))
 
 
 def gather(cluster: SshCluster, request: AppRestoreRequest) -> RestoreFacts:
@@ -159,7 +159,8 @@ def _restore_if_missing(cluster: SshCluster, record: DeploymentRecord, backup: A
         return f"it lacks {', '.join(backup.missing)}"
     cluster.say(*app_backups.describe(name, backup))
     try:
-        cluster.execute(plan_restore(RestoreFacts(record, backup, is_data_missing=True), record.timeout))
+        plan = plan_restore(RestoreFacts(record, backup, is_data_missing=True), record.timeout)
+        cluster.execute(replace(plan, needs_confirmation=False))  # the restore of its node was confirmed
     except Failure as error:
         return f"its restore has failed: {error.message}"
     return ""

@@ -12,11 +12,12 @@ from omega.core import image_names, routes
 from omega.plans.attempt import data_path_questions
 from omega.plans.base import Plan
 from omega.plans.facts import read_stack_images
+from omega.plans.stack import deploy_stack
 from rpiomega.actions.build import Builds, always_pulls
 from rpiomega.actions.deploy import app, lock, pins, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
-from rpiomega.actions.deploy.consent import PermissionRequest, agrees
+from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.services import Swarm
 from rpiomega.apps import address, compose, ingress, names, permissions, stack
 from rpiomega.apps.app import Conversion
@@ -138,7 +139,7 @@ def _may_replace(session: Session, swarm: Swarm, name: str, source: str, previou
         return True
     cause = f"{source} would replace {name}, which was deployed {origin}"
     hint = "choose another name with --name, or replace it with --yes"
-    return session.yes or agrees(session, cause, hint, default=False)
+    return session.yes or session.confirm(cause, hint) or session.dry_run
 
 
 def _taken_names(swarm: Swarm, name: str) -> dict[str, str]:
@@ -269,7 +270,7 @@ def _deploy_stack(
     )
     if previous:
         known = read_stack_images(cluster, successors(previous.services, record.services))
-        cluster.execute(Plan([*data_path_questions(previous, record, known)]))
-    cluster.deploy_stack(project.name, record)
+        cluster.execute(Plan([*data_path_questions(previous, record, known)], needs_confirmation=False))
+    deploy_stack(cluster, project.name, record)
     if not cluster.dry_run:
         builds.collect()

@@ -1,14 +1,19 @@
-"""Decides whether the workstation's files may be sent to a node: they must fit, and a large upload needs consent."""
+"""Sends a project's files to a node. They must fit, and a large upload needs consent."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
+from omega.apps import naming
 from omega.apps.node.preflight import NodeReport
-from omega.core import units
-from rpiomega.actions.deploy.consent import agrees
-from rpiomega.apps.app import LARGE_UPLOAD, Conversion, require_readable
+from omega.core import process, units
+from rpiomega.actions.build import stream
+from rpiomega.actions.managers import connect
+from rpiomega.apps.app import LARGE_UPLOAD, Conversion, require_readable, write_archive
+from rpiomega.errors import NodeError
 from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import shell
 
 MAX_SHARE = 0.9  # of the free space; the images and the app need some too
 _ALTERNATIVE = "put the files on a disk or share of the node, and mount that path, such as /mnt/photos"
@@ -39,9 +44,28 @@ class PendingUpload:
         if self.size <= LARGE_UPLOAD or session.yes:
             return True
         statement = f"{self._describe()} would be copied to {node}, which has {units.size(self._free)} free"
-        return agrees(session, statement, f"add --yes; or {_ALTERNATIVE}", default=False)
+        return session.confirm(statement, f"add --yes; or {_ALTERNATIVE}") or session.dry_run
 
     def _describe(self) -> str:
         largest = max(self._sizes, key=lambda source: self._sizes[source])
         others = " and smaller paths" if len(self._sizes) > 1 else ""
         return f"{largest}{others} ({units.size(self.size)})"
+
+
+def send_files(session: Session, node: str, app: str, sources: Mapping[str, Path | bytes]) -> None:
+    """Send {path on the node: its content} to the app's `naming.incoming_of`. Raise NodeError."""
+    incoming = shell(naming.incoming_of(app))
+    script = f"""
+        set -e
+        exec 2>&1
+        rm -rf {incoming} {incoming}.part
+        mkdir -p {shell(naming.folder_of(app))}
+        mkdir --mode=700 {incoming}.part
+        tar --extract --numeric-owner --same-permissions --warning=no-timestamp --directory {incoming}.part
+        mv {incoming}.part {incoming}
+        sync -f {incoming}
+    """
+    code, output = stream(session, connect(session, node), script, lambda sink: write_archive(sources, sink))
+    if code:
+        cause = f"cannot copy the project's files: {process.last_line(output)}"
+        raise NodeError(cause, "see `df -h`", subject=node)

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
+from omega.core import schema
+from omega.core.errors import Refused
 from omega.core.service_data import within
-from rpiomega.remote import boundary
-from rpiomega.remote.node import Node
-from rpiomega.site import Site
+from omega.plans.transport import SaltCall, Transport
+
+if TYPE_CHECKING:
+    from omega.plans.cluster import SiteFacts
 
 TIMEOUT = 120  # seconds
 
@@ -46,18 +50,23 @@ class _BackupPlan:
     failed: list[_FailedItem]
 
 
-def read(node: Node, volumes: list[str]) -> list[str]:
+def read(transport: Transport, node: str, volumes: list[str]) -> list[str]:
     """Return the lines for these volume names and bind mounts. Raise NodeError."""
-    answer = node.call("backup.plan", volumes=volumes, local=True, read_only=True, timeout=TIMEOUT)
-    plan = boundary.decode(_BackupPlan, answer, "backup.plan")
+    call = SaltCall("backup.plan", {"volumes": volumes}, read_only=True, local=True, timeout=TIMEOUT)
+    answer = transport.call_salt(node, call)
+    try:
+        plan = schema.decode(_BackupPlan, answer, call.function)
+    except ValueError as error:
+        raise Refused("invalid_answer", f"the node sent an invalid answer: {error}", "rpiomega apply", node) from None
     return list(dict.fromkeys(_lines(plan)))  # the groups of one container have the same warnings
 
 
-def same_disk_warnings(site: Site, node: str, volumes: list[str]) -> list[str]:
+def same_disk_warnings(site: SiteFacts, node: str, volumes: list[str]) -> list[str]:
     """Return a line for each bind mount below `backup.disk` that has no other backup. `status` compares the devices."""
-    if node != site.backup_node or site.backup.bucket:
+    if not site.only_backup_disk:
         return []
-    shared = [path for path in volumes if within(path, site.backup.disk)]
+    disk_node, disk = site.only_backup_disk
+    shared = [path for path in volumes if node == disk_node and within(path, disk)]
     return [f"warning: {path} is on the backup disk: if that fails, no backup of it is left" for path in shared]
 
 

@@ -1,0 +1,80 @@
+"""Deploys a stack, and reports its changes, services and URLs."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from omega.apps.records.record_store import DeploymentRecord
+from omega.core.node_list import node_list
+from omega.core.service_data import BIND
+from omega.plans.cluster import Cluster
+from omega.plans.deploy import ReportBackup
+from omega.plans.endpoints import Endpoints
+
+
+def deploy_stack(cluster: Cluster, name: str, record: DeploymentRecord) -> None:
+    """Have a manager deploy a stack or roll it back, and request its URLs. A dry run shows the changes."""
+    started = time.monotonic()
+    hint = "Unless the deployment was complete, the manager rolls it back: `rpiomega ps` shows the result."
+    with cluster.user.on_interrupt("Nothing was changed." if cluster.dry_run else hint):
+        result = cluster.deploy_services(name, record, wait=True)
+    changes = result["changes"]
+    cluster.say(*_change_lines(changes, details=cluster.dry_run))
+    if cluster.dry_run:
+        cluster.say(f"stack {name} would be deployed" if changes else f"stack {name} is up to date")
+        return
+
+    endpoints = Endpoints()
+    states = {}
+    for key, service in result["services"].items():
+        if service["nodes"]:
+            states[key] = f"on {node_list(service['nodes'])}"
+            _add_endpoints(cluster, endpoints, key, service)
+        else:
+            states[key] = "no running task"
+    endpoints.request(cluster, cluster.manager)
+    outcome = f"was deployed in {time.monotonic() - started:.0f} s" if changes else "is up to date"
+    cluster.say(f"stack {name} {outcome}", *endpoints.service_lines(states))
+    _report_new_data(cluster, changes)
+    endpoints.require_answers()
+    endpoints.require_acceptance(endpoints.routes)
+
+
+def _add_endpoints(cluster: Cluster, endpoints: Endpoints, name: str, service: dict[str, Any]) -> None:
+    for url in service["routes"]:
+        endpoints.routes[url] = name
+    for port in service["ports"]:
+        # The routing mesh answers on every node; a port in host mode only where a task runs.
+        nodes = service["nodes"] if port.get("PublishMode") == "host" else [cluster.manager]
+        for node in nodes:
+            if node in cluster.site.addresses and node not in cluster.site.remote:
+                address = cluster.site.addresses[node]
+                endpoints.add_port(name, address, port["PublishedPort"], port["TargetPort"], port["Protocol"])
+
+
+def _report_new_data(cluster: Cluster, changes: dict[str, dict[str, Any]]) -> None:
+    prefix = f"{BIND} mount "
+    for node in cluster.site.addresses:
+        placed = [key for key, change in changes.items() if key.startswith(prefix) and change.get("new") == node]
+        if placed:
+            paths = [key.removeprefix(prefix) for key in placed]
+            ReportBackup(node, paths, volumes=paths).run(cluster)
+
+
+def _change_lines(changes: dict[str, dict[str, Any]], details: bool) -> Iterator[str]:
+    """Yield a line for each changed object of a stack; with `details` also one for each changed field."""
+    for name, change in sorted(changes.items()):
+        if "new" not in change:
+            yield f"~ {name}"
+            if details:
+                for key, values in change.items():
+                    yield f"    {key}: {json.dumps(values['old'])} -> {json.dumps(values['new'])}"
+        elif change["new"] is None:
+            yield f"- {name}"
+        elif change["new"] == "present":
+            yield f"+ {name}"
+        else:
+            yield f"+ {name} ({change['new']})"
