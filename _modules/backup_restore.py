@@ -5,8 +5,10 @@ All functions work with ``salt-call --local``, without a Salt master.
 
 import contextlib
 import os
+from dataclasses import asdict
 
 from omega.apps.node import file_access
+from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.backup import history, settings
 from omega.backup.app_catalog import AppCatalog
@@ -14,7 +16,7 @@ from omega.backup.lock import run_lock
 from omega.core import execution
 from omega.docker import engine
 from omega.repository import restic
-from omega.restore import app_copy
+from omega.restore import app_copy, app_data, staging
 from omega.restore import drill as drills
 from omega.restore import file as restore_file
 from omega.restore import node as restore_node
@@ -165,7 +167,7 @@ def transfer(app, snapshots, source, target, to, path=""):
     :param target: its ``target``
     :param to: the node that will restore it
     :param path: copy only this file or directory of the app
-    :return: list: the IDs of the copies, for `node` and `app_file`
+    :return: list: the IDs of the copies, for `stage`, `start_copy` and `app_file`
     :raises CommandExecutionError: this is not the master; there is no such repository or snapshot; restic failed
 
     CLI Example:
@@ -175,27 +177,61 @@ def transfer(app, snapshots, source, target, to, path=""):
         salt-call --local backup_restore.transfer shop '[ID]' rpiomega-2 disk rpiomega-3
     """
     apps = AppCatalog()
-    volumes = apps.volumes(str(app))
-    return transfers.transfer(apps.repository(source, target), apps.repository(to, target), snapshots, volumes, path)
+    origin = apps.repository(source, target)
+    _, data = _read_contents(apps, str(app), origin, snapshots)
+    ids = {item.snapshot["id"] for item in data}
+    return transfers.transfer(origin, apps.repository(to, target), ids, {item.name for item in data}, path)
 
 
 @execution.errors_of_node
-def app_writer(version, snapshots):
-    """Return the ID of the version that wrote a backup of an app. `rpiomega try` calls this.
+def app_contents(app, snapshots, source, target):
+    """Return which version wrote a backup of an app, and which of the app's paths it has. Run it on the master.
 
-    :param version: the text of any version of the app
-    :param snapshots: the IDs of the backup's snapshots
-    :raises CommandExecutionError: the backup lacks the app's folder; restic failed
+    :param app: the app
+    :param snapshots: the backup's ``snapshots`` in `backup.list_apps`
+    :param source: its ``repository``
+    :param target: its ``target``
+    :return: dict: version (ID) and trees (list of path, and the relative paths that are excluded)
+    :raises CommandExecutionError: this is not the master; the backup lacks the app's folder; restic failed
 
     CLI Example:
 
     .. code-block:: bash
 
-        rpiomega try shop --dry-run
+        salt-call --local backup_restore.app_contents shop '[ID]' rpiomega-2 disk
+    """
+    apps = AppCatalog()
+    writer, data = _read_contents(apps, str(app), apps.repository(source, target), snapshots)
+    return {"version": writer, "trees": [asdict(tree) for tree in app_data.trees_of(str(app), data)]}
+
+
+def _read_contents(apps, app, repository, ids):
+    return app_data.read_contents(apps.version(app), apps.earlier_versions(app), history.snapshots(repository, ids))
+
+
+@execution.errors_of_node
+def stage(version, snapshots, trees, places):
+    """Write an app's data from a backup beside its live data. `rpiomega restore app` calls this before its release.
+
+    :param version: the text of the version that will run on it
+    :param snapshots: the IDs of the backup's snapshots in this node's repository
+    :param trees: as from `app_contents`, but with this node's real paths
+    :param places: dict: for each tree's path, the path that gets its content; whatever is there is deleted
+    :return: True
+    :raises CommandExecutionError: not enough space; the backup is damaged; another backup, restore or drill is running
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        rpiomega restore app shop
     """
     parsed = AppVersion.from_text(version)
-    data = app_copy.find_data(parsed, history.snapshots(restic.node_repository(), snapshots))
-    return app_copy.read_data_state(parsed.name, data).version
+    found = history.snapshots(restic.node_repository(), snapshots)
+    trees = [Tree(**tree) for tree in trees]
+    with _engine() as client:
+        staging.Staging(parsed, trees, places, client, settings.BackupDirs(), settings.load().exclude).run(found)
+    return True
 
 
 @execution.errors_of_node
@@ -217,7 +253,7 @@ def start_copy(version, snapshots, timeout=300, dry_run=False):
         rpiomega try shop
     """
     parsed = AppVersion.from_text(version)
-    data = app_copy.find_data(parsed, history.snapshots(restic.node_repository(), snapshots))
+    data = app_data.find_data(parsed, history.snapshots(restic.node_repository(), snapshots))
     planned = app_copy.AppCopy.plan(parsed, data)
     if not dry_run:
         with _engine() as client:

@@ -5,8 +5,11 @@ import time
 from dataclasses import asdict, dataclass
 
 from omega.apps import naming
+from omega.apps.node import runtime
 from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.trees import Tree
+from omega.apps.version import AppVersion
 from omega.core import layout
 from omega.core.dockerd import STACK_NAME
 from rpiomega.backup import runs
@@ -31,6 +34,8 @@ class Salt:
             "backup.plan": self.site.backups.plan,
             "backup.list_apps": self.site.backups.list_apps,
             "backup_restore.node": self.site.backups.restore,
+            "backup_restore.app_contents": self.site.backups.contents,
+            "backup_restore.stage": self.site.backups.stage,
         }
 
         def call(node, function, arguments=None, /, **keywords):
@@ -106,6 +111,25 @@ class Backups:
             if self.site[item.node].path(f"{item.folder}/{app}").exists()
         ]
         return {app: [asdict(backup) for backup in backups]}
+
+    def contents(self, node, app, snapshots, source, target):
+        saved = self.site[source].path(f"{snapshots[0]}/{app}")
+        return {"version": runtime.read_data_state(str(saved)).version, "trees": [asdict(Tree(naming.folder_of(app)))]}
+
+    def stage(self, node, version, snapshots, trees, places):
+        host = self.site[node.remote.name]
+        app = AppVersion.from_text(version).name
+        if self.failure == "restore":
+            raise CallError("failed", "the stand-in's bucket does not respond", "")
+        for tree in trees:
+            place = places[tree["path"]]
+            inside = tree["path"].removeprefix(trees[0]["path"])
+            host.run(f"rm -rf {place}; mkdir -p $(dirname {place}); cp -a {snapshots[0]}/{app}{inside} {place}")
+            for name in tree["excluded"]:
+                host.run(f"rm -rf {place}/{name}")
+        if self.failure == "part of the restore":
+            raise CallError("damaged", "the stand-in's backup is damaged", "")
+        return True
 
     def restore(self, node, app, only, snapshots, **_options):
         host = self.site[node.remote.name]

@@ -11,7 +11,7 @@ from omega.apps.node.sealed import copies, expiry
 from omega.backup import history, run
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.repository import restic
-from omega.restore import app_copy
+from omega.restore import app_copy, app_data
 from omega.restore.drill import Drill
 
 REPOSITORY = restic.Repository("/mnt/repository", "/mnt/password", cache="/mnt/cache")
@@ -29,7 +29,7 @@ def drill():
 
 def start(app):
     version = App(app).installed()
-    planned = app_copy.AppCopy.plan(version, app_copy.find_data(version, history.snapshots(REPOSITORY)))
+    planned = app_copy.AppCopy.plan(version, app_data.find_data(version, history.snapshots(REPOSITORY)))
     app_copy.start_trial(planned, docker.from_env(), BackupDirs(), 60)
     return planned.caveats
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import time
 from collections.abc import Collection
@@ -10,6 +11,7 @@ from typing import Any
 from omega.apps import naming
 from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import MANAGERS, AppBackup, Assignment
+from omega.apps.version import AppVersion
 from omega.backup import history, repositories
 from omega.core import job, layout
 from omega.core.errors import BadInput
@@ -53,6 +55,18 @@ class AppCatalog:
             raise BadInput(f"the master knows no backup repository of {name} on the {target}", "rpiomega apply")
         return self._targets[target][name]
 
+    def version(self, app: str) -> AppVersion:
+        """Return the current version of an app."""
+        if app not in self._records:
+            raise BadInput(f"the master has no record of {app}", "deploy it on any node, then restore it")
+        return self._records[app].app_version
+
+    def earlier_versions(self, app: str) -> dict[str, AppVersion]:
+        """Return the versions in an app's history by their IDs."""
+        ids = map(os.path.basename, glob.glob(record_store.history_path(self._secrets, app, "*")))
+        records = {name: record_store.read_earlier(self._secrets, app, name) for name in ids}
+        return {name: record.app_version for name, record in records.items() if record}
+
     def volumes(self, app: str) -> list[str]:
         """Return `AppVersion.backed_up_volumes`; of an app that was removed, only its folder."""
         if app in self._records:
@@ -78,15 +92,16 @@ class AppCatalog:
             return node in managers and (not has_folder or f"primary={app}" in snapshot["tags"])
 
         volumes = set(self.volumes(app))
+        former = {name for version in self.earlier_versions(app).values() for name in version.backed_up_volumes()}
         found = []
         for node in nodes & self._nodes.keys():
             # Each snapshot is checked, since a late one could otherwise make an old run the newest.
             valid = [snapshot for snapshot in self._snapshots(node) if had_app(node, snapshot)]
             earlier: set[str] = set()
-            for run in _runs(valid, volumes):
+            for run in _runs(valid, volumes | former):
                 saved = volumes.intersection(name for snapshot in run for name in catalog.volumes_of(snapshot))
                 if naming.folder_of(app) in saved:
-                    found.append(self._describe(node, run, sorted(earlier - saved)))
+                    found.append(self._describe(node, run, volumes, sorted(earlier - saved)))
                     earlier = saved
         return sorted(found, key=lambda backup: backup.time)
 
@@ -120,16 +135,17 @@ class AppCatalog:
                 self._listed[node] = []
         return self._listed[node]
 
-    def _describe(self, node: str, run: list[dict[str, Any]], missing: list[str]) -> AppBackup:
+    def _describe(self, node: str, run: list[dict[str, Any]], volumes: set[str], missing: list[str]) -> AppBackup:
+        own = [snapshot for snapshot in run if volumes.intersection(catalog.volumes_of(snapshot))]
         source = history.source(run[-1])
         names = {repository.url: name for name, repository in self._targets[source.target].items()}
         return AppBackup(
             node=node,
             repository=names[source.url],
             target=source.target,
-            time=catalog.time_of(run[-1]),
+            time=catalog.time_of(own[-1]),
             snapshots=[snapshot["id"] for snapshot in run],
-            size=sum(map(catalog.size_of, run)),
+            size=sum(map(catalog.size_of, own)),
             missing=missing,
         )
 

@@ -102,12 +102,17 @@ def covers(snapshot: dict[str, Any], path: str) -> bool:
     return included and not any(within(path, root) for root in excluded_paths(snapshot))
 
 
+def is_literal(pattern: str) -> bool:
+    """Return whether an exclude pattern is an absolute path without wildcards."""
+    return bool(re.fullmatch(r"/(\\.|[^*?\[\\])+", pattern))
+
+
 def excluded_paths(snapshot: dict[str, Any]) -> list[str]:
     """Return the literal paths that a snapshot excludes, such as bind mounts that have their own snapshots."""
     patterns = snapshot.get("excludes") or ()
     if any(pattern.startswith("!") for pattern in patterns):  # a negation may undo earlier patterns
         patterns = patterns[max(number for number, pattern in enumerate(patterns) if pattern.startswith("!")) :]
-    literal = [pattern for pattern in patterns if re.fullmatch(r"/(\\.|[^*?\[\\])+", pattern)]
+    literal = [pattern for pattern in patterns if is_literal(pattern)]
     return [os.path.normpath(re.sub(r"\\(.)", r"\1", pattern)) for pattern in literal]
 
 

@@ -7,87 +7,32 @@ The version says which paths the copy has. The backup is untrusted, and provides
 from __future__ import annotations
 
 import os
-import stat
-import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.apps import naming
+from omega.apps.mounts import Mount
 from omega.apps.node import runtime
 from omega.apps.node.runtime import App
 from omega.apps.node.sealed import copies, definition, resources
-from omega.apps.state import DataState
+from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
-from omega.backup import history
 from omega.backup.lock import run_lock
 from omega.backup.settings import BackupDirs
-from omega.core import files, job, units
+from omega.core import job, units
 from omega.core.errors import Failure, Refused
 from omega.core.service_data import DISPOSABLE, is_system_path, within
-from omega.repository import catalog, restic
+from omega.repository import catalog
 from omega.repository.errors import RestoreError, disk_errors
-from omega.restore import check, compare, dump, fetch
-from omega.restore.destinations import Destinations, remove_privileges
+from omega.restore import app_data, check, compare, dump
+from omega.restore.app_data import SavedData
+from omega.restore.destinations import remove_privileges
 
 if TYPE_CHECKING:
     from docker import DockerClient
 
 LARGE_PATH = 10 * 10**9  # bytes; a larger path outside the app's folder, such as a media library, is not restored
-
-
-@dataclass(frozen=True)
-class SavedData:
-    """
-    A directory or file of an app in a snapshot.
-
-    :param name: in the manifest: a volume's name, or a mounted path
-    :param path: where the version has it; see `definition.volume_path`
-    :param source: where the snapshot has it, unless that is a dump
-    """
-
-    name: str
-    path: str
-    source: str
-    snapshot: dict[str, Any]
-    manifest: dict[str, Any] = field(repr=False)
-
-    def measure(self) -> int:
-        """Return its bytes."""
-        if "dump" in self.manifest:
-            return 2 * int(self.manifest["dump"]["size"])  # with the indexes
-        if catalog.data_paths(self.snapshot) == [self.source] and "summary" in self.snapshot:
-            return catalog.size_of(self.snapshot)
-        return fetch.measure(history.source(self.snapshot), self.snapshot, self.source)["bytes"]
-
-
-def find_data(version: AppVersion, snapshots: Sequence[dict[str, Any]]) -> list[SavedData]:
-    """Return the data of a version in results of `history.snapshots`. A directory precedes its contents."""
-    paths = {path: path for path in (naming.folder_of(version.name), *version.data_paths())}
-    paths |= _volume_paths(version)
-    found = {}
-    for snapshot in snapshots:
-        names = [name for name in paths if catalog.has_volume(snapshot, name)]
-        manifest = fetch.read_manifest(history.source(snapshot), snapshot) if names else {}
-        sources = {entry["name"]: entry.get("data") or entry.get("path") for entry in manifest.get("volumes", [])}
-        for name in names:
-            if not sources.get(name):
-                raise RestoreError("damaged", "missing in the manifest of its snapshot", "", name)
-            found[paths[name]] = SavedData(name, paths[name], sources[name], snapshot, manifest)
-    return [found[path] for path in sorted(found)]
-
-
-def read_data_state(app: str, data: Sequence[SavedData]) -> DataState:
-    """Return what the app's folder recorded at the time of the backup. Raise RestoreError (not_found, damaged)."""
-    folder = next((item for item in data if item.path == naming.folder_of(app)), None)
-    if not folder:
-        raise RestoreError("not_found", f"the backup lacks the folder of {app}", "run `rpiomega backup now`")
-    with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
-        path = f"{folder.source}/{runtime.STATE_FILE}"
-        restored = fetch.restore_into(history.source(folder.snapshot), folder.snapshot, path, scratch)
-        if not stat.S_ISREG(os.lstat(restored).st_mode):
-            raise RestoreError("damaged", "not a regular file", "", path)
-        return runtime.read_data_state(scratch)
 
 
 @dataclass
@@ -134,15 +79,15 @@ class AppCopy:
 
         :raises Failure: the backup is damaged or unreadable; Refused (``no_data``) if it has none of the app's data
         """
-        saved_files = [item for item in self.data if "dump" not in item.manifest]
-        dumps = [item for item in self.data if "dump" in item.manifest]
-        for items in _by_snapshot(saved_files):
+        saved_files = [item for item in self.data if not item.is_dump]
+        dumps = [item for item in self.data if item.is_dump]
+        for items in app_data.by_snapshot(saved_files):
             self._download(copy, items)
         for item in saved_files:
             _move_into_place(copy, item)
         remove_privileges(copy.folder)
         borrowed = self._provide_missing(copy, [item.path for item in dumps])
-        for items in _by_snapshot(dumps):
+        for items in app_data.by_snapshot(dumps):
             self._load_dump(copy, items, borrowed, client, dirs)
         for path in definition.mounted_paths(self.version):
             _own_path(copy, path)  # a restore command may have created links
@@ -157,11 +102,7 @@ class AppCopy:
         root = _download_folder(copy, snapshot)
         sources = [item.source for item in items]
         job.waiting(f"restoring {items[0].path}")
-        options = [f"--include={restic.escape_pattern(source)}" for source in sources]
-        restic.run(history.source(snapshot), ["restore", snapshot["id"], *options, "--sparse", "--target", root])
-        for source in sources:
-            if not os.path.exists(_without_links(root, source)):
-                raise RestoreError("damaged", "missing in its snapshot", "", source)
+        app_data.download(snapshot, [Tree(source) for source in sources], root)
         paths = catalog.data_paths(snapshot)
         is_complete = set(paths) <= set(sources)
         sample = [entry for entry in manifest["sample"] if any(within(entry["path"], source) for source in sources)]
@@ -183,7 +124,7 @@ class AppCopy:
         borrowed = []
         for path in missing:
             use = uses.get(path, DISPOSABLE if is_system_path(path) else "data")
-            _create_like(path, _own_path(copy, path))
+            app_data.create_like(path, _own_path(copy, path))
             if definition.wants_original(self.version, path) and resources.can_borrow(path):
                 borrowed.append(path)
                 if use not in ("read-only", DISPOSABLE):
@@ -195,37 +136,22 @@ class AppCopy:
     def _load_dump(
         self, copy: App, items: list[SavedData], borrowed: list[str], client: DockerClient, dirs: BackupDirs
     ) -> None:
-        snapshot = items[0].snapshot
         manifest = items[0].manifest
         try:
             dump.restore_command(manifest, None)
         except RestoreError as error:
             raise Refused("no_data", error.message, error.hint) from None
         folders = {item.name: _own_path(copy, item.path) for item in items}
-        for folder in folders.values():
-            files.remove_tree(folder)
-            os.makedirs(os.path.dirname(folder), exist_ok=True)
-        mounts = list(self._loader_mounts(copy, manifest["container"]["mounts"], folders, borrowed))
-        confined = {**manifest, "container": {**manifest["container"], "mounts": mounts}}
-        destinations = Destinations((os.path.realpath(copy.folder), *borrowed))
-        job.waiting(f"loading the dump of {items[0].name}")
-        with dump.downloaded(history.source(snapshot), snapshot, manifest, items[0].name, dirs) as path:
-            dump.load_into_directories(client, confined, path, folders, dirs, destinations)
+        mounts = self._loader_mounts(copy, manifest["container"]["mounts"], folders, borrowed)
+        app_data.load_dump(items[0], folders, mounts, client, dirs)
 
     def _loader_mounts(
         self, copy: App, recorded: list[dict[str, Any]], folders: dict[str, str], borrowed: list[str]
-    ) -> Iterator[dict[str, Any]]:
-        """Yield the mounts for the container that loads a dump. Those in the manifest are the live app's."""
-        paths = {path: path for path in definition.mounted_paths(self.version)}
-        paths |= _volume_paths(self.version)
-        for mount in recorded:
-            path = paths.get(mount["source"])
-            if mount["source"] in folders or mount["type"] == "tmpfs":
-                yield mount
-            elif path in borrowed:
-                yield {**mount, "type": "bind", "source": path, "read_only": True}
-            elif path:
-                yield {**mount, "type": "bind", "source": _own_path(copy, path)}
+    ) -> list[dict[str, Any]]:
+        def locate(path: str) -> Mount:
+            return Mount(path, writable=False) if path in borrowed else Mount(_own_path(copy, path), writable=True)
+
+        return app_data.loader_mounts(self.version, recorded, folders, locate)
 
 
 def start_trial(planned: AppCopy, client: DockerClient, dirs: BackupDirs, timeout: float) -> None:
@@ -249,52 +175,16 @@ def start_trial(planned: AppCopy, client: DockerClient, dirs: BackupDirs, timeou
             copies.keep(copy.name, app, max(catalog.time_of(item.snapshot) for item in planned.data))
 
 
-def _volume_paths(version: AppVersion) -> dict[str, str]:
-    """Return {a volume's name in Docker and in manifests: its `definition.volume_path`}."""
-    return {volume["name"]: definition.volume_path(volume) for volume in version.compose["volumes"].values()}
-
-
-def _by_snapshot(data: Sequence[SavedData]) -> list[list[SavedData]]:
-    groups: dict[str, list[SavedData]] = {}
-    for item in data:
-        groups.setdefault(item.snapshot["id"], []).append(item)
-    return list(groups.values())
-
-
 def _download_folder(copy: App, snapshot: dict[str, Any]) -> str:
-    """Each snapshot has its own, so that restic never writes through a link from another snapshot."""
     return f"{copy.folder}/{snapshot['id']}"
 
 
 def _move_into_place(copy: App, item: SavedData) -> None:
-    source = _without_links(_download_folder(copy, item.snapshot), item.source)
+    source = app_data.without_links(_download_folder(copy, item.snapshot), item.source)
     target = _own_path(copy, item.path)
     if os.path.exists(source):  # otherwise it has moved with its parent
-        files.remove_tree(target)
-        os.makedirs(os.path.dirname(target), exist_ok=True)
-        os.rename(source, target)
+        app_data.move(source, target)
 
 
 def _own_path(copy: App, path: str) -> str:
-    return _without_links(definition.own_path(copy.name, ""), path)
-
-
-def _without_links(root: str, path: str) -> str:
-    """Return an absolute path below `root`. Raise RestoreError (damaged) for a link, which Docker would follow."""
-    if os.path.realpath(root + path) != os.path.realpath(root) + path:
-        raise RestoreError("damaged", "the backup has a symlink in place of the data", "", path)
-    return root + path
-
-
-def _create_like(original: str, path: str) -> None:
-    """Create an empty directory or file, with the owner and mode of the original if that exists."""
-    if not os.path.exists(original):
-        os.makedirs(path, exist_ok=True)
-        return
-    status = os.stat(original)
-    if stat.S_ISDIR(status.st_mode):
-        os.makedirs(path, exist_ok=True)
-    else:
-        files.write(path, "")
-    os.chown(path, status.st_uid, status.st_gid)
-    os.chmod(path, status.st_mode & 0o777)
+    return app_data.without_links(definition.own_path(copy.name, ""), path)

@@ -16,7 +16,7 @@ from omega.core import events, units
 from omega.core.errors import Failure, Refused
 from omega.repository import catalog
 from omega.repository.errors import RestoreError
-from omega.restore import app_copy
+from omega.restore import app_data
 from omega.restore.app_copy import AppCopy
 
 if TYPE_CHECKING:
@@ -93,9 +93,9 @@ class AppDrill:
         definition.require_sealable(version)
         if App(app).data_state().stopped:
             raise Refused("stopped", "it is stopped")
-        data = app_copy.find_data(version, self._latest_run(app))
+        data = app_data.find_data(version, self._latest_run(app))
         # Only the master has the earlier versions, and this one might convert the older data for hours.
-        if app_copy.read_data_state(app, data).version != version.id:
+        if app_data.read_data_state(app, data).version != version.id:
             raise Refused("other_version", "it was deployed or updated after its last backup")
         planned = AppCopy.plan(version, data)
         if planned.size > MAX_SIZE:

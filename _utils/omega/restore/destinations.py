@@ -9,17 +9,19 @@ from __future__ import annotations
 import os
 import pwd
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from omega.apps.trees import is_directory, outermost
 from omega.backup.facts import paths_below
 from omega.backup.groups import MASTER_PATHS, NODE_PATHS, is_system_location
-from omega.core import files
+from omega.core import files, process
 from omega.core.service_data import belongs_to_docker, within
 from omega.repository.errors import RestoreError
 from omega.restore import swap
 
 INACTIVE_SUFFIX = ".from-backup"
+COPY_TIMEOUT = 3600  # seconds
 # containerd searches /opt/containerd/bin for its programs; the others are Salt's default file and pillar roots.
 _RESERVED_PATHS = (*NODE_PATHS, *MASTER_PATHS, "/opt/containerd", "/srv/salt", "/srv/pillar")
 # Files in a home that grant a login, run at login, or replace commands such as sudo, docker and python3. The account
@@ -85,7 +87,7 @@ class Destinations:
         names = [os.path.relpath(path, location) for path in paths_below(location, self._reserved())]
         if not names or swap.identical(restored, target):
             return [], []
-        if os.path.islink(target) or not _is_directory(restored):
+        if os.path.islink(target) or not is_directory(restored):
             cause = "is a directory in only one of the backup and this node, and holds the node's own files"
             raise RestoreError("link", f"{cause}; if it was a symlink, create that on the node", "", target)
         actions = []
@@ -114,6 +116,19 @@ class Destinations:
         return paths | resolved_homes | {os.path.realpath(path) for path in paths}
 
 
+def copy_reserved(target: str, restored: str, reserved: Iterable[str]) -> None:
+    """Copy the paths that `Destinations.protect` has returned into `restored`, which will replace all of `target`.
+
+    :raises RestoreError: not_restored
+    """
+    for name in outermost(_first_non_directory(target, os.path.relpath(path, target)) for path in reserved):
+        files.remove_tree(os.path.join(restored, _first_non_directory(restored, name)))
+        command = ["env", f"--chdir={target}", "cp", "--archive", "--parents", "--", name, restored]
+        result = process.run(command, COPY_TIMEOUT)
+        if result.returncode:
+            raise RestoreError("not_restored", f"cannot keep {name}: {result.error}", "see `df -h`", target)
+
+
 def remove_privileges(restored: str) -> list[str]:
     """Delete device files, and clear setuid bits, setgid bits and capabilities of files, at and below a path.
 
@@ -140,19 +155,15 @@ def remove_privileges(restored: str) -> list[str]:
 
 
 def _non_directories(top: str) -> Iterator[str]:
-    if not _is_directory(top):
+    if not is_directory(top):
         yield top
         return
     for folder, _, names in os.walk(top):
         yield from (os.path.join(folder, name) for name in names)
 
 
-def _is_directory(path: str) -> bool:
-    return os.path.isdir(path) and not os.path.islink(path)
-
-
 def _first_non_directory(top: str, name: str) -> str:
     """Return the shortest prefix of the relative path `name` that is not a directory below `top`, or else `name`."""
     parts = name.split("/")
     prefixes = ("/".join(parts[:depth]) for depth in range(1, len(parts)))
-    return next((prefix for prefix in prefixes if not _is_directory(os.path.join(top, prefix))), name)
+    return next((prefix for prefix in prefixes if not is_directory(os.path.join(top, prefix))), name)

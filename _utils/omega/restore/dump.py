@@ -134,7 +134,7 @@ def load_into_directories(
             if problem := until_clear(
                 lambda: _run_restore_command(client, container, command, path), timeout, (), pause=2
             ):
-                hint = "nothing was changed; start the service, then restore again with --force"
+                hint = "nothing was changed; try another backup with --at; for a volume: start its service, add --force"
                 raise RestoreError("not_restored", prefix + problem, hint)
 
     try:

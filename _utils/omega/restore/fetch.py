@@ -9,8 +9,10 @@ import shutil
 import stat
 import tempfile
 from collections.abc import Callable
+from pathlib import PurePosixPath
 from typing import Any
 
+from omega.apps.trees import outermost
 from omega.backup import history
 from omega.core import files
 from omega.core.service_data import bound_folder, within
@@ -32,6 +34,23 @@ def restore_arguments(snapshot: dict[str, Any], path: str) -> list[str]:
     """
     folder, name = os.path.split(path)
     return ["restore", f"{snapshot['id']}:{folder}", "--include", f"/{restic.escape_pattern(name)}"]
+
+
+def all_but(paths: set[str]) -> list[str]:
+    """Return the patterns that exclude all but these paths.
+
+    A negated pattern cannot reach into an excluded directory (restic manual, "Excluding Files"), so this excludes the
+    siblings on each level.
+    """
+    children: dict[PurePosixPath, set[PurePosixPath]] = {}
+    for path in map(PurePosixPath, outermost(paths)):
+        for child, parent in zip([path, *path.parents], path.parents):
+            children.setdefault(parent, set()).add(child)
+    patterns = []
+    for parent in sorted(children):
+        patterns.append(restic.escape_pattern(str(parent)).rstrip("/") + "/*")
+        patterns += [f"!{restic.escape_pattern(str(child))}" for child in children[parent]]
+    return patterns
 
 
 def measure(repository: Repository, snapshot: dict[str, Any], path: str) -> dict[str, int]:
@@ -115,7 +134,7 @@ def saved_path(snapshot: dict[str, Any], path: str) -> str:
     return path
 
 
-def require_space(folder: str, required: int, subject: str) -> None:
+def require_space(folder: str, required: int, subject: str, hint: str = "") -> None:
     """Check that the file system containing `folder` has `required` bytes free.
 
     :raises RestoreError: no_space
@@ -125,7 +144,7 @@ def require_space(folder: str, required: int, subject: str) -> None:
     free = shutil.disk_usage(folder).free
     if required + MARGIN > free:
         sizes = f"not enough space in {folder}: {_mib(required + MARGIN)} MiB needed, {_mib(free)} MiB free"
-        raise RestoreError("no_space", sizes, "see `df -h`, or restore to another directory with --to", subject)
+        raise RestoreError("no_space", sizes, hint or "see `df -h`, or restore to another directory with --to", subject)
 
 
 def _mib(size: int) -> int:

@@ -11,7 +11,6 @@ import copy
 import os
 import secrets
 from collections.abc import Collection
-from pathlib import PurePosixPath
 from typing import Any
 
 from omega.backup import history
@@ -20,7 +19,7 @@ from omega.core import job, layout
 from omega.core.service_data import bound_folder, within
 from omega.repository import catalog, restic
 from omega.repository.errors import RestoreError
-from omega.repository.restic import Repository, escape_pattern
+from omega.repository.restic import Repository
 from omega.repository.snapshots import TRANSFER_HOST
 from omega.restore import fetch
 
@@ -89,26 +88,9 @@ def _outermost(paths: set[str]) -> set[str]:
 def _excludes(snapshot: dict[str, Any], volumes: Collection[str], path: str) -> list[str]:
     manifest_paths = set(snapshot["paths"]).difference(catalog.data_paths(snapshot))
     if path:
-        return _all_but({fetch.saved_path(snapshot, path), *manifest_paths})
+        return fetch.all_but({fetch.saved_path(snapshot, path), *manifest_paths})
     if set(catalog.volumes_of(snapshot)) <= set(volumes) or catalog.mode_of(snapshot) == "dump":
         return []
     saved = fetch.read_manifest(history.source(snapshot), snapshot).get("volumes", [])
     own_paths = {volume["data"] for volume in saved if volume["name"] in volumes and volume.get("data")}
-    return _all_but(own_paths | manifest_paths)
-
-
-def _all_but(paths: set[str]) -> list[str]:
-    """Return the patterns that exclude all but these paths.
-
-    A negated pattern cannot reach into an excluded directory (restic manual, "Excluding Files"), so this excludes the
-    siblings on each level.
-    """
-    children: dict[PurePosixPath, set[PurePosixPath]] = {}
-    for path in map(PurePosixPath, _outermost(paths)):
-        for child, parent in zip([path, *path.parents], path.parents):
-            children.setdefault(parent, set()).add(child)
-    patterns = []
-    for parent in sorted(children):
-        patterns.append(escape_pattern(str(parent)).rstrip("/") + "/*")
-        patterns += [f"!{escape_pattern(str(child))}" for child in children[parent]]
-    return patterns
+    return fetch.all_but(own_paths | manifest_paths)

@@ -4,22 +4,20 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, replace
-from typing import Any
 
 from omega.apps import naming
 from omega.apps.node import url_probe
 from omega.apps.node.sealed import copies, definition, route
+from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import AppVersion
 from omega.core import units
-from omega.plans import endpoints
+from omega.plans import backups, endpoints
 from omega.plans.facts import read_images, with_declared_volumes
 from omega.plans.update import UpdateOptions, gather_app
-from rpiomega.actions import app_backups
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
-from rpiomega.actions.managers import connect
-from rpiomega.errors import BadInput, Refused, about_node, on_interrupt
+from rpiomega.errors import BadInput, Refused, on_interrupt
 from rpiomega.remote import boundary
 from rpiomega.remote.session import Session
 
@@ -47,20 +45,21 @@ def start(session: Session, app: str, at: float, update: bool, timeout: int) -> 
         raise Refused("name_taken", f"{name} is the name of another app, stack or node", "rename that one")
     definition.require_sealable(record.app_version)
     urls = cluster.query(cluster.manager, route.preview, app, cluster.site.domain)
-    backup = app_backups.find(session, app, at)
-    session.say(*app_backups.describe(app, backup))
+    backup = backups.find(cluster, app, at)
+    session.say(*backups.describe(app, backup))
     planned = ", at ".join([f"would start a sealed copy on {record.node} for an hour", *urls])
     if session.dry_run and backup.repository != record.node:
         session.say(f"would copy that backup to {record.node}, and check its memory and space", planned)
         return
 
-    snapshots = app_backups.provide(session, app, backup, record.node)
-    version = _newest_version(cluster, record) if update else _writer(cluster, record, snapshots)
+    snapshots = backups.provide(cluster, app, backup, record.node)
+    version = _newest_version(cluster, record) if update else _writer(cluster, record, backup)
     if not session.dry_run:
         _end(cluster, record)
     arguments = {"version": version.to_text(), "snapshots": snapshots, "timeout": timeout, "dry_run": session.dry_run}
     with on_interrupt(f"A copy that has begun is removed after an hour, or by `rpiomega try {app} --stop`."):
-        report = boundary.decode(CopyReport, _call(session, record.node, "start_copy", arguments), "start_copy")
+        answer = cluster.call_salt(record.node, "backup_restore.start_copy", arguments, local=True, detach=True)
+    report = boundary.decode(CopyReport, answer, "start_copy")
     if session.dry_run:
         session.say(f"would restore {units.size(report.size)}", planned)
         return
@@ -101,16 +100,10 @@ def _end(cluster: SshCluster, record: DeploymentRecord) -> bool:
     return cluster.call(record.node, copies.end, record.app_version.name)
 
 
-def _call(session: Session, node: str, function: str, arguments: dict[str, Any]) -> Any:
-    with about_node(node):
-        return connect(session, node).call(f"backup_restore.{function}", arguments, local=True, detach=True)
-
-
-def _writer(cluster: SshCluster, record: DeploymentRecord, snapshots: list[str]) -> AppVersion:
-    """Return the version that wrote a backup. The node tells only its ID; the version comes from the master."""
+def _writer(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup) -> AppVersion:
+    """Return the version that wrote a backup. The backup tells only its ID; the version comes from the master."""
     current = record.app_version
-    answer = _call(cluster.session, record.node, "app_writer", {"version": current.to_text(), "snapshots": snapshots})
-    version_id = boundary.decode(str, answer, "app_writer")
+    version_id = backups.read_contents(cluster, current.name, backup).version
     if version_id == current.id:
         return current
     earlier = cluster.read_earlier_record(current.name, version_id)

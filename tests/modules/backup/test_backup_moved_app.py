@@ -130,6 +130,15 @@ def test_a_run_that_failed_halfway_is_marked(master):
     assert [(len(backup.snapshots), backup.missing) for backup in backups] == [(2, []), (1, ["shop_db"])]
 
 
+def test_a_backup_includes_the_volumes_of_earlier_versions(master):
+    version = AppVersion({"name": "shop", "services": {}, "volumes": {}})
+    record_store.save(str(master.root), "shop", DeploymentRecord(2.0, 1, False, {}, {}, [], version=version, node="a"))
+    master.back_up("a", 1, volumes=(FOLDER, "shop_db", "other_db"))
+    master.back_up("a", 2)
+    backups = master.catalog().backups("shop")
+    assert [(len(backup.snapshots), backup.missing) for backup in backups] == [(2, []), (1, [])]
+
+
 def test_a_former_nodes_snapshots_expire_only_once_the_new_node_has_a_backup(master):
     master.assign(("a", 0), ("b", 10))
     master.back_up("a", 9, volumes=(FOLDER, "other_db"))

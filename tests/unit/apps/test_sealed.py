@@ -19,7 +19,7 @@ from omega.core.errors import Failure, Refused
 from omega.names import daemon
 from omega.repository import manifest, restic
 from omega.repository.errors import RestoreError
-from omega.restore import app_copy, app_drill
+from omega.restore import app_copy, app_data, app_drill
 
 COPY = "rpiomega-try-shop"
 MB = 2**20
@@ -125,13 +125,13 @@ def restore(monkeypatch, tmp_path, damage):
     files.write(f"{source}/2026/cat", "cat")
     saved = {**manifest.scan([str(source)]), "mode": "pause", "time": 0}
 
-    def run(repository, arguments):
+    def run(repository, arguments, on_event):
         os.renames(source, f"{arguments[-1]}{source}")
         damage(f"{arguments[-1]}{source}")
 
     monkeypatch.setattr(restic, "run", run)
     snapshot = {"id": "1", "paths": [str(source)], "source": None}
-    data = app_copy.SavedData("/mnt/photos", "/mnt/photos", str(source), snapshot, saved)
+    data = app_data.SavedData("/mnt/photos", "/mnt/photos", str(source), snapshot, saved)
     version = version_of(web={"volumes": [bind("/mnt/photos"), bind("/mnt/photos/new")]})
     planned = app_copy.AppCopy(version, [data], 3, {"web": MB})
     planned.restore(App(COPY), None, None)
@@ -213,8 +213,8 @@ def test_a_drill_fails_only_for_a_copy_that_was_tried(monkeypatch):
 
     version = version_of(web={})
     snapshot = {"time": "2026-12-29T12:00:00Z", "tags": [f"volume={naming.folder_of('shop')}"]}
-    monkeypatch.setattr(app_copy, "find_data", lambda *_: [SimpleNamespace(snapshot=snapshot)])
-    monkeypatch.setattr(app_copy, "read_data_state", lambda *_: DataState(version.id))
+    monkeypatch.setattr(app_data, "find_data", lambda *_: [SimpleNamespace(snapshot=snapshot)])
+    monkeypatch.setattr(app_data, "read_data_state", lambda *_: DataState(version.id))
     monkeypatch.setattr(app_copy.AppCopy, "plan", lambda version, data: app_copy.AppCopy(version, data, 0, {}))
     monkeypatch.setattr(app_copy.AppCopy, "restore", lambda *_: version)
     monkeypatch.setattr(copies, "created", contextlib.nullcontext)

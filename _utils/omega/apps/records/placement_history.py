@@ -34,6 +34,7 @@ class AppBackup:
     :param repository: that node's name, or NODE.GENERATION for a retired repository
     :param target: ``disk`` or ``bucket``
     :param time: the Unix time of the last snapshot
+    :param snapshots: their IDs, with those of the paths that only earlier versions have
     :param size: in bytes
     :param missing: the volumes and paths that only the backup before has, as after a run that failed halfway
     """

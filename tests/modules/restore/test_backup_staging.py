@@ -1,0 +1,184 @@
+"""The contents and the staging of an app's backup, with real restic and Docker."""
+
+import json
+import os
+import pwd
+import shutil
+import stat
+import tempfile
+from pathlib import Path
+from types import SimpleNamespace
+
+import backup_repository
+import backup_site
+import pytest
+from backup_repository import restore_fails
+from docker.types import Mount
+
+from omega.apps.node import runtime
+from omega.apps.trees import Tree
+from omega.apps.version import AppVersion, keep_in_folder
+from omega.backup import history
+from omega.core import files, layout
+from omega.restore import app_data, fetch
+from omega.restore.staging import Staging
+
+daemon = backup_site.daemon
+node = backup_site.node
+
+
+class Shop:
+    """An app whose folder is on a disk, behind the link of `app_data`, with the host path `media`."""
+
+    def __init__(self, node, root):
+        self.node = node
+        self.root = root
+        self.written = root / "apps/shop"
+        self.folder = root / "disk/shop"
+        self.media = root / "media"
+        self.version = self.version_with(self.media)
+        files.write(f"{self.folder}/{runtime.STATE_FILE}", json.dumps({"version": self.version.id}))
+        files.write(f"{self.media}/film", "saved")
+        (root / "apps").symlink_to(root / "disk")
+        self.mount(self.written, self.media)
+
+    def version_with(self, *paths):
+        mounts = [{"type": "bind", "source": str(path), "target": f"/{path.name}"} for path in paths]
+        services = {"web": {"volumes": mounts, "labels": {}}}
+        compose = {"name": "shop", "services": services, "volumes": {"db": {"name": "shop_db"}}}
+        keep_in_folder(compose, "db")
+        return AppVersion(compose)
+
+    def mount(self, *paths, **options):
+        return self.node.container(mounts=[Mount(f"/{path.name}", str(path), type="bind") for path in paths], **options)
+
+    def back_up(self, **settings):
+        report = self.node.run(paths=(), **settings)
+        assert report["ok"], report
+        self.snapshots = history.snapshots(self.node.repository)
+
+    def contents(self, current=None):
+        earlier = {self.version.id: self.version}
+        writer, data = app_data.read_contents(current or self.version, earlier, self.snapshots)
+        assert writer == self.version.id
+        return app_data.trees_of("shop", data)
+
+    def place(self, path):
+        return Path(f"{self.root}/kept{path}")
+
+    def stage(self, *trees, exclude=()):
+        places = {tree.path: str(self.place(tree.path)) for tree in trees}
+        version = self.version.without_settings()
+        Staging(version, trees, places, self.node.client, self.node.dirs, exclude).run(self.snapshots)
+
+    def staged(self):
+        top = self.place(self.root)
+        return {os.path.relpath(path, top) for path, _ in Tree(str(top)).files() if runtime.STATE_FILE not in path}
+
+
+@pytest.fixture
+def shop(node, tmp_path, monkeypatch):
+    root = Path(tempfile.mkdtemp(prefix="test-", dir="/srv"))
+    for name in ("APP_VERSIONS", "APP_RUNTIME", "APP_RELEASES"):
+        monkeypatch.setattr(layout, name, str(tmp_path / name))
+    monkeypatch.setattr(layout, "APP_DATA", str(root / "apps"))
+    yield Shop(node, root)
+    shutil.rmtree(root)
+
+
+def test_the_trees_are_staged_exactly_and_without_the_neighbours_data(shop):
+    backup_repository.fill(shop.folder / "project")
+    for name in ("photos [a]/cat", "photos [a]/index/rows", "hot/log", "cache/file"):
+        files.write(f"{shop.media}/{name}", "saved")
+    shop.mount(shop.media / "photos [a]")
+    shop.mount(shop.media / "hot", labels={"rpiomega.backup": "hot"})
+    shop.back_up(exclude=(f"{shop.media}/cache",))
+    assert shop.contents(shop.version_with()) == [Tree(str(shop.written)), Tree(str(shop.media), ["cache", "hot"])]
+    assert shop.contents(shop.version_with(shop.media / "hot"))[1:] == [Tree(str(shop.media), ["cache"])]
+
+    (shop.media / "film").write_text("newer")
+    live = backup_repository.picture(shop.media)
+    shop.stage(Tree(f"{shop.media}/photos [a]/index"), Tree(str(shop.media), ["cache", "photos [a]"]))
+    assert shop.staged() == {"media/film", "media/hot/log", "media/photos [a]/index/rows"}
+    assert shop.place(shop.media / "film").read_text() == "saved"
+    assert backup_repository.picture(shop.media) == live
+
+    shop.stage(Tree(str(shop.folder)))
+    assert backup_repository.picture(shop.place(shop.folder)) == backup_repository.picture(shop.folder)
+    with restore_fails("not_found"):
+        shop.stage(Tree(f"{shop.media}/cache"))
+
+
+def test_a_dump_is_loaded_into_the_staged_folder_and_reaches_no_live_data(shop):
+    files.write(f"{shop.folder}/volumes/db/rows", "3\n")
+    files.write(f"{shop.root}/other/file", "live")
+    definition = shop.version.compose["volumes"]["db"]
+    volume = shop.node.volume("shop_db", driver_opts=definition["driver_opts"], labels={"rpiomega.backup": "dump"})
+    load = "read rows; echo loaded $rows >/shop_db/rows; echo >/media/touched; echo >/other/touched || true"
+    labels = {"rpiomega.backup.dump": "read rows </shop_db/rows; echo $rows", "rpiomega.backup.restore": load}
+    script = "trap 'exit 0' TERM; while :; do sleep 0.1; done"
+    shop.mount(shop.media, shop.root / "other", script=script, volumes=[volume], labels=labels)
+    shop.back_up()
+    assert shop.contents()[0] == Tree(str(shop.written))
+    shop.stage(Tree(str(shop.folder)), Tree(str(shop.media)))
+    assert shop.place(shop.folder / "volumes/db/rows").read_text() == "loaded 3\n"
+    assert (shop.folder / "volumes/db/rows").read_text() == "3\n"
+    assert list(shop.root.rglob("touched")) == [shop.place(shop.media / "touched")]
+
+
+def test_a_backup_brings_no_privilege_login_or_link(shop, monkeypatch):
+    monkeypatch.setattr(pwd, "getpwall", lambda: [SimpleNamespace(pw_uid=1000, pw_dir=str(shop.media))])
+    files.write(f"{shop.media}/.bashrc", "forged")
+    files.write(f"{shop.root}/other/inner/file", "live")
+    os.chmod(shop.media / "film", 0o4755)
+    os.mknod(shop.media / "disk", stat.S_IFBLK, os.makedev(8, 0))
+    (shop.media / "link").symlink_to(shop.root / "other")
+    shop.back_up()
+    for name in (".bashrc", ".ssh/rc"):
+        files.write(f"{shop.media}/{name}", "current")
+
+    shop.stage(Tree(str(shop.media)))
+    place = shop.place(shop.media)
+    assert [(place / name).read_text() for name in (".bashrc", ".ssh/rc")] == ["current"] * 2
+    assert not (place / "film").stat().st_mode & stat.S_ISUID
+    assert not (place / "disk").exists()
+    for tree in (Tree(f"{shop.media}/link"), Tree(str(shop.media), ["link/inner"])):
+        with restore_fails("damaged"):
+            shop.stage(tree)
+    assert (shop.root / "other/inner/file").exists()
+    with restore_fails("forbidden"):
+        shop.stage(Tree("/etc/cron.d"))
+
+
+def test_files_that_a_wildcard_keeps_out_of_the_backup_stay(shop):
+    exclude = (f"{shop.media}/*/*.mkv",)
+    files.write(f"{shop.media}/old/a.mkv", "large")
+    shop.back_up(exclude=exclude)
+    for name in ("new/b.mkv", "new/b.txt"):
+        files.write(f"{shop.media}/{name}", "new")
+    shop.stage(Tree(str(shop.media)), exclude=exclude)
+    assert shop.staged() == {"media/film", "media/old/a.mkv", "media/new/b.mkv"}
+
+
+def test_an_interrupted_staging_continues_in_the_space_that_is_left(shop, monkeypatch):
+    content = os.urandom(1 << 20) + bytes(2 << 20)
+    (shop.media / "film").write_bytes(content)
+    (shop.media / "neighbours").write_bytes(os.urandom(4 << 20))
+    shop.back_up()
+    tree = Tree(str(shop.media), ["neighbours"])
+    disk = SimpleNamespace(free=fetch.MARGIN + (1 << 20))
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: disk)
+    with restore_fails("no_space"):
+        shop.stage(tree)
+    assert shop.staged() == set()
+
+    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
+        patch.setattr(disk, "free", fetch.MARGIN + (4 << 20))
+        patch.setattr(app_data, "move", lambda *_: 1 / 0)
+        shop.stage(tree)
+    (partial,) = (shop.place(shop.root) / name for name in shop.staged())
+    partial.write_bytes(b"x" * len(content))
+    partial.with_name("stray").touch()
+    shop.stage(tree)
+    assert shop.staged() == {"media/film"}
+    assert shop.place(shop.media / "film").read_bytes() == content
