@@ -340,6 +340,9 @@ class SimulatedCluster(Cluster):
 
     # -- the functions of the nodes ------------------------------------------------------------------------
 
+    def in_progress_announce(self, master, footprint):
+        return []
+
     def placement_move_label(self, manager, label, node_id):
         assert manager.name in self.site.managers
         former = self.nodes.get(self.labels.pop(label, ""))

@@ -75,6 +75,33 @@ def problem(entry: Any) -> str:
     return "" if entry.get("scheme", "http") in ("http", "https") else "needs the scheme http or https"
 
 
+def extension_labels(service: str, extensions: list[Any], suffixes: list[str]) -> dict[str, str]:
+    """Return Traefik's labels for the valid `entries` of a Swarm service. `suffixes`: of its names, such as .local."""
+    labels = {}
+    for number, extension in enumerate(extensions):
+        router = service.replace(".", "-") + (f"-{number}" if number else "")
+        rule = " || ".join(f"Host(`{extension['name']}{suffix}`)" for suffix in suffixes)
+        server = f"traefik.http.services.{router}.loadbalancer.server"
+        labels[f"traefik.http.routers.{router}.rule"] = rule
+        labels[f"traefik.http.routers.{router}.service"] = router
+        if extension.get("public"):
+            labels[f"traefik.http.routers.{router}.entrypoints"] = PUBLIC_HTTPS
+        if not extension.get("tls", True):
+            plain = {"rule": rule, "service": router, "entrypoints": HTTP, "priority": str(PLAIN_PRIORITY)}
+            if extension.get("public"):
+                plain["entrypoints"] = PUBLIC_HTTP
+            labels.update({f"traefik.http.routers.{router}-plain.{key}": value for key, value in plain.items()})
+        labels.update({f"{server}.{key}": str(extension[key]) for key in ("port", "scheme") if key in extension})
+    return labels
+
+
+def conditions(rule: str) -> frozenset[str]:
+    """Return the conditions that a request must all meet: the parts of ``A && !B``, or else the whole rule."""
+    if not re.fullmatch(r"\s*!?M(\s*&&\s*!?M)*\s*", _MATCHER.sub("M", rule)):
+        return frozenset([rule])
+    return frozenset(match[0] for match in re.finditer(f"!?{_MATCHER.pattern}", rule))
+
+
 def paths(spec: dict[str, Any]) -> dict[str, str]:
     """Return {host name: a path that its router accepts} for the `hosts` of a service; "" if any path will do."""
     found: dict[str, str] = {}
@@ -105,7 +132,7 @@ def public_names(labels: Mapping[str, str]) -> set[str]:
     names = set()
     for router in _routers(labels):
         if router.entry_points & PUBLIC_ENTRY_POINTS.keys():
-            host_names = {name for rule in router.rules for name in _host_arguments(rule)}
+            host_names = {name for rule in router.rules for name in host_arguments(rule)}
             names |= host_names or {router.name}
     return names
 
@@ -124,7 +151,7 @@ def hosts(spec: dict[str, Any]) -> list[str]:
     :param spec: the service's ``Spec`` in the Docker API; only ``Labels`` is read
     """
     rules = [rule for key, rule in (spec.get("Labels") or {}).items() if _RULE_LABEL.fullmatch(key)]
-    names = {name for rule in rules for name in _host_arguments(rule, ("host", "hostheader"))}
+    names = {name for rule in rules for name in host_arguments(rule, ("host", "hostheader"))}
     return sorted(name for name in names if len(name) <= MAX_NAME_LENGTH and _HOST_NAME.fullmatch(name))
 
 
@@ -136,7 +163,7 @@ def is_disabled(labels: Mapping[str, str]) -> bool:
 
 def claimed_hosts(labels: Mapping[str, str]) -> set[str]:
     """Return the names, in lower case, whose requests the HTTP and TCP routers in these labels can receive."""
-    return {name for _, rule in _rules(labels) for name in _host_arguments(rule)} - {""}
+    return {name for _, rule in _rules(labels) for name in host_arguments(rule)} - {""}
 
 
 def label_problems(services: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
@@ -207,7 +234,7 @@ def _requires_host(rule: str) -> bool:
         return False
 
 
-def _host_arguments(rule: str, matchers: tuple[str, ...] = _HOST_MATCHERS) -> list[str]:
+def host_arguments(rule: str, matchers: tuple[str, ...] = _HOST_MATCHERS) -> list[str]:
     """Return the arguments of the matchers for host names that are not negated, as Traefik normalises them."""
     names = []
     groups = [False]  # for each open parenthesis, whether its content is negated

@@ -62,6 +62,7 @@ FUNCTIONS = (
     "omega.apps.node.web_ports.find",
     "omega.apps.records.history.append",
     "omega.apps.records.history.read",
+    "omega.apps.records.in_progress.announce",
     "omega.apps.records.placement_history.read",
     "omega.apps.records.record_store.delete_history",
     "omega.apps.records.record_store.read_all",

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from omega.apps import memory, naming
+from omega.apps import memory, mounts, naming, ownership
 from omega.apps.memory import MemoryDemand
 from omega.apps.node import control, replicas, storage
 from omega.apps.node.checkpoints import store
@@ -224,6 +224,44 @@ def _node_of_shared_network(
                 raise Refused("no_node", cause, "omit --node")
             return node
     return ""
+
+
+def beside_shared_paths(
+    site: SiteFacts,
+    placement: Placement,
+    version: AppVersion,
+    others: Mapping[str, DeploymentRecord],
+    reports: dict[str, NodeReport],
+) -> dict[str, NodeReport]:
+    """
+    Narrow the candidates for a new app to the nodes of the apps with which it shares a path, if there are any.
+
+    This follows the `reports`, because the app's own data, as from plain Compose, counts more.
+
+    :raises Refused: ``no_node``: those nodes are unavailable, and elsewhere the app would find the path empty
+    """
+    if any(report.has_data for report in reports.values()) or _node_of_shared_network(placement, version, "", others):
+        return reports
+    neighbours = {}
+    for other, record in others.items():
+        node = placement.holder(other) or record.node
+        is_eligible = node in site.managers if version.replicate else node not in site.remote
+        if other == version.name or not record.version or not is_eligible:
+            continue
+        if _mounts_data_of(version, record.version) or _mounts_data_of(record.version, version):
+            neighbours[node] = other
+    beside = {node: report for node, report in reports.items() if node in neighbours}
+    if neighbours and not beside:
+        node = min(neighbours)
+        cause = f"{version.name} shares a path with {neighbours[node]}, whose node {node} is down or in maintenance"
+        raise Refused("no_node", cause, "see `rpiomega status`, or choose another node with --node")
+    return beside or reports
+
+
+def _mounts_data_of(version: AppVersion, writer: AppVersion) -> bool:
+    claims = ownership.claims_of(writer)
+    written = [*ownership.own_trees(writer.name, claims), *ownership.library_trees(writer.name, claims)]
+    return any(mounts.overlap(path, tree.path) for path in version.paths() for tree in written)
 
 
 @dataclass(frozen=True, order=True)

@@ -6,10 +6,13 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from omega.apps import permissions
 from omega.apps.node import control
 from omega.apps.node.images import images
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.images.registry_errors import OTHER, RegistryProblem
+from omega.apps.permissions import Footprint
+from omega.apps.records import in_progress
 from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.state import AppState
 from omega.apps.version import AppVersion
@@ -129,6 +132,27 @@ def read_running_state(cluster: Cluster, node: str, version: AppVersion) -> AppS
     return state
 
 
+def recorded_neighbours(cluster: Cluster, name: str) -> list[Footprint]:
+    """Return the footprints of all recorded apps and stacks but one."""
+    return [Footprint.of(other, record) for other, record in cluster.read_records().items() if other != name]
+
+
+def read_neighbours(
+    cluster: Cluster, name: str, current: DeploymentRecord | None, target: DeploymentRecord
+) -> list[Footprint]:
+    """
+    Announce a release to the commands that run beside it, and return their footprints and the recorded ones.
+
+    The caller holds the lock of `name`. A release that takes nothing new cannot gain a neighbour, so it gets [].
+    """
+    footprint = Footprint.of(name, target)
+    if not footprint.exceeds(Footprint.of(name, current)):
+        return []
+    announced = [] if cluster.dry_run else cluster.call(cluster.site.master, in_progress.announce, footprint)
+    # The records come second: a command that has ended by now has saved its record.
+    return announced + recorded_neighbours(cluster, name)
+
+
 def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> DeploymentRecord:
     """
     Return an app's record with the version that its node has, and save it.
@@ -141,12 +165,16 @@ def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> Deployme
     if not state or state.version == record.app_version.id:
         return record
     actual = cluster.read_earlier_record(app, state.version)
-    if not actual or actual.compose != record.compose or not actual.permissions.keys() <= record.permissions.keys():
+    if not actual or actual.compose != record.compose:
+        return record
+    comparison = permissions.compare(app, record, actual, read_neighbours(cluster, app, record, actual))
+    if comparison.missing:
         return record
     version = actual.app_version.with_placement_of(record.app_version)
     version = version.rejecting([*version.rejected, *record.app_version.rejected])
     private_values = sorted({*record.private_values, *actual.private_values})
     record = replace(record, version=version, images=actual.images, private_values=private_values)
+    record = replace(record, permissions=comparison.wanted)
     if not cluster.dry_run:
         cluster.save_record(app, record)
     return record

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import copy
-import shlex
 import time
 from collections.abc import Collection
 from dataclasses import dataclass, replace
-from typing import Any
 
-from omega.apps import naming
+from omega.apps import exposure, naming, permissions
 from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
 from omega.apps.version import AppVersion
-from omega.core import routes
 from omega.plans.base import Question
 from omega.plans.cluster import Cluster
-from omega.plans.facts import manager_logins
+from omega.plans.facts import manager_logins, read_neighbours, recorded_neighbours
 
 
 @dataclass(frozen=True)
@@ -29,13 +26,51 @@ class Admission:
 def admit(
     cluster: Cluster, current: DeploymentRecord, target: DeploymentRecord, allow: Collection[str] = ()
 ) -> Admission:
-    """Compare a release with the current one. `allow`: the values of --allow."""
-    regained = sorted(target.permissions.keys() - current.permissions.keys() - set(allow))
-    if not regained or "all" in allow:
-        return Admission(target, [])
-    statement = f"that version needs permissions which the app no longer has: {', '.join(regained)}"
-    options = shlex.join(f"--allow={permission}" for permission in regained)
-    return Admission(target, [Question("permission", statement, f"to give them back, add {options}")])
+    """
+    Compare an app's `target` with its `current` record, and with today's neighbours. The caller holds the app's lock.
+
+    A missing permission is a question. Without that of a public route, the version runs with private routes.
+
+    :param allow: the values of --allow
+    """
+    app = target.app_version.name
+    comparison = permissions.compare(app, current, target, read_neighbours(cluster, app, current, target), allow)
+    record = replace(target, permissions=comparison.wanted)
+    public = [name for name in comparison.missing if name.startswith(PUBLIC_PERMISSION)]
+    if public and not _may_publish(cluster, app, public):
+        stack = exposure.with_private_routes(record.compose)
+        record = replace(record, compose=stack, permissions=_without_public(record.permissions))
+    return Admission(record, _questions(app, _without_public(comparison.missing)))
+
+
+def admit_copy(
+    cluster: Cluster, current: DeploymentRecord, earlier: DeploymentRecord, allow: Collection[str] = ()
+) -> list[Question]:
+    """Return the questions before a sealed copy of an earlier version. Of all permissions, it uses only the paths."""
+    app = current.app_version.name
+    missing = permissions.compare(app, current, earlier, recorded_neighbours(cluster, app), allow).missing
+    of_paths = ("path:", *permissions.OF_OVERLAPS)
+    return _questions(app, {name: effect for name, effect in missing.items() if name.startswith(of_paths)})
+
+
+def _questions(app: str, missing: dict[str, str]) -> list[Question]:
+    if not missing:
+        return []
+    statement = f"that version of {app} {permissions.describe_missing(missing)}"
+    return [Question("permission", statement, f"if you trust it, add {permissions.allow_options(missing)}")]
+
+
+def _may_publish(cluster: Cluster, app: str, public: list[str]) -> bool:
+    hosts = ", ".join(name.removeprefix(PUBLIC_PERMISSION) for name in public)
+    cluster.warn(f"warning: at {hosts}, that version of {app} may show the Internet more than you share now")
+    if cluster.ask("Make its routes public again?", False):
+        return True
+    cluster.warn(f"warning: all its routes will be private; to share them, add {permissions.allow_options(public)}")
+    return False
+
+
+def _without_public(effects: dict[str, str]) -> dict[str, str]:
+    return {name: effect for name, effect in effects.items() if not name.startswith(PUBLIC_PERMISSION)}
 
 
 def earlier_record(
@@ -43,24 +78,17 @@ def earlier_record(
 ) -> DeploymentRecord:
     """Return `restored_record` with the current registry logins, for a release with this `timeout` in seconds."""
     record = replace(restored_record(earlier, current), created=time.time(), timeout=timeout)
-    if any(name.startswith(PUBLIC_PERMISSION) for name in earlier.permissions.keys() - record.permissions.keys()):
-        cluster.warn("warning: that version had a public route which you no longer share: its routes will be private")
     logins = record.app_version.logins | current.app_version.logins
     logins |= manager_logins(cluster, logins)
     return replace(record, version=replace(record.app_version, logins=logins))
 
 
 def restored_record(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
-    """Return an earlier record for the app's current node. It shares no route that the owner no longer shares."""
+    """Return an earlier record for the app's current node. Release it only through `admit`."""
     earlier = _with_address_of(earlier, current)
     version = earlier.app_version.with_placement_of(current.app_version)
     record = replace(earlier, node=current.node, version=version.rejecting(_rejected(version, current.app_version)))
-    record = replace(record, auto_update=current.auto_update, update_key=current.update_key)
-    public = {name for name in earlier.permissions if name.startswith(PUBLIC_PERMISSION)}
-    if public <= current.permissions.keys():
-        return record
-    permissions = {name: effect for name, effect in earlier.permissions.items() if name not in public}
-    return replace(record, compose=_with_private_routes(earlier.compose), permissions=permissions)
+    return replace(record, auto_update=current.auto_update, update_key=current.update_key)
 
 
 def _with_address_of(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
@@ -71,12 +99,12 @@ def _with_address_of(earlier: DeploymentRecord, current: DeploymentRecord) -> De
     stack = copy.deepcopy(earlier.compose)
     labels = stack["services"][naming.SUPERVISOR]["deploy"]["labels"]
     labels.pop(naming.ADDRESS_LABEL, None)
-    permissions = dict(earlier.permissions)
-    permissions.pop(ADDRESS_PERMISSION + earlier.app_version.address, None)
+    allowed = dict(earlier.permissions)
+    allowed.pop(ADDRESS_PERMISSION + earlier.app_version.address, None)
     if address:
         labels[naming.ADDRESS_LABEL] = address
-        permissions[ADDRESS_PERMISSION + address] = current.permissions[ADDRESS_PERMISSION + address]
-    return replace(earlier, compose=stack, permissions=permissions)
+        allowed[ADDRESS_PERMISSION + address] = current.permissions[ADDRESS_PERMISSION + address]
+    return replace(earlier, compose=stack, permissions=allowed)
 
 
 def _rejected(earlier: AppVersion, current: AppVersion) -> set[str]:
@@ -85,17 +113,3 @@ def _rejected(earlier: AppVersion, current: AppVersion) -> set[str]:
     if rejected & earlier.digests:
         return rejected
     return rejected | current.digests
-
-
-def _with_private_routes(stack: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy of a supervisor's stack in which no route answers the Internet."""
-    stack = copy.deepcopy(stack)
-    supervisor = stack["services"][naming.SUPERVISOR]
-    for entry in supervisor.get(routes.EXTENSION, []):
-        entry.pop("public", None)
-    labels = supervisor["deploy"]["labels"]
-    for key, value in labels.items():
-        if key.lower().endswith(".entrypoints"):
-            names = [routes.PUBLIC_ENTRY_POINTS.get(name, name) for name in routes.entry_point_names(value)]
-            labels[key] = ",".join(names)
-    return stack

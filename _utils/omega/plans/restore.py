@@ -16,7 +16,7 @@ from omega.core.service_data import within
 from omega.plans.attempt import Attempt
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
-from omega.plans.gate import earlier_record
+from omega.plans.gate import admit, earlier_record
 from omega.plans.move import target_problems, with_host_disks
 from omega.plans.operations import AssignNode, Release
 
@@ -153,7 +153,7 @@ class StartRestoredVersion(Operation):
         if not earlier:
             cluster.warn("warning: the master no longer has the version that wrote this data: starting the current one")
             earlier = self.current
-        record = earlier_record(cluster, earlier, self.current, self.timeout)
+        record = admit(cluster, self.current, earlier_record(cluster, earlier, self.current, self.timeout)).record
         self._name_paths_left(cluster, record.app_version)
 
         # First, so that neither the supervisor nor the node's own rollback starts the newer version.

@@ -25,7 +25,7 @@ from omega.plans.base import Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
 from omega.plans.facts import read_app_record, read_images, reconcile
-from omega.plans.gate import earlier_record
+from omega.plans.gate import admit, earlier_record
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
 
 
@@ -133,7 +133,7 @@ def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> Rol
     if not earlier:
         raise BadInput(f"the master no longer has version {entry.number} of {app}", "deploy it from its project")
 
-    target = earlier_record(cluster, earlier, current, request.timeout)
+    target = admit(cluster, current, earlier_record(cluster, earlier, current, request.timeout), request.allow).record
     checkpoint = _find_data(cluster, node, app, entry) if request.with_data else None
     _require_runnable(cluster, node, target.app_version)
     known = read_images(cluster, node, target.app_version, current.app_version)

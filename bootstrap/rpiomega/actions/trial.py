@@ -12,7 +12,8 @@ from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import AppVersion
 from omega.core import units
-from omega.plans import backups, endpoints
+from omega.plans import backups, endpoints, gate
+from omega.plans.base import Plan
 from omega.plans.facts import read_images, with_declared_volumes
 from omega.plans.update import UpdateOptions, gather_app
 from rpiomega.actions.deploy import records
@@ -30,12 +31,13 @@ class CopyReport:
     caveats: list[str]
 
 
-def start(session: Session, app: str, at: float, update: bool, timeout: int) -> None:
+def start(session: Session, app: str, at: float, update: bool, timeout: int, allow: tuple[str, ...] = ()) -> None:
     """Start a copy in place of an earlier one, and print its URLs.
 
     :param at: use the newest backup up to this Unix time; 0: the newest
     :param update: run the newest images, instead of the version that wrote the backup
     :param timeout: seconds for the services to become ready
+    :param allow: permissions for paths that only that version had
     :raises NodeError: the copy was refused, did not start, or does not answer
     """
     cluster = SshCluster(session)
@@ -53,7 +55,7 @@ def start(session: Session, app: str, at: float, update: bool, timeout: int) -> 
         return
 
     snapshots = backups.provide(cluster, app, backup, record.node)
-    version = _newest_version(cluster, record) if update else _writer(cluster, record, backup)
+    version = _newest_version(cluster, record) if update else _writer(cluster, record, backup, allow)
     if not session.dry_run:
         _end(cluster, record)
     arguments = {"version": version.to_text(), "snapshots": snapshots, "timeout": timeout, "dry_run": session.dry_run}
@@ -100,7 +102,7 @@ def _end(cluster: SshCluster, record: DeploymentRecord) -> bool:
     return cluster.call(record.node, copies.end, record.app_version.name)
 
 
-def _writer(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup) -> AppVersion:
+def _writer(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup, allow: tuple[str, ...]) -> AppVersion:
     """Return the version that wrote a backup. The backup tells only its ID; the version comes from the master."""
     current = record.app_version
     version_id = backups.read_contents(cluster, current.name, backup).version
@@ -112,6 +114,8 @@ def _writer(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup) ->
         return current
     cluster.say("an earlier version wrote this backup: the copy runs that version")
     version = earlier.app_version
+    definition.require_sealable(version)
+    cluster.execute(Plan([*gate.admit_copy(cluster, record, earlier, allow)]))
     # The copy gets today's routes, with today's logins in front of them.
     forwards = version.forwards or [forward for forward in current.forwards if forward.service in version.services]
     version = replace(version, logins=version.logins | current.logins, disks=current.disks, forwards=forwards)

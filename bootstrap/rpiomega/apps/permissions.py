@@ -13,11 +13,12 @@ import stat
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from omega.apps import mounts, naming
 from omega.apps.mounts import Access, Mount
-from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.permissions import ROOT, SHARING_EFFECTS, Permission, ability, is_root, shown_mount
+from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION
 from omega.apps.version import DEFAULT_CAPABILITIES, devices_of
 from omega.core import layout, routes, service_data
 from omega.core.service_data import within
@@ -25,9 +26,6 @@ from omega.repository import backup_disk
 from rpiomega.apps import ingress, node_ports
 from rpiomega.apps.compose import CLOCK_FILES, Project, all_labels, without_extensions
 from rpiomega.site import Site
-
-ROOT = "root"  # the effect of a permission that gives control of the node
-ALL = "all"  # of --allow
 
 # These act only on the service's own containers, or are checked by other functions of this module.
 _HARMLESS_KEYS = re.compile(
@@ -67,35 +65,22 @@ _UPSTREAM_LABEL = re.compile(
 _RESERVED_LABEL = re.compile(r"rpiomega\.(address|app|supervisor|services)|com\.docker\.(compose|stack|swarm)\..*")
 
 
-class Permission(NamedTuple):
-    """A permission's `name`, as `--allow` takes it, and its `effect`: what it lets the project do, or ROOT."""
-
-    name: str
-    effect: str
-
-
 _HOST_NETWORK = Permission(
     "network_mode:host", "reaches the cluster's ports, and can read the traffic of the other apps"
 )
 
 
 def wanted(
-    project: Project,
-    converted: dict[str, Any],
-    site: Site,
-    is_stack: bool,
-    deployed: Mapping[str, Sequence[Mount]],
-    in_use: Collection[str] = (),
+    project: Project, converted: dict[str, Any], site: Site, is_stack: bool, deployed: Collection[str]
 ) -> dict[str, str]:
-    """Return {name: effect} of each Permission that a project needs.
+    """Return {name: effect} of each Permission that a project needs. `omega.apps.permissions` adds what it shares.
 
     :param converted: the Compose file that Docker gets: that of the app's version, or of the stack
-    :param deployed: the result of `deployed_mounts`, with the deployment that the project replaces
-    :param in_use: the result of `used_by_others`
+    :param deployed: the names of all apps and stacks
     """
     name = project.name
     own_mounts = mounts.of_compose(converted)
-    others = deployed.keys() - {name}
+    others = set(deployed) - {name}
     found = list(_of_workstation(project))
     found += _of_routes(project, is_stack)
     if project.address:  # no probe finds a device that is switched off
@@ -109,34 +94,12 @@ def wanted(
     found += _of_paths(name, own_mounts, site, is_stack)
     if is_stack:  # the node of an app refuses these mounts
         found += _of_backups(own_mounts, site)
-    found += _of_nested_mounts(name, own_mounts, deployed.get(name, []))
-    found += _of_shared_data(name, own_mounts, deployed)
     for volume in converted["volumes"].values():
-        found += _of_volume(volume, name, others, in_use)
+        found += _of_volume(volume, name, others)
     for network in converted["networks"].values():
-        found += _of_network(network, name, others, in_use, site)
+        found += _of_network(network, name, others, site)
     found += _of_external_files(converted)
     return dict(sorted(found))
-
-
-def inherited(
-    name: str,
-    source: str,
-    previous: DeploymentRecord | None,
-    deployed: Mapping[str, Sequence[Mount]],
-    in_use: Collection[str] = (),
-) -> set[str]:
-    """Return the permissions that a project has from its last deployment; none if it replaces another project.
-
-    :param source: the path of the project's first file
-    :param deployed: as for `wanted`, like `in_use`
-    """
-    if not previous or previous.source != source:
-        return set()
-    # The owner has allowed these when the other deployment came.
-    shared = {permission.name for permission in _of_shared_data(name, _mounts_of(previous), deployed)}
-    shared |= _volumes_and_networks(previous).intersection(in_use)
-    return previous.permissions.keys() | shared
 
 
 def of_new_directories(name: str, paths: Collection[str]) -> set[str]:
@@ -146,39 +109,6 @@ def of_new_directories(name: str, paths: Collection[str]) -> set[str]:
     """
     usual_place = re.compile(rf"/(home/[^/]+|opt/(appdata|docker|stacks|{re.escape(name)}))(/[^/.][^/]*)+")
     return {f"path:{path}" for path in paths if usual_place.fullmatch(path)}
-
-
-def deployed_mounts(names: Collection[str], records: Mapping[str, DeploymentRecord]) -> dict[str, list[Mount]]:
-    """Return {app or stack: its mounts}. `names`: those in the swarm; without a record, their mounts are unknown."""
-    deployed: dict[str, list[Mount]] = {name: [] for name in names}
-    for name, record in records.items():
-        deployed[name] = _mounts_of(record)
-    return deployed
-
-
-def used_by_others(name: str, records: Mapping[str, DeploymentRecord]) -> set[str]:
-    """Return ``volume:NAME`` and ``network:NAME`` for each one that a deployment other than `name` has."""
-    in_use: set[str] = set()
-    for other in records.keys() - {name}:
-        in_use |= _volumes_and_networks(records[other])
-    return in_use
-
-
-def _volumes_and_networks(record: DeploymentRecord) -> set[str]:
-    found = set()
-    for kind in ("volume", "network"):
-        for entry in _compose_of(record).get(f"{kind}s", {}).values():
-            if "name" in entry:
-                found.add(f"{kind}:{entry['name']}")
-    return found
-
-
-def _mounts_of(record: DeploymentRecord) -> list[Mount]:
-    return mounts.of_compose(_compose_of(record))
-
-
-def _compose_of(record: DeploymentRecord) -> Mapping[str, Any]:
-    return record.version.compose if record.version else record.compose
 
 
 def problems(project: Project) -> Iterator[str]:
@@ -202,8 +132,8 @@ def lines(permissions: Mapping[str, str], site: Site, node: str = "") -> list[st
     limited = []
     root = []
     for name, effect in permissions.items():
-        if effect == ROOT:
-            root.append(f"! {name:<{width}}  ROOT ACCESS: {_root_effect(site, node)}")
+        if is_root(effect):
+            root.append(f"! {name:<{width}}  ROOT ACCESS: {_root_effect(site, node)}{effect.removeprefix(ROOT)}")
         else:
             limited.append(f"  {name:<{width}}  {effect}")
     return limited + root
@@ -320,7 +250,7 @@ def _of_paths(name: str, own: Sequence[Mount], site: Site, is_stack: bool) -> It
             continue
         if mount.belongs_to(name) and not is_stack:
             continue
-        permission = f"path:{_shown_mount(mount)}"
+        permission = f"path:{shown_mount(mount)}"
         has_app_disk = any(mounts.overlap(mount.path, disk) for disk in app_disks)
         if mount.access == Access.ROOT or has_app_disk or _can_plant_code(mount):
             yield Permission(permission, ROOT)
@@ -329,9 +259,9 @@ def _of_paths(name: str, own: Sequence[Mount], site: Site, is_stack: bool) -> It
         elif within(mount.path, layout.APP_DATA):
             yield Permission(permission, _app_data_effect(name, mount))
         elif is_stack:  # Swarm starts its tasks, so no node resolves the path first
-            yield Permission(permission, f"{_ability(mount)} these files of the nodes; if it is a link, its target")
+            yield Permission(permission, f"{ability(mount)} these files of the nodes; if it is a link, its target")
         elif mount.access == Access.PRIVATE:
-            yield Permission(permission, f"{_ability(mount)} these files of the node")
+            yield Permission(permission, f"{ability(mount)} these files of the node")
 
 
 def _can_plant_code(mount: Mount) -> bool:
@@ -352,44 +282,7 @@ def _of_backups(own: Sequence[Mount], site: Site) -> Iterator[Permission]:
 def _app_data_effect(name: str, mount: Mount) -> str:
     if within(mount.path, naming.folder_of(name)):
         return ROOT  # it may be nested in a volume that an image declares
-    return f"{_ability(mount)} the data of another app"
-
-
-def _of_nested_mounts(name: str, own: Sequence[Mount], running: Sequence[Mount]) -> Iterator[Permission]:
-    """Yield the paths that the project could replace with a link, which dockerd follows at a container's restart.
-
-    :param running: the mounts of the deployed version, whose containers run until the new ones start, and after a
-        rollback
-    """
-    for mount in own:
-        neighbours = own if mount in running else [*own, *running]
-        for neighbour in neighbours:
-            for outer, inner in ((mount, neighbour), (neighbour, mount)):
-                if outer.can_replace(inner.path) and not outer.is_system:  # which `path:` lists as ROOT
-                    path = inner.path.removeprefix(f"{naming.folder_of(name)}/project/")
-                    yield Permission(f"nested-mount:{path}", ROOT)
-
-
-def _of_shared_data(name: str, own: Sequence[Mount], deployed: Mapping[str, Sequence[Mount]]) -> Iterator[Permission]:
-    """Yield the paths that overlap those of another deployment. Its node does not matter, because apps move."""
-    for other in deployed.keys() - {name}:
-        theirs = [mount for mount in deployed[other] if not mount.is_system]
-        for mount in own:
-            shared = [their for their in theirs if mount.shares_data_with(their)]
-            if mount.is_system or not shared:
-                continue
-            if any(mount.can_replace(their.path) or their.can_replace(mount.path) for their in shared):
-                yield Permission(f"nested-mount:{other}:{_shown_mount(mount)}", ROOT)
-            else:
-                yield Permission(f"shared:{other}:{_shown_mount(mount)}", f"{_ability(mount)} the data of {other}")
-
-
-def _shown_mount(mount: Mount) -> str:
-    return mount.path if mount.writable else f"{mount.path}:ro"
-
-
-def _ability(mount: Mount) -> str:
-    return "can read and change" if mount.writable else "can read"
+    return f"{ability(mount)} the data of another app"
 
 
 # -- services -----------------------------------------------------------------------------------------------
@@ -459,14 +352,12 @@ def _is_named_after(name: str, project: str) -> bool:
     return name == project or name.startswith((f"{project}_", f"{project}-"))
 
 
-def _of_volume(
-    volume: dict[str, Any], project: str, others: Collection[str], in_use: Collection[str]
-) -> Iterator[Permission]:
+def _of_volume(volume: dict[str, Any], project: str, others: Collection[str]) -> Iterator[Permission]:
     name = volume["name"]
     if name.startswith("rpiomega-"):
         yield Permission(f"volume:{name}", ROOT)
-    elif f"volume:{name}" in in_use or _is_foreign(volume, project, others):
-        yield Permission(f"volume:{name}", "can read and change it, even if another app has it")
+    elif _is_foreign(volume, project, others):
+        yield Permission(f"volume:{name}", SHARING_EFFECTS["volume"])
 
     options = volume.get("driver_opts") or {}
     kind = volume.get("driver", "local")
@@ -478,16 +369,14 @@ def _of_volume(
     yield Permission(f"mount:{kind}:{options.get('device', '')}", effect)
 
 
-def _of_network(
-    network: dict[str, Any], project: str, others: Collection[str], in_use: Collection[str], site: Site
-) -> Iterator[Permission]:
+def _of_network(network: dict[str, Any], project: str, others: Collection[str], site: Site) -> Iterator[Permission]:
     name = network["name"]
     # A project chooses its name. So it could be called like a network that the owner or Docker has created.
-    is_shared = name in (project, "docker_gwbridge") or f"network:{name}" in in_use
+    is_shared = name in (project, "docker_gwbridge")
     if name == "host":
         yield _HOST_NETWORK
     elif name != routes.NETWORK and (is_shared or _is_foreign(network, project, others)):  # NETWORK is replaced
-        yield Permission(f"network:{name}", "can reach and overhear the other apps on it; the ingress does not need it")
+        yield Permission(f"network:{name}", SHARING_EFFECTS["network"])
     options = set(network.get("driver_opts", ())) - _HARMLESS_NETWORK_OPTIONS
     if options or network.get("driver", "bridge") not in ("bridge", "overlay"):
         yield Permission(f"network-driver:{name}", "can pose as a node, or as another device in your network")

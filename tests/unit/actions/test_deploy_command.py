@@ -12,7 +12,7 @@ from fake_node import FakeNode
 from omega.apps.node import url_probe
 from omega.apps.node.images import images
 from omega.apps.node.images.images import Resolution
-from omega.apps.records import record_store
+from omega.apps.records import in_progress, record_store
 from omega.core.urls import Answer
 from omega.swarm.stack import tasks
 from rpiomega.actions.deploy import lock, records
@@ -66,6 +66,7 @@ def run(tmp_path, monkeypatch):
             IsManager: True,
             ListServices: ServiceList({}, {}),
             images.inspect: {},
+            in_progress.announce: [],
             images.resolve: {"nginx": Resolution(DIGEST)},
             url_probe.request_all: lambda node, call: dict.fromkeys(call["targets"], Answer(urls_work)),
             record_store.save: lambda node, call: saved.append((node.remote.name, call["name"], call["record"])),
@@ -126,6 +127,18 @@ def test_a_permission_is_needed_once_and_yes_does_not_give_it(run, tmp_path):
         deploy(more, "--allow=cap_add:ALL", previous=first),
     ]
     assert [(result.exit_code, len(result.calls)) for result in results] == [(2, 0), (0, 1), (2, 0), (0, 1)]
+
+
+def test_a_public_route_that_becomes_wider_needs_its_permission_again(run, tmp_path):
+    def deploy(port, *options, previous=None):
+        service = {"image": "nginx", "x-ingress": {"name": "shop", "port": port, "public": True}}
+        (tmp_path / "compose.yaml").write_text(json.dumps({"name": "shop", "services": {"web": service}}))
+        return run("deploy", "--kind=stack", *options, answer=DEPLOYED, previous=previous)
+
+    first = record_store.DeploymentRecord.from_text(deploy(80, "--allow=public:shop").calls[0][1]["record"])
+    assert deploy(80, previous=first).calls
+    assert not deploy(9000, "--yes", previous=first).calls
+    assert deploy(9000, "--allow=public:shop", previous=first).calls
 
 
 def test_a_project_does_not_inherit_the_permissions_of_the_one_that_it_replaces(run, tmp_path):

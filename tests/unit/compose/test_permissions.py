@@ -8,15 +8,16 @@ from pathlib import Path
 
 import pytest
 import test_compose
+from simulated_apps import SimulatedCluster, bind
 
 from omega.apps import validation
 from omega.apps.mounts import Mount
+from omega.apps.permissions import ROOT, Footprint, compare, is_root
 from omega.apps.records.record_store import DeploymentRecord
 from omega.plans import gate
 from rpiomega import site as sites
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.apps import app, compose, ingress, node_ports, permissions, stack
-from rpiomega.apps.permissions import ROOT
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
 from tests.unit.actions.test_deploy_command import SITE
@@ -39,13 +40,37 @@ def credentials(project):
     return path
 
 
-def wanted(loaded, site, is_stack=False, **deployed):
-    converted = stack.convert(loaded).compose if is_stack else app.convert(loaded).version.compose
-    return permissions.wanted(loaded, converted, site, is_stack, {"shop": [], "shop-old": [], "vault": [], **deployed})
+def record_of(loaded, site, is_stack=False):
+    version = None if is_stack else app.convert(loaded).version
+    converted = version.compose if version else stack.convert(loaded).compose
+    own = permissions.wanted(loaded, converted, site, is_stack, ["shop", "shop-old", "vault"])
+    return DeploymentRecord(0, 0, False, converted if is_stack else {}, {}, [], version=version, permissions=own)
+
+
+def mounting(mounted):
+    volumes = [bind(mount.path, read_only=not mount.writable) for mount in mounted]
+    return DeploymentRecord(0, 0, False, {"services": {"web": {"volumes": volumes}}}, {}, [])
+
+
+def wanted(loaded, site, is_stack=False, shop=(), tv=()):
+    return compare("shop", mounting(shop), record_of(loaded, site, is_stack), [Footprint.of("tv", mounting(tv))]).wanted
+
+
+def routed(loaded, site):
+    routes = ingress.Routes(loaded, {})
+    version = dataclasses.replace(test_compose.version(loaded), forwards=routes.forwards)
+    supervisor = ingress.supervisor_stack(version, routes)
+    return dataclasses.replace(record_of(loaded, site), version=version, compose=supervisor)
+
+
+def request_of(site, previous=None, allowed=()):
+    session = Session(yes=True)
+    session.site = site
+    return PermissionRequest(session, SimulatedCluster(), "shop", previous, set(allowed))
 
 
 def root_flags(found):
-    return {name: effect == ROOT for name, effect in found.items()}
+    return {name: is_root(effect) for name, effect in found.items()}
 
 
 def test_an_ordinary_app_wants_nothing(project, site):
@@ -307,25 +332,34 @@ def test_a_path_that_overlaps_deployed_data_is_listed(project, site, mount, depl
 
 def test_a_later_deployment_raises_no_question_for_an_earlier_one(project, site):
     loaded = project("volumes: ['/srv/media:/a']")
-    allowed = wanted(loaded, site, True)
-    record = DeploymentRecord(0, 0, False, stack.convert(loaded).compose, {}, [], "/a.yaml", permissions=allowed)
-    deployed = permissions.deployed_mounts([], {"shop": record, "tv": record})
-    now = set(wanted(loaded, site, True, **deployed))
-    assert set(allowed) < now == permissions.inherited("shop", "/a.yaml", record, deployed)
+    record = record_of(loaded, site, True)
+    comparison = compare("shop", record, record, [Footprint.of("tv", record)])
+    assert comparison.wanted.keys() > record.permissions.keys()
+    assert not comparison.missing
 
 
-@pytest.mark.parametrize("convert", [app.convert, stack.convert])
-def test_a_project_cannot_take_a_shared_network_or_volume_by_its_own_name(project, site, convert):
-    loaded = project("volumes: ['db:/db']", "volumes: {db: {}}")
-    converted = convert(loaded).compose
+@pytest.mark.parametrize("is_stack", [False, True])
+def test_a_project_cannot_take_a_shared_network_or_volume_by_its_own_name(project, site, is_stack):
+    own = record_of(project("volumes: ['db:/db']", "volumes: {db: {}}"), site, is_stack)
     other = {"networks": {"a": {"name": "shop_default", "external": True}}, "volumes": {"b": {"name": "shop_db"}}}
-    own = DeploymentRecord(0, 300, False, converted, {}, [], source="/a.yaml")
-    assert not permissions.used_by_others("shop", {"shop": own})
+    neighbours = [Footprint.of("tv", DeploymentRecord(0, 0, False, other, {}, []))]
+    assert compare("shop", None, own, neighbours).missing.keys() == {"network:shop_default", "volume:shop_db"}
+    assert not compare("shop", own, own, neighbours).missing  # tv had to ask
 
-    in_use = permissions.used_by_others("shop", {"shop": own, "tv": dataclasses.replace(own, compose=other)})
-    found = permissions.wanted(loaded, converted, site, False, {}, in_use)
-    assert found.keys() == {"network:shop_default", "volume:shop_db"}
-    assert permissions.inherited("shop", "/a.yaml", own, {}, in_use) == found.keys()  # tv had to ask
+
+@pytest.mark.parametrize(
+    ("mount", "theirs", "words"),
+    [
+        ("/srv/media:/a", Mount("/srv/media", True), "library /srv/media"),
+        ("/srv/media:/a", Mount("/srv/media", False), "owns /srv/media"),
+        ("/srv/media:/a:ro", Mount("/srv/media", True), "data of tv"),
+        ("/srv/media:/a", Mount("/srv/media/films", True), "data of tv"),
+        ("/srv/media/films:/a", Mount("/srv/media", True), "owns /srv/media/films"),
+    ],
+)
+def test_a_permission_says_whose_data_it_is(project, site, mount, theirs, words):
+    (line,) = permissions.lines(wanted(project(f"volumes: ['{mount}']"), site, tv=[theirs]), site)
+    assert words in line
 
 
 def test_the_ports_of_the_nodes_follow_the_formulas_defaults(site):
@@ -358,17 +392,28 @@ def test_an_app_with_an_overlapping_route_is_refused_before_it_starts(project, r
 def test_a_restore_does_not_share_a_route_again(project, site):
     entry_points = "traefik.http.routers.b.entryPoints"
     loaded = project(f"x-ingress: {{name: a, port: 80, public: true}}, expose: [80], labels: [{entry_points}=public]")
-    supervising = ingress.supervisor_stack(test_compose.version(loaded), ingress.Routes(loaded, {}))
-    shared = DeploymentRecord(
-        0, 0, False, supervising, {}, [], version=test_compose.version(loaded), permissions=wanted(loaded, site)
-    )
-    assert gate.restored_record(shared, shared) == shared
+    shared = routed(loaded, site)
+    assert gate.admit(SimulatedCluster(), shared, shared).record == shared
 
-    restored = gate.restored_record(shared, dataclasses.replace(shared, permissions={}))
+    restored = gate.admit(SimulatedCluster(), routed(project(""), site), shared).record
     supervisor = restored.compose["services"]["supervisor"]
     assert "public" not in supervisor["x-ingress"][0]
     assert supervisor["deploy"]["labels"][entry_points] == "websecure"
     assert restored.permissions == {}
+
+
+def test_the_deployment_of_an_app_asks_for_a_public_route_that_leads_elsewhere(project, site):
+    def deploy(port, previous, *allowed):
+        loaded = project(f"x-ingress: {{name: a, port: {port}, public: true}}")
+        request = request_of(site, previous, allowed)
+        assert request.ask(record_of(loaded, site))
+        return request.admit(routed(loaded, site))
+
+    first = deploy(80, None, "public:a")
+    assert deploy(80, first) == first
+    assert deploy(9000, first, "public:a")
+    with pytest.raises(BadInput):
+        deploy(9000, first)
 
 
 def test_apps_do_not_share_dockers_default_network(project):
@@ -399,11 +444,12 @@ def test_the_candidate_nodes_see_no_password(project):
     ],
 )
 def test_a_new_directory_in_a_usual_place_needs_no_question(project, site, path, is_new, asks):
-    request = PermissionRequest("shop", wanted(project(f"volumes: ['{path}:/config']"), site), allowed=set())
-    session = Session(yes=True)
-    session.site = site
+    record = record_of(project(f"volumes: ['{path}:/config']"), site)
+    request = request_of(site)
     with pytest.raises(BadInput) if asks else contextlib.nullcontext():
-        assert request.ask(session, site.master.name, new_paths=[path] if is_new else [])
+        assert request.ask(record, new_paths=[path] if is_new else [])
+    if not asks:
+        assert request_of(site, previous=request.admit(record)).ask(record)
 
 
 def test_a_project_gets_an_address_only_with_a_permission(project, site):

@@ -33,7 +33,7 @@ from omega.core.errors import Failure, Refused
 from omega.core.service_data import VOLUME, Data
 from omega.plans.deploy import DeployFacts, describe_changes, plan_deploy, with_proposal
 from omega.plans.facts import read_running_state, reconcile, resolve_images, with_declared_volumes
-from omega.plans.gate import restored_record
+from omega.plans.gate import admit, restored_record
 from omega.plans.remove import RemovalFacts, plan_removal
 from omega.plans.restore import RestoreFacts, plan_restore
 from omega.plans.update import UpdateOptions, gather_app, gather_stack, plan_update
@@ -481,7 +481,10 @@ def test_a_restore_keeps_the_current_placement_and_publishes_no_route_again(shar
     placed = {"replicate": AUTO, "disks": {PHOTOS: "/mnt"}}
     current = record_of(version_of(NEW, **placed), node="b", permissions=dict.fromkeys(shared, ""))
 
-    record = restored_record(earlier, current)
+    if "public:shop" in shared:
+        current = replace(current, compose=earlier.compose)
+
+    record = admit(SimulatedCluster(), current, restored_record(earlier, current)).record
 
     assert (record.node, record.version) == ("b", version_of(**placed).rejecting(current.version.digests))
     assert "privileged" in record.permissions

@@ -2,8 +2,8 @@
 The deployments that are in progress, on the master.
 
 Each command that changes an app locks a file for it: over SSH (rpiomega.actions.deploy.lock), or with `hold`.
-`rpiomega deploy` writes its progress there. The content counts only while the file is locked, so a command that was
-refused or killed leaves nothing to clean up.
+The file has lines of JSON: the progress of `rpiomega deploy`, and what a release is about to mount. The content counts
+only while the file is locked, so a command that was refused or killed leaves nothing to clean up.
 """
 
 from __future__ import annotations
@@ -13,14 +13,19 @@ import glob
 import json
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
+from typing import TypeVar
 
+from omega.apps.permissions import Footprint
 from omega.core import files, schema
 from omega.core.errors import Refused
 from omega.core.schema import Name
 
 FOLDER = "/run/rpiomega/deployments"
 DEFAULT_TIMEOUT = 300  # seconds that a command without a timeout of its own waits for the lock
+ANNOUNCE_TIMEOUT = 30  # seconds
+
+Line = TypeVar("Line")
 
 
 @dataclass(frozen=True)
@@ -60,10 +65,28 @@ def hold(name: str, timeout: float) -> Iterator[None]:
 
 def read() -> dict[str, DeploymentProgress]:
     """Return the progress of each app that is being deployed, and has a node."""
-    deployments = {}
-    for path in glob.glob(lock_file_of("*")):
-        lines = (files.read(path) or "").splitlines()
-        if lines and files.locked(path):
-            with contextlib.suppress(ValueError):  # written by another release of rpiomega
-                deployments[os.path.basename(path)] = schema.decode(DeploymentProgress, json.loads(lines[-1]), path)
-    return deployments
+    return dict(_read_lines(DeploymentProgress))
+
+
+def announce(footprint: Footprint) -> list[Footprint]:
+    """
+    On the master: publish the footprint of a release until its lock ends, and return those of the other deployments.
+
+    Of two commands at once, exactly one sees the other. Read the records afterwards.
+    """
+    os.makedirs(FOLDER, exist_ok=True)
+    with open(f"{FOLDER}/.announce", "a", encoding="ascii") as mutex:
+        files.lock(mutex, ANNOUNCE_TIMEOUT)
+        with open(lock_file_of(footprint.name), "a", encoding="ascii") as file:
+            file.write(json.dumps(asdict(footprint)) + "\n")
+        return [other for name, other in _read_lines(Footprint) if name != footprint.name]
+
+
+def _read_lines(kind: type[Line]) -> list[tuple[str, Line]]:
+    """Return (app or stack, line) for the lines of one kind in all locked files, the oldest first."""
+    found = []
+    for path in filter(files.locked, glob.glob(lock_file_of("*"))):
+        for line in (files.read(path) or "").splitlines():
+            with contextlib.suppress(ValueError):  # of another kind, or from another release of rpiomega
+                found.append((os.path.basename(path), schema.decode(kind, json.loads(line), path)))
+    return found

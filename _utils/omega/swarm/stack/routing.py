@@ -52,7 +52,7 @@ class Routing:
         self.enabled = bool(settings.get("address"))
         self.network = routes.STACK_NETWORK_PREFIX + stack
         self._remote = site_nodes.remote(site)
-        self._domains = ["local", settings["domain"]] if settings.get("domain") else ["local"]
+        self._suffixes = [".local", f".{settings['domain']}"] if settings.get("domain") else [".local"]
         self._extensions = {f"{stack}_{name}": routes.entries(value) for name, value in self._read(paths).items()}
         owners = {name: f"node {name}" for name in site.get("nodes") or {}}
         owners[site.get("cluster", "")] = "the cluster's dashboard"
@@ -83,7 +83,8 @@ class Routing:
         # Files for `docker compose` label the container, but the Swarm provider reads only the service's labels.
         container = task.get("ContainerSpec") or {}
         labels = {key: value for key, value in (container.get("Labels") or {}).items() if key.startswith("traefik.")}
-        labels.update({**self._extension_labels(spec["Name"]), **(spec.get("Labels") or {})})
+        labels |= routes.extension_labels(spec["Name"], self._extensions.get(spec["Name"], []), self._suffixes)
+        labels |= spec.get("Labels") or {}
         if not _has_route(labels):
             return spec
         network = self.network
@@ -128,24 +129,6 @@ class Routing:
     def is_routed(self, spec: Spec) -> bool:
         """Return whether the ingress routes to a service; `spec` is a result of `routed`."""
         return self.enabled and _has_route(spec.get("Labels") or {})
-
-    def _extension_labels(self, service: str) -> dict[str, str]:
-        labels = {}
-        for number, extension in enumerate(self._extensions.get(service, ())):
-            router = service.replace(".", "-") + (f"-{number}" if number else "")
-            rule = " || ".join(f"Host(`{extension['name']}.{domain}`)" for domain in self._domains)
-            server = f"traefik.http.services.{router}.loadbalancer.server"
-            labels[f"traefik.http.routers.{router}.rule"] = rule
-            labels[f"traefik.http.routers.{router}.service"] = router
-            if extension.get("public"):
-                labels[f"traefik.http.routers.{router}.entrypoints"] = routes.PUBLIC_HTTPS
-            if not extension.get("tls", True):
-                plain = {"rule": rule, "service": router, "entrypoints": HTTP, "priority": str(routes.PLAIN_PRIORITY)}
-                if extension.get("public"):
-                    plain["entrypoints"] = routes.PUBLIC_HTTP
-                labels.update({f"traefik.http.routers.{router}-plain.{key}": value for key, value in plain.items()})
-            labels.update({f"{server}.{key}": str(extension[key]) for key in ("port", "scheme") if key in extension})
-        return labels
 
     def _read(self, paths: Iterable[str]) -> dict[str, Any]:
         """Return {service: its extension}. The Docker CLI drops extensions, so they are read from the files."""

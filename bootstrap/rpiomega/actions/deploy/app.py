@@ -18,7 +18,15 @@ from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import ONCE
 from omega.core import image_names, units
-from omega.plans.deploy import DeployFacts, best_node, candidate_nodes, plan_deploy, with_proposal, with_removed
+from omega.plans.deploy import (
+    DeployFacts,
+    beside_shared_paths,
+    best_node,
+    candidate_nodes,
+    plan_deploy,
+    with_proposal,
+    with_removed,
+)
 from omega.plans.facts import (
     ResolvedImages,
     manager_logins,
@@ -110,12 +118,15 @@ class AppDeployment:
             # After an interrupted update, the recorded images may be older than the data.
             self.previous = reconcile(cluster, node, self.previous)
             self.old = self.previous.version
+            consent.previous = self.previous
             record = replace(record, images={} if request.pull else self.previous.images)
         if self.version.replicate:
             compose.refuse(self.project, replication.node_problems(site, self.project.name, node, report))
         cluster.warn(*replication.warnings(self.version))
         compose.refuse(self.project, self._address_problems(node))
-        if not consent.ask(self.session, node, report.new_paths):  # before a build runs any of the project's code
+        uses = self.old.uses if self.old else {}
+        draft = replace(record, node=node, version=replace(self.version, uses=uses))
+        if not consent.ask(draft, report.new_paths):  # before a build runs any of the project's code
             return
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
             return
@@ -124,7 +135,10 @@ class AppDeployment:
         phase = "building its images" if self.builds.users else "pulling its images"
         progress = DeploymentProgress(node, list(self.version.services), phase, record.created)
         self.lock.publish(progress)
-        record = self._complete(replace(record, node=node), report, request.retry)
+        admitted = consent.admit(self._complete(replace(record, node=node), report, request.retry))
+        if not admitted:
+            return
+        record = admitted
         self.lock.publish(replace(progress, phase="starting"))
         sources = self.converted.sources
         facts = DeployFacts(cluster.site, cluster.placement, record, self.previous, report, sources, self.started)
@@ -170,6 +184,8 @@ class AppDeployment:
         for report in reports.values():
             report.problems.extend(PendingUpload(self.converted, report).problems())
 
+        if not requested and not has_node:
+            reports = beside_shared_paths(cluster.site, cluster.placement, self.version, others, reports)
         demand = MemoryDemand.of(self.version, cluster.placement, others)
         node = best_node(cluster.site, cluster.placement, reports, demand)
         if has_grown:

@@ -2,46 +2,72 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
+from omega.apps.permissions import Comparison, Footprint, allow_options, compare, describe_missing, is_root
+from omega.apps.records.record_store import DeploymentRecord
+from omega.plans.cluster import Cluster
+from omega.plans.facts import read_neighbours
 from rpiomega.apps import permissions
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
 
 
-@dataclass(frozen=True)
+@dataclass
 class PermissionRequest:
-    """The permissions that the project `name` has `wanted`, and those that the owner has already `allowed`."""
+    """Asks for the permissions that the project `name` lacks. Its methods raise BadInput if nobody can be asked.
 
+    :param previous: the record that the project replaces
+    :param allowed: the values of --allow, and then also the owner's answers
+    """
+
+    session: Session
+    cluster: Cluster
     name: str
-    wanted: dict[str, str]
+    previous: DeploymentRecord | None
     allowed: set[str]
+    _neighbours: list[Footprint] = field(default_factory=list, init=False)
 
-    def ask(self, session: Session, node: str = "", new_paths: Collection[str] = ()) -> bool:
-        """Print the permissions, and return whether the owner allows all of them.
+    def ask(self, draft: DeploymentRecord, new_paths: Collection[str] = ()) -> bool:
+        """Print all permissions of a record that has no images yet, and return whether the owner allows them.
 
-        :param node: that of an app
-        :param new_paths: the directories that this deployment will create there
-        :raises BadInput: one is missing, and nobody can be asked
+        :param new_paths: the directories that this deployment will create on an app's node
         """
-        known_paths = [key.removeprefix("path:") for key in self.allowed]  # new at an earlier deployment
+        self._neighbours = read_neighbours(self.cluster, self.name, self.previous, draft)
+        comparison = self._compare(draft)
+        earlier = self.previous.permissions.keys() - comparison.missing.keys() if self.previous else set()
+        known_paths = [key.removeprefix("path:") for key in earlier]  # new at an earlier deployment
         harmless = permissions.of_new_directories(self.name, [*new_paths, *known_paths])
-        listed = {
-            key: effect for key, effect in self.wanted.items() if effect == permissions.ROOT or key not in harmless
-        }
+        listed = comparison.wanted | comparison.missing
+        listed = {key: effect for key, effect in listed.items() if is_root(effect) or key not in harmless}
         if listed:
-            session.say(f"{self.name} wants more than its own folder and containers:")
-            session.say(*permissions.lines(listed, session.site, node))
-        missing = [key for key in listed if key not in self.allowed]
-        if not missing or permissions.ALL in self.allowed:
-            return True
+            self.session.say(f"{self.name} wants more than its own folder and containers:")
+            self.session.say(*permissions.lines(listed, self.session.site, draft.node))
+        if not self._allows({key: effect for key, effect in listed.items() if key in comparison.missing}):
+            return False
+        self.allowed.update(comparison.missing)
+        return True
 
-        statement = f"{self.name} needs your permission for {', '.join(missing)}"
-        if any(listed[key] == permissions.ROOT for key in missing):
-            statement += "; this gives it ROOT ACCESS"
-        hint = f"if you trust the project, add {shlex.join(f'--allow={key}' for key in missing)}"
+    def admit(self, record: DeploymentRecord) -> DeploymentRecord | None:
+        """After `ask`: return the complete record with its permissions; None if the owner refuses one.
+
+        Only now are an app's routes known, because its images may choose their ports.
+        """
+        comparison = self._compare(record)
+        self.session.say(*permissions.lines(comparison.missing, self.session.site, record.node))
+        return replace(record, permissions=comparison.wanted) if self._allows(comparison.missing) else None
+
+    def _compare(self, record: DeploymentRecord) -> Comparison:
+        is_same_project = self.previous is not None and self.previous.source == record.source
+        return compare(self.name, self.previous, record, self._neighbours, self.allowed, inherits=is_same_project)
+
+    def _allows(self, missing: dict[str, str]) -> bool:
+        if not missing:
+            return True
+        session = self.session
+        statement = f"{self.name} {describe_missing(missing)}"
+        hint = f"if you trust the project, add {allow_options(missing)}"
         if session.yes and not session.dry_run:  # a script's --yes cannot cover what a later version wants
             raise BadInput(statement, hint)
         return session.confirm(statement, hint) or session.dry_run

@@ -67,13 +67,12 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
     if project.address in session.site.network.dns:
         session.warn(f"warning: {project.address} is in network.dns, so the nodes cannot pull images without {name}")
 
-    deployed = permissions.deployed_mounts([*swarm.apps, *swarm.stacks], recorded)
-    in_use = permissions.used_by_others(name, recorded)
-    wanted = permissions.wanted(project, converted.compose, session.site, kind == STACK, deployed, in_use)
-    allowed = set(request.allow) | permissions.inherited(name, record.source, previous, deployed, in_use)
+    deployed = [*swarm.apps, *swarm.stacks, *recorded]
+    wanted = permissions.wanted(project, converted.compose, session.site, kind == STACK, deployed)
+    allowed = set(request.allow)
     if request.address and project.address:
         allowed.add(ADDRESS_PERMISSION + project.address)
-    consent = PermissionRequest(name, wanted, allowed)
+    consent = PermissionRequest(session, cluster, name, previous, allowed)
     if not session.site.ingress.domain and any(permission.startswith(PUBLIC_PERMISSION) for permission in wanted):
         session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
 
@@ -86,8 +85,11 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
             deployment.deploy(record, request, problems, consent, name_plan)
         else:
             _check_stack(project, request, record, problems)
-            if consent.ask(session):
-                _deploy_stack(cluster, project, converted, builds, record, None if request.new_data_path else previous)
+            draft = replace(record, compose=converted.compose)
+            if consent.ask(draft) and (admitted := consent.admit(draft)):
+                _deploy_stack(
+                    cluster, project, converted, builds, admitted, None if request.new_data_path else previous
+                )
     except Refused as error:
         error.subject = error.subject or project.source
         raise
