@@ -162,7 +162,7 @@ def place(sizes, needs):
 
 
 @pytest.mark.parametrize(
-    ("sizes", "requirements", "nodes"),
+    ("sizes", "needs", "nodes"),
     [
         ({"a": PI_5, "worker": ZERO}, [1024, 1024, 0, 64], "a a a worker"),
         ({"a": PI_3, "worker": PI_5}, [1024, 1024, 256], "worker worker a"),
