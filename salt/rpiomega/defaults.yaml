@@ -55,7 +55,7 @@ docker:
 apps:
   data: /srv/rpiomega-data
   versions: /var/lib/rpiomega/apps
-  channel_port: 5496   # on the master, during app.update and app.move
+  channel_port: 5496   # on the master, while the module `app` runs a plan
   supervisor_image: localhost:1/rpiomega/supervisor:1   # no registry can have this name
   compose: {vendor: docker-compose-plugin, Debian: docker-compose, Ubuntu: docker-compose-v2}
 

@@ -584,7 +584,7 @@ def test_salt_operates_apps_without_the_workstation(cluster):
     assert cluster.salt(MONITOR, "app.restart", "mosquitto") == {"broker": "running"}
 
     target = MONITOR if node_of_app(cluster, "shop") == MASTER else MASTER
-    cluster.on(MASTER, f"salt-call app.move shop {target}", timeout=300)
+    cluster.on(MASTER, f"salt-call app.move shop {target} force=True", timeout=300)
     assert node_of_app(cluster, "shop") == target
     wait_for_shop(cluster, 2)
     assert cluster.on(MASTER, "grep -rlF 'hello $USER' /var/cache/salt/master/jobs /var/log/salt || true") == ""

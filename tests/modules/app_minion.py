@@ -30,7 +30,7 @@ def main():
     compiler = types.SimpleNamespace(compile_pillar=lambda: job["pillar"])
     sys.modules["salt.exceptions"] = exceptions
     sys.modules["salt.pillar"] = types.SimpleNamespace(get_pillar=lambda *args, **kwargs: compiler)
-    sys.modules["omega.upgrade.minions"] = types.SimpleNamespace(Minions=Minions)
+    sys.modules["omega.upgrade.minions"] = types.SimpleNamespace(UpgradeMinions=Minions)
     context = {"retcode": 0}
     # As on a real minion, this pillar is older than the edit that has enabled the backups.
     old_pillar = {"rpiomega": {**job["pillar"]["rpiomega"], "backup": {}}}

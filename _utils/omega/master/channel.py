@@ -81,7 +81,7 @@ class Listener:
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise
-            raise Refused("busy", "another app.update or app.move is running", "try again afterwards") from None
+            raise Refused("busy", "another function of the module `app` is running", "try again afterwards") from None
         self._socket.settimeout(1.0)
 
     def accept(self, node: str) -> ssl.SSLSocket:

@@ -18,6 +18,7 @@ from typing import Any
 
 from omega.apps.node import control
 from omega.apps.node.file_access import ABSENT, AppFile, Owner, WriteOptions
+from omega.apps.records import in_progress
 from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.state import FINISHED, STOPPED, AppState
 from omega.core import file_stream, units
@@ -49,13 +50,20 @@ class DeployedApp:
     @classmethod
     def find(cls, session: Session, name: str) -> DeployedApp:
         """Return the app for APP or APP_SERVICE. Raise Refused if its node is down."""
-        session.require_swarm()
         cluster = SshCluster(session)
-        service = ""
-        if name not in cluster.swarm.stacks:  # `app_node` explains that a stack is no app
-            name, service = cluster.swarm.resolve(name)
+        name, service = _resolve(cluster, name)
         node = cluster.placement.app_node(name)
         return cls(cluster, _record(session, name), node, service)
+
+    @classmethod
+    @contextlib.contextmanager
+    def locked(cls, session: Session, name: str, timeout: float = in_progress.DEFAULT_TIMEOUT) -> Iterator[DeployedApp]:
+        """Like `find`, under `Cluster.lock`: for each change of the app's files."""
+        cluster = SshCluster(session)
+        name, service = _resolve(cluster, name)
+        with cluster.lock(name, timeout):
+            node = cluster.placement.app_node(name)
+            yield cls(cluster, _record(session, name), node, service)
 
     def locate(self, path: str) -> Location:
         """Return `locations.locate` of a path."""
@@ -64,6 +72,12 @@ class DeployedApp:
     def connect(self) -> Remote:
         """Connect to the app's node."""
         return self.cluster.session.node(self.node).remote
+
+
+def _resolve(cluster: SshCluster, name: str) -> tuple[str, str]:
+    if name in cluster.swarm.stacks:  # `app_node` explains that a stack is no app
+        return name, ""
+    return cluster.swarm.resolve(name)
 
 
 def _record(session: Session, name: str) -> DeploymentRecord:
@@ -159,8 +173,9 @@ def edit(session: Session, path: AppPath, timeout: int) -> None:
         if content == (original or b""):
             session.say(f"{path} is unchanged")
             return
-        app = DeployedApp.find(session, path.name)  # it may have moved meanwhile
-        _save_file(app, app.locate(path.path), content, original)
+        # No lock while the editor is open, so the app may have moved.
+        with DeployedApp.locked(session, path.name, timeout) as app:
+            _save_file(app, app.locate(path.path), content, original)
     session.say(f"saved {path}")
     try:
         _offer_restart(app, location, timeout)
@@ -248,7 +263,9 @@ def _offer_restart(app: DeployedApp, location: Location, timeout: int) -> None:
         return
     words = name if len(app.record.app_version.services) == len(services) else " ".join([name, *services])
     if session.yes or session.ask(f"Restart {words}?", default=False):
-        app.cluster.call(app.node, control.start, name, services, timeout, restart=True)
+        with app.cluster.lock(name, timeout):
+            node = app.cluster.placement.app_node(name)
+            app.cluster.call(node, control.start, name, services, timeout, restart=True)
         session.say(f"restarted {words}")
     else:
         session.say(f"next: rpiomega restart {words}{session.site_option}")

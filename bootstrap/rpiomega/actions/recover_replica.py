@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from omega.apps.node.kept import KeptSnapshot
+from omega.apps.records import in_progress
 from omega.plans import kept
 from omega.plans.override import plan_override
-from rpiomega.actions.deploy import records
+from rpiomega.actions.deploy import lock, records
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.errors import Refused
 from rpiomega.remote.session import Session
@@ -33,11 +34,14 @@ def delete_kept(session: Session, app: str, name: str) -> None:
     """Delete a kept snapshot after a confirmation."""
     session.require_confirmable()
     cluster = SshCluster(session)
-    cluster.execute(kept.plan_deletion(cluster, app, name))
+    with cluster.lock(app, in_progress.DEFAULT_TIMEOUT):
+        cluster.execute(kept.plan_deletion(cluster, app, name))
 
 
 def start_without_quorum(session: Session, app: str, timeout: int) -> None:
     """Run a replicated app on the last manager after a confirmation. `timeout`: as for `restore_kept`."""
     session.require_confirmable()
     cluster = SshCluster(session)
-    cluster.execute(plan_override(cluster.site, cluster.read_replicas(), app, timeout))
+    records.require_own(session, app)
+    with lock.hold_unless_master_down(session, app, timeout):
+        cluster.execute(plan_override(cluster.site, cluster.read_replicas(), app, timeout))

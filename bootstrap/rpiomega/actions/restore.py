@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import replace
 from typing import Any
 
+from omega.apps.records import in_progress
+from omega.core.service_data import within
 from rpiomega.actions.backup import read_states
+from rpiomega.actions.deploy import lock, records
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import RestoreRequest
 from rpiomega.errors import BadInput, on_interrupt
@@ -28,6 +32,29 @@ def restore(session: Session, node: str, request: RestoreRequest) -> dict[str, A
     :raises NodesFailed: the restore or its preview failed
     :raises NodeError: the preview shows that the restore would be refused
     """
+    with contextlib.ExitStack() as locks:
+        for app in _affected_apps(session, node, request):
+            locks.enter_context(lock.hold(session, app, in_progress.DEFAULT_TIMEOUT))
+        return _confirm_and_run(session, node, request)
+
+
+def _affected_apps(session: Session, node: str, request: RestoreRequest) -> list[str]:
+    """Return the apps whose data a node's volume or path is. The caller locks an app that the request names."""
+    target = request.to or request.name or request.path
+    if request.dry_run or request.app or not target or not lock.master_responds(session):
+        return []
+    apps = []
+    for name, record in sorted(records.read(session).items()):
+        version = record.version
+        if not version or (record.node != node and not version.replicate):
+            continue
+        is_volume = any(volume["name"] == target for volume in version.compose["volumes"].values())
+        if is_volume or any(within(target, root) or within(root, target) for root in version.data_roots()):
+            apps.append(name)
+    return apps
+
+
+def _confirm_and_run(session: Session, node: str, request: RestoreRequest) -> dict[str, Any] | None:
     if not (session.yes or request.dry_run):
         preview = run(session, node, replace(request, dry_run=True))
         session.say(*restores.describe(node, preview))

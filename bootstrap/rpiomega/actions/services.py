@@ -20,6 +20,7 @@ from omega.apps.node.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.node.replicas import PoolState
 from omega.apps.node.runtime import App
 from omega.apps.node.sealed.copies import CopyState
+from omega.apps.records import in_progress
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.state import DOWN, AppState
 from omega.core.polling import until
@@ -27,6 +28,7 @@ from omega.core.routes import INGRESS_STACK
 from omega.core.rpc import Request
 from omega.core.service_data import ANONYMOUS, MISSING, Data
 from rpiomega.actions.app_status import copy_row, describe_deployment, describe_services
+from rpiomega.actions.deploy import lock
 from rpiomega.actions.managers import connect, query_manager
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.step import Step
@@ -523,13 +525,14 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
     """Run a command in a new container of an app's service, like `execute`. It starts no other service."""
     swarm = read_swarm(session)
     _require_service(swarm, app, service)
-    node = session.node(swarm.placement.app_node(app))
-    remote = node.remote
-    with about_node(remote.name):
-        node.step(ChangeApps(Request.of(check_requirements, app)))
-    compose = _compose(app, naming.running_file_of(app))
-    docker = [*compose, "run", "--rm", "--no-deps", *_compose_options(user, terminal), service]
-    return _attach(remote, [*docker, *command], terminal)
+    with _locked_app(session, swarm, app, in_progress.DEFAULT_TIMEOUT, shared=True) as node_name:
+        node = session.node(node_name)
+        remote = node.remote
+        with about_node(remote.name):
+            node.step(ChangeApps(Request.of(check_requirements, app)))
+        compose = _compose(app, naming.running_file_of(app))
+        docker = [*compose, "run", "--rm", "--no-deps", *_compose_options(user, terminal), service]
+        return _attach(remote, [*docker, *command], terminal)
 
 
 def control(session: Session, action: str, name: str, services: Sequence[str], timeout: float) -> None:
@@ -539,18 +542,27 @@ def control(session: Session, action: str, name: str, services: Sequence[str], t
         if action != "restart":
             raise BadInput(f"{name} is a stack", "deploy it with `replicas: 0`, or remove it with `rpiomega rm`")
         own = [key for key, service in swarm.services.items() if service.state.stack == name]
-        for key in [swarm.resolve(f"{name}_{service}")[0] for service in services] or own:
-            Node(swarm.manager).step(RestartService(key, timeout))
+        with lock.hold_unless_master_down(session, name, timeout):
+            for key in [swarm.resolve(f"{name}_{service}")[0] for service in services] or own:
+                Node(swarm.manager).step(RestartService(key, timeout))
         return
     name, service = swarm.resolve(name)
-    node = swarm.placement.app_node(name)
     services = [_app_service(swarm, name, each) for each in (service, *services) if each]
     if action == "stop":
         request = Request.of(stop, name, services)
     else:
         request = Request.of(start, name, services, timeout, restart=action == "restart")
-    with about_node(node):
+    with _locked_app(session, swarm, name, timeout) as node, about_node(node):
         connect(session, node).step(ChangeApps(request))
+
+
+@contextlib.contextmanager
+def _locked_app(session: Session, swarm: Swarm, app: str, timeout: float, shared: bool = False) -> Iterator[str]:
+    """Call `lock.hold_unless_master_down`, and yield the app's node."""
+    with lock.hold_unless_master_down(session, app, timeout, shared) as is_locked:
+        if is_locked:  # the command before may have moved or removed the app
+            swarm = read_swarm(session)
+        yield swarm.placement.app_node(app)
 
 
 def _app_service(swarm: Swarm, app: str, service: str) -> str:

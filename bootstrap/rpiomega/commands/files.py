@@ -63,9 +63,9 @@ def _upload(session: Session, sources: tuple[str, ...], target: AppPath, owner: 
     for source in sources:
         if not os.path.exists(source):
             raise BadInput(f"{source} does not exist")
-    app = app_files.DeployedApp.find(session, target.name)
-    for source in sources:
-        _print_summary(session, f"{source} to {target}", app_files.upload(app, source, target.path, owner))
+    with app_files.DeployedApp.locked(session, target.name) as app:
+        for source in sources:
+            _print_summary(session, f"{source} to {target}", app_files.upload(app, source, target.path, owner))
 
 
 def _print_summary(session: Session, description: str, summary: CopySummary) -> None:

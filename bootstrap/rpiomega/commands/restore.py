@@ -62,7 +62,8 @@ def file(session: Session, source: str, at: float, to: str) -> None:
         raise click.UsageError(f"--to must be an absolute path on the node, not {to}")
     in_app = AppPath.parse(source)
     if in_app and in_app.name not in session.site.all_nodes:
-        _restore_app_file(session, in_app, at, to)
+        with app_files.DeployedApp.locked(session, in_app.name) as deployed:
+            _restore_app_file(session, deployed, in_app, at, to)
         return
     try:
         node, path = restores.parse_location(source)
@@ -71,8 +72,7 @@ def file(session: Session, source: str, at: float, to: str) -> None:
     _restore(session, node, RestoreRequest("file", path=path, to=to, at=at, dry_run=session.dry_run))
 
 
-def _restore_app_file(session: Session, path: AppPath, at: float, to: str) -> None:
-    deployed = app_files.DeployedApp.find(session, path.name)
+def _restore_app_file(session: Session, deployed: app_files.DeployedApp, path: AppPath, at: float, to: str) -> None:
     location = deployed.locate(path.path)
     if not to:
         location.require_writable()

@@ -135,7 +135,9 @@ def test_a_rollback_waits_for_the_workstations_lock(salt, app):
         assert files.try_lock(file)
         for words in ("update shop", "rollback shop", "move shop pi2"):
             assert in_progress.refusal("shop").message in str(salt("pi1", *words.split(), timeout=1, code=1))
-    salt("pi1", "rollback", "shop", 1, with_data=True)
+    salt("pi1", "rollback", "shop", 1, with_data=True, code=1)
+    assert app.running() == "1 b"
+    salt("pi1", "rollback", "shop", 1, with_data=True, force=True)
     assert app.running() == "1 a"
     assert "start 1 b" not in app.log()
     assert salt("pi1", "history", "shop")[-1]["origin"] == "rollback"
@@ -146,10 +148,11 @@ def test_a_move_takes_all_data_through_the_master(salt, app, site):
     data = os.urandom(20 << 20)  # more than all buffers on the way
     app.host.path(f"{app.volume}/large").write_bytes(data)
     log = app.log()
+    salt("pi1", "move", "shop", "pi2", code=1)
     assert salt("pi1", "move", "shop", "pi2", test=True)["result"] is None
     assert app.log() == log
 
-    salt("pi1", "move", "shop", "pi2")
+    salt("pi1", "move", "shop", "pi2", force=True)
     assert app.containers() == []
     app.host = site["pi2"]
     assert app.log() == [*log, "stop", f"start {app.running()}"]

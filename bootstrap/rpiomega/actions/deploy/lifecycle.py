@@ -17,11 +17,10 @@ from omega.plans.rollback import ListedVersion, RollbackRequest, gather_rollback
 from omega.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
 from rpiomega.actions import backup
 from rpiomega.actions.build import collect_images
-from rpiomega.actions.deploy import records
+from rpiomega.actions.deploy import lock, records
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.errors import BadInput, CallError, ChecksFailed
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh_errors import SshError
 
 
 def update(session: Session, names: Sequence[str], options: UpdateOptions) -> None:
@@ -94,7 +93,7 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
     records.require_own(session, name)
     session.require_confirmable()
     cluster = SshCluster(session)
-    if cluster.site.has_pools and not _master_responds(session):
+    if cluster.site.has_pools and not lock.master_responds(session):
         # The master may be the dead node that the app must leave. Without it, no other command can change the app.
         replicas = cluster.read_replicas()
         if name in replicas.apps:
@@ -103,14 +102,6 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
             return
     with cluster.lock(name, timeout):
         cluster.execute(move_plan.prepare(cluster, name, target, timeout))
-
-
-def _master_responds(session: Session) -> bool:
-    try:
-        session.node(session.site.master.name, wait=0)
-    except SshError:
-        return False
-    return True
 
 
 def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:

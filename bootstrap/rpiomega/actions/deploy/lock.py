@@ -22,7 +22,7 @@ from rpiomega.actions.managers import connect_master
 from rpiomega.errors import NodeError, Refused
 from rpiomega.remote import boundary
 from rpiomega.remote.session import Session
-from rpiomega.remote.ssh import COMMAND_TIMEOUT, MAX_LOGIN_BYTES, Remote, shell
+from rpiomega.remote.ssh import COMMAND_TIMEOUT, MAX_LOGIN_BYTES, Remote, SshError, shell
 
 # In seconds. sshd would take hours to notice a workstation that sleeps, or has left the network.
 HEARTBEAT_INTERVAL = 10
@@ -58,10 +58,11 @@ class DeploymentLock:
 
 
 @contextlib.contextmanager
-def hold(session: Session, name: str, timeout: float) -> Iterator[DeploymentLock]:
+def hold(session: Session, name: str, timeout: float, shared: bool = False) -> Iterator[DeploymentLock]:
     """Hold the lock of an app or stack, except in a dry run. Gather the facts of a change only inside the block.
 
     :param timeout: seconds to wait for another command
+    :param shared: other commands that give this may run meanwhile
     :raises Refused: ``locked``
     :raises NodeError: the master is down, or cannot create the lock
     """
@@ -71,7 +72,9 @@ def hold(session: Session, name: str, timeout: float) -> Iterator[DeploymentLock
     master = connect_master(session).remote
     other = f"another command that changes {name}"
     refusal = in_progress.refusal(name)
-    holder = until(lambda: _acquire(master, name), timeout, other, retry_on=(), failure=refusal, report=session.say)
+    holder = until(
+        lambda: _acquire(master, name, shared), timeout, other, retry_on=(), failure=refusal, report=session.warn
+    )
 
     released = threading.Event()
     threading.Thread(target=_send_heartbeats, args=(holder, released), daemon=True).start()
@@ -82,11 +85,34 @@ def hold(session: Session, name: str, timeout: float) -> Iterator[DeploymentLock
         _release(master, holder)
 
 
-def _acquire(master: Remote, name: str) -> subprocess.Popen[bytes] | None:
+@contextlib.contextmanager
+def hold_unless_master_down(session: Session, name: str, timeout: float, shared: bool = False) -> Iterator[bool]:
+    """Like `hold`, for a command that must also work without the master. Yield whether the master responds.
+
+    Without the master no update, move or restore can begin, and the journal of the app's node guards an unfinished one.
+    """
+    if not master_responds(session):
+        yield False
+        return
+    with hold(session, name, timeout, shared):
+        yield True
+
+
+def master_responds(session: Session) -> bool:
+    """Return whether the master accepts an SSH connection at the first attempt."""
+    try:
+        session.node(session.site.master.name, wait=0)
+    except SshError:
+        return False
+    return True
+
+
+def _acquire(master: Remote, name: str, shared: bool) -> subprocess.Popen[bytes] | None:
     """Return the process that holds the lock; None if another command has it."""
     file = in_progress.lock_file_of(name)
     script = HOLDER_SCRIPT.format(file=shell(file), acquired=ACQUIRED, timeout=HEARTBEAT_TIMEOUT)
-    flock = shell("flock", "--nonblock", f"--conflict-exit-code={TAKEN}", file, "bash", "-c", script)
+    mode = "--shared" if shared else "--exclusive"
+    flock = shell("flock", mode, "--nonblock", f"--conflict-exit-code={TAKEN}", file, "bash", "-c", script)
     holder = master.start(master.as_root(f"(umask 022; mkdir -p {in_progress.FOLDER}) && exec {flock}"))
     output = boundary.Output(holder, master.name, COMMAND_TIMEOUT, MAX_LOGIN_BYTES)
     for line in output.lines():
