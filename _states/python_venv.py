@@ -4,7 +4,6 @@ import glob
 import json
 import os
 import re
-import shutil
 
 from packaging.requirements import Requirement
 
@@ -123,10 +122,10 @@ def _version(path, distribution):
 
 def _build(path, tool, lock_file, python):
     """Build the environment. Return None, or an error message after removing the partial build."""
-    shutil.rmtree(path, ignore_errors=True)
+    files.discard_tree(path)
     problem = _create(path, tool, lock_file, python)
     if problem:
-        shutil.rmtree(path, ignore_errors=True)
+        files.discard_tree(path)
     return problem
 
 

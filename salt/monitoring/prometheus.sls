@@ -50,7 +50,7 @@ monitoring.prometheus.units:
         addresses: {{ dict(targets.manager, **targets.worker) | json }}
         {#- Writes only the blocks that have changed. #}
         save: >-
-          /usr/bin/rsync --archive --inplace --no-whole-file --delete-after
+          /usr/bin/rsync --archive --inplace --no-whole-file --delete-after --one-file-system
           /run/rpiomega-prometheus-wal/ {{ monitoring.storage }}/wal/
     - mode: '0644'
     - require:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import secrets
-import shutil
 import time
 import urllib.error
 import urllib.parse
@@ -22,6 +21,7 @@ from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import clock, polling
 from omega.core.errors import Failure, line, steps
+from omega.core.files import discard_tree
 from omega.docker import engine
 from omega.repository import catalog, restic
 from omega.repository.errors import ResticError, RestoreError
@@ -159,7 +159,7 @@ def _unpause(dirs: BackupDirs, settings: BackupSettings) -> tuple[list[str], lis
 
 def _clean_up(dirs: BackupDirs, settings: BackupSettings) -> dict[str, Any]:
     names, problems = _unpause(dirs, settings)
-    shutil.rmtree(os.path.join(dirs.state, "dumps"), ignore_errors=True)
+    discard_tree(os.path.join(dirs.state, "dumps"))
     return {"unpaused": names, "problems": problems, "interrupted": state.record_interruption(dirs.state_file)}
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -275,7 +274,7 @@ def _save_dump(context: RunContext, item: BackupGroup) -> dict[str, Any]:
         parent = _latest_snapshot(context, item.name)
         return _report_entry(item, _backup(context, item, (written["path"],), parent, written["size"]))
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        files.discard_tree(folder)
         files.remove(manifest.path(context.dirs.run, item.name))  # contains the container's secrets
 
 
@@ -286,13 +285,13 @@ def _consul_snapshot(context: RunContext) -> Iterator[str]:
         raise ResticError(
             "bad_request", "cannot take a Consul snapshot without a Consul client", "run `salt-call backup.run`"
         )
-    shutil.rmtree(folder, ignore_errors=True)
+    files.discard_tree(folder)
     os.makedirs(folder, mode=0o700)
     try:
         context.consul_snapshot(folder)
         yield folder
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        files.discard_tree(folder)
 
 
 def _write_manifest(

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import shutil
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -214,5 +213,5 @@ def remove_raft_dir(raft_dir: str, client: Client) -> str:
         return "the agent still runs as a server"
     if not client.leader():
         return "Consul has no leader, and this may be the last copy of its data"
-    shutil.rmtree(raft_dir)
+    files.remove_tree(raft_dir)
     return ""

@@ -51,17 +51,24 @@ def remove(path: str) -> None:
         os.unlink(path)
 
 
-def remove_tree(path: str) -> None:
+def remove_tree(path: str | os.PathLike[str]) -> None:
     """
     Remove a file, a symlink or a directory tree if it exists.
 
     :raises Failure: the tree contains a mount point; nothing was removed
     """
+    path = os.fspath(path)
     if os.path.isdir(path) and not os.path.islink(path):
         mounts.require_none_inside(path)
         shutil.rmtree(path)
     else:
         remove(path)
+
+
+def discard_tree(path: str | os.PathLike[str]) -> None:
+    """Remove what can be removed of a scratch directory or a cache; nothing if a file system is mounted below it."""
+    if set(mounts.inside(os.fspath(path))) <= {os.path.realpath(path)}:
+        shutil.rmtree(path, ignore_errors=True)
 
 
 @contextlib.contextmanager

@@ -14,7 +14,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import shutil
 import subprocess
 import tempfile
 import zipfile
@@ -22,7 +21,7 @@ import zlib
 from pathlib import Path
 
 from omega.core import package
-from omega.core.files import private
+from omega.core.files import private, remove_tree
 
 PYTHON = "/usr/bin/python3"  # of the units; Salt may have another
 COMPILE_TIMEOUT = 600  # seconds
@@ -75,7 +74,7 @@ def install(files: package.Files, folder: str) -> None:
 def _remove_versions(versions: Path, keep: Path) -> None:
     for path in versions.iterdir():
         if path.is_dir() and path != keep:
-            shutil.rmtree(path)
+            remove_tree(path)
 
 
 def _write_version(files: package.Files, version: Path) -> None:
@@ -104,7 +103,7 @@ def _replace_link(path: Path, target: str) -> None:
     temporary.unlink(missing_ok=True)
     temporary.symlink_to(target)
     if path.is_dir() and not path.is_symlink():  # rename(2) cannot replace a directory with a link
-        shutil.rmtree(path)
+        remove_tree(path)
     temporary.replace(path)
     directory = os.open(path.parent, os.O_RDONLY)
     try:

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import time
 from collections.abc import Iterator
 
@@ -125,7 +124,7 @@ class Releases:
         return moved
 
     def _remove(self, path: str) -> None:
-        shutil.rmtree(path, ignore_errors=True)
+        files.discard_tree(path)
         git.run(self.store, "worktree", "prune")
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import glob
 import os
-import shutil
 
 from omega.core import files
 
@@ -19,6 +18,6 @@ def clear_cache(cache: str) -> None:
 
     :param cache: the master's `cachedir`
     """
-    shutil.rmtree(os.path.join(cache, "roots", "hash"), ignore_errors=True)
+    files.discard_tree(os.path.join(cache, "roots", "hash"))
     for path in glob.glob(f"{glob.escape(cache)}/file_lists/roots/*.p"):  # keep the lock file in that directory
         files.remove(path)

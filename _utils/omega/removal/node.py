@@ -6,7 +6,6 @@ import contextlib
 import glob
 import os
 import re
-import shutil
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import config_files
@@ -178,7 +177,7 @@ def _revoke(client: Client, name: str, secrets: str) -> list[str]:
     if acl.delete_policy(client, policies.policy_name(name)):
         done.append("Consul policy deleted")
     if os.path.isdir(secrets_folder(name, secrets)):
-        shutil.rmtree(secrets_folder(name, secrets))
+        files.remove_tree(secrets_folder(name, secrets))
         done.append("secrets on the master deleted")
     return done
 

@@ -30,7 +30,7 @@ from omega.apps import naming
 from omega.apps.node import replicas
 from omega.apps.node.kept import NAME_FORMAT
 from omega.apps.node.replicas import ReplicationError
-from omega.core import files, layout, process
+from omega.core import files, layout, mounts, process
 from omega.replication import space
 from omega.replication.space import Change
 
@@ -74,7 +74,9 @@ def copy_tree(source: str, target: str, free: float, stop: Callable[[], object])
 
     :param free: the bytes that the copy may use
     :raises ReplicationError: the data does not fit, or the copy differs
+    :raises Failure: `target` contains a mount point, which rsync would empty
     """
+    mounts.require_none_inside(target)
     size = int(process.run(["du", "--summarize", "--block-size=1", f"{source}/"], COPY_TIMEOUT).stdout.split()[0])
     if size > free:
         shortage = f"its {size / 1e6:.0f} MB exceed the {max(free, 0) / 1e6:.0f} MB left"

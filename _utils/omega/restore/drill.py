@@ -21,6 +21,7 @@ from omega.backup.progress import Progress
 from omega.backup.run import with_key_hint
 from omega.backup.settings import BackupDirs
 from omega.core.errors import Failure, line
+from omega.core.files import discard_tree
 from omega.repository import catalog, restic
 from omega.repository.backup_targets import DISK
 from omega.repository.errors import ResticError, RestoreError
@@ -169,7 +170,7 @@ class Drill:
             check.validate_files(group, root, paths)
             return self._run_check_commands(group, manifest, root)
         finally:
-            shutil.rmtree(root, ignore_errors=True)
+            discard_tree(root)
 
     def _run_check_commands(self, group: str, manifest: dict[str, Any], root: str) -> str:
         """Run the services' check commands on the files restored under `root`. Return a note."""
@@ -210,7 +211,7 @@ class Drill:
             with contextlib.suppress(FileNotFoundError):
                 for name in os.listdir(base):
                     if name.startswith(SCRATCH_PREFIX):
-                        shutil.rmtree(os.path.join(base, name), ignore_errors=True)
+                        discard_tree(os.path.join(base, name))
         if self.client is not None:
             check.remove_containers(self.client)
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import socket
 import tempfile
 import threading
@@ -88,7 +87,7 @@ def downloaded(
             )
         yield path
     finally:
-        shutil.rmtree(scratch, ignore_errors=True)
+        files.discard_tree(scratch)
 
 
 def load_into_container(client: DockerClient, container: Container, path: str, kept: str) -> None:

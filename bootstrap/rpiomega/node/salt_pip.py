@@ -9,7 +9,6 @@ from __future__ import annotations
 import glob
 import json
 import os
-import shutil
 import sys
 import tempfile
 from dataclasses import dataclass
@@ -94,7 +93,7 @@ class Pip:
     def apply(self) -> None:
         """Build or unpack, then switch the links over."""
         if not os.path.exists(f"{self.home}/{MARK}"):
-            shutil.rmtree(self.home, ignore_errors=True)  # remove the remains of an interrupted run
+            core_files.discard_tree(self.home)  # remove the remains of an interrupted run
             os.makedirs(HOME, exist_ok=True)
             if self.archive:
                 self._unpack()
@@ -114,7 +113,7 @@ class Pip:
         """Remove all environments but the new one and the former, which runs until the services are restarted."""
         for path in glob.glob(f"{HOME}/*"):
             if path not in (self.home, former):
-                shutil.rmtree(path, ignore_errors=True)
+                core_files.discard_tree(path)
         for path in glob.glob(PACKED.format("*")):  # left by an interrupted run
             os.unlink(path)
 
@@ -130,7 +129,7 @@ class Pip:
             environment["CFLAGS"] = "-O0 -g0"  # optimising timelib, a rarely used date parser, takes minutes on a board
         apt.install(self.board, packages)
         # A noexec /tmp would stop the compilers.
-        shutil.rmtree(SCRATCH, ignore_errors=True)
+        core_files.discard_tree(SCRATCH)
         os.makedirs(SCRATCH, mode=0o700, exist_ok=True)
         try:
             hint = "see this node's log"
@@ -141,7 +140,7 @@ class Pip:
             options = ["--no-build-isolation", "--use-pep517", "--ignore-installed"]
             self._install(self.lock, options, {**environment, "PYTHONPATH": tools})
         finally:
-            shutil.rmtree(SCRATCH, ignore_errors=True)
+            core_files.discard_tree(SCRATCH)
         # Salt never imports most of its dependencies' modules; `_verify_build` compiles those that it always needs.
         sources = "{}/lib/python{}.{}/site-packages/salt".format(self.home, *sys.version_info[:2])
         compile_salt(self.board, f"{self.home}/bin/python", sources)
@@ -157,7 +156,7 @@ class Pip:
         if digest != self.sha256:
             raise StepError(f"{self.archive} arrived damaged (sha256 {digest[:12]})", "run the bootstrap again")
         part = f"{self.home}.part"
-        shutil.rmtree(part, ignore_errors=True)
+        core_files.discard_tree(part)
         os.makedirs(part)
         hint = "remove it from the workstation's cache and run the bootstrap again"
         self.board.shell.must(["tar", "-xzf", self.archive, "-C", part, "--no-same-owner"], hint, timeout=900)

@@ -83,6 +83,13 @@ def test_two_apps_are_deployed_at_once(site, app):
         assert app.running() == other.running() == "1 a"
 
 
+def test_of_two_deployments_at_once_with_nested_mounts_one_is_asked(site, app):
+    with Project(site, "inner") as inner:
+        app.main["volumes"].append("/srv/storage:/storage")
+        inner.main["volumes"].append("/srv/storage/photos:/photos")
+        assert sorted(deploy_at_once(site, [app.save(), "--node=pi1"], [inner.save(), "--node=pi1"])) == [0, 2]
+
+
 def test_two_deployments_of_one_app_end_on_one_node(site, app):
     file = app.save()
     # The second waits for the first, and is then refused, since the data is on the other node.

@@ -227,6 +227,14 @@ def test_a_mounted_volume_is_never_emptied(board, monkeypatch):
     assert all(map(board.exists, DATA))
 
 
+@pytest.mark.parametrize("point", ["/var/lib/rpiomega-registry", "/var/lib/rpiomega/backup/dumps"])
+def test_a_reset_ends_before_its_states_could_empty_a_disk(board, monkeypatch, point):
+    Path(board.path(point)).mkdir(parents=True, exist_ok=True)
+    monkeypatch.setattr(mounts, "known", lambda: {board.path(point): "ext4"})
+    with pytest.raises(StepError, match=point):
+        Disconnect().on(board).check()
+
+
 def test_a_formula_with_local_changes_counts_as_data(board):
     tree = Path(board.path("/srv/rpiomega/formula"))
     board.shell.must(["git", "init", "--quiet", str(tree)], "")

@@ -202,6 +202,27 @@ def test_what_ends_a_copy(monkeypatch, event):
     assert bool(removed) == bool(event)
 
 
+def test_removing_a_copy_deletes_only_what_is_its_own(monkeypatch):
+    owners = [COPY, "shop", f"{COPY}2"]
+    volumes = [{"Name": f"{owner}.db", "Labels": {naming.APP_LABEL: owner}} for owner in owners]
+    volumes += [{"Name": f"{COPY}.by-hand", "Labels": None}, {"Name": "other", "Labels": {"a": COPY}}]
+    answers = {"/volumes": {"Volumes": volumes}, "/networks": [{"Name": owner, "Id": owner} for owner in owners]}
+    deleted = []
+
+    def engine(method, path):
+        if method == "DELETE":
+            deleted.append(path)
+        return answers.get(path, {"Containers": {}})
+
+    monkeypatch.setattr(copies, "engine", engine)
+    monkeypatch.setattr(copies.network, "remove", lambda name: None)
+    for owner in owners:
+        files.write(f"{naming.folder_of(owner)}/file", "data")
+    copies.remove(App(COPY))
+    assert deleted == [f"/volumes/{COPY}.db", f"/networks/{COPY}"]
+    assert set(os.listdir(layout.APP_DATA)) == set(owners) - {COPY}
+
+
 def test_an_app_is_never_removed_as_a_copy():
     with pytest.raises(ValueError):
         copies.remove(App("shop-try"))

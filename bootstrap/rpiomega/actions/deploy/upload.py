@@ -58,7 +58,7 @@ def send_files(session: Session, node: str, app: str, sources: Mapping[str, Path
     script = f"""
         set -e
         exec 2>&1
-        rm -rf {incoming} {incoming}.part
+        rm -rf --one-file-system {incoming} {incoming}.part
         mkdir -p {shell(naming.folder_of(app))}
         mkdir --mode=700 {incoming}.part
         tar --extract --numeric-owner --same-permissions --warning=no-timestamp --directory {incoming}.part

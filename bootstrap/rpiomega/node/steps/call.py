@@ -22,7 +22,6 @@ import math
 import os
 import pkgutil
 import shlex
-import shutil
 import subprocess
 import threading
 import time
@@ -115,7 +114,7 @@ class SaltCall(Step[None]):
             result = self._follow(folder)
         self.board.tell("result", result=result)
         if not self.request.detach or self._acknowledged():
-            shutil.rmtree(folder, ignore_errors=True)
+            files.discard_tree(folder)
 
     def verify(self) -> None:
         """Do nothing: the function has reported its own result."""
@@ -274,4 +273,4 @@ def _prune(jobs: Path) -> None:
         with contextlib.suppress(FileNotFoundError):  # its own call has just removed it
             old = time.time() - (folder / "events").stat().st_mtime > RETENTION
             if old and not files.locked(str(folder / "caller")) and not _unit_runs(folder):
-                shutil.rmtree(folder)
+                files.remove_tree(folder)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 from dataclasses import dataclass, field
 
 from omega.core import files as core_files
@@ -133,7 +132,7 @@ class Formula(Step[None]):
         """Replace the tree by a link to a new worktree, as the state `formula.followed` does later."""
         formula = releases.Releases(layout.FORMULA)
         if not formula.head():
-            shutil.rmtree(formula.store, ignore_errors=True)  # incomplete or damaged, and no active revision needs it
+            core_files.discard_tree(formula.store)  # incomplete or damaged, and no active revision needs it
         try:
             _, ref = releases.tip(self._origin(), self.branch)
             desired = formula.fetch(self._origin(), ref)

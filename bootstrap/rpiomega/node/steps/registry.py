@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
 from omega.core import built_images, layout
+from omega.core.files import discard_tree, remove_tree
 from rpiomega.node import files
 from rpiomega.node.step import Diff, Step
 
@@ -116,7 +116,7 @@ def _delete(tag: Path) -> None:
     `garbage-collect --delete-untagged` is not used: before release 3 it breaks image indexes (distribution#3178).
     """
     digests = [path.name for path in tag.glob("index/sha256/*")]
-    shutil.rmtree(tag)
+    remove_tree(tag)
     for digest in digests:
         if not any(tag.parent.glob(f"*/index/sha256/{digest}")):
-            shutil.rmtree(tag.parents[1] / "revisions/sha256" / digest, ignore_errors=True)
+            discard_tree(tag.parents[1] / "revisions/sha256" / digest)

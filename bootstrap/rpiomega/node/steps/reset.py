@@ -85,6 +85,17 @@ BOOTSTRAP_FILES = (
     "/run/rpiomega",
     layout.AGENT_CACHE,
 )
+# The `clean` states delete directories in these with `file.absent`, which descends into mounts.
+CLEANED = (
+    "/etc/rpiomega/*",
+    "/opt/rpiomega",
+    "/usr/local/lib/rpiomega",
+    "/var/cache/rpiomega",
+    "/var/cache/salt",
+    "/var/lib/private/rpiomega-*",
+    "/var/lib/rpiomega/*",
+    "/var/lib/rpiomega-*",
+)
 # Removed in this order if they are empty.
 BOOTSTRAP_FOLDERS = (
     "/etc/systemd/system/salt-*.service.d",
@@ -149,6 +160,9 @@ class Disconnect(Step[None]):
     step_name = "disconnect"
 
     def check(self) -> Diff:
+        kept = {*_existing(self.board, DATA | KEPT), layout.SECRETS}
+        cleaned = [path for pattern in CLEANED for path in self.board.glob(pattern) if path not in kept]
+        _require_no_mounts(self.board, cleaned)
         diff = Diff([f"stop {unit}" for unit in self._salt_units()])
         if self._has_agent():
             if in_swarm(self.board):
@@ -326,11 +340,15 @@ def _content(board: Board, root: str, patterns: tuple[str, ...]) -> list[str]:
     return [path for pattern in patterns for path in board.glob(f"{root}/{pattern}")]
 
 
-def _remove(board: Board, paths: list[str]) -> None:
-    """Remove files and directory trees. Raise StepError first if one contains a mount, such as an NFS volume."""
+def _require_no_mounts(board: Board, paths: list[str]) -> None:
     for path in paths:
         if mounted := mounts.inside(board.path(path)):
             raise StepError(f"cannot delete {path}: {mounted[0]} is a mount point", "unmount it")
+
+
+def _remove(board: Board, paths: list[str]) -> None:
+    """Remove files and directory trees. Raise StepError first if one contains a mount, such as an NFS volume."""
+    _require_no_mounts(board, paths)
     for path in paths:
         try:
             core_files.remove_tree(board.path(path))
