@@ -14,7 +14,7 @@ from omega.apps.records import history, record_store
 from omega.apps.records.record_store import DeploymentRecord
 from omega.core import layout, rpc
 from omega.core.errors import BadInput, Failure, Refused
-from omega.plans import backup_summary
+from omega.plans import backup_summary, permission_summary
 from omega.plans.transport import SaltCall, Transport, User
 
 if TYPE_CHECKING:
@@ -283,7 +283,7 @@ class Cluster:
 
     def describe_permissions(self, record: DeploymentRecord, node: str) -> list[str]:
         """Return a line for each permission that an app would have on a node."""
-        return [f"  {permission}" for permission in record.permissions]
+        return permission_summary.lines(record.permissions, self.site, node)
 
     def provide_backup(self, node: str, app: str, backup: AppBackup) -> list[str]:
         """Copy a backup to a node's repository unless it is there, and return the IDs of its snapshots there."""

@@ -17,7 +17,7 @@ from typing import Any
 
 from omega.apps import mounts, naming
 from omega.apps.mounts import Access, Mount
-from omega.apps.permissions import ROOT, SHARING_EFFECTS, Permission, ability, is_root, shown_mount
+from omega.apps.permissions import ROOT, SHARING_EFFECTS, Permission, ability, shown_mount
 from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION
 from omega.apps.version import DEFAULT_CAPABILITIES, devices_of
 from omega.core import layout, routes, service_data
@@ -121,32 +121,6 @@ def problems(project: Project) -> Iterator[str]:
         for name, entry in project.model[section].items():
             for key in filter(_RESERVED_LABEL.fullmatch, all_labels(entry)):
                 yield f"{section[:-1]} {name}: the label {key} is reserved; remove it"
-
-
-def lines(permissions: Mapping[str, str], site: Site, node: str = "") -> list[str]:
-    """Return a line for each result of `wanted`. Those that amount to root are marked, and come last.
-
-    :param node: that of an app; the services of a stack may run on any
-    """
-    width = min(40, max(map(len, permissions), default=0))
-    limited = []
-    root = []
-    for name, effect in permissions.items():
-        if is_root(effect):
-            root.append(f"! {name:<{width}}  ROOT ACCESS: {_root_effect(site, node)}{effect.removeprefix(ROOT)}")
-        else:
-            limited.append(f"  {name:<{width}}  {effect}")
-    return limited + root
-
-
-def _root_effect(site: Site, node: str) -> str:
-    if not node:
-        return "controls the whole cluster on a manager, and any other node that runs it"
-    if node == site.master.name:
-        return f"controls the whole cluster, because {node} is the master"
-    if "manager" in site.nodes[node].roles:
-        return f"controls the whole cluster, because {node} is a manager"
-    return f"controls {node}, and all apps there"
 
 
 # -- what the conversion consumes: the workstation's files and variables, builds, and routes ----------------

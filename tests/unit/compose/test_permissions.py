@@ -14,8 +14,9 @@ from omega.apps import validation
 from omega.apps.mounts import Mount
 from omega.apps.permissions import ROOT, Footprint, compare, is_root
 from omega.apps.records.record_store import DeploymentRecord
-from omega.plans import gate
+from omega.plans import gate, permission_summary
 from rpiomega import site as sites
+from rpiomega.actions.deploy.cluster import site_facts
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.apps import app, compose, ingress, node_ports, permissions, stack
 from rpiomega.errors import BadInput
@@ -358,7 +359,7 @@ def test_a_project_cannot_take_a_shared_network_or_volume_by_its_own_name(projec
     ],
 )
 def test_a_permission_says_whose_data_it_is(project, site, mount, theirs, words):
-    (line,) = permissions.lines(wanted(project(f"volumes: ['{mount}']"), site, tv=[theirs]), site)
+    (line,) = permission_summary.lines(wanted(project(f"volumes: ['{mount}']"), site, tv=[theirs]), site_facts(site))
     assert words in line
 
 
@@ -369,12 +370,14 @@ def test_the_ports_of_the_nodes_follow_the_formulas_defaults(site):
 
 
 def test_root_access_stands_apart(site):
-    lines = permissions.lines({"cap_add:ALL": ROOT, "env:A": "gets it"}, site, "w")
+    lines = permission_summary.lines({"cap_add:ALL": ROOT, "env:A": "gets it"}, site_facts(site), "w")
     assert [line.split()[0] for line in lines] == ["env:A", "!"]
 
 
 def test_control_of_a_node_means_more_on_a_manager(site):
-    lines = {node: permissions.lines({"privileged": ROOT}, site, node)[0] for node in ("m", "a", "w", "")}
+    lines = {
+        node: permission_summary.lines({"privileged": ROOT}, site_facts(site), node)[0] for node in ("m", "a", "w", "")
+    }
     assert [node for node, line in lines.items() if "whole cluster" not in line] == ["w"]
 
 

@@ -21,7 +21,6 @@ from rpiomega.actions.deploy import lock, records
 from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.managers import connect, connect_master
 from rpiomega.actions.services import Swarm, read_swarm
-from rpiomega.apps import permissions
 from rpiomega.backup import restore as restores
 from rpiomega.backup.restore import RestoreRequest
 from rpiomega.errors import NodeError, about_node, on_interrupt
@@ -54,9 +53,6 @@ class SshCluster(Cluster):
 
     def read_records(self) -> dict[str, DeploymentRecord]:
         return records.read(self.session)  # with the files of stacks, they may exceed the size of a call's answer
-
-    def describe_permissions(self, record: DeploymentRecord, node: str) -> list[str]:
-        return permissions.lines(record.permissions, self.session.site, node)
 
     def provide_backup(self, node: str, app: str, backup: AppBackup) -> list[str]:
         return app_backups.provide(self.session, app, backup, node)

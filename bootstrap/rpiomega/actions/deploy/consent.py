@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from omega.apps.permissions import Comparison, Footprint, allow_options, compare, describe_missing, is_root
 from omega.apps.records.record_store import DeploymentRecord
+from omega.plans import permission_summary
 from omega.plans.cluster import Cluster
 from omega.plans.facts import read_neighbours
 from rpiomega.apps import permissions
@@ -43,7 +44,7 @@ class PermissionRequest:
         listed = {key: effect for key, effect in listed.items() if is_root(effect) or key not in harmless}
         if listed:
             self.session.say(f"{self.name} wants more than its own folder and containers:")
-            self.session.say(*permissions.lines(listed, self.session.site, draft.node))
+            self.session.say(*permission_summary.lines(listed, self.cluster.site, draft.node))
         if not self._allows({key: effect for key, effect in listed.items() if key in comparison.missing}):
             return False
         self.allowed.update(comparison.missing)
@@ -55,7 +56,7 @@ class PermissionRequest:
         Only now are an app's routes known, because its images may choose their ports.
         """
         comparison = self._compare(record)
-        self.session.say(*permissions.lines(comparison.missing, self.session.site, record.node))
+        self.session.say(*permission_summary.lines(comparison.missing, self.cluster.site, record.node))
         return replace(record, permissions=comparison.wanted) if self._allows(comparison.missing) else None
 
     def _compare(self, record: DeploymentRecord) -> Comparison:
