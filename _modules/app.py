@@ -279,9 +279,10 @@ def move(name, to, timeout=300, force=False, test=False):
 @execution.errors_of_node
 def kept_list():
     """
-    List this node's kept snapshots: data that a replicated app no longer has.
+    List the data that this node keeps from updates, restores, moves and failovers.
 
-    :return: list of dicts: ``app``, ``name``, ``path``, and the Unix ``time`` at which it was set aside
+    :return: list of dicts: ``app``, ``name``, ``path``, ``reason``, ``contents``, the Unix ``time`` at which it was set
+        aside, and that at which it ``expires``, or None
 
     CLI Example:
 
@@ -289,18 +290,18 @@ def kept_list():
 
         salt '*' app.kept_list
     """
-    return [{"app": item.app, "name": item.name, "path": item.path, "time": item.time} for item in kept.read_all()]
+    return [asdict(item) for item in kept.read_all()]
 
 
 @execution.errors
 def kept_restore(name, snapshot, timeout=300, force=False, test=False):
     """
-    Start an app from a kept snapshot, as `rpiomega kept restore` does. Run it on the master.
+    Start an app on kept data, or put displaced files back, as `rpiomega kept restore` does. Run it on the master.
 
     :param name: the app
     :param snapshot: a name from `kept_list`
     :param timeout: seconds for the services to become ready
-    :param force: must be True. The app's present data becomes another kept snapshot
+    :param force: must be True. The app's present data is kept in turn
     :param test: only return the plan
     :return: dict: ``result``, ``plan`` and ``comment``, as for `update`
     :raises CommandExecutionError: this is not the master; there is no such snapshot
@@ -313,7 +314,7 @@ def kept_restore(name, snapshot, timeout=300, force=False, test=False):
     """
 
     def prepare(cluster):
-        return kept_plan.plan_restore(kept_plan.gather_restore(cluster, str(name), str(snapshot), timeout))
+        return kept_plan.prepare_restore(cluster, str(name), str(snapshot), timeout)
 
     return _run(name, prepare, timeout, force, test)
 
@@ -321,7 +322,7 @@ def kept_restore(name, snapshot, timeout=300, force=False, test=False):
 @execution.errors
 def kept_delete(name, snapshot, force=False, test=False):
     """
-    Delete a kept snapshot, as `rpiomega kept rm` does. Run it on the master.
+    Delete kept data, as `rpiomega kept rm` does. Run it on the master.
 
     :param name: the app
     :param snapshot: a name from `kept_list`
@@ -338,7 +339,7 @@ def kept_delete(name, snapshot, force=False, test=False):
     """
 
     def prepare(cluster):
-        return kept_plan.plan_deletion(cluster, str(name), str(snapshot))
+        return kept_plan.prepare_deletion(cluster, str(name), str(snapshot))
 
     return _run(name, prepare, in_progress.DEFAULT_TIMEOUT, force, test)
 

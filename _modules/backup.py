@@ -9,7 +9,8 @@ from dataclasses import asdict, replace
 
 from salt.exceptions import CommandExecutionError
 
-from omega.backup import checkpoint, history, plan_volumes, retention, save
+from omega.apps.node.checkpoints import snapshots as checkpoint_snapshots
+from omega.backup import history, plan_volumes, retention, save
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
 from omega.backup.app_catalog import AppCatalog
@@ -213,7 +214,7 @@ def extract(snapshot, target):
         salt-call --local backup.extract id:1a2b3c4d /srv/failed
     """
     _, _, repository = _load_config()
-    checkpoint.extract(repository, str(snapshot).removeprefix("id:"), target)
+    checkpoint_snapshots.extract(repository, str(snapshot).removeprefix("id:"), target)
     return target
 
 

@@ -65,7 +65,7 @@ FAULT_LAYERS = {
     "salt": ["salt/minion", "_utils/omega/consul/lock.py", "_utils/omega/core/job.py"],
     "security": ["_utils/omega/consul/policies.py", "_utils/omega/swarm/tokens.py", "_utils/omega/secrets/store.py"],
     "host": ["salt/docker", "_utils/omega/swarm/check.py", "bootstrap/*/shutdown.py"],
-    "replication": [*_REPLICATION, "bootstrap/*/recover_replica.py", "*/kept.py"],
+    "replication": [*_REPLICATION, "*/kept.py"],
 }
 
 # The files with long tests, by patterns of their paths below tests/. Each lab file needs an entry.

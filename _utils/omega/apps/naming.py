@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import re
 from typing import Any
 
@@ -23,6 +22,7 @@ SUPERVISOR = "supervisor"  # the only service in the stack of an app
 SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
 GATE = "/.rpiomega"  # where the containers mount `gate_of`
 INTERRUPTED = ".interrupted-"  # in the name of a gate that `omega.apps.node.watcher` has closed
+KEPT_ON_DISK = ".rpiomega-kept"  # at the top of each other file system, in place of `kept_of`
 FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
 # With an app's name: the Compose projects of its sealed copies, and the name under which the owner knows the first.
 TRY_PREFIX = "rpiomega-try-"
@@ -45,9 +45,9 @@ def folder_of(app: str) -> str:
     return f"{layout.APP_DATA}/{app}"
 
 
-def checkpoints_of(app: str) -> str:
-    """Return the directory that lists an app's checkpoints, and holds the local ones."""
-    return f"{folder_of(app)}.checkpoints"
+def kept_of(app: str) -> str:
+    """Return the directory that lists an app's checkpoints, and holds those of its file system."""
+    return f"{folder_of(app)}.kept"
 
 
 def label_of(app: str) -> str:
@@ -78,12 +78,6 @@ def name_of(service: dict[str, Any]) -> str:
 def running_file_of(app: str) -> str:
     """Return the Compose file with which an app's containers were last started, with the additions of its node."""
     return f"{layout.APP_RUNTIME}/{app}/compose.json"
-
-
-def move_directory_of(path: str) -> str:
-    """Return the directory beside `path` in which a move prepares its copy."""
-    parent, name = os.path.split(path)
-    return os.path.join(parent, f".rpiomega-moving-{name}")
 
 
 def incoming_of(app: str) -> str:

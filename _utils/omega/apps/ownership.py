@@ -56,6 +56,15 @@ def claims_of(version: AppVersion) -> list[Claim]:
     return claims
 
 
+def labelled_uses(version: AppVersion) -> dict[str, str]:
+    """Return {path: OWN or LIBRARY} according to labels such as ``rpiomega.data: library:/photos``."""
+    uses = {}
+    for service in version.services:
+        mounted = version.mounted_by(service, (OWN, LIBRARY))
+        uses.update({path: use for path, use in mounted.items() if use in (OWN, LIBRARY)})
+    return uses
+
+
 def owner_of(path: str, claims: Sequence[Claim]) -> Claim:
     """Return the claim that decides about a path. Its `app` is "" if nobody writes there, or several do."""
     covering = [claim for claim in claims if within(path, claim.path)]

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from omega.core.schema import Name
+
 RUNNING = "running"
 STARTING = "starting"
 FINISHED = "finished"
@@ -47,7 +49,7 @@ class AppState:
     :param is_outdated: a registry had a newer image at the last check
     :param phase: of a release that is in progress; see `omega.apps.node.journal`
     :param address: as `AppVersion.address`
-    :param is_restoring: the `problem` is an unfinished `journal.Restore`
+    :param moving_to: the target of an unfinished move from this node
     """
 
     version: str = ""
@@ -62,7 +64,8 @@ class AppState:
     phase: str = ""
     address: str = ""
     fault: str = ""
-    is_restoring: bool = False
+    moving_to: Name = ""
+    is_replicated: bool = False
 
     def service(self, name: str) -> ServiceState:
         """Return the state of a service; DOWN if the node has not reported it."""

@@ -11,7 +11,7 @@ import copy
 import json
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import Annotated, Any
 
@@ -158,8 +158,8 @@ class AppVersion:
                 uses[path] = max(use, uses.get(path, use), key=order.index)
         return uses
 
-    def mounted_by(self, name: str) -> dict[str, str]:
-        """Return the `paths` of one service."""
+    def mounted_by(self, name: str, labels: Collection[str] = service_data.EXEMPTIONS) -> dict[str, str]:
+        """Return the `paths` of one service. `labels`: the values of the owner's label that count."""
         service = self.services[name]
         uses = dict[str, str]()
         for section in ("configs", "secrets"):
@@ -171,7 +171,7 @@ class AppVersion:
                 path = service_data.bound_folder(volume.get("driver_opts", {}))
                 source = volume["name"]
             if path.startswith("/") and not service_data.is_system_path(path):
-                exemption = service_data.exemption(service["labels"], source, mount["target"])
+                exemption = service_data.exemption(service["labels"], source, mount["target"], labels)
                 uses[path] = "read-only" if mount.get("read_only") else exemption or "data"
         return uses
 

@@ -57,20 +57,10 @@ def save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
 
     :raises ResticError, omega.docker.engine.EngineError, OSError: the group was not saved
     """
-    _require_no_restore(item)
     with contextlib.ExitStack() as stack:
         for app in _apps_of(item):
             stack.enter_context(_between_releases(app))
         return _save_group(context, item)
-
-
-def _require_no_restore(item: BackupGroup) -> None:
-    """A snapshot of half-restored data would pass for the app's newest backup."""
-    for restore in release_journal.restores():
-        roots = [os.path.realpath(root) for root in restore.paths]
-        if restore.app in _apps_of(item) or any(within(path, root) for path in item.paths for root in roots):
-            failure = restore.failure()
-            raise ResticError("restoring", f"{restore.app}: {failure.message}", failure.hint)
 
 
 def _apps_of(item: BackupGroup) -> list[str]:

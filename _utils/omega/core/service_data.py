@@ -13,7 +13,7 @@ import os
 import posixpath
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,6 +25,7 @@ IMAGE_LABEL = "rpiomega.image"  # on a container that runs under a tag: its imag
 # The owner's label of a service: `disposable`, `shared`, or for single mounts `disposable:/cache, shared:/mnt/nas`.
 LABEL = "rpiomega.data"
 DISPOSABLE, SHARED = "disposable", "shared"
+EXEMPTIONS = (DISPOSABLE, SHARED)
 # Node labels: PREFIX + the data's name. MISSING: the data belongs on this node, but no manager has seen it there yet.
 PREFIXES = {VOLUME: "rpiomega.volume.", BIND: "rpiomega.bind."}
 HERE, MISSING = "here", "missing"
@@ -141,16 +142,16 @@ def owner_labels(spec: Mapping[str, Any]) -> dict[str, str]:
     return {**(spec.get("Labels") or {}), **(container.get("Labels") or {})}
 
 
-def exemption(labels: Mapping[str, str], source: str, target: str) -> str:
+def exemption(labels: Mapping[str, str], source: str, target: str, kinds: Collection[str] = EXEMPTIONS) -> str:
     """
-    Return DISPOSABLE or SHARED if the owner's label exempts a mount, otherwise "".
+    Return the one of `kinds` that the owner's label gives a mount, or "".
 
     :param labels: of the service or container
     :param source: the volume's name, or the path on the node
     :param target: the path in the container
     """
     names = {"", *(posixpath.normpath(name) for name in (source, target) if name)}
-    return next((kind for kind, name in exemptions(labels) if kind in (DISPOSABLE, SHARED) and name in names), "")
+    return next((kind for kind, name in exemptions(labels) if kind in kinds and name in names), "")
 
 
 def exemptions(labels: Mapping[str, str]) -> list[tuple[str, str]]:

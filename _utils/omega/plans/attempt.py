@@ -6,12 +6,13 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from omega.apps.node.checkpoints.model import Proposal
+from omega.apps.node.checkpoints.model import ASIDE, LIFETIME, POOL, Proposal
 from omega.apps.node.images import data_paths, image_versions, images
 from omega.apps.node.images.data_paths import ServiceImage
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.record_store import DeploymentRecord
+from omega.core import rfc3339
 from omega.core.errors import Failure
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
@@ -25,14 +26,15 @@ class Attempt(Operation):
     release: Release
     origin: str
     images: Mapping[str, ImageFacts]
-    _started: float = field(default=0.0, init=False)
     _has_failed: bool = field(default=False, init=False)
 
     def describe(self) -> list[str]:
         return self.release.describe()
 
     def run(self, cluster: Cluster) -> None:
-        self._started = time.time()
+        self.release.attempt = time.time()
+        if self.release.deployed:  # for `facts.reconcile`, if this command ends too early
+            cluster.save_earlier_record(self.release.app, self.release.record)
         self._record(cluster, history.UNCONFIRMED)  # the node goes on if this command is interrupted
         try:
             self.release.run(cluster)
@@ -52,7 +54,7 @@ class Attempt(Operation):
         version = self.release.record.app_version
         pins = {name: service["image"] for name, service in version.services.items()}
         names = {name: image_versions.describe(pin, images.version_of(pin, self.images)) for name, pin in pins.items()}
-        entry = history.HistoryEntry(0, self._started, self.origin, outcome, version.id, pins, names)
+        entry = history.HistoryEntry(0, self.release.attempt, self.origin, outcome, version.id, pins, names)
         deployed = self.release.deployed
         try:
             cluster.add_to_history(version.name, entry, deployed.app_version.id if deployed else "")
@@ -60,18 +62,43 @@ class Attempt(Operation):
             cluster.warn(f"warning: `rpiomega history {version.name}` will be incomplete: {error}")
 
 
-def add_checkpoint(plan: Plan, proposal: Proposal, with_backup: bool) -> str:
-    """Return `Release.checkpoint`, and add its notes to a plan; or a question, if the data cannot be saved."""
+def add_data(plan: Plan, release: Release, proposal: Proposal, with_backup: bool = True) -> None:
+    """Give a release the trees of a proposal, and add the notes and the questions about them to its plan."""
     if not with_backup:
         plan.notes.append("warning: without a checkpoint, the current data cannot be returned")
-        return ""
-    if proposal.problem:
+    elif proposal.problem:
         statement = f"the data cannot be saved first, so a failure could damage it: {proposal.problem}"
         hint = "see `rpiomega help updates checkpoints`; to go on anyway, add --no-backup"
         plan.operations.append(Question("no_checkpoint", statement, hint))
-        return ""
+    else:
+        release.checkpoint = proposal.kind
+        if proposal.lacking and not release.replaces_data:
+            statement = f"a failure could damage data that cannot be returned: {describe_paths(proposal.lacking)}"
+            hint = "answer at a terminal, or label it: see `rpiomega help data libraries`"
+            plan.operations.append(Question("partial_checkpoint", statement, hint))
+    if release.checkpoint or release.replaces_data:
+        release.trees = proposal.trees
+        verb = "the earlier data replaces" if release.replaces_data else "a failure would rewind"
+        plan.notes.append(f"{verb} {', '.join(tree.path for tree in release.trees)}")
     plan.notes += proposal.notes()
-    return proposal.kind
+    if release.replaces_data:
+        plan.notes += [f"warning: {path} stays as it is: {reason}" for path, reason in proposal.lacking.items()]
+
+
+def describe_fate(release: Release, since: float) -> str:
+    """Return what a release that replaces the data does with the changes since a Unix time."""
+    if not release.checkpoint:
+        fate = "DELETED, except for new files outside the app's folder"
+    elif release.checkpoint in (ASIDE, POOL):
+        fate = "kept until you delete it, so that you can undo this"
+    else:
+        fate = f"kept for {LIFETIME // 86400} days, so that you can undo this; new files until you delete them"
+    return f"what was written there since {rfc3339.local(since)} will be {fate}"
+
+
+def describe_paths(reasons: Mapping[str, str]) -> str:
+    """Return a phrase for {path: a reason}."""
+    return ", ".join(f"{path} ({reason})" for path, reason in reasons.items())
 
 
 def data_path_questions(

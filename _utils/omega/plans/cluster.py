@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from typing import ParamSpec
 
     from omega.apps.node.transfer.rsync import CopyPass
-    from omega.apps.records.placement_history import AppBackup
     from omega.plans.base import Plan
 
     P = ParamSpec("P")
@@ -284,14 +283,6 @@ class Cluster:
     def describe_permissions(self, record: DeploymentRecord, node: str) -> list[str]:
         """Return a line for each permission that an app would have on a node."""
         return permission_summary.lines(record.permissions, self.site, node)
-
-    def provide_backup(self, node: str, app: str, backup: AppBackup) -> list[str]:
-        """Copy a backup to a node's repository unless it is there, and return the IDs of its snapshots there."""
-        raise NotImplementedError
-
-    def restore_data(self, node: str, record: DeploymentRecord, snapshots: list[str]) -> None:
-        """Restore an app's data from the result of `provide_backup`."""
-        raise NotImplementedError
 
 
 def decode_answer(node: str, function: Callable[..., Result], answer: Any) -> Result:

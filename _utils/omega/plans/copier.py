@@ -21,11 +21,12 @@ MAX_EXTRA_PASSES = 3
 
 @dataclass
 class Copier:
-    """Copies the directory `path` of the node `source` to a staging directory on the node `target`."""
+    """Copies the directory `path` of the node `source` to the directory `staging` on the node `target`."""
 
     path: str
     source: str
     target: str
+    staging: str
     _last_pass: int | None = field(default=None, init=False)  # its start, by the source's clock
 
     def copy_live(self, cluster: Cluster) -> None:
@@ -46,7 +47,7 @@ class Copier:
         changes = cluster.call(self.source, directory.list_changes, self.path, self._last_pass, final)
         changed = None if self._last_pass is None else changes.files
         self._last_pass = changes.time
-        sent = cluster.copy(self.source, self.target, CopyPass(self.path, changed, verify, final))
+        sent = cluster.copy(self.source, self.target, CopyPass(self.path, self.staging, changed, verify, final))
 
         summary = "live copy verified" if verify else "live copy"
         if final:
@@ -62,7 +63,7 @@ class Copier:
 
         with ThreadPoolExecutor() as workers:  # the app is down meanwhile
             original = workers.submit(checksum_original)
-            copy = cluster.call(self.target, directory.checksum_copy, self.path, changed)
+            copy = cluster.call(self.target, directory.checksum_copy, self.staging, changed)
         if copy != original.result():
             hint = f"look for a process that writes to it on {self.source} (`lsof`), and for card errors (`dmesg`)"
             raise NodeError(f"the copy of {self.path} on {self.target} differs from the original", hint)

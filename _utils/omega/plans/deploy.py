@@ -9,7 +9,7 @@ from pathlib import Path
 from omega.apps import memory, mounts, naming, ownership
 from omega.apps.memory import MemoryDemand
 from omega.apps.node import control, replicas, storage
-from omega.apps.node.checkpoints import store
+from omega.apps.node.checkpoints import libraries, proposals
 from omega.apps.node.checkpoints.model import Proposal
 from omega.apps.node.images import image_versions, images
 from omega.apps.node.images.images import ImageFacts
@@ -21,7 +21,7 @@ from omega.apps.version import AppVersion
 from omega.core import image_names, units
 from omega.core.errors import Failure, Refused
 from omega.core.service_data import within
-from omega.plans.attempt import Attempt, add_checkpoint, data_path_questions
+from omega.plans.attempt import Attempt, add_data, data_path_questions
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.operations import RELEASE_INTERRUPTED, AssignNode, NameSearch, Release
@@ -67,11 +67,28 @@ class DeployFacts:
         return self.previous is not None and bool(images.successors(self.previous.services, self.record.services))
 
 
+def with_uses(cluster: Cluster, node: str, version: AppVersion, old: AppVersion | None) -> AppVersion:
+    """Return a version that knows its libraries: from its labels, from `old`, or by asking about each new host path."""
+    uses = (old.uses if old else {}) | ownership.labelled_uses(version)
+    folder = naming.folder_of(version.name)
+    new_paths = [path for path in version.data_paths() if path not in uses and not within(path, folder)]
+    guesses = cluster.query(node, libraries.suggest, version.without_settings(), new_paths) if new_paths else {}
+    for path in new_paths:
+        question = f"Is {path} a library, such as photos or films, which a rollback or a restore must not rewind?"
+        if path in guesses and cluster.ask(question, guesses[path]):
+            uses[path] = ownership.LIBRARY
+            cluster.say(f"{path} is a library: it is never rewound (`rpiomega help data libraries`)")
+        else:
+            uses[path] = ownership.OWN
+            cluster.say(f"{path} is the app's own data: it returns with its version (`rpiomega help data libraries`)")
+    return replace(version, uses=uses)
+
+
 def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
     """Return the facts with the node's way to save the data, if the deployment is an update."""
     if not facts.is_update or not facts.with_backup:
         return facts
-    return replace(facts, proposal=cluster.query(facts.record.node, store.propose, facts.record.app_version))
+    return replace(facts, proposal=cluster.query(facts.record.node, proposals.for_update, facts.record.app_version))
 
 
 def with_removed(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
@@ -97,28 +114,24 @@ def plan_deploy(facts: DeployFacts) -> Plan:
     notes = list(describe_changes(old, version, node, facts.images))
     plan = Plan(notes=notes, needs_confirmation=False, interrupt_hint=RELEASE_INTERRUPTED)
 
+    sources = {path: source for path, source in facts.sources.items() if path in facts.report.files_to_send}
+    deployed = facts.previous if app in facts.placement.apps else None
+    has_same_routes = deployed is not None and deployed.compose == facts.record.compose
+    is_up_to_date = has_same_routes and facts.report.installed == version.id and not sources and not notes
+    release = Release(facts.record, deployed, facts.previous, "is up to date", may_retry=True)
+    release.name_search = facts.name_search
+    if not is_up_to_date:
+        release = replace(release, outcome="was deployed", has_upload=bool(sources), started=facts.started)
+
     plan.operations += _questions(facts)
-    checkpoint = add_checkpoint(plan, facts.proposal, facts.with_backup) if facts.is_update else ""
+    if facts.is_update:
+        add_data(plan, release, facts.proposal, facts.with_backup)
     if node not in facts.site.remote and facts.placement.holder(app) != node:
         plan.operations.append(AssignNode(app, node))
-    sources = {path: source for path, source in facts.sources.items() if path in facts.report.files_to_send}
     if sources:
         assert facts.upload
         plan.operations.append(Upload(app, node, sources, facts.upload))
-
-    deployed = facts.previous if app in facts.placement.apps else None
-    has_same_routes = deployed is not None and deployed.compose == facts.record.compose
-    if has_same_routes and facts.report.installed == version.id and not sources and not plan.notes:
-        release = Release(facts.record, deployed, facts.previous, "is up to date")
-        plan.operations.append(release)
-    else:
-        release = Release(
-            facts.record, deployed, facts.previous, "was deployed", has_upload=bool(sources), started=facts.started
-        )
-        plan.operations.append(Attempt(release, history.DEPLOY, facts.images))
-    release.checkpoint = checkpoint
-    release.may_retry = True
-    release.name_search = facts.name_search
+    plan.operations.append(release if is_up_to_date else Attempt(release, history.DEPLOY, facts.images))
 
     if version.replicate:
         plan.follow_up.append(CopyToStandby(app, node, version.replicate))

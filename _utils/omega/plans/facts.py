@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from omega.apps import permissions
-from omega.apps.node import control
+from omega.apps.node import control, journal
 from omega.apps.node.images import images
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.images.registry_errors import OTHER, RegistryProblem
 from omega.apps.permissions import Footprint
-from omega.apps.records import in_progress
+from omega.apps.records import history, in_progress
 from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.state import AppState
 from omega.apps.version import AppVersion
@@ -122,10 +122,10 @@ def read_app_record(cluster: Cluster, name: str) -> DeploymentRecord:
 
 
 def read_running_state(cluster: Cluster, node: str, version: AppVersion) -> AppState:
-    """Return the state of an app. Raise Refused: ``other_version`` if its node has another, or ``restoring``."""
+    """Return the state of an app. Raise Refused: ``other_version`` if its node has another, or ``busy``."""
     state = cluster.query(node, control.read_state, version.name)
-    if state and state.is_restoring:
-        raise Refused("restoring", state.problem, state.hint, version.name)
+    if state and state.phase in (*journal.MIXED, journal.LEAVING):
+        raise Refused("busy", state.problem, state.hint, version.name)
     if not state or state.version != version.id:
         cause = f"{node} runs another version than the master has recorded, as after an interrupted deployment"
         raise Refused("other_version", cause, "run `rpiomega deploy` in the project's folder")
@@ -158,13 +158,16 @@ def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> Deployme
     Return an app's record with the version that its node has, and save it.
 
     They differ after a release has lost its command, or after a failover. The node names only an ID: the version comes
-    from the master, and is not accepted if it needs other routes or more permissions.
+    from the master, and is not accepted if it needs other routes or more permissions, unless the last command has
+    asked for it.
     """
     app = record.app_version.name
     state = cluster.query(node, control.read_state, app)
     if not state or state.version == record.app_version.id:
         return record
     actual = cluster.read_earlier_record(app, state.version)
+    if actual and _was_last_attempt(cluster, app, state.version):  # so it has passed the gate
+        return _finish_attempt(cluster, record, actual)
     if not actual or actual.compose != record.compose:
         return record
     comparison = permissions.compare(app, record, actual, read_neighbours(cluster, app, record, actual))
@@ -177,4 +180,22 @@ def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> Deployme
     record = replace(record, permissions=comparison.wanted)
     if not cluster.dry_run:
         cluster.save_record(app, record)
+    return record
+
+
+def _was_last_attempt(cluster: Cluster, app: str, version_id: str) -> bool:
+    last = cluster.read_history(app)[-1:]
+    return any(entry.version == version_id and entry.outcome == history.UNCONFIRMED for entry in last)
+
+
+def _finish_attempt(cluster: Cluster, recorded: DeploymentRecord, attempted: DeploymentRecord) -> DeploymentRecord:
+    """Do the master's part of a release that its node has finished alone."""
+    app = recorded.app_version.name
+    record = replace(attempted, node=recorded.node)
+    if cluster.dry_run:
+        return record
+    if record.compose == recorded.compose:
+        cluster.save_record(app, record)
+    else:
+        cluster.deploy_supervisor(app, record, wait=False)
     return record

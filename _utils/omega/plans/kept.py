@@ -2,41 +2,45 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
 from omega.apps.node import control, kept
-from omega.apps.node.images import images
-from omega.apps.node.kept import KeptSnapshot
+from omega.apps.node.checkpoints import proposals
+from omega.apps.node.checkpoints.model import INCOMING
+from omega.apps.node.kept import KeptData
 from omega.apps.node.replicas import Replicas, ReplicaState, primaries
+from omega.apps.records import history
 from omega.apps.records.record_store import DeploymentRecord
+from omega.core import units
 from omega.core.errors import BadInput, Refused
+from omega.plans import gate
+from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
-from omega.plans.facts import read_app_record
-from omega.plans.gate import earlier_record
+from omega.plans.deploy import describe_changes
+from omega.plans.facts import read_app_record, read_images, reconcile
 from omega.plans.move_replica import SwitchPrimary
-from omega.plans.restore import StartRestoredVersion
+from omega.plans.operations import RELEASE_INTERRUPTED, Release
+
+STAYING = "they would replace a file, or become a part of a database or of another app's data"
 
 
-@dataclass(frozen=True)
-class KeptRestoreFacts:
-    """The facts of a restore. `current`, `target`: the app's records before and after, for the snapshot's node."""
-
-    snapshot: KeptSnapshot
-    state: ReplicaState
-    current: DeploymentRecord
-    target: DeploymentRecord
-
-
-def list_kept(cluster: Cluster, replicas: Replicas, app: str = "") -> list[KeptSnapshot]:
-    """Return the kept snapshots of an app, or of all, oldest first. Warn of the managers that may have others."""
-    snapshots = []
-    for node in cluster.site.managers:
-        if cluster.site.has_pools and (cause := _why_incomplete(cluster, replicas, node, app)):
+def list_kept(cluster: Cluster, app: str = "") -> list[KeptData]:
+    """Return what the nodes keep of an app, or of all, oldest first. Warn of the nodes that may have more."""
+    replicas = cluster.read_replicas()
+    answers = cluster.query_available(list(cluster.site.addresses), kept.read_all)
+    if not answers:
+        raise Refused("no_node", "no node responds", "rpiomega status")
+    found = []
+    for node in cluster.site.addresses:
+        has_pool = cluster.site.has_pools and node in cluster.site.managers
+        cause = _why_incomplete(cluster, replicas, node, app) if has_pool else ""
+        if cause or node not in answers:
+            cause = cause or "it does not respond"
             cluster.warn(f"warning: {node} may have other writes, so keep its card and try again: {cause}")
-        if node in replicas.pools:
-            snapshots += [replace(item, node=node) for item in cluster.query(node, kept.read_all)]
-    return sorted((item for item in snapshots if app in ("", item.app)), key=lambda item: (item.app, item.time))
+        found += [replace(item, node=node) for item in answers.get(node, []) if has_pool or item.checkpoint]
+    return sorted((item for item in found if app in ("", item.app)), key=lambda item: (item.app, item.time))
 
 
 def _why_incomplete(cluster: Cluster, replicas: Replicas, node: str, app: str) -> str:
@@ -52,85 +56,133 @@ def _why_incomplete(cluster: Cluster, replicas: Replicas, node: str, app: str) -
     return ""
 
 
-def find(cluster: Cluster, replicas: Replicas, app: str, name: str) -> KeptSnapshot:
-    """Return the snapshot NAME or NODE:NAME. Raise BadInput unless there is exactly one."""
-    snapshots = [item for item in list_kept(cluster, replicas, app) if item.app == app]
+def find(cluster: Cluster, app: str, name: str) -> KeptData:
+    """Return the entry NAME or NODE:NAME. Raise BadInput unless there is exactly one."""
+    snapshots = [item for item in list_kept(cluster, app) if item.app == app]
     matches = [item for item in snapshots if name in (item.name, f"{item.node}:{item.name}")]
     if not matches:
-        raise BadInput(f"{app} has no kept snapshot {name}", "`rpiomega kept ls` lists them")
+        raise BadInput(f"{app} has no kept data {name}", "`rpiomega kept ls` lists them")
     if len(matches) > 1:
         raise BadInput(f"several nodes have {name}", f"add the node, as in {matches[0].node}:{name}")
     return matches[0]
 
 
-def gather_restore(cluster: Cluster, app: str, name: str, timeout: int) -> KeptRestoreFacts:
+def prepare_restore(cluster: Cluster, app: str, name: str, timeout: int, allow: Collection[str] = ()) -> Plan:
     """
-    Return the facts of a restore.
+    Return the plan that starts an app on kept data, or that puts loose files back. The caller holds the app's lock.
 
     :param timeout: seconds for the services to become ready
-    :raises BadInput: there is no such snapshot or app
-    :raises Refused: ``not_replicated``; ``no_node``: the snapshot's node cannot run apps
+    :param allow: as for `gate.admit`
+    :raises BadInput: there is no such entry or app
+    :raises Refused: ``not_replicated``, ``no_node``, ``no_data``
     """
+    item = find(cluster, app, name)
+    if item.reason == INCOMING:
+        raise Refused("no_data", f"{name} may be incomplete", "run that restore or move again")
+    if not item.checkpoint:
+        return _plan_promotion(cluster, item, timeout, allow)
+    if not item.version:
+        return _plan_put_back(cluster, item)
+    return _plan_release(cluster, item, timeout, allow)
+
+
+def _plan_release(cluster: Cluster, item: KeptData, timeout: int, allow: Collection[str]) -> Plan:
+    app = item.app
+    recorded = read_app_record(cluster, app)
+    node = cluster.placement.app_node(app)
+    if node != item.node:
+        cause = f"{item.name} is on {item.node}, and {app} is on {node}"
+        raise Refused("no_node", cause, f"first: rpiomega move {app} --to {item.node}")
+    current = replace(reconcile(cluster, node, recorded), node=node)
+    earlier = cluster.read_earlier_record(app, item.version)
+    if not earlier:
+        cause = f"the master no longer has the version that wrote {item.name}"
+        raise Refused("no_data", cause, f"copy the files that you need from {item.path} on {node}")
+    admission = gate.admit(cluster, current, gate.earlier_record(cluster, earlier, current, timeout), allow)
+    version = admission.record.app_version
+    known = read_images(cluster, node, version, current.app_version)
+    notes = list(describe_changes(current.app_version, version, node, known))
+    plan = Plan([*admission.questions], notes=notes, interrupt_hint=RELEASE_INTERRUPTED)
+    release = Release(admission.record, current, current, "was restored", source=item.checkpoint)
+    add_data(plan, release, cluster.query(node, proposals.for_checkpoint, version, item.checkpoint))
+    plan.notes.append(describe_fate(release, item.time))
+    plan.operations.append(Attempt(release, history.RESTORE, known))
+    return plan
+
+
+def _plan_put_back(cluster: Cluster, item: KeptData) -> Plan:
+    by_hand = f"copy the files that you need from {item.path} on {item.node}"
+    if cluster.placement.holder(item.app) not in ("", item.node):
+        hint = f"first: rpiomega move {item.app} --to {item.node}; or {by_hand}"
+        raise Refused("no_node", f"{item.name} is on {item.node}, which {item.app} has left", hint)
+    counts = cluster.query(item.node, kept.count_returnable, item.app, item.checkpoint)
+    if not counts:
+        raise Refused("no_data", f"no file of {item.name} can return: {STAYING}", by_hand)
+    return Plan([PutBack(item, counts)])
+
+
+def _plan_promotion(cluster: Cluster, snapshot: KeptData, timeout: int, allow: Collection[str]) -> Plan:
+    """Return the plan for a failover's snapshot, whose node becomes the primary."""
+    app = snapshot.app
     replicas = cluster.read_replicas()
-    snapshot = find(cluster, replicas, app, name)
     current = replace(read_app_record(cluster, app), node=snapshot.node)
     if not current.app_version.replicate:
         raise Refused("not_replicated", f"{app} is no longer replicated", "first: rpiomega deploy --replicate")
-    if replicas.pools[snapshot.node].problem or not cluster.placement.node_id(snapshot.node):
+    pool = replicas.pools.get(snapshot.node)
+    if not pool or pool.problem or not cluster.placement.node_id(snapshot.node):
         cause = f"{snapshot.name} is on {snapshot.node}, which is in maintenance or cannot run replicated apps"
         raise Refused("no_node", cause, "rpiomega status")
     earlier = cluster.read_earlier_record(app, snapshot.version)
     if not earlier:
         cluster.warn("warning: the master no longer has the version that wrote this snapshot")
-    target = earlier_record(cluster, earlier or current, current, timeout)
-    return KeptRestoreFacts(snapshot, replicas.apps.get(app, ReplicaState()), current, target)
+    admission = gate.admit(cluster, current, gate.earlier_record(cluster, earlier or current, current, timeout), allow)
+    known = read_images(cluster, snapshot.node, admission.record.app_version, None)
+
+    plan = Plan([*admission.questions])
+    plan.notes.append(f"{app} will have only the data of {snapshot.name}: nothing is merged, and nothing is deleted")
+    state = replicas.apps.get(app, ReplicaState())
+    if state.primary != snapshot.node and state.leased:
+        plan.operations.append(SwitchPrimary(app, state, snapshot.node))
+    elif state.primary != snapshot.node:
+        plan.notes.append(f"{app} is down: the restore first waits a minute for the end of its lease")
+    plan.operations.append(PromoteKept(snapshot, admission.record))
+    plan.operations.append(Attempt(Release(admission.record, current, None, "was restored"), history.RESTORE, known))
+    return plan
 
 
-def plan_restore(facts: KeptRestoreFacts) -> Plan:
-    """Return the plan that starts an app from a kept snapshot, on the node that has it."""
-    snapshot = facts.snapshot
-    operations: list[Operation] = [PullImages(facts.target)]
-    if facts.state.leased and facts.state.primary != snapshot.node:
-        operations.append(SwitchPrimary(snapshot.app, facts.state, snapshot.node))
-    operations.append(PromoteKept(snapshot, facts.target))
-    notes = [f"{snapshot.app} will have only the data of {snapshot.name}: nothing is merged, and nothing is deleted"]
-    if not facts.state.leased and facts.state.primary != snapshot.node:
-        notes.append(f"{snapshot.app} is down: the restore first waits a minute for the end of its lease")
-    return Plan(
-        operations,
-        follow_up=[StartRestoredVersion(facts.current, facts.target.timeout, is_data_missing=False)],
-        notes=notes,
-    )
-
-
-def plan_deletion(cluster: Cluster, app: str, name: str) -> Plan:
-    """Return the plan that deletes a kept snapshot. Raise as `find`."""
+def prepare_deletion(cluster: Cluster, app: str, name: str) -> Plan:
+    """Return the plan that deletes kept data. Raise as `find`."""
+    item = find(cluster, app, name)
+    notes = [f"{item.name} has {item.contents}, which may be nowhere else, not even in a backup"]
     replicas = cluster.read_replicas()
-    snapshot = find(cluster, replicas, app, name)
-    notes = [f"{snapshot.name} may have writes that are nowhere else, not even in a backup"]
     if app in replicas.apps and not replicas.apps[app].leased:
         notes.append(f"{app} is down, so this may be its only data")
-    return Plan([DeleteKept(snapshot)], notes=notes)
+    return Plan([DeleteKept(item)], notes=notes)
 
 
 @dataclass
-class PullImages(Operation):
-    """Pulls the images of a record while the app still runs."""
+class PutBack(Operation):
+    """Moves loose files back. `counts`: from `kept.count_returnable`."""
 
-    record: DeploymentRecord
+    item: KeptData
+    counts: Mapping[str, int]
 
     def describe(self) -> list[str]:
-        return []
+        return [f"put {units.count(count, 'file')} back into {path}" for path, count in self.counts.items()]
 
     def run(self, cluster: Cluster) -> None:
-        cluster.call(self.record.node, images.pull, self.record.app_version)
+        item = self.item
+        staying = cluster.call(item.node, kept.put_back, item.app, item.checkpoint)
+        cluster.say(*self.describe())
+        if staying:
+            cluster.say(f"{item.name} keeps {units.count(staying, 'file')} in {item.path}: {STAYING}")
 
 
 @dataclass
 class PromoteKept(Operation):
     """Has the snapshot's node exchange the app's data and version. The undo is another restore."""
 
-    snapshot: KeptSnapshot
+    snapshot: KeptData
     record: DeploymentRecord
 
     def describe(self) -> list[str]:
@@ -149,14 +201,17 @@ class PromoteKept(Operation):
 
 @dataclass
 class DeleteKept(Operation):
-    """Deletes a kept snapshot."""
+    """Deletes kept data."""
 
-    snapshot: KeptSnapshot
+    item: KeptData
 
     def describe(self) -> list[str]:
-        return [f"delete {self.snapshot.path} on {self.snapshot.node}"]
+        return [f"delete {self.item.path} on {self.item.node}"]
 
     def run(self, cluster: Cluster) -> None:
-        snapshot = self.snapshot
-        cluster.call(snapshot.node, control.call_replica, snapshot.app, "delete_kept", {"name": snapshot.name})
-        cluster.say(f"deleted {snapshot.path} on {snapshot.node}")
+        item = self.item
+        if item.checkpoint:
+            cluster.call(item.node, kept.delete, item.app, item.checkpoint)
+        else:
+            cluster.call(item.node, control.call_replica, item.app, "delete_kept", {"name": item.name})
+        cluster.say(f"deleted {item.path} on {item.node}")

@@ -91,7 +91,7 @@ class WaitForPrimary(Operation):
         return []
 
     def run(self, cluster: Cluster) -> None:
-        cluster.call(self.node, control.resume, self.app, self.timeout)
+        cluster.call(self.node, control.await_ready, self.app, self.timeout)
         state = cluster.query(self.node, control.read_state, self.app)
         if state and state.is_stopped:
             cluster.say(f"{self.app} is on {self.node}; its stopped services stay stopped")

@@ -11,6 +11,7 @@ from omega.apps.node import control, placement, release
 from omega.apps.node.checkpoints.model import PLACES, POOL
 from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.state import RUNNING, STARTING
+from omega.apps.trees import Tree
 from omega.core import routes
 from omega.core.errors import Failure
 from omega.plans import endpoints
@@ -45,9 +46,10 @@ class Release(Operation):
     :param deployed: the record whose supervisor is in the swarm; None if the app has no supervisor
     :param fallback: the record to return to if the version does not work
     :param outcome: what the user reads after a success, such as "was updated"
-    :param checkpoint: like `restore`, `unattended` and `may_retry`, as in `release.ReleaseOptions`
+    :param checkpoint: like `trees`, `source`, `unattended` and `may_retry`, as in `release.ReleaseOptions`
     :param has_upload: an `Upload` has sent files to install
     :param started: the `time.monotonic` at which the command began, to print its duration
+    :ivar attempt: the `HistoryEntry.time` of its `Attempt`
     :ivar urls: with their answers, after `run`
     """
 
@@ -56,12 +58,14 @@ class Release(Operation):
     fallback: DeploymentRecord | None
     outcome: str
     checkpoint: str = ""
-    restore: str = ""
+    trees: list[Tree] = field(default_factory=list)
+    source: str = ""
     unattended: bool = False
     has_upload: bool = False
     started: float | None = None
     may_retry: bool = False
     name_search: NameSearch | None = None
+    attempt: float = field(default=0.0, init=False)
     urls: endpoints.Endpoints = field(default_factory=endpoints.Endpoints, init=False)
     _activation: release.Activation | None = field(default=None, init=False)
     _has_failed: bool = field(default=False, init=False)  # the version itself, as opposed to the command
@@ -71,15 +75,21 @@ class Release(Operation):
         """The app's name."""
         return self.record.app_version.name
 
+    @property
+    def replaces_data(self) -> bool:
+        """Whether the version starts on other data than the app has now."""
+        return bool(self.source)
+
     def describe(self) -> list[str]:
         is_unchanged = self.deployed is not None and self.deployed.version == self.record.version
         which = "the same version" if is_unchanged else "this version"
         node = self.record.node
         phrases = []
+        paths = ", ".join(tree.path for tree in self.trees)
         if self.checkpoint:
-            phrases.append(f"stop {self.app}, and save its data to {PLACES[self.checkpoint]}")
-        if self.restore:
-            phrases.append("return its data to the checkpoint")
+            phrases.append(f"stop {self.app}, and save {paths} to {PLACES[self.checkpoint]}")
+        if self.replaces_data:
+            phrases.append(f"replace {paths} with the earlier data")
         phrases.append(f"run {which} of {self.app} on {node}, and wait until it is ready and its URLs answer")
         if self._needs_supervisor(self.record):
             phrases.append("deploy its supervisor and its routes")
@@ -123,12 +133,8 @@ class Release(Operation):
     def _activate(self, cluster: Cluster) -> release.Activation:
         """Start the version, and save the record. Raise Refused if the node has rolled back."""
         record = self.record
-        if self.fallback and self.fallback.app_version.images != record.app_version.images:
-            cluster.save_earlier_record(self.app, record)  # for `facts.reconcile`, if this command ends too early
-        options = release.ReleaseOptions(
-            record.timeout, self.checkpoint, self.restore, self.unattended, self.has_upload, self.may_retry
-        )
-        result = cluster.call(record.node, release.activate, record.app_version, options)
+        result = self._start_on_node(cluster)
+        cluster.say(*result.kept)
         if not result.is_active:
             kind = ROLLED_BACK if result.has_run else NOT_CHANGED
             raise not_deployed(cluster, result.error, result.outcome, result.logs, kind)
@@ -139,6 +145,21 @@ class Release(Operation):
             self._use_name(cluster, named)
         self.commit(cluster, self.record, wait=not result.error)
         return result
+
+    def _start_on_node(self, cluster: Cluster) -> release.Activation:
+        return cluster.call(self.record.node, release.activate, self.record.app_version, self._options())
+
+    def _options(self) -> release.ReleaseOptions:
+        return release.ReleaseOptions(
+            timeout=self.record.timeout,
+            checkpoint=self.checkpoint,
+            trees=self.trees,
+            source=self.source,
+            release=self.attempt or time.time(),
+            unattended=self.unattended,
+            has_upload=self.has_upload,
+            may_retry=self.may_retry,
+        )
 
     def _update_standby(self, cluster: Cluster) -> None:
         try:
@@ -193,9 +214,9 @@ class Release(Operation):
             return ""
         if self._activation.error and self.deployed:  # it is still starting, or no earlier version has worked
             return ""
-        if (self.checkpoint or self.restore) and not self._has_failed:  # a rollback would lose accepted writes
+        if (self.checkpoint or self.replaces_data) and not self._has_failed:  # a rollback would lose accepted writes
             return f"the new version of {self.app} is ready, and keeps running: run the same command again"
-        if self.restore and not self.checkpoint:
+        if self.replaces_data and not self.checkpoint:
             return "there is no way back, because the later data was not saved"
         if previous := self._previous_release():
             return self._deploy_again(cluster, previous, self._activation)
@@ -217,7 +238,7 @@ class Release(Operation):
         return outcome
 
     def _previous_release(self) -> DeploymentRecord | None:
-        if self.fallback and (self.restore or self.fallback.version != self.record.version):
+        if self.fallback and (self.replaces_data or self.fallback.version != self.record.version):
             return self.fallback
         return None
 

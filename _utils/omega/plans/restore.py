@@ -1,24 +1,54 @@
-"""`restore app`: an app's data from one backup, with the version that wrote it."""
+"""
+`restore app`: an app's data from one backup, with the version that wrote it.
+
+The data is staged while the app runs. Then it is a release like an update, which is undone if the version fails.
+"""
 
 from __future__ import annotations
 
-import contextlib
-from dataclasses import dataclass, field, replace
+import time
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
 
-from omega.apps.node import control, journal, preflight, release, storage
-from omega.apps.node.images import images
+from omega.apps.node import control, preflight, release
+from omega.apps.node.checkpoints import proposals, store
+from omega.apps.node.checkpoints.model import INCOMING, Proposal
+from omega.apps.node.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import DeploymentRecord
-from omega.apps.version import AppVersion
 from omega.core.errors import BadInput, Failure, Refused
-from omega.core.service_data import within
-from omega.plans.attempt import Attempt
-from omega.plans.base import Operation, Plan
+from omega.plans import backups, gate
+from omega.plans.attempt import Attempt, add_data, describe_fate
+from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
-from omega.plans.gate import admit, earlier_record
+from omega.plans.deploy import describe_changes
+from omega.plans.facts import read_images, reconcile
 from omega.plans.move import target_problems, with_host_disks
 from omega.plans.operations import AssignNode, Release
+
+
+@dataclass(frozen=True)
+class RestoreOptions:
+    """
+    The options of `rpiomega restore app`.
+
+    :param timeout: seconds for the services to become ready
+    :param at: use the newest backup up to this Unix time; 0: that of an unfinished restore, or else the newest
+    :param node: the new node of an app whose node is lost
+    :param source: use this node's backups, even from a time when it did not have the app
+    :param allow: permissions that the app may get back, or "all"
+    :param current_version: start the current version on the restored data
+    :param incomplete: accept a backup that lacks some of the app's own data
+    """
+
+    timeout: int
+    at: float = 0.0
+    node: str = ""
+    source: str = ""
+    allow: Collection[str] = ()
+    current_version: bool = False
+    incomplete: bool = False
 
 
 @dataclass(frozen=True)
@@ -26,17 +56,90 @@ class RestoreFacts:
     """
     The facts of a restore.
 
-    :param record: from `choose_node`
-    :param is_data_missing: the node does not have the app's label yet, so its supervisor does not start there
+    :param current: from `choose_node`
+    :param admission: of the version that will start
+    :param has_label: the node has the app's label, so its supervisor runs there
+    :param has_way_back: the node has a version that can run on its data
     :param lost_node: the node that the app leaves, if any
-    :param source: the node whose backups the owner has chosen, if any
     """
 
-    record: DeploymentRecord
+    current: DeploymentRecord
+    admission: gate.Admission
     backup: AppBackup
-    is_data_missing: bool = False
+    proposal: Proposal
+    images: Mapping[str, ImageFacts]
+    has_label: bool = True
+    has_way_back: bool = True
     lost_node: str = ""
-    source: str = ""
+
+
+def prepare(cluster: Cluster, app: str, options: RestoreOptions) -> Plan:
+    """
+    Gather the facts, pull the images, and return the plan of a restore. The caller holds the app's lock.
+
+    :raises Refused: ``no_backup``, ``unfinished_move``; see also `choose_node`
+    """
+    recorded = cluster.read_record(app)
+    if not recorded:
+        raise BadInput(f"the master has no record of {app}", "deploy it on any node, then restore it")
+    current = choose_node(cluster, recorded, options.node)
+    holder = cluster.placement.holder(app)
+    if holder == current.node and recorded.home != current.home and not options.source:
+        cause = f"the move of {app} from {recorded.node} is unfinished, so either node may have its newest backup"
+        raise Refused("unfinished_move", cause, f"rpiomega move {app} --to {holder}; or add --from NODE")
+    facts = gather(cluster, current, _choose_backup(cluster, app, current.node, options), options)
+    if holder != current.node:
+        facts = replace(facts, lost_node=holder or recorded.node)
+    return plan_restore(facts, options)
+
+
+def _choose_backup(cluster: Cluster, app: str, node: str, options: RestoreOptions) -> AppBackup:
+    if not options.at:
+        staged = [item.created for item in cluster.query(node, store.read_all, app) if item.reason == INCOMING]
+        if any(staged):
+            cluster.say(f"{app}: continuing an unfinished restore; --at chooses another backup")
+            return backups.find(cluster, app, max(staged), options.source)
+    return backups.find(cluster, app, options.at, options.source)
+
+
+def gather(cluster: Cluster, current: DeploymentRecord, backup: AppBackup, options: RestoreOptions) -> RestoreFacts:
+    """Return the facts for the restore of a backup on the node of a record, and pull the images. Raise Failure."""
+    app = current.app_version.name
+    node = current.node
+    cluster.say(*backups.describe(app, backup))
+    if not cluster.dry_run:
+        cluster.call(node, release.settle, app)
+    has_label = cluster.placement.holder(app) == node and not cluster.placement.is_data_missing(app)
+    state = None
+    if has_label:
+        current = reconcile(cluster, node, current)
+        state = cluster.query(node, control.read_state, app)
+    has_way_back = state is not None and not state.problem
+
+    contents = backups.read_contents(cluster, app, backup)
+    earlier = current if options.current_version else cluster.read_earlier_record(app, contents.version)
+    if not earlier:
+        cluster.warn("warning: the master no longer has the version that wrote this backup: the current one will start")
+    target = gate.earlier_record(cluster, earlier or current, current, options.timeout)
+    admission = gate.admit(cluster, current, target, options.allow)
+    proposal = cluster.query(node, proposals.for_backup, current.app_version, target.app_version, contents.trees)
+    known = _read_images(cluster, current, target)
+    return RestoreFacts(current, admission, backup, proposal, known, has_label, has_way_back)
+
+
+def _read_images(cluster: Cluster, current: DeploymentRecord, target: DeploymentRecord) -> dict[str, ImageFacts]:
+    """An image that no registry has any more must not keep the owner from the data."""
+    version = target.app_version
+    try:
+        return read_images(cluster, target.node, version, current.app_version)
+    except Failure as error:
+        if version.images != current.app_version.images:
+            error.add_note("nothing was changed; to start the current version on that data, add --current-version")
+            raise
+        cluster.warn(
+            f"warning: {error}", f"after the restore, for newer images: rpiomega update {version.name} --retry"
+        )
+        return {}
 
 
 def choose_node(cluster: Cluster, record: DeploymentRecord, requested: str) -> DeploymentRecord:
@@ -78,110 +181,71 @@ def _on_new_node(cluster: Cluster, record: DeploymentRecord, node: str) -> Deplo
     return replace(record, node=node, version=replace(version, disks=report.disks))
 
 
-def plan_restore(facts: RestoreFacts, timeout: int) -> Plan:
-    """Return the plan of a restore. `timeout`: seconds for the services to become ready."""
-    notes = []
-    if facts.lost_node:
-        notes.append(f"the app leaves {facts.lost_node}; what it has written there since that backup stays behind")
-        notes.append(f"if {facts.lost_node} is only cut off, switch it off: it runs the app until it reaches a manager")
-    return Plan(
-        operations=[RestoreData(facts.record, facts.backup, facts.is_data_missing, facts.source)],
-        # No rollback: the newer version must not start on the older data.
-        follow_up=[StartRestoredVersion(facts.record, timeout, facts.is_data_missing)],
-        notes=notes,
-        interrupt_hint=f"A restore that has started continues on {facts.record.node}; run the same command again.",
-    )
+def plan_restore(facts: RestoreFacts, options: RestoreOptions) -> Plan:
+    """Return the plan of a restore."""
+    current = facts.current
+    target = facts.admission.record
+    plan = Plan([*facts.admission.questions], interrupt_hint="Run the same command again: it continues this restore.")
+    plan.notes += describe_changes(current.app_version, target.app_version, current.node, facts.images)
+    if lost := facts.lost_node:
+        plan.notes.append(f"the app leaves {lost}; what it has written there since that backup stays behind")
+        plan.notes.append(f"if {lost} is only cut off, switch it off: it runs the app until it reaches a manager")
+    if facts.proposal.lacking and not options.incomplete:
+        statement = f"the app would mix that backup with its present {', '.join(facts.proposal.lacking)}"
+        hint = "choose another backup with --at; to go on anyway, add --incomplete"
+        plan.operations.append(Question("incomplete_backup", statement, hint))
+
+    fallback = current if facts.has_way_back else None
+    start = RestoredRelease(target, current, fallback, "was restored", has_label=facts.has_label)
+    add_data(plan, start, facts.proposal)
+    if facts.proposal.left:
+        plan.notes.append(f"note: for files of a library: rpiomega restore file {start.app}:PATH")
+    if facts.has_label:
+        plan.notes.append(describe_fate(start, facts.backup.time))
+    plan.operations += [Stage(facts.backup, start), Attempt(start, history.RESTORE, facts.images)]
+    return plan
 
 
 @dataclass
-class RestoreData(Operation):
-    """Stops the app, and replaces its data."""
+class RestoredRelease(Release):
+    """A release on the data that `Stage` makes its `source`. Without a `fallback`, that data stays in any case."""
 
-    record: DeploymentRecord
-    backup: AppBackup
-    is_data_missing: bool
-    source: str
-    _is_stopped: bool = field(default=False, init=False)
+    has_label: bool = True
 
-    def describe(self) -> list[str]:
+    @property
+    def replaces_data(self) -> bool:
+        return True
+
+    def _start_on_node(self, cluster: Cluster) -> release.Activation:
+        if self.fallback:
+            return super()._start_on_node(cluster)
         node = self.record.node
-        phrases = []
-        if self.backup.repository != node:
-            phrases.append(f"copy that backup to the repository of {node}")
-        if self.is_data_missing:
-            return [*phrases, f"restore it on {node}"]
-        return [
-            *phrases,
-            f"stop {self.record.app_version.name} on {node}",
-            "replace its data with that backup, and keep the current data under another name",
-        ]
-
-    def run(self, cluster: Cluster) -> None:
-        app = self.record.app_version.name
-        snapshots = cluster.provide_backup(self.record.node, app, self.backup)  # may take hours, while the app runs
-        restore = journal.Restore(app, self.backup.time, self.record.app_version.data_roots(), self.source)
-        cluster.call(self.record.node, control.begin_restore, restore)
-        self._is_stopped = True
-        cluster.restore_data(self.record.node, self.record, snapshots)
-
-    def undo(self, cluster: Cluster) -> str:
-        """Leave the app stopped: some of its directories may be restored, and others not."""
-        if self.is_data_missing or not self._is_stopped:
-            return ""
-        app = self.record.app_version.name
-        with contextlib.suppress(Failure):  # the node may have lost its power
-            if cluster.call(self.record.node, control.allow_start, app):
-                return f"{app} is stopped; to start it with the data that it has now: rpiomega start {app}"
-        return f"{app} stays stopped until the same command has finished its restore"
+        version = self.record.app_version
+        cluster.say(*cluster.call(node, release.receive, version, self._options()))
+        if not self.has_label:
+            cluster.save_record(self.app, self.deployed or self.record)  # its node may be new
+            AssignNode(self.app, node).run(cluster)
+        options = release.ReleaseOptions(self.record.timeout, release=time.time(), is_first=True)
+        return cluster.call(node, release.activate, version, options)
 
 
 @dataclass
-class StartRestoredVersion(Operation):
-    """Starts the version whose ID is in the restored data. The version itself comes from the master."""
+class Stage(Operation):
+    """Writes a backup beside the app's data. That may take hours, while the app runs."""
 
-    current: DeploymentRecord
-    timeout: int
-    is_data_missing: bool
+    backup: AppBackup
+    release: Release
 
     def describe(self) -> list[str]:
-        return ["start the version that wrote that data"]
+        node = self.release.record.node
+        phrases = [] if self.backup.repository == node else [f"copy that backup to the repository of {node}"]
+        return [*phrases, f"download and verify it on {node}"]
 
     def run(self, cluster: Cluster) -> None:
-        app = self.current.app_version.name
-        node = self.current.node
-        earlier = cluster.read_earlier_record(app, cluster.query(node, storage.last_writer, app))
-        if not earlier:
-            cluster.warn("warning: the master no longer has the version that wrote this data: starting the current one")
-            earlier = self.current
-        record = admit(cluster, self.current, earlier_record(cluster, earlier, self.current, self.timeout)).record
-        self._name_paths_left(cluster, record.app_version)
-
-        # First, so that neither the supervisor nor the node's own rollback starts the newer version.
-        cluster.call(node, release.install, record.app_version)
-        if self.is_data_missing:
-            cluster.save_record(app, self.current)  # its node may be new
-            AssignNode(app, node).run(cluster)
-        start = Release(record, deployed=self.current, fallback=None, outcome="was restored")
-        known = self._pull(cluster, start)
-        Plan([Attempt(start, history.RESTORE, known)]).run(cluster)
-
-    def _name_paths_left(self, cluster: Cluster, restored: AppVersion) -> None:
-        """A restore replaces only the data of the version that it finds. The restored version may have had more."""
-        replaced = self.current.app_version.data_roots()
-        for path in restored.data_roots():
-            if not any(within(path, root) for root in replaced):
-                cause = f"{path} was not restored, because it was no longer the data of {restored.name}"
-                cluster.warn(f"warning: {cause}; it is again now, so the same command would restore it too")
-
-    def _pull(self, cluster: Cluster, start: Release) -> dict[str, images.ImageFacts]:
-        """Pull the images. If one is unavailable, still save the record, from which `update` and `start` continue."""
-        record = start.record
-        app = start.app
-        try:
-            return cluster.call(record.node, images.pull, record.app_version)
-        except Failure as error:
-            start.commit(cluster, record, wait=False)
-            error.add_note(f"the data is restored, but {app} is not running")
-            error.add_note(f"to try this version again: rpiomega start {app}")
-            error.add_note(f"for newer images: rpiomega update {app} --retry")
-            raise
+        app = self.release.app
+        record = self.release.record
+        trees = self.release.trees
+        incoming = cluster.call(record.node, store.open_incoming, app, trees, self.backup.node, self.backup.time)
+        snapshots = backups.provide(cluster, app, self.backup, record.node)
+        backups.stage(cluster, record.node, record.app_version, snapshots, trees, incoming.places(trees))
+        self.release.source = incoming.id

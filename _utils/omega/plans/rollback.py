@@ -6,13 +6,12 @@ A rollback is a release like an update: it saves the data first, and is undone i
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from omega.apps.node import control, preflight
-from omega.apps.node.checkpoints import store
-from omega.apps.node.checkpoints.model import Checkpoint, Proposal
+from omega.apps.node.checkpoints import proposals, store
+from omega.apps.node.checkpoints.model import FAILED, Checkpoint, Proposal
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.history import HistoryEntry
@@ -20,12 +19,12 @@ from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import ONCE, AppVersion
 from omega.core import image_names, rfc3339
 from omega.core.errors import BadInput, Failure, Refused
-from omega.plans.attempt import Attempt, add_checkpoint
+from omega.plans import gate
+from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.base import Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
 from omega.plans.facts import read_app_record, read_images, reconcile
-from omega.plans.gate import admit, earlier_record
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
 
 
@@ -62,22 +61,29 @@ def read_versions(cluster: Cluster, app: str) -> list[ListedVersion]:
         cluster.warn(f"warning: cannot tell which data can be returned: {error}")
 
     current = [entry for entry in entries if entry.version == version_id and entry.outcome != history.FAILED][-1:]
-    kept = {item.version: item.location for item in checkpoints if item.is_failed}
+    kept = {item.release: item.location for item in checkpoints if item.reason == FAILED}
     listed = []
     for entry in entries:
-        checkpoint = _checkpoint_of(entry, checkpoints)
+        checkpoint = _checkpoint_of(entry, entries, checkpoints)
         data_time = checkpoint.created if checkpoint else None
-        kept_data = kept.get(entry.version, "") if entry.outcome == history.FAILED else ""
+        kept_data = kept.get(entry.time, "")
         listed.append(
             ListedVersion(**vars(entry), is_current=entry in current, data_time=data_time, kept_data=kept_data)
         )
     return listed
 
 
-def _checkpoint_of(entry: HistoryEntry, checkpoints: list[Checkpoint]) -> Checkpoint | None:
-    """Return the last data that the version of an entry has written while it worked."""
-    own = [item for item in checkpoints if item.version == entry.version and not item.is_failed]
-    return own[-1] if own and entry.outcome != history.FAILED else None
+def _checkpoint_of(
+    entry: HistoryEntry, entries: list[HistoryEntry], checkpoints: list[Checkpoint]
+) -> Checkpoint | None:
+    """Return the data with which an entry has ended. Its version may have run at other times too, on other data."""
+    if entry.outcome == history.FAILED:
+        return None
+    later = [other for other in entries if other.number > entry.number]
+    successor = [other for other in later if other.outcome != history.FAILED][:1]
+    releases = {other.time for other in successor or later}  # the current version has those of failed updates
+    own = [item for item in checkpoints if item.release in releases and item.version == entry.version]
+    return next((item for item in reversed(own) if item.reason != FAILED), None)
 
 
 @dataclass(frozen=True)
@@ -104,7 +110,7 @@ class RollbackFacts:
     :param target: the record of `entry`, for the app's current node
     :param checkpoint: the data to return to; None: the current data stays
     :param proposal: how the node would save the current data
-    :param left: the paths of the checkpoint that are not returned
+    :param questions: of the gate
     """
 
     current: DeploymentRecord
@@ -113,7 +119,7 @@ class RollbackFacts:
     images: Mapping[str, ImageFacts]
     checkpoint: Checkpoint | None
     proposal: Proposal
-    left: Collection[str] = ()
+    questions: Collection[Question] = ()
 
 
 def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> RollbackFacts:
@@ -126,22 +132,26 @@ def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> Rol
     recorded = read_app_record(cluster, app)
     node = cluster.placement.app_node(app)
     current = replace(reconcile(cluster, node, recorded), node=node)
-    entry = choose_entry(cluster.read_history(app), current.app_version, request.version)
+    entries = history.settled(cluster.read_history(app), current.app_version.id)
+    entry = choose_entry(entries, current.app_version, request.version)
     if entry.version == current.app_version.id and not request.with_data:
         raise BadInput(f"{app} already runs version {entry.number}", f"`rpiomega history {app}` lists the others")
     earlier = cluster.read_earlier_record(app, entry.version)
     if not earlier:
         raise BadInput(f"the master no longer has version {entry.number} of {app}", "deploy it from its project")
 
-    target = admit(cluster, current, earlier_record(cluster, earlier, current, request.timeout), request.allow).record
-    checkpoint = _find_data(cluster, node, app, entry) if request.with_data else None
-    _require_runnable(cluster, node, target.app_version)
-    known = read_images(cluster, node, target.app_version, current.app_version)
-    left = cluster.query(node, store.paths_left, app, checkpoint.id) if checkpoint else []
+    checkpoint = _find_data(cluster, node, app, entry, entries) if request.with_data else None
+    target = gate.earlier_record(cluster, earlier, current, request.timeout)
+    admission = gate.admit(cluster, current, target, request.allow)
+    version = admission.record.app_version
+    _require_runnable(cluster, node, version)
+    known = read_images(cluster, node, version, current.app_version)
     proposal = Proposal()
-    if request.with_backup:
-        proposal = cluster.query(node, store.propose, target.app_version, request.with_data)
-    return RollbackFacts(current, target, entry, known, checkpoint, proposal, left)
+    if checkpoint:
+        proposal = cluster.query(node, proposals.for_checkpoint, version, checkpoint.id)
+    elif request.with_backup:
+        proposal = cluster.query(node, proposals.for_update, version)
+    return RollbackFacts(current, admission.record, entry, known, checkpoint, proposal, admission.questions)
 
 
 def choose_entry(entries: list[HistoryEntry], current: AppVersion, requested: str) -> HistoryEntry:
@@ -175,8 +185,8 @@ def _is_rejected(entry: HistoryEntry, current: AppVersion) -> bool:
     return any(image_names.digest(image) in current.rejected for image in entry.images.values())
 
 
-def _find_data(cluster: Cluster, node: str, app: str, entry: HistoryEntry) -> Checkpoint:
-    checkpoint = _checkpoint_of(entry, cluster.query(node, store.read_all, app))
+def _find_data(cluster: Cluster, node: str, app: str, entry: HistoryEntry, entries: list[HistoryEntry]) -> Checkpoint:
+    checkpoint = _checkpoint_of(entry, entries, cluster.query(node, store.read_all, app))
     if not checkpoint:
         hint = f"omit --with-data, or use a backup: rpiomega restore app {app} --at TIME"
         raise Refused("no_data", f"{node} has no checkpoint of version {entry.number} of {app}", hint)
@@ -195,24 +205,12 @@ def _require_runnable(cluster: Cluster, node: str, version: AppVersion) -> None:
 
 def plan_rollback(facts: RollbackFacts, request: RollbackRequest) -> Plan:
     """Return the plan of a rollback."""
-    plan = Plan(notes=list(_notes(facts)), interrupt_hint=RELEASE_INTERRUPTED)
-    regained = sorted(facts.target.permissions.keys() - facts.current.permissions.keys() - set(request.allow))
-    if regained and "all" not in request.allow:
-        statement = f"that version needs permissions which the app no longer has: {', '.join(regained)}"
-        options = shlex.join(f"--allow={permission}" for permission in regained)
-        plan.operations.append(Question("permission", statement, f"to give them back, add {options}"))
-
-    release = Release(
-        facts.target,
-        deployed=facts.current,
-        fallback=facts.current,
-        outcome="was rolled back",
-        checkpoint=add_checkpoint(plan, facts.proposal, request.with_backup),
-        restore=facts.checkpoint.id if facts.checkpoint else "",
-    )
+    plan = Plan([*facts.questions], notes=list(_notes(facts)), interrupt_hint=RELEASE_INTERRUPTED)
+    source = facts.checkpoint.id if facts.checkpoint else ""
+    release = Release(facts.target, facts.current, facts.current, "was rolled back", source=source)
+    add_data(plan, release, facts.proposal, request.with_backup)
     if facts.checkpoint:
-        fate = "set aside in a checkpoint, so that you can undo this" if release.checkpoint else "DELETED"
-        plan.notes.append(f"what it has written since {rfc3339.local(facts.checkpoint.created)} will be {fate}")
+        plan.notes.append(describe_fate(release, facts.checkpoint.created))
     plan.operations.append(Attempt(release, history.ROLLBACK, facts.images))
     return plan
 
@@ -222,9 +220,6 @@ def _notes(facts: RollbackFacts) -> Iterator[str]:
     target = facts.target.app_version
     yield f"{target.name}: back to version {facts.entry.number} of {rfc3339.local(facts.entry.time)}"
     yield from describe_changes(current, target, facts.target.node, facts.images)
-    for path in facts.left:
-        if path not in facts.proposal.uncovered:  # which has a note of its own
-            yield f"note: a rollback leaves {path} as it is: it is no longer a part of the app's data"
     if facts.checkpoint:
         return
     if current.data_paths():

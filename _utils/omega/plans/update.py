@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from omega.apps.node import control, release
-from omega.apps.node.checkpoints import store
+from omega.apps.node.checkpoints import proposals
 from omega.apps.node.checkpoints.model import Proposal
 from omega.apps.node.images import images, registry_errors
 from omega.apps.node.images.images import ImageFacts
@@ -21,7 +21,8 @@ from omega.apps.records import history
 from omega.apps.records.record_store import DeploymentRecord
 from omega.core import rfc3339
 from omega.core.errors import Refused, steps
-from omega.plans.attempt import Attempt, add_checkpoint, data_path_questions
+from omega.plans import gate
+from omega.plans.attempt import Attempt, add_data, data_path_questions
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.facts import (
@@ -77,6 +78,7 @@ class UpdateFacts:
     :param has_new_logins: the logins in `record` are newer than those that the master and the node have stored
     :param has_rejected: a tag names an image that the owner has rolled back, which `pins` leaves out
     :param earlier_failure: the last attempt to start an app with the new images, if it failed
+    :param questions: of the gate
     """
 
     site: SiteFacts
@@ -93,6 +95,7 @@ class UpdateFacts:
     has_new_logins: bool = False
     has_rejected: bool = False
     earlier_failure: history.HistoryEntry | None = None
+    questions: Collection[Question] = ()
 
     @property
     def newer(self) -> dict[str, str]:
@@ -149,10 +152,12 @@ def prepare_update(cluster: Cluster, facts: UpdateFacts, options: UpdateOptions)
     new = old.with_successors(facts.newer)
     earlier_failure = history.failure_of(cluster.read_history(facts.name), new.images)
     facts = replace(facts, images=read_images(cluster, node, new, old), earlier_failure=earlier_failure)
+    admission = gate.admit(cluster, facts.record, _updated_record(facts, options.timeout))
+    facts = replace(facts, questions=admission.questions)
     if not options.with_backup:
         return facts
     # After the pull, because a local checkpoint must fit beside the new images.
-    return replace(facts, proposal=cluster.query(node, store.propose, new))
+    return replace(facts, proposal=cluster.query(node, proposals.for_update, new))
 
 
 def gather_stack(
@@ -201,6 +206,7 @@ def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
         plan.notes.append(f"warning: this update failed on {rfc3339.local(failure.time)}: rpiomega history {name}")
 
     new = _updated_record(facts, options.timeout)
+    plan.operations += facts.questions
     plan.operations += _label_questions(facts)
     if not options.new_data_path:
         plan.operations += data_path_questions(old, new, facts.images)
@@ -210,9 +216,9 @@ def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
             deployed=old,
             fallback=old,
             outcome="was updated",
-            checkpoint=add_checkpoint(plan, facts.proposal, options.with_backup),
             unattended=options.origin == history.AUTOMATIC,
         )
+        add_data(plan, start, facts.proposal, options.with_backup)
         plan.operations.append(Attempt(start, options.origin, facts.images))
     else:
         _add_backup(plan, facts, options.with_backup)

@@ -330,8 +330,6 @@ class Primary:
     def _version(self) -> str:
         if journal.phase(self.app.name) in journal.UNSETTLED:
             raise ReplicationError("busy", f"{self.app.name} is being updated", "try again afterwards")
-        if journal.read_restore(self.app.name):
-            raise ReplicationError("busy", f"{self.app.name} is being restored", "rpiomega status")
         version = files.read(self.app.version_file)
         if not version:
             raise ReplicationError("busy", f"{self.app.name} has no version yet", "rpiomega deploy")

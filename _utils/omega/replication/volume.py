@@ -15,8 +15,11 @@ import threading
 
 from omega.apps import naming
 from omega.apps.node import journal, lease, replicas
+from omega.apps.node.checkpoints import aside, store
+from omega.apps.node.checkpoints.model import ASIDE, MOVED, Checkpoint
 from omega.apps.node.replicas import ReplicationError
 from omega.apps.node.runtime import STATE_FILE, App
+from omega.apps.trees import Tree
 from omega.core import files, layout, mounts, service_data
 from omega.core.polling import until
 from omega.replication import fence, host, memory, peers, pool, space
@@ -67,7 +70,7 @@ class ReplicatedVolume:
             elif is_primary and not self.pool.live:
                 self._promote(record)
             elif not is_primary and self._restored_mode():  # its backups would pass it off as current
-                kept = self._set_aside()
+                kept = self._set_aside().location
                 log.warning("%s: the older data of a backup is kept in %s", name, kept)
                 self.app.remove(None)
             if self.pool.live and lease.is_held(name) and not replicas.is_mounted(name):
@@ -164,7 +167,7 @@ class ReplicatedVolume:
             self.pool.delete("import.new")
         self.member.write(Record(record.epoch + 1, self.member.node, base=base, index=record.index))
         self._promote(self.member.record)
-        files.remove_tree(self._set_aside())
+        store.delete(self.app, self._set_aside())
 
     def _adopt(self, record: Record) -> None:
         """Replicate the app again after `rpiomega reset`, or after its folder was restored on a new card."""
@@ -179,29 +182,29 @@ class ReplicatedVolume:
     def _restored_mode(self) -> str:
         """Return the app's mode if it should be replicated, but its data is a plain folder; otherwise ""."""
         version = self.app.installed() if os.path.exists(f"{self.app.folder}/{STATE_FILE}") else None
-        return version.replicate if version else ""
+        return version.replicate if version and journal.phase(self.app.name) not in journal.RENAMING else ""
 
     def _promote(self, record: Record) -> None:
         log.info("%s: this node is the primary, from snapshot %s", self.app.name, record.base)
         if version := self.pool.version(record.base):
             files.write(self.app.version_file, version, 0o600)
         self.pool.clone(self.pool.path(record.base), f"live-{record.epoch}", read_only=False)
-        journal.end_restore(self.app.name)  # the data that it was replacing is no longer the app's
 
     def _mount(self) -> None:
         if os.path.isdir(naming.gate_of(self.app.name)):  # the app runs on a plain folder
             fence.fence(self.app.name)
         if service_data.has_content(self.app.folder):
-            kept = self._set_aside()
+            kept = self._set_aside().location
             log.warning("%s: the folder's former content is kept in %s", self.app.name, kept)
         os.makedirs(self.app.folder, 0o700, exist_ok=True)
         pool.run("mount", "--bind", self.pool.live, self.app.folder)
         files.remove(self.app.error_file)  # wakes a supervisor that waits for the lease
 
-    def _set_aside(self) -> str:
-        moved = files.free_name(f"{self.app.folder}.moved")
-        os.rename(self.app.folder, moved)
-        return moved
+    def _set_aside(self) -> Checkpoint:
+        folder = os.path.realpath(self.app.folder)
+        checkpoint = store.create(self.app, ASIDE, MOVED, [Tree(folder)], self.app.data_state().version)
+        aside.move(folder, checkpoint.place_of(folder))
+        return checkpoint
 
     def _retire(self, record: Record) -> None:
         """Remove the app from a former primary. Delete its data only if the new primary has started from all of it."""

@@ -174,7 +174,8 @@ def run(
     without a lock if the store refuses to write the lock file, as B2 does at its storage cap.
 
     :param arguments: the subcommand and its options, such as ``["backup", "/home"]``
-    :param on_event: called with each status message, at most twice per second
+    :param on_event: called with each status message, at most twice per second; and with each entry of ``ls``, in
+        place of returning them all
     :param timeout: seconds; None for no timeout
     :raises ResticError: restic failed; `events` holds its output
     """
@@ -374,10 +375,10 @@ def _follow(
 def _read_events(stream: Any, events: list[dict[str, Any]], on_event: Callable[[dict[str, Any]], Any] | None) -> None:
     for line in stream:
         for event in _parse_objects(line):
-            if event.get("message_type") != "status":
-                events.append(event)
-            elif on_event:
+            if on_event and event.get("message_type") in ("status", "node"):
                 on_event(event)
+            elif event.get("message_type") != "status":
+                events.append(event)
 
 
 def _read_errors(

@@ -7,14 +7,14 @@ from dataclasses import asdict
 import click
 
 from omega.core import rfc3339
-from rpiomega.actions import recover_replica
+from rpiomega.actions import kept as action
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
 
 
 @click.group(cls=options.SectionedGroup)
 def kept() -> None:
-    """List, restore and delete the data that failovers have set aside."""
+    """List, restore and delete the data that updates, restores, moves and failovers have kept."""
 
 
 @kept.command("ls")
@@ -22,37 +22,41 @@ def kept() -> None:
 @options.connection(wait=10)
 @options.as_json
 @options.pass_session
-def list_snapshots(session: Session, app: str) -> None:
-    """List the kept snapshots.
+def list_kept(session: Session, app: str) -> None:
+    """List the data that apps no longer have.
 
-    Each has the whole folder of a replicated app, with writes that the app no longer has. KEPT is the time at which its
-    node set it aside.
+    KEPT is the time at which its node set it aside. Without a time in EXPIRES, it stays until you delete it.
     """
-    snapshots = recover_replica.list_kept(session, app)
+    found = action.list_kept(session, app)
     if session.as_json:
-        options.print_json([{**asdict(item), "path": item.path} for item in snapshots])
-    elif snapshots:
-        rows = [(item.app, item.name, item.node, rfc3339.local(item.time), item.path) for item in snapshots]
-        session.say(*options.aligned([("APP", "NAME", "NODE", "KEPT", "PATH"), *rows]))
+        options.print_json([asdict(item) for item in found])
+        return
+    rows = [("APP", "NAME", "NODE", "KEPT", "EXPIRES", "CONTENTS", "PATH")]
+    for item in found:
+        expires = rfc3339.local(item.expires) if item.expires else "-"
+        rows.append((item.app, item.name, item.node, rfc3339.local(item.time), expires, item.contents, item.path))
+    if found:
+        session.say(*options.aligned(rows))
     else:
-        session.say("no kept snapshots")
+        session.say("no kept data")
 
 
 @kept.command("restore")
 @click.argument("app")
 @click.argument("name")
+@click.option("--allow", multiple=True, metavar="PERMISSION", help="Give a permission back, or `all`; repeatable.")
 @options.timeout
 @options.connection(wait=10)
 @options.dry_run
 @options.yes
 @options.pass_session
-def restore(session: Session, app: str, name: str, timeout: int) -> None:
-    """Start an app from a kept snapshot.
+def restore(session: Session, app: str, name: str, timeout: int, allow: tuple[str, ...]) -> None:
+    """Start an app on kept data, or put displaced files back.
 
-    The app moves to the snapshot's node, and runs the version that wrote the snapshot. Its present data becomes another
-    kept snapshot, so you can go back.
+    The app runs the version that wrote the data. Its present data is kept in turn, so you can go back. Displaced files
+    are added to the present data, and replace nothing.
     """
-    recover_replica.restore_kept(session, app, name, timeout)
+    action.restore_kept(session, app, name, timeout, allow)
 
 
 @kept.command("rm")
@@ -63,5 +67,5 @@ def restore(session: Session, app: str, name: str, timeout: int) -> None:
 @options.yes
 @options.pass_session
 def remove(session: Session, app: str, name: str) -> None:
-    """Delete a kept snapshot."""
-    recover_replica.delete_kept(session, app, name)
+    """Delete kept data."""
+    action.delete_kept(session, app, name)

@@ -7,9 +7,10 @@ from typing import Any
 
 import click
 
+from omega.plans.restore import RestoreOptions
 from rpiomega.actions import app_files
 from rpiomega.actions import restore as action
-from rpiomega.actions.deploy.restore import AppRestoreRequest, data_of_other_nodes, restore_app, select_file_backup
+from rpiomega.actions.deploy.restore import data_of_other_nodes, restore_app, select_file_backup
 from rpiomega.actions.restore_cluster import ClusterRestoreRequest, restore_cluster
 from rpiomega.apps.locations import AppPath
 from rpiomega.backup import restore as restores
@@ -34,14 +35,18 @@ def restore() -> None:
 @options.timeout
 @click.option("--node", default="", type=options.NODE, help="Restore it on this node, because its own is lost.")
 @click.option("--from", "source", default="", metavar="NODE", help="Use the backups that this node has made.")
+@click.option("--allow", multiple=True, metavar="PERMISSION", help="Give a permission back, or `all`; repeatable.")
+@click.option("--current-version", is_flag=True, help="Start the current version on the restored data.")
+@click.option("--incomplete", is_flag=True, help="Accept a backup that lacks some of the app's own data.")
 @options.pass_session
-def app(session: Session, **request: Any) -> None:
+def app(session: Session, name: str, **given: Any) -> None:
     """Restore an app's data, and the version that wrote it, from one backup.
 
-    The backup may be from any node that had the app at the time, even a dead one. The app is stopped meanwhile.
-    Its current data is kept as NAME.before-restore-DATE.
+    The backup may be from any node that had the app at the time, even a dead one. The app runs until the backup is
+    downloaded. Its current data is kept (`rpiomega kept ls`), and returns if the restored version fails. A library,
+    such as a folder of photos, is restored only if it is empty.
     """
-    restore_app(session, AppRestoreRequest(**request))
+    restore_app(session, name, RestoreOptions(**given))
 
 
 @restore.command()

@@ -11,7 +11,8 @@ from urllib.parse import urlsplit
 
 import click
 
-from rpiomega.actions import recover_replica, services
+from rpiomega.actions import services
+from rpiomega.actions.deploy import lifecycle
 from rpiomega.commands import options
 from rpiomega.errors import BadInput
 from rpiomega.remote import report
@@ -201,7 +202,7 @@ def start(session: Session, app: str, names: tuple[str, ...], without_quorum: bo
     if without_quorum and names:
         raise BadInput("--without-quorum starts the whole app", "omit the services")
     if without_quorum:
-        recover_replica.start_without_quorum(session, app, timeout)
+        lifecycle.start_without_quorum(session, app, timeout)
         return
     if session.dry_run:
         raise BadInput("--dry-run is only for --without-quorum", f"`rpiomega ps {app}` shows what is stopped")

@@ -6,11 +6,10 @@ All functions raise Failure. `services`: empty for all but the finished jobs. `t
 
 from __future__ import annotations
 
-import os
 from typing import Any, Optional
 
 from omega.apps import naming
-from omega.apps.node import inspection, journal, replicas, requirements
+from omega.apps.node import inspection, journal, release, replicas, requirements
 from omega.apps.node.runtime import App
 from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
 from omega.apps.state import AppState
@@ -21,9 +20,6 @@ from omega.core.polling import NotYet
 from omega.core.schema import Name
 
 BUSY_TIMEOUT = 600  # seconds for a replicated app to finish starting
-# Files in `App.runtime`, which a boot empties: a restore has begun; its command has told the owner that it has failed.
-RESTORE_BEGUN = "restore-begun"
-RESTORE_FAILED = "restore-failed"
 
 
 def read_state(name: str) -> Optional[AppState]:
@@ -43,7 +39,7 @@ def stop(name: str, services: list[str]) -> None:
     """Stop services until the owner starts them, also across reboots."""
     app = App(name)
     with app.locked():
-        version = _require_version(app)
+        version = _require_settled(app)
         selected = _select(app, version, services)
         journal.take_over(name)
         app.stop(version, selected)
@@ -56,10 +52,8 @@ def start(name: str, services: list[str], timeout: float, restart: bool = False)
     """Start services, and wait until they are ready. `restart`: stop them first."""
     app = App(name)
     with app.locked():
-        version = _require_version(app)
+        version = _require_settled(app)
         selected = _select(app, version, services)
-        if os.path.exists(f"{app.runtime}/{RESTORE_FAILED}"):
-            journal.end_restore(name)
         if restart:
             journal.take_over(name)
             app.stop(version, selected)
@@ -72,43 +66,11 @@ def start(name: str, services: list[str], timeout: float, restart: bool = False)
             raise
 
 
-def suspend(name: str) -> None:
-    """Stop a whole app until `resume`, or until its supervisor's next start."""
+def await_ready(name: str, timeout: float) -> None:
+    """Start what the supervisor of an app's new node is about to start, and wait until it is ready."""
     app = App(name)
     with app.locked():
-        _suspend(app)
-
-
-def _suspend(app: App) -> None:
-    journal.take_over(app.name)
-    if version := app.installed():
-        app.stop(version)
-
-
-def begin_restore(restore: journal.Restore) -> None:
-    """Stop a whole app until `release.install`, also across a power cut. Until then, no backup saves its data."""
-    app = App(restore.app)
-    with app.locked():
-        _suspend(app)
-        files.remove(f"{app.runtime}/{RESTORE_FAILED}")
-        files.write(f"{app.runtime}/{RESTORE_BEGUN}", "")
-        journal.begin_restore(restore)
-
-
-def allow_start(name: str) -> bool:
-    """After a restore has failed, let `start` accept the data as it is. Return False if a boot has interrupted it."""
-    app = App(name)
-    if not os.path.exists(f"{app.runtime}/{RESTORE_BEGUN}"):
-        return False
-    files.write(f"{app.runtime}/{RESTORE_FAILED}", "")
-    return True
-
-
-def resume(name: str, timeout: float) -> None:
-    """Start the services that the owner has not stopped, and wait until they are ready."""
-    app = App(name)
-    with app.locked():
-        startup = Startup(app, _require_version(app), WaitPolicy(timeout))
+        startup = Startup(app, _require_settled(app), WaitPolicy(timeout))
         startup.start()
     # Without the lock, which a new supervisor needs before it can serve the routes.
     startup.wait()
@@ -138,6 +100,14 @@ def call_replica(name: str, operation: str, arguments: dict[str, Any]) -> Option
             raise
 
     return App(name).wait(name, attempt, BUSY_TIMEOUT)[0]
+
+
+def _require_settled(app: App) -> AppVersion:
+    """Not even a stop may write its record into data that is being replaced or moved."""
+    if problem := journal.unusable_data(app.name):
+        raise problem
+    release.undo_interrupted(app)
+    return _require_version(app)
 
 
 def _require_version(app: App) -> AppVersion:

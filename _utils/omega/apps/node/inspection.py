@@ -40,7 +40,12 @@ def _state_without_data(app: App, version: AppVersion) -> AppState:
         if name in services and container["State"] in ("running", "paused"):
             services[name] = ServiceState(UNHEALTHY, "it cannot use its data")
     return AppState(
-        version.id, services, release=_release(version), phase=journal.phase(app.name), address=version.address
+        version.id,
+        services,
+        release=_release(version),
+        phase=journal.phase(app.name),
+        address=version.address,
+        is_replicated=bool(version.replicate),
     )
 
 
@@ -55,10 +60,11 @@ def _full_state(app: App, version: AppVersion) -> AppState:
         phase=journal.phase(app.name),
         is_outdated=tag_history.is_outdated(version),
         address=version.address,
+        is_replicated=bool(version.replicate),
     )
-    if restore := journal.read_restore(app.name):
-        unfinished = restore.failure()
-        return replace(result, problem=unfinished.message, hint=unfinished.hint, is_restoring=True)
+    entry = journal.read(app.name)
+    if entry and (unusable := journal.unusable_data(app.name)):
+        return replace(result, problem=unusable.message, hint=unusable.hint, moving_to=entry.target)
     pull_lock = f"{app.runtime}/pulling"
     if files.locked(pull_lock):
         return replace(result, pulling=os.path.getmtime(pull_lock))

@@ -1,14 +1,15 @@
 """
-The durable record of a release that is in progress on this node. `omega.apps.node.recovery` finishes it after a power
-cut.
+The durable record of a release that is in progress on this node. `recovery` finishes it after a power cut.
 
 A phase is written before its work begins, and that work can be repeated::
 
-    SAVING -> STARTING -> (ready)
-       |         '-> KEEPING -> RETURNING -> RESUMING -> (rolled back)
-       '---------------------------------------^
+    an update                     SAVING -> STARTING
+    a rollback with data          SAVING -> RETURNING -> STARTING
+    a restore, a move's target    SAVING -> SETTING_ASIDE -> ARRIVING -> STARTING
+    a version that fails          STARTING -> KEEPING -> RETURNING -> RESUMING
+    a move's source               LEAVING -> SETTING_ASIDE
 
-`restore app` has a record of its own, which only the owner's command finishes: see `Restore`.
+After an interruption, SAVING and RETURNING lead back to the previous version. Renames are finished.
 """
 
 from __future__ import annotations
@@ -22,16 +23,21 @@ from typing import Optional
 
 from omega.apps.node.checkpoints.model import Checkpoint
 from omega.apps.version import AppVersion, WebPort
-from omega.core import files, layout, rfc3339, schema
+from omega.core import files, layout, schema
 from omega.core.errors import Failure
-from omega.core.schema import Name, Timestamp
+from omega.core.schema import Name
 
 SAVING = "saving"  # the new version has not run yet
 STARTING = "starting"  # it is installed, and the data is its own
 KEEPING = "keeping"  # it has failed, and what it wrote is being saved
 RETURNING = "returning"  # the data is a mixture, on which no version may start
 RESUMING = "resuming"  # the data is that of the previous version, which may have written to it again
-UNSETTLED = (STARTING, KEEPING, RETURNING)  # the data must not be copied as if it were good
+SETTING_ASIDE = "setting-aside"  # the present data is being renamed into the checkpoint
+ARRIVING = "arriving"  # the source is being renamed into its place
+LEAVING = "leaving"  # the data is complete, but a move is copying it, and another node may have newer data
+RENAMING = (SETTING_ASIDE, ARRIVING)
+MIXED = (KEEPING, RETURNING, *RENAMING)
+UNSETTLED = (STARTING, *MIXED)  # the data must not be copied as if it were good
 RESERVE = 64 << 20  # bytes that let a rollback begin after the new version has filled the card
 
 
@@ -44,6 +50,12 @@ class ReleaseJournal:
     :param stopped: the services that the owner had stopped
     :param pages: the ports at which the previous version answered, so that the new one must
     :param checkpoint: the data of the previous version
+    :param source: the data that ARRIVING brings; None if the app leaves this node
+    :param failed: where KEEPING sets the data aside
+    :param unsaved: why KEEPING could not copy the data
+    :param release: as in `Checkpoint`
+    :param starts: False if the release ends when the data is in place
+    :param target: the node for which the app is LEAVING
     """
 
     phase: str
@@ -54,55 +66,18 @@ class ReleaseJournal:
     stopped: list[str] = field(default_factory=list)
     pages: list[WebPort] = field(default_factory=list)
     checkpoint: Optional[Checkpoint] = None
+    source: Optional[Checkpoint] = None
+    failed: Optional[Checkpoint] = None
+    unsaved: str = ""
+    release: float = 0.0
+    starts: bool = True
+    target: Name = ""
 
     def enter(self, phase: str) -> ReleaseJournal:
         """Write the journal with this phase to the disk, and return it."""
         entered = replace(self, phase=phase)
         files.write(_path(self.version.name), json.dumps(asdict(entered)), 0o600)
         return entered
-
-
-@dataclass(frozen=True)
-class Restore:
-    """
-    A `restore app` that has begun. Until it ends, some of its `paths` may be from the backup, and others not.
-
-    :param time: the Unix time of that backup
-    :param source: the command's ``--from``, if it had one
-    """
-
-    app: Name
-    time: Timestamp
-    paths: list[str]
-    source: Name = ""
-
-    def failure(self) -> Failure:
-        """Return why the app's data must neither be used nor saved."""
-        cause = f"the restore of its backup of {rfc3339.local(self.time)} has not finished"
-        option = f" --from {self.source}" if self.source else ""
-        return Failure(cause, f"rpiomega restore app {self.app}{option}")
-
-
-def begin_restore(restore: Restore) -> None:
-    """Record a restore durably."""
-    files.write(_restore_path(restore.app), json.dumps(asdict(restore)), 0o600)
-
-
-def read_restore(app: str) -> Optional[Restore]:
-    """Return an app's unfinished restore, if it has one."""
-    text = files.read(_restore_path(app))
-    return schema.decode(Restore, json.loads(text), _restore_path(app)) if text else None
-
-
-def restores() -> list[Restore]:
-    """Return the unfinished restores of all apps."""
-    names = [os.path.basename(path).split(".")[1] for path in glob.glob(_restore_path("*"))]
-    return [restore for name in names if (restore := read_restore(name))]
-
-
-def end_restore(app: str) -> None:
-    """Durably undo `begin_restore`."""
-    _remove(_restore_path(app))
 
 
 def read(app: str) -> ReleaseJournal | None:
@@ -124,27 +99,27 @@ def apps() -> list[str]:
 def close(app: str) -> None:
     """Durably end an app's release, if there is one."""
     free_reserve(app)
-    _remove(_path(app))
+    if os.path.exists(_path(app)):
+        files.remove(_path(app))
+        files.sync_folder(layout.APP_RELEASES)
 
 
 def unusable_data(app: str) -> Failure | None:
-    """Return why no version may start on an app's data: a restore or a rollback has replaced only a part of it."""
-    if restore := read_restore(app):
-        return restore.failure()
-    return unfinished_rollback(app)
-
-
-def unfinished_rollback(app: str) -> Failure | None:
-    """Return why the installed version may not start on an app's data, if that is so."""
-    if phase(app) not in (KEEPING, RETURNING):
-        return None
-    hint = f"see `journalctl -u rpiomega-releases` on its node; if that cannot finish: rpiomega restore app {app}"
-    return Failure("waits for its data from before a failed update", hint)
+    """Return why no version may start on an app's data: it is half replaced, or on its way to another node."""
+    entry = read(app)
+    if entry and entry.phase == LEAVING:
+        return Failure(f"its move to {entry.target} has not finished", f"rpiomega move {app} --to {entry.target}")
+    hint = "its node goes on by itself: see `journalctl -u rpiomega-releases` there"
+    if entry and entry.phase in RENAMING:
+        return Failure("a restore or a move is replacing its data", hint)
+    if entry and entry.phase in MIXED:
+        return Failure("waits for its earlier data", f"{hint}; if that cannot finish: rpiomega restore app {app}")
+    return None
 
 
 def take_over(app: str) -> None:
     """End a release because the owner stops the app, which must not count as its failure. A rollback goes on."""
-    if not unfinished_rollback(app):
+    if not unusable_data(app):
         close(app)
 
 
@@ -161,16 +136,6 @@ def free_reserve(app: str) -> None:
 
 def _path(app: str) -> str:
     return f"{layout.APP_RELEASES}/{app}"
-
-
-def _remove(path: str) -> None:
-    if os.path.exists(path):
-        files.remove(path)
-        files.sync_folder(layout.APP_RELEASES)
-
-
-def _restore_path(app: str) -> str:
-    return _path(f".{app}.restore")  # hidden, so that it does not start `omega.apps.node.recovery`
 
 
 def _reserve_path(app: str) -> str:

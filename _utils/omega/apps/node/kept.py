@@ -1,4 +1,4 @@
-"""The kept snapshots in this node's pool: data that a replicated app no longer has. Only the owner deletes them."""
+"""A node's part of `rpiomega kept`: the checkpoints of all apps, and the snapshots that failovers have left."""
 
 from __future__ import annotations
 
@@ -6,43 +6,134 @@ import glob
 import os
 import re
 import time
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Optional
 
-from omega.apps.node import runtime
+from omega.apps import ownership
+from omega.apps.node import journal, runtime
+from omega.apps.node.checkpoints import aside, libraries, scope, store
+from omega.apps.node.checkpoints.model import CONTENTS, FAILOVER, Checkpoint, Reason
+from omega.apps.node.runtime import App
+from omega.apps.trees import Tree
 from omega.core import layout
-from omega.core.schema import Name
+from omega.core.errors import Failure
+from omega.core.schema import Name, Timestamp
 
-NAME_FORMAT = "kept-%Y%m%d-%H%M%S"
+NAME_FORMAT = "kept-%Y%m%d-%H%M%S"  # of a failover's snapshot
 
 
 @dataclass(frozen=True)
-class KeptSnapshot:
+class KeptData:
     """
-    A kept snapshot.
+    A line of `rpiomega kept ls`. The fields are those of `Checkpoint`.
 
     :param time: the Unix time at which it was set aside
-    :param version: the ID of the version that wrote it. It is from the app's folder, and so untrusted
+    :param path: where the owner finds the files
+    :param checkpoint: its ID; "" for a failover's snapshot, which the replication daemon restores and deletes
     :param node: "" in a node's own answer
     """
 
     app: Name
     name: Name
-    time: float
+    time: Timestamp
+    path: str
+    reason: Reason = FAILOVER
+    contents: str = CONTENTS[FAILOVER]
+    expires: Optional[Timestamp] = None
     version: str = ""
+    checkpoint: Name = ""
     node: Name = ""
 
-    @property
-    def path(self) -> str:
-        """The read-only directory on its node."""
-        return f"{layout.POOL}/{self.app}/{self.name}"
+
+def read_all() -> list[KeptData]:
+    """Return what this node keeps of all apps, also of removed ones."""
+    checkpoints = [checkpoint for app in store.apps() for checkpoint in store.read_all(app)]
+    return [*map(_of_checkpoint, checkpoints), *_of_failovers()]
 
 
-def read_all() -> list[KeptSnapshot]:
-    """Return the kept snapshots of all apps, also of removed ones."""
-    snapshots = []
+def _of_checkpoint(item: Checkpoint) -> KeptData:
+    return KeptData(
+        item.app,
+        item.name,
+        int(item.id),
+        item.location,
+        item.reason,
+        item.contents,
+        item.expires,
+        item.version,
+        item.id,
+    )
+
+
+def _of_failovers() -> Iterator[KeptData]:
     for path in glob.glob(f"{layout.POOL}/*/kept-*"):
         app, name = path.split("/")[-2:]
         dated = re.match(r"kept-\d{8}-\d{6}", name)
         kept_at = time.mktime(time.strptime(dated[0], NAME_FORMAT)) if dated else os.path.getmtime(path)
-        snapshots.append(KeptSnapshot(app, name, kept_at, runtime.read_data_state(path).version))
-    return snapshots
+        yield KeptData(app, name, kept_at, path, version=runtime.read_data_state(path).version)
+
+
+def delete(name: str, checkpoint_id: str) -> None:
+    """Delete a checkpoint. Raise Failure if an unfinished release needs it, or its disk is absent."""
+    app = App(name)
+    with app.locked():
+        store.delete(app, _find_unused(app, checkpoint_id))
+
+
+def count_returnable(name: str, checkpoint_id: str) -> dict[str, int]:
+    """Return {path: the number of files that `put_back` would add there}."""
+    app = App(name)
+    checkpoint = _find_unused(app, checkpoint_id)
+    counts = {tree.path: len(_returnable(checkpoint, tree)) for tree in _writable_trees(app, checkpoint)}
+    return {path: count for path, count in counts.items() if count}
+
+
+def put_back(name: str, checkpoint_id: str) -> int:
+    """Move loose files back to their places, without replacing any. Return the number of those that stay kept."""
+    app = App(name)
+    with app.locked():
+        checkpoint = _find_unused(app, checkpoint_id)
+        for tree in _writable_trees(app, checkpoint):
+            for path in _returnable(checkpoint, tree):
+                aside.create_parents(checkpoint.place_of(path), path)
+                aside.move(checkpoint.place_of(path), path)
+        os.sync()
+        if store.is_empty(checkpoint):
+            store.delete(app, checkpoint)
+            return 0
+        counts = {root: len(list(Tree(checkpoint.place_of(root)).files())) for root in checkpoint.folders}
+        store.write(replace(checkpoint, counts={root: count for root, count in counts.items() if count}))
+        return sum(counts.values())
+
+
+def _writable_trees(app: App, checkpoint: Checkpoint) -> list[Tree]:
+    """Return the trees of a checkpoint, without the paths that have become the own data of another app."""
+    if not checkpoint.folders:
+        raise Failure(f"{checkpoint.name} is not a folder of loose files", f"copy them from {checkpoint.location}")
+    if mixture := journal.unusable_data(app.name):
+        raise mixture
+    claims = scope.foreign_claims(app.name)
+    if version := app.installed():
+        claims += [replace(claim, path=os.path.realpath(claim.path)) for claim in ownership.claims_of(version)]
+    trees = []
+    for tree in store.current_trees(app, checkpoint):
+        owner = ownership.owner_of(tree.path, claims)
+        if owner.app == app.name or owner.use == ownership.LIBRARY:
+            trees.append(tree)
+    return trees
+
+
+def _returnable(checkpoint: Checkpoint, tree: Tree) -> list[str]:
+    """A journal or a table from another time would damage the database that it is added to."""
+    place = replace(tree, path=checkpoint.place_of(tree.path))
+    aside.require_no_link(place.path)
+    paths = [tree.path + path.removeprefix(place.path) for path, _ in place.files()]
+    return [path for path in paths if not os.path.lexists(path) and not libraries.is_part_of_database(path, tree.path)]
+
+
+def _find_unused(app: App, checkpoint_id: str) -> Checkpoint:
+    entry = journal.read(app.name)
+    if entry and checkpoint_id in [item.id for item in (entry.checkpoint, entry.source, entry.failed) if item]:
+        raise Failure(f"an unfinished change of {app.name} needs this data", "rpiomega status")
+    return store.find(app, checkpoint_id)

@@ -10,11 +10,13 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
+from omega.apps import ownership
 from omega.apps.naming import APP_LABEL, PROJECT_LABEL, SUPERVISOR_LABEL, incoming_of
-from omega.apps.node import replicas, requirements, runtime, storage
+from omega.apps.node import journal, replicas, requirements, runtime, storage
 from omega.apps.node.address import claims, interface
 from omega.apps.node.runtime import App, engine
 from omega.apps.node.transfer import tree
+from omega.apps.trees import covered
 from omega.apps.version import ALWAYS, ONCE, AppVersion, ProjectFile
 from omega.core import files, layout, mount_health, mounts
 from omega.core.schema import Name
@@ -74,6 +76,7 @@ def inspect(version: AppVersion) -> NodeReport:
     problems += _data_problems(app, version)
     problems += [str(violation) for violation in app.violations(version)]
     problems += filter(None, map(storage.PlainVolume.problem, storage.plain_volumes(version)))
+    problems += _unfinished_neighbours(version)
     problems += _conflicts(version, others)
     problems += _replication_problems(app, version)
 
@@ -181,6 +184,16 @@ def _data_problems(app: App, version: AppVersion) -> Iterator[str]:
             yield f"no disk is mounted for {path}, so it would be in memory; mount the disk through /etc/fstab"
         elif previous and use == previous.paths().get(path) == "data" and not os.path.exists(path):
             yield f"{path} is missing; run `rpiomega restore app {app.name}`, or to start empty: sudo mkdir -p {path}"
+
+
+def _unfinished_neighbours(version: AppVersion) -> Iterator[str]:
+    """A path that changed its owner in the middle of a release could be returned only in part."""
+    for entry in map(journal.read, set(journal.apps()) - {version.name}):
+        if not entry or not entry.checkpoint:
+            continue
+        for claim in ownership.claims_of(version):
+            if covered(os.path.realpath(claim.path), entry.checkpoint.trees):
+                yield f"an unfinished change of {entry.version.name} includes {claim.path}; see `rpiomega status`"
 
 
 def _replication_problems(app: App, version: AppVersion) -> Iterator[str]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 import time
 
-from omega.apps.node import journal, release, runtime
+from omega.apps.node import departure, journal, release, runtime
 from omega.apps.node.runtime import App
 from omega.core.errors import Cancelled, Failure
 
@@ -29,14 +29,23 @@ def attempt(name: str) -> None:
     app = App(name, lambda text: _log(name, text), sleep)
     # Swarm decides where an app runs: not on a drained node, and nowhere after `rm`.
     is_supervised = any(container["State"] == "running" for container in runtime.supervisors(name))
-    if not is_supervised or app.is_locked() or app.is_lock_wanted():
+    if app.is_locked() or app.is_lock_wanted() or departure.is_in_progress(name):
+        return
+    if not is_supervised and journal.phase(name) not in journal.RENAMING:
         return
     with app.locked(wait=False):
-        if entry := journal.read(name):
-            result = release.finish(app, entry)
-            _log(name, f"{result.error}; {result.outcome}" if result.error else "the new version is ready")
-            if journal.phase(name) and not result.is_active:
-                raise Failure("the rollback will be tried again")
+        release.finish_renames(app)
+        entry = journal.read(name)
+        if not entry or not is_supervised or departure.is_in_progress(name):
+            return
+        if entry.phase == journal.LEAVING:
+            _log(name, "a boot has ended its move, and it stays on this node")
+            journal.close(name)
+            return
+        result = release.finish(app, entry)
+        _log(name, f"{result.error}; {result.outcome}" if result.error else "the new version is ready")
+        if journal.phase(name) and not result.is_active:
+            raise Failure("the rollback will be tried again")
 
 
 def _finish(name: str) -> None:

@@ -1,7 +1,8 @@
 """
-Replaces the running version of an app on its node, and rolls back to the previous version and its data.
+The one way in which an app's version and data change on its node: for deploy, update, rollback, restore and move.
 
-`activate` goes forward, and `_roll_back` goes back. Both record each phase in the `journal`, from which `finish`
+`activate` goes forward, and `_roll_back` goes back. `receive` is for a node that has nothing to go back to, and
+`departure` has the part of the node that an app leaves. All record each phase in the `journal`, from which `finish`
 continues if the command is gone.
 """
 
@@ -15,19 +16,20 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.apps import naming
-from omega.apps.node import journal, logs, readiness, replicas, storage
+from omega.apps.node import data_phases, journal, logs, readiness, storage
 from omega.apps.node.checkpoints import scope, store
-from omega.apps.node.checkpoints.model import POOL, Checkpoint, Kind
+from omega.apps.node.checkpoints.model import ASIDE, INCOMING, POOL, RESTORE, ROLLBACK, UPDATE, Checkpoint, Kind
 from omega.apps.node.images import images
-from omega.apps.node.journal import KEEPING, RESUMING, RETURNING, SAVING, STARTING, ReleaseJournal
+from omega.apps.node.journal import KEEPING, RESUMING, RETURNING, SAVING, SETTING_ASIDE, STARTING, ReleaseJournal
 from omega.apps.node.runtime import BACKUP_LOCK, App
 from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
 from omega.apps.state import FAILING, FINISHED, NOT_STARTED
+from omega.apps.trees import Tree, common
 from omega.apps.version import AppVersion
 from omega.core import events, files
 from omega.core.errors import Cancelled, Failure
 
-KEPT = "{app} is kept, since no earlier version has worked: see `rpiomega ps`, and deploy a correction if needed"
+KEPT = "{app} is kept, since no working version could return: see `rpiomega ps`, and deploy a correction if needed"
 INTERRUPTED = "the deployment was interrupted"
 WATCH_TIMEOUT = 300.0  # seconds: the least timeout for a version that a command has left running
 
@@ -39,18 +41,24 @@ class ReleaseOptions:
 
     :param timeout: seconds, as in `startup.WaitPolicy`
     :param checkpoint: the kind of checkpoint that saves the data first; "" for none
-    :param restore: the ID of a checkpoint on whose data the version starts
+    :param trees: all that is saved and may be replaced, as the plan has printed it
+    :param source: the ID of a checkpoint on whose data the version starts
+    :param release: as in `Checkpoint`
     :param unattended: wait while the version works, and roll it back if it hangs
     :param has_upload: the caller has uploaded files. Otherwise any upload is that of an interrupted deployment
     :param may_retry: without a checkpoint, count this as the first version if the previous one has never been ready
+    :param is_first: count it so in any case, as after `receive`
     """
 
     timeout: float
     checkpoint: Kind = ""
-    restore: str = ""
+    trees: list[Tree] = field(default_factory=list)
+    source: str = ""
+    release: float = 0.0
     unattended: bool = False
     has_upload: bool = False
     may_retry: bool = False
+    is_first: bool = False
 
 
 @dataclass(frozen=True)
@@ -67,6 +75,7 @@ class Activation:
     :param states: {service: its state} of a version that is active
     :param stopped: the services that the owner had stopped, for `roll_back`
     :param checkpoint: the ID of the previous version's checkpoint, for `roll_back`
+    :param kept: a line for each checkpoint with data that the app no longer has
     """
 
     error: str = ""
@@ -78,6 +87,7 @@ class Activation:
     states: dict[str, str] = field(default_factory=dict)
     stopped: list[str] = field(default_factory=list)
     checkpoint: str = ""
+    kept: list[str] = field(default_factory=list)
 
 
 def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
@@ -86,63 +96,101 @@ def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
 
     A version that is still starting stays, also if the caller disconnects. So does a first version that fails.
 
-    :raises Failure: a rollback or restore is unfinished; or Docker or the lease is gone, and the node goes on later
+    :raises Failure: a rollback or a move is unfinished; or Docker or the lease is gone, and the node goes on later
     """
     app = App(version.name)
     with app.locked():
+        finish_renames(app)
+        undo_interrupted(app)
         if problem := journal.unusable_data(app.name):
-            if not app.installed():  # after `rm`; `restore app` needs a deployed app
-                problem.hint = f"run `rpiomega rm {app.name} --volumes`, deploy it, then: {problem.hint}"
             raise problem
         entry = journal.read(app.name)
-        if entry and entry.phase == STARTING and entry.version == version and not options.restore:
+        if entry and entry.phase == STARTING and entry.version == version and not options.source:
             return _start(app, entry, WaitPolicy(options.timeout))  # the same command again only goes on waiting
 
         previous = app.installed()
         files.remove_tree(naming.replaced_files_of(app.name))
         if not options.has_upload:
             files.remove_tree(naming.incoming_of(app.name))
-        if not previous or (options.may_retry and not options.checkpoint and _has_never_worked(app, previous)):
+        may_retry = options.may_retry and not options.checkpoint
+        if not previous or options.is_first or (may_retry and _has_never_worked(app, previous)):
             return _activate_first(app, previous, version, options.timeout)
 
         result = _replace(app, previous, version, options)
-        if not options.restore:  # after a failure, the owner may try that checkpoint again
+        if not options.source:  # after a failure, the owner may try that checkpoint again
             store.prune(app)
-        return result
+        return replace(result, kept=store.describe_kept(app, options.release)) if result.is_active else result
 
 
 def _replace(app: App, previous: AppVersion, version: AppVersion, options: ReleaseOptions) -> Activation:
     try:
-        target = _require_checkpoint(app, options.restore, version)
-        if target:
-            target = store.limited(app, target)
-        draft = _prepare_checkpoint(app, previous, options.checkpoint)
+        source = _require_source(app, version, options) if options.source else None
+        draft = _prepare_checkpoint(app, previous.id, options, source)
         pages = readiness.working_pages(app, previous, version) if previous.images != version.images else []
+        stopped = app.data_state().stopped
         entry = ReleaseJournal(
-            SAVING, previous, version, options.timeout, options.unattended, app.data_state().stopped, pages
+            SAVING, previous, version, options.timeout, options.unattended, stopped, pages, release=options.release
         )
-        _begin(app, entry, changes_data=bool(draft or target))
+        _begin(app, entry, options.trees)
     except (Failure, OSError, Cancelled) as error:
         return Activation(_cause(error), is_active=False, has_run=False, outcome="nothing was changed")
-
     try:
-        if draft or target:
-            app.stop(previous)
-        if draft:
-            entry = replace(entry, checkpoint=_save_checkpoint(app, draft))
-        if target:
-            if not draft:  # the current data is given up, so the way back leads to the target too
-                entry = replace(entry, previous=version, checkpoint=target)
-            entry = entry.enter(RETURNING)
-            store.restore(app, target)
-        _switch(app, previous, version, _install_files(app, version))
-        app.update_data_state(stopped=[])
-        _write_version(version)
-        entry = entry.enter(STARTING)
+        entry = _replace_data(app, entry, draft, source)
     except (Failure, OSError, Cancelled) as error:
+        entry = journal.read(app.name) or entry
+        if entry.phase in journal.RENAMING:  # `recovery` finishes these
+            raise
         return Activation(_cause(error), is_active=False, has_run=False, outcome=_roll_back(entry))
-
     return _start(app, entry, WaitPolicy(entry.timeout, while_working=entry.unattended, fails_if_hung=entry.unattended))
+
+
+def _replace_data(
+    app: App, entry: ReleaseJournal, draft: Checkpoint | None, source: Checkpoint | None
+) -> ReleaseJournal:
+    """Go from SAVING to STARTING, and return the journal."""
+    if draft or source:
+        app.stop(entry.previous)
+    if draft and draft.kind == ASIDE:
+        entry = replace(entry, checkpoint=draft, source=source).enter(SETTING_ASIDE)
+        data_phases.exchange(app, entry)
+        return _install(app, entry)
+    if draft:
+        entry = replace(entry, checkpoint=data_phases.save(app, draft))
+    if source:
+        entry = data_phases.rewind(app, entry, source)
+    return _install(app, entry)
+
+
+def _install(app: App, entry: ReleaseJournal) -> ReleaseJournal:
+    """Make the version of a journal the installed one, and return the journal for its start."""
+    _switch(app, app.installed(), entry.version, _install_files(app, entry.version))
+    app.update_data_state(stopped=[])
+    _write_version(entry.version)
+    return entry.enter(STARTING)
+
+
+def finish_renames(app: App) -> None:
+    """Do the RENAMING phases of an app's journal, if it is in one. Nothing is started. The caller holds the lock."""
+    entry = journal.read(app.name)
+    if not entry or entry.phase not in journal.RENAMING:
+        return
+    data_phases.exchange(app, entry)
+    if entry.starts:
+        _install(app, entry)
+    elif entry.source:
+        _write_version(entry.version)
+        journal.close(app.name)
+    elif entry.checkpoint:
+        data_phases.remove_emptied(entry.checkpoint)
+        app.remove(None)
+    store.prune(app)
+
+
+def undo_interrupted(app: App) -> None:
+    """Do what is left of a rollback, without waiting for `recovery`. The caller holds the lock."""
+    entry = journal.read(app.name)
+    if entry and entry.phase in (SAVING, KEEPING, RETURNING, RESUMING):
+        _roll_back(entry)
 
 
 def _start(app: App, entry: ReleaseJournal, wait_policy: WaitPolicy) -> Activation:
@@ -179,8 +227,10 @@ def _roll_back(entry: ReleaseJournal) -> str:
     try:
         _require_lease(app, entry)
         if entry.checkpoint and entry.phase in journal.UNSETTLED:
-            note = _return_data(app, entry, entry.checkpoint)
-            outcome += f", with the data from before{note}"
+            warning = data_phases.return_data(app, entry, entry.checkpoint)
+            _write_version(entry.previous)
+            notes = filter(None, [*store.describe_kept(app, entry.release), warning])
+            outcome = "; ".join([f"{outcome}, with the data from before", *notes])
         journal.free_reserve(app.name)
         previous = entry.previous
         entry.enter(RESUMING)
@@ -200,29 +250,6 @@ def _roll_back(entry: ReleaseJournal) -> str:
     return outcome
 
 
-def _return_data(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> str:
-    """Stop the failed version, keep what it wrote, and restore a checkpoint. Return a clause about the former."""
-    app.stop(entry.version)
-    journal.free_reserve(app.name)
-    checkpoint = replace(checkpoint, trees=scope.changed_by(entry.version, checkpoint.trees))
-    kept = None
-    note = ""
-    if entry.phase != RETURNING:
-        entry.enter(KEEPING)
-        store.require(app, checkpoint)
-        note = "; there is no space to keep what the failed version wrote"
-        try:
-            kept = store.save_failed(app, entry.version, checkpoint)
-        except (Failure, OSError) as error:  # the app matters more
-            note = f"; what the failed version wrote could not be kept: {error}"
-        entry.enter(RETURNING)
-    store.restore(app, checkpoint)
-    _write_version(entry.previous)
-    if kept and kept in store.read_all(app.name):
-        return f"; what the failed version wrote is kept in {kept.location}: see `rpiomega help updates checkpoints`"
-    return note
-
-
 def finish(app: App, entry: ReleaseJournal) -> Activation:
     """Continue a release whose command is gone. The caller holds the lock. Raise Failure if that must wait."""
     if entry.phase != STARTING:
@@ -240,13 +267,52 @@ def roll_back(previous: AppVersion, stopped: list[str], timeout: float, checkpoi
     """Undo an `activate` after a later check has failed, and describe the outcome. See `Activation`."""
     app = App(previous.name)
     with app.locked():
-        saved = _require_checkpoint(app, checkpoint, previous)
-        failed = app.installed() or previous
-        entry = ReleaseJournal(
-            KEEPING if saved else RESUMING, previous, failed, timeout, stopped=stopped, checkpoint=saved
-        )
-        _begin(app, entry, changes_data=bool(saved))
+        entry = ReleaseJournal(RESUMING, previous, app.installed() or previous, timeout, stopped=stopped)
+        if checkpoint:
+            saved = store.find(app, checkpoint)
+            store.require(app, saved)
+            with app.locked(BACKUP_LOCK):
+                entry = replace(entry, checkpoint=saved, release=saved.release).enter(KEEPING)
         return _roll_back(entry)
+
+
+def receive(version: AppVersion, options: ReleaseOptions) -> list[str]:
+    """
+    Install a version with the data of `options.source`, for its supervisor to start. There is no way back.
+
+    It also ends a rollback that cannot finish. Whatever is in the trees is kept.
+
+    :return: as `Activation.kept`
+    """
+    app = App(version.name)
+    with app.locked():
+        finish_renames(app)
+        source = _require_source(app, version, options)
+        previous = app.installed()
+        scope.require_replaceable(previous or version, version, options.trees)
+        writer = "" if journal.phase(app.name) in journal.MIXED else app.data_state().version
+        draft = _prepare_checkpoint(app, writer, options, source)
+        entry = ReleaseJournal(SAVING, version, version, options.timeout, release=options.release, starts=False)
+        with app.locked(BACKUP_LOCK):
+            if previous:
+                app.stop(previous)
+            if draft and draft.kind == POOL:
+                store.save(app, draft)
+                data_phases.rewind(app, entry, source)
+                _write_version(version)
+                journal.close(app.name)
+                store.delete(app, source)
+            else:
+                replace(entry, checkpoint=draft, source=source).enter(SETTING_ASIDE)
+        finish_renames(app)
+        return store.describe_kept(app, options.release)
+
+
+def settle(name: str) -> None:
+    """Finish the renames of an interrupted restore or move now. Raise Failure if a disk does not allow that."""
+    app = App(name)
+    with app.locked():
+        finish_renames(app)
 
 
 def _activate_first(app: App, previous: AppVersion | None, version: AppVersion, timeout: float) -> Activation:
@@ -282,13 +348,6 @@ def set_routes(version: AppVersion) -> None:
         app.update_data_state(version=version.id)
 
 
-def install(version: AppVersion) -> None:
-    """Make a version the one that the app's supervisor starts on this node, for data that was restored or moved."""
-    _write_version(version)
-    journal.close(version.name)
-    journal.end_restore(version.name)
-
-
 def _write_version(version: AppVersion) -> None:
     files.write(App(version.name).version_file, version.to_text(), 0o600)
 
@@ -305,45 +364,49 @@ def uninstall(name: str) -> None:
     """Remove an app's containers, networks and version from this node. Its data is a plain folder afterwards."""
     app = App(name)
     with app.locked():
+        finish_renames(app)
+        entry = journal.read(name)
+        if entry and entry.checkpoint and entry.phase in journal.MIXED:  # the next deployment would start on that
+            data_phases.return_data(app, entry, entry.checkpoint)
         _uninstall(app, app.installed())
 
 
-def _begin(app: App, entry: ReleaseJournal, changes_data: bool) -> None:
+def _begin(app: App, entry: ReleaseJournal, trees: list[Tree]) -> None:
     """Open the journal. From then on no backup of the app begins, so wait for one that is reading its data."""
-    if not changes_data:
+    if not trees:
         entry.enter(entry.phase)
         return
     with app.locked(BACKUP_LOCK):
+        scope.require_replaceable(entry.previous, entry.version, trees)
         entry.enter(entry.phase)
     journal.reserve_space(app.name)
 
 
-def _require_checkpoint(app: App, checkpoint_id: str, version: AppVersion) -> Checkpoint | None:
-    if not checkpoint_id:
-        return None
-    checkpoint = store.find(app, checkpoint_id)
-    if checkpoint.version != version.id:
+def _require_source(app: App, version: AppVersion, options: ReleaseOptions) -> Checkpoint:
+    """Return the checkpoint on which a version starts, limited to the trees of the plan."""
+    checkpoint = store.find(app, options.source)
+    if checkpoint.reason != INCOMING and checkpoint.version != version.id:
         raise Failure(f"another version has written that data of {app.name}", f"see `rpiomega history {app.name}`")
-    store.require(app, checkpoint)
-    return checkpoint
+    for tree in options.trees:
+        is_staged = checkpoint.reason != INCOMING or os.path.lexists(checkpoint.place_of(tree.path))
+        if not is_staged or tree not in common([tree], checkpoint.trees):
+            raise Failure(f"that data of {app.name} lacks {tree.path}", "run the same command again")
+    source = replace(checkpoint, trees=options.trees)
+    store.require(app, source)
+    return source
 
 
-def _prepare_checkpoint(app: App, version: AppVersion, kind: str) -> Checkpoint | None:
-    if not kind:
+def _prepare_checkpoint(app: App, writer: str, options: ReleaseOptions, source: Checkpoint | None) -> Checkpoint | None:
+    """Return the draft for the present data, which the version with the ID `writer` has written."""
+    if not options.checkpoint:
         return None
+    if options.checkpoint == ASIDE:
+        return data_phases.create_aside(app, RESTORE, options.trees, writer, options.release)
+    reason = UPDATE
+    if source:
+        reason = RESTORE if source.kind == ASIDE else ROLLBACK
     app.report(f"saving the data of {app.name}")
-    return store.prepare(app, version, kind)
-
-
-def _save_checkpoint(app: App, draft: Checkpoint) -> Checkpoint:
-    checkpoint = store.save(app, draft)
-    if checkpoint.kind == POOL:
-        # The standby gets no other copy until the journal is closed, so a failover continues from this moment.
-        try:
-            replicas.call("", "flush", app.name)
-        except replicas.ReplicationError as error:
-            app.report(f"warning: the standby lacks the last writes of {app.name}: {error.message}")
-    return checkpoint
+    return store.prepare(app, store.create(app, options.checkpoint, reason, options.trees, writer, options.release))
 
 
 def _require_lease(app: App, entry: ReleaseJournal) -> None:

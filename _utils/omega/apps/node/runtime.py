@@ -425,7 +425,6 @@ class App:
 
     def remove(self, version: AppVersion | None) -> None:
         """Remove all of the app from this node but its data."""
-        journal.close(self.name)
         claims.withdraw(self.name)
         if version:
             self.remove_containers(version)
@@ -439,6 +438,7 @@ class App:
         requirements.register(self.name, [])
         files.remove_tree(os.path.dirname(self.version_file))
         files.remove(naming.running_file_of(self.name))  # it has the passwords too
+        journal.close(self.name)
 
     def connect_supervisor(self, version: AppVersion) -> None:
         """Connect the supervisor to the networks of the routed services."""

@@ -9,12 +9,13 @@ from dataclasses import dataclass
 from urllib.parse import quote
 
 from omega.apps import naming
-from omega.apps.node import journal, replicas
-from omega.apps.node.checkpoints import store
-from omega.apps.node.checkpoints.model import LIFETIME, Checkpoint
+from omega.apps.node import replicas
+from omega.apps.node.checkpoints import scope, store
+from omega.apps.node.checkpoints.model import INCOMING, Checkpoint
 from omega.apps.node.runtime import App, AppError, engine
+from omega.apps.trees import outermost
 from omega.apps.version import AppVersion
-from omega.core import dockerd, files, layout, mounts, process, rfc3339
+from omega.core import dockerd, files, layout, mounts, process
 from omega.core.errors import Failure
 from omega.core.polling import until_clear
 from omega.core.service_data import has_content, within
@@ -147,10 +148,7 @@ def find_kept(name: str) -> list[str]:
     for volume in engine("GET", "/volumes")["Volumes"] or []:
         if (volume["Labels"] or {}).get(naming.ORIGINAL_LABEL) == name:
             kept.append(f"the data from before rpiomega in volume {volume['Name']}")
-    for checkpoint in _checkpoints_of_host_paths(name):
-        paths = ", ".join(tree.path for tree in checkpoint.trees[1:])
-        expiry = rfc3339.local(checkpoint.created + LIFETIME)
-        kept.append(f"until {expiry} a checkpoint of {paths} in {checkpoint.location}")
+    kept += [checkpoint.describe() for checkpoint in store.read_all(name) if _is_spared(checkpoint)]
     return sorted(kept)
 
 
@@ -166,7 +164,8 @@ def delete(name: str) -> None:
         app.remove(app.installed())
     for folder in _folders(name):
         files.remove_tree(folder)
-    journal.end_restore(name)
+    with app.locked():
+        store.prune(app)
 
     for volume in _stack_volumes(name):
         delete_volume = functools.partial(engine, "DELETE", f"/volumes/{quote(volume)}")
@@ -184,17 +183,18 @@ def _require_no_mounts(name: str) -> None:
 
 
 def _folders(name: str) -> list[str]:
-    """Return an app's folder, and the copies that moves, restores and updates have left."""
-    folder = naming.folder_of(name)
-    patterns = [folder, f"{folder}.moved*", f"{folder}.before-restore-*", naming.move_directory_of(folder)]
-    if not _checkpoints_of_host_paths(name):
-        patterns.append(naming.checkpoints_of(name))
-    return [path for pattern in patterns for path in glob.glob(pattern)]
+    """Return an app's folder, and the copies of it that moves, restores and updates have left."""
+    checkpoints = store.read_all(name)
+    paths = {folder for item in checkpoints if not _is_spared(item) for folder in item.folders.values()}
+    if not any(map(_is_spared, checkpoints)):
+        paths.add(os.path.realpath(naming.kept_of(name)))
+    return list(filter(os.path.lexists, [naming.folder_of(name), *outermost(paths)]))
 
 
-def _checkpoints_of_host_paths(name: str) -> list[Checkpoint]:
-    """After a rollback, these have the only copy of the files that it has removed from a host path."""
-    return [checkpoint for checkpoint in store.read_all(name) if len(checkpoint.trees) > 1]
+def _is_spared(checkpoint: Checkpoint) -> bool:
+    """`rm --volumes` deletes no host path, and so no checkpoint that may have the only copy of a file from one."""
+    folder = scope.folder_of(checkpoint.app)
+    return checkpoint.reason != INCOMING and not all(within(tree.path, folder) for tree in checkpoint.trees)
 
 
 def _stack_volumes(name: str) -> dict[str, str]:

@@ -100,6 +100,8 @@ def start_once(app: App) -> AppVersion:
 
 
 def _require_no_release(app: App) -> None:
+    if problem := journal.unusable_data(app.name):
+        raise problem
     if journal.phase(app.name):
         raise Failure("waits for the end of an update", "see `journalctl -u rpiomega-releases` on its node")
 

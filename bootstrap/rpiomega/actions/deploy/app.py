@@ -26,6 +26,7 @@ from omega.plans.deploy import (
     plan_deploy,
     with_proposal,
     with_removed,
+    with_uses,
 )
 from omega.plans.facts import (
     ResolvedImages,
@@ -131,6 +132,8 @@ class AppDeployment:
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
             return
         cluster.say(*self._notes(node, report))
+        if not report.problems:
+            self.version = with_uses(cluster, node, self.version, self.old)
 
         phase = "building its images" if self.builds.users else "pulling its images"
         progress = DeploymentProgress(node, list(self.version.services), phase, record.created)

@@ -9,21 +9,16 @@ from typing import Any
 
 from omega.apps.node.placement import Placement
 from omega.apps.node.transfer.rsync import RECEIVE, SEND, CopyPass
-from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import DeploymentRecord
 from omega.core import rpc
 from omega.plans.base import Plan
 from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.transport import SaltCall, Transport, User
-from rpiomega.actions import app_backups
-from rpiomega.actions import restore as node_restore
 from rpiomega.actions.deploy import lock, records
 from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.managers import connect, connect_master
 from rpiomega.actions.services import Swarm, read_swarm
-from rpiomega.backup import restore as restores
-from rpiomega.backup.restore import RestoreRequest
-from rpiomega.errors import NodeError, about_node, on_interrupt
+from rpiomega.errors import about_node, on_interrupt
 from rpiomega.node.steps.apps import ChangeApps, QueryApps
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
@@ -53,18 +48,6 @@ class SshCluster(Cluster):
 
     def read_records(self) -> dict[str, DeploymentRecord]:
         return records.read(self.session)  # with the files of stacks, they may exceed the size of a call's answer
-
-    def provide_backup(self, node: str, app: str, backup: AppBackup) -> list[str]:
-        return app_backups.provide(self.session, app, backup, node)
-
-    def restore_data(self, node: str, record: DeploymentRecord, snapshots: list[str]) -> None:
-        version = record.app_version
-        only = [f"volume {name}" for name in version.backed_up_volumes()]
-        request = RestoreRequest("node", force=True, only=only, app=version.name, snapshots=snapshots)
-        result = node_restore.run(self.session, node, request)
-        self.say(*restores.describe(node, result))
-        if failed := restores.failures(result):
-            raise NodeError(f"this was not restored: {', '.join(failed)}", "see above")
 
 
 def site_facts(site: Site) -> SiteFacts:

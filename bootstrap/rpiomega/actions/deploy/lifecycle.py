@@ -12,6 +12,7 @@ from omega.core.errors import Failure
 from omega.plans import move as move_plan
 from omega.plans.move_replica import plan_replica_move
 from omega.plans.operations import STILL_STARTING
+from omega.plans.override import plan_override
 from omega.plans.remove import RemovalFacts, plan_removal
 from omega.plans.rollback import ListedVersion, RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
@@ -147,3 +148,12 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
     for path in record.version.host_data():
         mounts[f"host path {path}"] = [holder or record.node]
     return replace(facts, is_deployed=True, resources=[f"app {name}"], mounts=mounts)
+
+
+def start_without_quorum(session: Session, app: str, timeout: int) -> None:
+    """Run a replicated app on the last manager after a confirmation. `timeout`: seconds to become ready."""
+    session.require_confirmable()
+    cluster = SshCluster(session)
+    records.require_own(session, app)
+    with lock.hold_unless_master_down(session, app, timeout):
+        cluster.execute(plan_override(cluster.site, cluster.read_replicas(), app, timeout))

@@ -4,80 +4,32 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from omega.apps import naming
-from omega.apps.node import journal
 from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import DeploymentRecord
 from omega.core import layout, rfc3339
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, within
-from omega.plans.restore import RestoreFacts, choose_node, plan_restore
+from omega.plans.restore import RestoreOptions, gather, plan_restore, prepare
 from rpiomega.actions import app_backups
 from rpiomega.actions.app_files import DeployedApp
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.backup.restore import RestoreRequest
-from rpiomega.errors import BadInput, Refused
 from rpiomega.remote.session import Session
 
 
-@dataclass(frozen=True)
-class AppRestoreRequest:
-    """The arguments of `rpiomega restore app`.
-
-    :param at: use the newest backup up to this Unix time; 0: that of an unfinished restore, or else the newest
-    :param timeout: seconds for the services to become ready
-    :param node: the new node of an app whose node is lost
-    :param source: use this node's backups, even from a time when it did not have the app
-    """
-
-    name: str
-    at: float
-    timeout: int
-    node: str = ""
-    source: str = ""
-
-
-def restore_app(session: Session, request: AppRestoreRequest) -> None:
-    """Restore an app after a confirmation.
-
-    :raises Refused: ``no_backup``, ``unfinished_move``, ``locked``; see also `choose_node`
-    :raises NodeError: the data or the version was not restored
-    """
-    records.require_own(session, request.name)
+def restore_app(session: Session, name: str, options: RestoreOptions) -> None:
+    """Restore an app after a confirmation. Raise as `omega.plans.restore.prepare`, or NodeError if it has failed."""
+    records.require_own(session, name)
     session.require_confirmable()
     session.require_backups()
     cluster = SshCluster(session)
-    with cluster.lock(request.name, request.timeout):
-        facts = gather(cluster, request)
-        session.say(*app_backups.describe(request.name, facts.backup))
-        cluster.execute(plan_restore(facts, request.timeout))
-
-
-def gather(cluster: SshCluster, request: AppRestoreRequest) -> RestoreFacts:
-    """Return the facts of a restore. The errors are those of `restore_app`."""
-    name = request.name
-    recorded = cluster.read_record(name)
-    if not recorded:
-        raise BadInput(f"the master has no record of {name}", "deploy it on any node, then restore it")
-    record = choose_node(cluster, recorded, request.node)
-    holder = cluster.placement.holder(name)
-    if holder == record.node and recorded.home != record.home and not request.source:
-        cause = f"the move of {name} from {recorded.node} is unfinished, so either node may have its newest backup"
-        raise Refused("unfinished_move", cause, f"rpiomega move {name} --to {holder}; or add --from NODE")
-    at = request.at
-    if not at and (unfinished := cluster.query(record.node, journal.read_restore, name)):
-        cluster.say(f"{name}: continuing an unfinished restore; --at chooses another backup")
-        at = unfinished.time
-    backup = app_backups.find(cluster.session, name, at, request.source)
-    if holder != record.node:
-        return RestoreFacts(
-            record, backup, is_data_missing=True, lost_node=holder or recorded.node, source=request.source
-        )
-    return RestoreFacts(record, backup, cluster.placement.is_data_missing(name), source=request.source)
+    with cluster.lock(name, options.timeout):
+        cluster.execute(prepare(cluster, name, options))
 
 
 def select_file_backup(app: DeployedApp, request: RestoreRequest) -> RestoreRequest | None:
@@ -157,10 +109,11 @@ def _restore_if_missing(cluster: SshCluster, record: DeploymentRecord, backup: A
         return f"the restore of {record.node} has brought older data"
     if backup.missing:
         return f"it lacks {', '.join(backup.missing)}"
-    cluster.say(*app_backups.describe(name, backup))
+    options = RestoreOptions(record.timeout)
     try:
-        plan = plan_restore(RestoreFacts(record, backup, is_data_missing=True), record.timeout)
-        cluster.execute(replace(plan, needs_confirmation=False))  # the restore of its node was confirmed
+        with cluster.lock(name, record.timeout):
+            plan = plan_restore(gather(cluster, record, backup, options), options)
+            cluster.execute(replace(plan, needs_confirmation=False))  # the restore of its node was confirmed
     except Failure as error:
         return f"its restore has failed: {error.message}"
     return ""

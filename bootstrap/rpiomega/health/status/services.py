@@ -6,6 +6,8 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
+from omega.apps import naming
+from omega.apps.node import journal
 from omega.apps.state import FAILING, RUNNING, STOPPED, ServiceState
 from omega.core import service_data
 from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
@@ -25,6 +27,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
     for name, service in cluster.services.items():
         yield from _symptoms(cluster, name, service)
         yield from _unpinned_data(cluster, name, service)
+        yield from _former_copies(cluster, name, service)
     yield from _supervisor_images(cluster)
     yield from _volume_copies(cluster)
     yield from _not_backed_up(cluster)
@@ -73,7 +76,9 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
         return
     for node in cluster.nodes_of(service):
         app = cluster.app_on(node.name, name)
-        if app.fault or app.is_restoring:
+        if app.moving_to:
+            continue  # see `_former_copies`
+        if app.fault or app.phase in journal.MIXED:
             yield Finding(node.name, "service", "error", f"{name}: {app.problem}", app.hint)
             continue
         for key in service.app_services:
@@ -90,6 +95,27 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
                 yield Finding(node.name, "app-image", "warning", f"{name}_{key} is stopped, and {state.error}", hint)
             elif state.state == STOPPED:
                 yield Finding(node.name, "stopped", "note", f"{name}_{key} is stopped", f"rpiomega start {name}")
+
+
+def _former_copies(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
+    """Yield the nodes that an app has not left completely, after an interrupted move or a restore elsewhere."""
+    if not service.app_services:
+        return
+    labelled = _holder(cluster, Data(service_data.BIND, naming.folder_of(name)))
+    holder = labelled.name if labelled else ""
+    has_arrived = (
+        bool(cluster.app_on(holder, name).version) and labelled and labelled.data[naming.label_of(name)] == HERE
+    )
+    for node in cluster.facts:
+        app = cluster.app_on(node, name)
+        if app.moving_to:
+            message = f"{name}: its move from {node} to {app.moving_to} has not finished"
+            yield Finding(
+                node, "service", "error", message, f"rpiomega move {name} --to {holder if has_arrived else node}"
+            )
+        elif app.version and not app.is_replicated and node != holder and has_arrived:
+            message = f"{node} has a former copy of {name}, which may have other writes than the one on {holder}"
+            yield Finding(node, "former-copy", "warning", message, f"rpiomega move {name} --to {holder}")
 
 
 def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, str, str]:

@@ -1,5 +1,6 @@
 """
-A checkpoint is the data of a stopped app, saved so that the version that wrote it can return to it.
+A checkpoint is data that an app no longer has, or does not have yet. `rpiomega kept` lists them.
 
-`store` is the interface, `scope` decides which paths belong to the app alone, and `backends` has the three places.
+`store` keeps their records, and `scope` decides which paths they cover. `backends` copies data to one of three places
+and back; `aside` renames it.
 """

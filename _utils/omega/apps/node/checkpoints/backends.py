@@ -1,32 +1,32 @@
 """
-The three places for a checkpoint.
+The three places to which a checkpoint is copied.
 
 All return the data in place, and write only what differs. That needs no second copy of a large library, keeps mounts
-valid, and can be repeated after a power cut.
+valid, and can be repeated after a power cut. None deletes a file that the checkpoint lacks: see `store.rewind`.
 """
 
 from __future__ import annotations
 
 import abc
 import contextlib
-import json
 import os
 import re
 import stat
 import time
-from dataclasses import asdict, replace
+from dataclasses import replace
 
 from omega.apps import naming
 from omega.apps.node import replicas
-from omega.apps.node.checkpoints.model import BACKUP, COPY, POOL, Checkpoint
+from omega.apps.node.checkpoints import aside, scope, snapshots
+from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, FAILED, POOL, Checkpoint
 from omega.apps.node.runtime import App
 from omega.apps.node.transfer import rsync
 from omega.apps.trees import Tree
-from omega.core import files, layout, library, process, units
+from omega.core import files, layout, mounts, process, units
 from omega.core.errors import Failure
+from omega.core.service_data import within
+from omega.repository import restic
 
-# omega.backup is above this package, and not in the workstation's agent, so it runs from the node's library.
-BACKUP_PROGRAM = [library.PYTHON, "-I", "/usr/local/lib/rpiomega/omega/run.py", "omega.backup.checkpoint"]
 RESERVE = 500_000_000  # bytes that copies leave free
 CLOCK_SLACK = 0.05  # seconds by which file timestamps may lag behind the system clock
 
@@ -36,6 +36,10 @@ class Backend(abc.ABC):
 
     def __init__(self, app: App) -> None:
         self.app = app
+
+    def problem(self, trees: list[Tree]) -> str:
+        """Return why these trees cannot be saved here now, or ""."""
+        return ""
 
     def prepare(self, draft: Checkpoint) -> Checkpoint:
         """While the app still runs, do as much of `save` as possible. Return the draft for that call."""
@@ -47,12 +51,62 @@ class Backend(abc.ABC):
 
     def require(self, checkpoint: Checkpoint) -> None:
         """Raise Failure unless a checkpoint can be read now."""
-        if not os.path.isdir(checkpoint.location):
-            raise Failure(f"the checkpoint {checkpoint.location} is missing", f"rpiomega restore app {self.app.name}")
+        for folder in checkpoint.folders.values() or [checkpoint.location]:
+            if not os.path.isdir(folder):
+                raise Failure(f"the checkpoint {folder} is missing", f"rpiomega restore app {self.app.name}")
+        for tree in checkpoint.trees:
+            aside.require_no_link(self._place_of(checkpoint, tree.path))
 
-    @abc.abstractmethod
-    def restore(self, checkpoint: Checkpoint) -> None:
-        """Make the data of the stopped app equal to a checkpoint."""
+    def new_paths(self, checkpoint: Checkpoint, tree: Tree) -> list[str]:
+        """Return the outermost files and directories of a tree that a checkpoint lacks, or has with another type."""
+        saved = self.file_types(checkpoint, tree.path) or {"": stat.S_IFDIR}
+        live = self._writable(tree)
+        excluded = live.excluded_paths
+        found = []
+        pending = [live.path] if os.path.lexists(live.path) else []
+        while pending:
+            path = pending.pop()
+            if path in excluded:
+                continue
+            file_type = stat.S_IFMT(os.lstat(path).st_mode)
+            is_new = saved.get(path.removeprefix(live.path)) != file_type
+            if file_type == stat.S_IFDIR and (not is_new or any(within(other, path) for other in excluded)):
+                pending += [os.path.join(path, name) for name in os.listdir(path)]
+            elif is_new and file_type != stat.S_IFSOCK:
+                found.append(path)
+        return found
+
+    def file_types(self, checkpoint: Checkpoint, root: str) -> dict[str, int]:
+        """Return {path without the prefix `root`: its `stat.S_IFMT`} of all that a checkpoint has there."""
+        place = self._place_of(checkpoint, root)
+        paths = [place] if os.path.lexists(place) else []
+        for directory, directories, names in os.walk(place):
+            paths += [os.path.join(directory, name) for name in (*directories, *names)]
+        return {path.removeprefix(place): stat.S_IFMT(os.lstat(path).st_mode) for path in paths}
+
+    def restore(self, checkpoint: Checkpoint, tree: Tree) -> None:
+        """Copy what a checkpoint has of a tree over the data of the stopped app."""
+        live = self._writable(tree)
+        for path in changed_files(live, checkpoint.created):
+            _invalidate(path)
+        os.makedirs(os.path.dirname(live.path), exist_ok=True)
+        self._copy_back(checkpoint, tree.path, live)
+
+    def _copy_back(self, checkpoint: Checkpoint, root: str, live: Tree) -> None:
+        place = self._place_of(checkpoint, root)
+        if os.path.lexists(place):
+            self._run(_rsync(place, live.path, live), "its earlier data")
+
+    def _place_of(self, checkpoint: Checkpoint, path: str) -> str:
+        return checkpoint.place_of(path)
+
+    def _writable(self, tree: Tree) -> Tree:
+        """Reach a replicated app's data through the pool, because the fence may unmount its folder at any time."""
+        folder = scope.folder_of(self.app.name)
+        live = replicas.live_volume(self.app.name)
+        if live and within(tree.path, folder):
+            return replace(tree, path=live + tree.path.removeprefix(folder))
+        return tree
 
     @abc.abstractmethod
     def delete(self, checkpoint: Checkpoint) -> None:
@@ -70,10 +124,13 @@ class Backend(abc.ABC):
 class LocalCopy(Backend):
     """A copy beside the app's folder, in which each file has its full path."""
 
+    def problem(self, trees: list[Tree]) -> str:
+        return lack_of_space(self.app, trees, copies=2)  # the second for a version that fails
+
     def prepare(self, draft: Checkpoint) -> Checkpoint:
         rsync.install_packages()
         os.sync()  # from now on, a write to a mapped page changes the file's ctime: see `transfer.tree.changes`
-        for tree in draft.trees:
+        for tree in _existing(draft.trees):
             copy = self._create_place(draft, tree)
             command = _rsync(tree.path, copy, tree)
             if os.path.isdir(tree.path):  # the running app could replace a directory with a link to the node's files
@@ -84,31 +141,31 @@ class LocalCopy(Backend):
         return draft
 
     def save(self, draft: Checkpoint) -> Checkpoint:
-        if draft.is_failed and (problem := lack_of_space(self.app, draft.trees, copies=1)):
+        if draft.reason == FAILED and (problem := lack_of_space(self.app, draft.trees, copies=1)):
             raise Failure(problem)
-        for tree in draft.trees:
+        for tree in _existing(draft.trees):
             copy = self._create_place(draft, tree)
-            changed = {self._directory(draft) + path for path in _changed_files(tree, draft.created)}
+            changed = {self._directory(draft) + path for path in changed_files(tree, draft.created)}
             for path, status in Tree(copy).files():  # unlike a path of the original, this follows no link in the copy
                 if path in changed and stat.S_ISREG(status.st_mode):
                     _invalidate(path)
-            self._run(_rsync(tree.path, copy, tree), "the copy of its data")
+            self._run(_rsync(tree.path, copy, tree, "--delete-before"), "the copy of its data")
         self._run(["sync", "--file-system", self._directory(draft)], "the disk")
-        return replace(draft, location=self._directory(draft))
-
-    def restore(self, checkpoint: Checkpoint) -> None:
-        for tree in checkpoint.trees:
-            _invalidate_changes(tree, checkpoint)
-            self._run(_rsync(checkpoint.location + tree.path, tree.path, tree), "its earlier data")
+        folder = self._directory(draft)
+        return replace(draft, location=folder, folders={tree.path: folder for tree in draft.trees})
 
     def delete(self, checkpoint: Checkpoint) -> None:
-        trash = f"{self._directory(checkpoint)}.deleted"  # half of a copy must not pass for a checkpoint
-        with contextlib.suppress(FileNotFoundError):
-            os.rename(self._directory(checkpoint), trash)
-        files.remove_tree(trash)
+        for folder in sorted({self._directory(checkpoint), *checkpoint.folders.values()}):
+            aside.require_no_link(folder)
+            mounts.require_none_inside(folder)
+            trash = f"{folder}.deleted"  # half of a copy must not pass for a checkpoint
+            files.remove_tree(trash)
+            with contextlib.suppress(FileNotFoundError):
+                os.rename(folder, trash)
+            files.remove_tree(trash)
 
     def _directory(self, checkpoint: Checkpoint) -> str:
-        return f"{naming.checkpoints_of(self.app.name)}/{checkpoint.id}"
+        return f"{os.path.realpath(naming.kept_of(self.app.name))}/{checkpoint.id}"
 
     def _create_place(self, draft: Checkpoint, tree: Tree) -> str:
         copy = self._directory(draft) + tree.path
@@ -123,11 +180,8 @@ class PoolSnapshot(Backend):
         self._run(["btrfs", "subvolume", "snapshot", "-r", self._live(), self._path(draft)], "btrfs")
         return replace(draft, location=self._path(draft))
 
-    def restore(self, checkpoint: Checkpoint) -> None:
-        # Not through the app's folder, which the fence may unmount at any time.
-        tree = replace(checkpoint.trees[0], path=self._live())
-        _invalidate_changes(tree, checkpoint)
-        self._run(_rsync(checkpoint.location, tree.path, tree), "its earlier data")
+    def _place_of(self, checkpoint: Checkpoint, path: str) -> str:
+        return os.path.realpath(checkpoint.location) + path.removeprefix(scope.folder_of(self.app.name))
 
     def delete(self, checkpoint: Checkpoint) -> None:
         if os.path.isdir(self._path(checkpoint)):
@@ -146,44 +200,43 @@ class PoolSnapshot(Backend):
 class BackupSnapshot(Backend):
     """A snapshot in the node's restic repository."""
 
-    def prepare(self, draft: Checkpoint) -> Checkpoint:
-        return replace(draft, snapshot=self._call("prepare", draft))
-
-    def save(self, draft: Checkpoint) -> Checkpoint:
-        snapshot = self._call("save", draft)
-        return replace(draft, snapshot=snapshot, location=f"snapshot id:{snapshot[:8]} of the node's backups")
-
-    def require(self, checkpoint: Checkpoint) -> None:
-        self._call("require", checkpoint)
-
-    def restore(self, checkpoint: Checkpoint) -> None:
-        for tree in checkpoint.trees:
-            _invalidate_changes(tree, checkpoint)
-        self._call("restore", checkpoint)
-
-    def delete(self, checkpoint: Checkpoint) -> None:
-        """Do nothing: a node cannot delete its snapshots. The master does, in `omega.backup.retention`."""
-
-    def problem(self) -> str:
-        """Return why this node cannot save to its repository now, or ""."""
+    def problem(self, trees: list[Tree]) -> str:
         if not os.path.exists(layout.BACKUP_SETTINGS):
             return "the node has no backups"
         try:
-            self._run([*BACKUP_PROGRAM, "probe"], "the backup repository")
+            snapshots.require(restic.node_repository())
         except Failure as error:
             return f"the node's backups are unavailable ({error})"
         return ""
 
-    def _call(self, action: str, checkpoint: Checkpoint) -> str:
-        return self._run([*BACKUP_PROGRAM, action, json.dumps(asdict(checkpoint))], "restic")
+    def prepare(self, draft: Checkpoint) -> Checkpoint:
+        # `sleep` raises if the command is gone.
+        return replace(draft, snapshot=snapshots.prepare(restic.node_repository(), draft, lambda _: self.app.sleep(0)))
+
+    def save(self, draft: Checkpoint) -> Checkpoint:
+        snapshot = snapshots.save(restic.node_repository(), draft)
+        return replace(draft, snapshot=snapshot, location=f"snapshot id:{snapshot[:8]} of the node's backups")
+
+    def require(self, checkpoint: Checkpoint) -> None:
+        snapshots.require(restic.node_repository(), checkpoint.snapshot)
+
+    def file_types(self, checkpoint: Checkpoint, root: str) -> dict[str, int]:
+        return snapshots.file_types(restic.node_repository(), checkpoint.snapshot, root)
+
+    def _copy_back(self, checkpoint: Checkpoint, root: str, live: Tree) -> None:
+        snapshots.restore(restic.node_repository(), checkpoint.snapshot, root, live)
+
+    def delete(self, checkpoint: Checkpoint) -> None:
+        """Do nothing: a node cannot delete its snapshots. The master does, in `omega.backup.retention`."""
 
 
-BY_KIND: dict[str, type[Backend]] = {COPY: LocalCopy, POOL: PoolSnapshot, BACKUP: BackupSnapshot}
+# What was set aside has the layout of a copy.
+BY_KIND: dict[str, type[Backend]] = {COPY: LocalCopy, ASIDE: LocalCopy, POOL: PoolSnapshot, BACKUP: BackupSnapshot}
 
 
 def lack_of_space(app: App, trees: list[Tree], copies: int) -> str:
     """Return why so many local copies of these trees do not fit, or ""."""
-    free = files.free_bytes(naming.checkpoints_of(app.name))
+    free = files.free_bytes(naming.kept_of(app.name))
     needed = RESERVE
     for tree in trees:
         for _, status in tree.files():
@@ -193,13 +246,13 @@ def lack_of_space(app: App, trees: list[Tree], copies: int) -> str:
     return ""
 
 
-def _rsync(source: str, target: str, tree: Tree) -> list[str]:
-    """Return the command that makes `target` equal to `source`. It deletes first, because the disk may be full."""
+def _rsync(source: str, target: str, tree: Tree, *more_options: str) -> list[str]:
+    """Return the command that copies `source` over `target`, without the excluded paths of a tree."""
     options = [*rsync.OPTIONS, "--inplace", "--no-whole-file", "--sparse"]
     if os.path.isfile(source):
         return ["rsync", *options, source, target]
     excludes = [f"--exclude=/{_escape(name)}" for name in tree.excluded]
-    return ["rsync", *options, "--delete-before", *excludes, f"{source}/", f"{target}/"]
+    return ["rsync", *options, *more_options, *excludes, f"{source}/", f"{target}/"]
 
 
 def _escape(name: str) -> str:
@@ -207,14 +260,14 @@ def _escape(name: str) -> str:
     return re.sub(r"([*?\[\\])", r"\\\1", name) if re.search(r"[*?\[]", name) else name
 
 
-def _changed_files(tree: Tree, since: float) -> list[str]:
+def _existing(trees: list[Tree]) -> list[Tree]:
+    return [tree for tree in trees if os.path.lexists(tree.path)]
+
+
+def changed_files(tree: Tree, since: float) -> list[str]:
+    """Return the regular files that may have been written since a Unix time."""
     regular = ((path, status) for path, status in tree.files() if stat.S_ISREG(status.st_mode))
     return [path for path, status in regular if status.st_ctime >= since - CLOCK_SLACK]
-
-
-def _invalidate_changes(tree: Tree, checkpoint: Checkpoint) -> None:
-    for path in _changed_files(tree, checkpoint.created):
-        _invalidate(path)
 
 
 def _invalidate(path: str) -> None:

@@ -1,141 +1,231 @@
-"""Decides which paths a checkpoint covers. Returning to it must not undo the writes of anybody but the app."""
+"""Applies `omega.apps.ownership` to this node: with its links, its disks, and the writers that no record knows."""
 
 from __future__ import annotations
 
 import json
 import os
 import re
-from dataclasses import dataclass, field
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from urllib.parse import quote
 
 from omega.apps import mounts as app_mounts
-from omega.apps import naming
-from omega.apps.node import runtime
-from omega.apps.trees import Tree
+from omega.apps import naming, ownership
+from omega.apps.node import requirements, runtime
+from omega.apps.node.checkpoints.model import Proposal
+from omega.apps.ownership import LIBRARY, OWN, Claim
+from omega.apps.trees import Tree, common, covered
 from omega.apps.version import AppVersion
 from omega.core import files, layout, mounts, service_data
-from omega.core.service_data import within
+from omega.core.errors import Failure
+from omega.core.service_data import DISPOSABLE, SHARED, within
 
 BACKUP_LABEL = "rpiomega.backup"  # see omega.backup.modes
 # {configuration of a file server: the pattern of a shared directory}; smb.conf(5) and exports(5).
 FILE_SERVERS = {"/etc/samba/smb.conf": r'(?m)^\s*path\s*=\s*"?(/[^"\n]*)', "/etc/exports": r"(?m)^(/\S+)"}
+NOT_BACKED_UP = "its backup mode is `no`"
 _COMMON_DIRECTORY = re.compile(r"/(home(/[^/]+)?|media|mnt|opt|root|srv|usr)")
 
 
 @dataclass(frozen=True)
 class Scope:
-    """The `trees` to save, the app's folder first, and `Proposal.uncovered`. `has_data`: a mount is covered."""
+    """
+    What a version has on this node.
 
-    trees: list[Tree]
-    has_data: bool
-    uncovered: dict[str, str] = field(default_factory=dict)
+    :param own: like `libraries` and `left`, from `omega.apps.ownership`
+    :param data: the mounted paths in `own`
+    """
+
+    own: list[Tree]
+    libraries: list[Tree]
+    left: dict[str, str]
+    data: list[str]
 
 
 def of(version: AppVersion) -> Scope:
-    """Return the scope for a version on this node. Raise Failure if an app could have redirected one of its paths."""
-    folder = os.path.realpath(naming.folder_of(version.name))
-    data = _data_paths(version)
-    foreign = foreign_paths(version.name) | _opted_out(version)
-    uncovered = dict.fromkeys(_remote_volumes(version), "it is not on this node's disks")
-    covered = []
-    for path in data:
-        if reason := _reason_to_skip(path, folder, foreign):
-            uncovered[path] = reason
-        else:
-            covered.append(path)
-
-    other_disks = [point for point in mounts.known("1") if not any(within(path, point) for path in covered)]
-    skipped = dict.fromkeys(other_disks, "it is another file system") | foreign | uncovered
-    disposable = [os.path.realpath(path) for path, use in version.paths().items() if use == service_data.DISPOSABLE]
-    unneeded = [path for path in disposable if not any(within(own, path) for own in covered)]
-    unneeded.append(os.path.realpath(naming.incoming_of(version.name)))
-    unneeded.append(os.path.realpath(naming.replaced_files_of(version.name)))
-
-    trees: list[Tree] = []
-    for root in (folder, *covered):
-        if not any(within(root, tree.path) for tree in trees):
-            trees.append(excluding(Tree(root), [*skipped, *unneeded]))
-            uncovered |= {path: reason for path, reason in skipped.items() if _is_below(path, root)}
-    return Scope(trees, bool(covered), uncovered)
+    """Return the scope of a version. Raise Failure if an app could have redirected one of its paths."""
+    app = version.name
+    mounted = _own_claims(version)
+    claims = [*mounted, *foreign_claims(app), *_claims_of_the_node(app, mounted)]
+    own = _split_at_mount_points(ownership.own_trees(app, claims))
+    data = [claim.path for claim in mounted if claim.path != folder_of(app) and covered(claim.path, own)]
+    return Scope(own, ownership.library_trees(app, claims), ownership.paths_left(app, claims), data)
 
 
-def excluding(tree: Tree, paths: list[str]) -> Tree:
-    """Return a tree without those of these absolute paths that are below it."""
-    names = {os.path.relpath(path, tree.path) for path in paths if _is_below(path, tree.path)}
-    return Tree(tree.path, sorted({*tree.excluded, *names}))
+def folder_of(app: str) -> str:
+    """Return an app's folder, without links."""
+    return os.path.realpath(naming.folder_of(app))
 
 
-def changed_by(version: AppVersion, trees: list[Tree]) -> list[Tree]:
-    """Return a checkpoint's trees without the paths that a later version cannot write, or has labelled as shared."""
-    uses = [(os.path.realpath(path), use) for path, use in version.paths().items()]
-    shared = [path for path, use in uses if use == service_data.SHARED]
-    written = [path for path, use in uses if use != "read-only"]
-    written += filter(None, map(_directory_of, _written_volumes(version)))
-    changed = trees[:1]  # a release itself changes the app's folder
-    for tree in trees[1:]:
-        is_shared = any(within(tree.path, path) for path in shared)
-        if not is_shared and any(app_mounts.overlap(tree.path, path) for path in written):
-            changed.append(tree)
-    return [excluding(tree, shared) for tree in changed]
+def for_update(old: AppVersion, new: AppVersion) -> Proposal:
+    """Return what returns if `new` fails: the paths that are the own data of both versions."""
+    before = of(old)
+    after = of(new)
+    both = common(before.own, after.own)
+    opted_out = [path for path in _opted_out(new) if covered(path, both)]
+    lacking = dict.fromkeys(opted_out, NOT_BACKED_UP) | dict.fromkeys(_remote_volumes(new), "it is not on this node")
+    trees = [tree.without(opted_out) for tree in both if tree.path not in opted_out and _can_be_saved(tree)]
+    if not any(covered(path, trees) for path in (*before.data, *after.data)):
+        trees = []
+    left = {path: reason for path, reason in before.left.items() if covered(path, after.own)}
+    return Proposal(trees=trees, left=left | after.left, lacking=lacking)
 
 
-def foreign_paths(app: str) -> dict[str, str]:
-    """Return {path: who else writes there} for this node."""
-    found = {}
-    for container in runtime.containers():
-        labels = container["Labels"]
-        if labels.get(naming.APP_LABEL) == app or naming.SUPERVISOR_LABEL in labels:
-            continue
-        for mount in container["Mounts"]:
-            if mount.get("RW") and mount.get("Source"):
-                found[mount["Source"]] = f"the container {container['Names'][0].lstrip('/')} writes there too"
-    for other, mounted in runtime.installed_mounts().items():
-        if other != app:
-            found |= {mount.path: f"{other} writes there too" for mount in mounted if mount.writable}
+def for_replacement(old: AppVersion, new: AppVersion, available: Sequence[Tree], fills_gaps: bool) -> Proposal:
+    """
+    Return what earlier data replaces: those of its paths that are the own data of both versions.
+
+    :param available: the trees of the earlier data
+    :param fills_gaps: also the other paths of `new` that have no file now, such as a library on a new disk
+    """
+    after = of(new)
+    both = common(of(old).own, after.own)
+    if fills_gaps:
+        gaps = [tree for tree in (*after.own, *after.libraries) if not covered(tree.path, both)]
+        inner = [tree.path for tree in both]
+        both += [tree.without(inner) for tree in gaps if not tree.has_files()]
+    trees = common(both, available)
+    left = {path: reason for path, reason in after.left.items() if not covered(path, trees)}
+    lacking = {}
+    opted_out = _opted_out(new)
+    for path in after.data:
+        if not covered(path, both):
+            left[path] = "it is not the own data of the current version"
+        elif path in opted_out and not covered(path, trees):
+            left[path] = NOT_BACKED_UP
+        elif not covered(path, trees):
+            lacking[path] = "the earlier data does not have it"
+    return Proposal(trees=trees, left=left, lacking=lacking)
+
+
+def require_replaceable(old: AppVersion, new: AppVersion, trees: Sequence[Tree]) -> None:
+    """Raise Failure if the trees of a plan have files that are not the own data of both versions by now."""
+    both = common(of(old).own, of(new).own)
+    for tree in trees:
+        if tree not in common([tree], both) and tree.has_files():
+            raise Failure(f"{tree.path} has got another writer or disk since the plan", "run the same command again")
+
+
+def for_departure(version: AppVersion) -> Proposal:
+    """Return what a move takes from this node, with caches and libraries, and what others would lose by that."""
+    claims = _own_claims(version)
+    claims += [*foreign_claims(version.name), *_claims_of_the_node(version.name, claims)]
+    roots = [os.path.realpath(root) for root in version.data_roots()]
+    left = {}
+    for claim in claims:
+        owner = ownership.owner_of(claim.path, claims)
+        if owner.app != version.name and any(within(claim.path, root) for root in roots):
+            left[claim.path] = owner.describe()
+    trees = [Tree(root).without([*left, *_on_each_disk(roots)]) for root in roots if root not in left]
+    return Proposal(trees=_split_at_mount_points(trees), left=left)
+
+
+def resolve(tree: Tree) -> Tree:
+    """Return a tree with this node's real path in place of a version's path, or of a volume's name."""
+    path = os.path.realpath(tree.path) if tree.path.startswith("/") else _directory_of(tree.path)
+    return replace(tree, path=path)
+
+
+# -- claims ------------------------------------------------------------------------------------------------
+
+
+def _own_claims(version: AppVersion) -> list[Claim]:
+    installed = [mount for mounted in runtime.installed_mounts().values() for mount in mounted]
+    folder, *mounted = ownership.claims_of(version)
+    claims = [replace(folder, path=folder_of(version.name))]
+    claims += [replace(claim, path=app_mounts.resolve_trusted(claim.path, installed)) for claim in mounted]
+    return claims + _external_volumes(version)
+
+
+def foreign_claims(app: str) -> list[Claim]:
+    """Return where others write on this node: apps, containers, people through a file server, and the cluster."""
+    claims = list(_of_containers())
+    for other in runtime.installed_mounts().keys() - {app}:
+        if version := runtime.App(other).installed():
+            claims += ownership.claims_of(version) + _external_volumes(version)
     for configuration, pattern in FILE_SERVERS.items():
         for path in re.findall(pattern, files.read(configuration) or ""):
-            found[path.strip()] = f"{configuration} shares it"
-    if backups := app_mounts.backup_folder():
-        found[backups] = "it holds the cluster's backups"
-    return {os.path.realpath(path): who for path, who in found.items() if not service_data.is_system_path(path)}
+            claims.append(Claim(path.strip(), "", LIBRARY, f"{configuration} shares it"))
+    for path in filter(None, (app_mounts.backup_folder(), layout.APP_DATA, *app_mounts.docker_directories())):
+        claims.append(Claim(path, "", LIBRARY, "it belongs to the cluster"))
+    hanging = requirements.hanging_shares()
+    resolved = [replace(claim, path=app_mounts.real_path(claim.path, hanging)) for claim in claims]
+    # A file manager that sees an app's folder must not take its protection away.
+    return [claim for claim in resolved if claim.path != folder_of(app)]
 
 
-def _reason_to_skip(path: str, folder: str, foreign: dict[str, str]) -> str:
-    for other, reason in foreign.items():
-        # A file manager that sees the folders of all apps must not take their protection away.
-        sees_whole_folder = within(path, folder) and within(folder, other)
-        if within(path, other) and not sees_whole_folder:
-            return reason
-    if _COMMON_DIRECTORY.fullmatch(path) or _is_below(folder, path):
-        return "people and other programs write there too"
-    mounted = mounts.known("1")
-    points = [point for point in mounted if within(path, point)]
-    kind = mounted[max(points, key=len)] if points else ""
-    is_remote = kind.removeprefix("fuse.") in (*service_data.NETWORK_FILE_SYSTEMS, "rclone", "s3fs")
-    if is_remote and not within(path, folder):
-        return f"other machines may write to this {kind} share"
-    return ""
+def _of_containers() -> Iterator[Claim]:
+    for container in runtime.containers():
+        if {naming.APP_LABEL, naming.SUPERVISOR_LABEL} & container["Labels"].keys():
+            continue
+        reason = f"the container {container['Names'][0].lstrip('/')} writes there"
+        for mount in container["Mounts"]:
+            if not mount.get("RW"):
+                continue
+            if path := _directory_of(mount["Name"]) if mount.get("Name") else mount.get("Source"):
+                yield Claim(path, "", LIBRARY, reason)
 
 
-def _data_paths(version: AppVersion) -> list[str]:
-    """Return where the writable mounts of a version lead, each directory before its contents."""
-    installed = [mount for mounted in runtime.installed_mounts().values() for mount in mounted]
-    written = [path for path, use in version.paths().items() if use in ("data", service_data.SHARED)]
-    paths = {app_mounts.resolve_trusted(path, installed) for path in written}
-    paths |= {_directory_of(name) for name in _written_volumes(version) & set(version.external("volumes"))}
-    return sorted(path for path in paths if os.path.isdir(path) or os.path.isfile(path))
+def _claims_of_the_node(app: str, mounted: Sequence[Claim]) -> Iterator[Claim]:
+    """Yield what is in or at an app's mounts without being its data."""
+    paths = {claim.path for claim in mounted}
+    for path in filter(_COMMON_DIRECTORY.fullmatch, paths):
+        yield Claim(path, "", LIBRARY, "people and other programs write there")
+    for point in mounts.known("1").keys() - paths:
+        yield Claim(point, "", LIBRARY, "it is another file system")
+    uploads = map(os.path.realpath, (naming.incoming_of(app), naming.replaced_files_of(app)))
+    for path in (*uploads, *_on_each_disk(paths)):
+        yield Claim(path, app, DISPOSABLE)
 
 
-def _written_volumes(version: AppVersion) -> set[str]:
-    mounted = [mount for service in version.services.values() for mount in service["volumes"]]
-    keys = [mount["source"] for mount in mounted if mount["type"] == "volume" and not mount.get("read_only")]
-    return {version.compose["volumes"][key]["name"] for key in keys}
+def _on_each_disk(paths: Iterable[str]) -> list[str]:
+    """Return the entries at the top of a file system that are nobody's data, for those paths that are such a top."""
+    tops = [path for path in paths if path in mounts.known("1") or os.path.ismount(path)]
+    return [f"{top}/{name}" for top in tops for name in (naming.KEPT_ON_DISK, "lost+found")]
+
+
+def _split_at_mount_points(trees: list[Tree]) -> list[Tree]:
+    points = mounts.known("1")
+    split = []
+    for tree in trees:
+        for root in sorted({tree.path, *filter(tree.covers, points)}):
+            split.append(Tree(root).without([*tree.excluded_paths, *points]))
+    return split
+
+
+def _can_be_saved(tree: Tree) -> bool:
+    return os.path.isdir(tree.path) or os.path.isfile(tree.path)
+
+
+# -- volumes and backup modes ------------------------------------------------------------------------------
+
+
+def _written_volumes(version: AppVersion) -> dict[str, str]:
+    """Return {name: its use} of the writable volumes that are not among `AppVersion.paths`."""
+    uses = {}
+    for service in version.services.values():
+        for mount in service["volumes"]:
+            if mount["type"] != "volume" or mount.get("read_only"):
+                continue
+            volume = version.compose["volumes"][mount["source"]]
+            options = volume.get("driver_opts", {})
+            if not service_data.bound_folder(options) and options.get("type") not in service_data.MEMORY_FILE_SYSTEMS:
+                kinds = (DISPOSABLE, SHARED, LIBRARY)
+                label = service_data.exemption(service["labels"], volume["name"], mount["target"], kinds)
+                uses[volume["name"]] = LIBRARY if label == SHARED else label or OWN
+    return uses
+
+
+def _external_volumes(version: AppVersion) -> list[Claim]:
+    claims = []
+    for name, use in _written_volumes(version).items():
+        if directory := _directory_of(name):
+            claims.append(Claim(directory, version.name, use, "it is a library" if use == LIBRARY else ""))
+    return claims
 
 
 def _remote_volumes(version: AppVersion) -> list[str]:
-    own = {volume["name"] for volume in version.own_volumes()}
-    return sorted(name for name in _written_volumes(version) - own if not _directory_of(name))
+    return sorted(name for name, use in _written_volumes(version).items() if use == OWN and not _directory_of(name))
 
 
 def _directory_of(name: str) -> str:
@@ -147,9 +237,9 @@ def _directory_of(name: str) -> str:
     return os.path.realpath(directory) if directory else ""
 
 
-def _opted_out(version: AppVersion) -> dict[str, str]:
-    """Return {path: reason} for what the owner has marked as shared, or keeps out of the backups."""
-    site_modes = _backup_settings().get("volumes") or {}
+def _opted_out(version: AppVersion) -> list[str]:
+    """Return the paths that the owner keeps out of the backups, where a checkpoint might go."""
+    site_modes = json.loads(files.read(layout.BACKUP_SETTINGS) or "{}").get("volumes") or {}
     modes = {}
     for path in version.data_paths():
         users = [service for name, service in version.services.items() if path in version.mounted_by(name)]
@@ -159,15 +249,4 @@ def _opted_out(version: AppVersion) -> dict[str, str]:
         if mode := site_modes.get(volume["name"]) or volume.get("labels", {}).get(BACKUP_LABEL):
             modes[_directory_of(volume["name"])] = mode
     modes |= site_modes
-
-    reasons = {path: "its backup mode is `no`" for path, mode in modes.items() if mode == "no"}
-    reasons |= {path: "it is labelled as shared" for path, use in version.paths().items() if use == service_data.SHARED}
-    return {os.path.realpath(path): reason for path, reason in reasons.items() if path.startswith("/")}
-
-
-def _backup_settings() -> dict[str, Any]:
-    return dict(json.loads(files.read(layout.BACKUP_SETTINGS) or "{}"))
-
-
-def _is_below(path: str, directory: str) -> bool:
-    return path != directory and within(path, directory)
+    return [os.path.realpath(path) for path, mode in modes.items() if mode == "no" and path.startswith("/")]

@@ -1,7 +1,7 @@
 """
 Creates, lists, restores and prunes the checkpoints of an app, on its node.
 
-Each has a file ID.json in `naming.checkpoints_of`. One without a `location` is a draft, whose data is incomplete.
+Each has a file ID.json in `naming.kept_of`, which is written before any data goes to it.
 The functions that take an `App` need its lock, and raise Failure or OSError.
 salt/apps runs this module twice a day, for `expire`.
 """
@@ -13,60 +13,37 @@ import glob
 import json
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Mapping
 from dataclasses import asdict, replace
 
 from omega.apps import naming
-from omega.apps.mounts import overlap
-from omega.apps.node import inspection, journal, replicas, runtime
-from omega.apps.node.checkpoints import backends, scope
-from omega.apps.node.checkpoints.model import BACKUP, COPY, LIFETIME, POOL, Checkpoint, Proposal
+from omega.apps.node import journal, replicas, runtime
+from omega.apps.node.checkpoints import aside, backends, scope
+from omega.apps.node.checkpoints.model import ASIDE, BACKUP, DISPLACED, FAILED, INCOMING, POOL, UPDATE, Checkpoint
 from omega.apps.node.runtime import App
-from omega.apps.version import AppVersion
-from omega.core import files, mounts, schema
+from omega.apps.trees import Tree
+from omega.core import events, files, mounts, schema
 from omega.core.errors import Failure
 from omega.core.service_data import within
 
 KEPT_VERSIONS = 2
 MIN_FREE = 100_000_000  # bytes: with less, the app needs the space of its checkpoints
-DNS_PORT = 53
 
 
-def propose(new: AppVersion, replaces_data: bool = False) -> Proposal:
-    """
-    Return how this node would save the data of an app's installed version, before `new` replaces it.
-
-    :param replaces_data: `new` starts on a checkpoint, so the app's folder is saved even if no service writes there
-    """
-    app = App(new.name)
-    version = app.installed()
-    if not version:
-        return Proposal()
-    found = scope.of(version)
-    if not found.has_data and not replaces_data:
-        is_unprotected = found.uncovered and version.data_paths()
-        return Proposal("", "none of its data can be returned" if is_unprotected else "", found.uncovered)
-    if version.replicate and new.replicate and len(found.trees) == 1:
-        return Proposal(POOL, uncovered=found.uncovered)
-
-    checks: dict[str, Callable[[], str]] = {
-        BACKUP: backends.BackupSnapshot(app).problem,
-        COPY: lambda: backends.lack_of_space(app, found.trees, copies=2),  # the second for a version that fails
-    }
-    problems = []
-    # While the household's DNS server is stopped, the node may not find its bucket.
-    order = (COPY, BACKUP) if _may_serve_dns(version) else (BACKUP, COPY)
-    for kind in order:
-        problem = checks[kind]()
-        if not problem:
-            return Proposal(kind, uncovered=found.uncovered)
-        problems.append(problem)
-    return Proposal(problem=", and ".join(problems))
+def apps() -> list[str]:
+    """Return the apps that have or had checkpoints on this node."""
+    return sorted(os.path.basename(path).partition(".")[0] for path in glob.glob(naming.kept_of("*")))
 
 
 def read_all(name: str) -> list[Checkpoint]:
-    """Return the complete checkpoints of an app, the oldest first."""
-    return [item for item in _read(name) if item.location and (item.kind == BACKUP or os.path.isdir(item.location))]
+    """Return the checkpoints of an app without the drafts, the oldest first."""
+    return [item for item in _read(name) if _is_listed(item)]
+
+
+def _is_listed(checkpoint: Checkpoint) -> bool:
+    if checkpoint.kind in (BACKUP, ASIDE):  # their disks may be absent
+        return bool(checkpoint.location)
+    return os.path.isdir(checkpoint.location)
 
 
 def find(app: App, checkpoint_id: str) -> Checkpoint:
@@ -77,144 +54,242 @@ def find(app: App, checkpoint_id: str) -> Checkpoint:
     raise Failure(f"this node no longer has that checkpoint of {app.name}", f"rpiomega restore app {app.name}")
 
 
-def prepare(app: App, version: AppVersion, kind: str) -> Checkpoint:
-    """Save most of the data while `version` still runs, and return the draft for `save`."""
-    trees = scope.of(version).trees
-    points = [point for point in mounts.known("1") if any(overlap(point, tree.path) for tree in trees)]
-    draft = Checkpoint(app.name, _next_id(app), kind, version.id, time.time(), trees, mount_points=points)
-    _write(draft)
+def describe_kept(app: App, release: float) -> list[str]:
+    """Return a line for each checkpoint of a release with data that the app no longer has."""
+    own = [item for item in read_all(app.name) if item.release == release]
+    return [f"kept {item.describe()}" for item in own if item.reason not in (UPDATE, INCOMING)]
+
+
+# -- saving ------------------------------------------------------------------------------------------------
+
+
+def create(app: App, kind: str, reason: str, trees: list[Tree], version: str = "", release: float = 0.0) -> Checkpoint:
+    """Record a checkpoint that has no data yet. The arguments are its fields."""
+    points = [point for point in mounts.known("1") if any(within(tree.path, point) for tree in trees)]
+    draft = Checkpoint(app.name, _next_id(app), kind, version, time.time(), trees, "", reason, release, "", points)
+    if kind != ASIDE:
+        return write(draft)
+    folders = {tree.path: aside.folder_for(app.name, draft.id, tree.path) for tree in trees}
+    checkpoint = write(replace(draft, folders=folders, location=" and ".join(sorted(set(folders.values())))))
+    for folder in folders.values():
+        aside.require_no_link(folder)
+        os.makedirs(folder, 0o700, exist_ok=True)
+    return checkpoint
+
+
+def prepare(app: App, draft: Checkpoint) -> Checkpoint:
+    """Copy most of the data while the app still runs, and return the draft for `save`."""
     return _backend(app, draft).prepare(draft)
 
 
 def save(app: App, draft: Checkpoint) -> Checkpoint:
-    """Save the data of the stopped app durably."""
+    """Copy the data of the stopped app durably."""
     saved = _backend(app, draft).save(draft)
-    checkpoint = replace(saved, created=time.time())
-    _write(checkpoint)
-    return checkpoint
+    return write(replace(saved, created=time.time()))
 
 
-def save_failed(app: App, version: AppVersion, before: Checkpoint) -> Checkpoint:
-    """Save what a failed and stopped version has made of the data in the checkpoint `before`."""
-    draft = replace(before, id=_next_id(app), version=version.id, location="", is_failed=True)
-    _write(draft)
-    return save(app, draft)
+def set_aside(app: App, checkpoint: Checkpoint) -> None:
+    """Rename the data of the stopped app into a checkpoint of the kind ASIDE, durably. It can be repeated."""
+    for tree in current_trees(app, checkpoint):
+        aside.move_tree(tree, checkpoint.place_of(tree.path))
+    os.sync()
+    write(checkpoint)
 
 
-def limited(app: App, checkpoint: Checkpoint) -> Checkpoint:
+def displace(app: App, paths: Mapping[str, list[str]], release: float = 0.0) -> None:
+    """Rename {the path of a tree: some files and directories in it} into a new checkpoint, which never expires."""
+    counts = {root: sum(1 for path in entries for _ in Tree(path).files()) for root, entries in paths.items()}
+    counts = {root: count for root, count in counts.items() if count}
+    if counts:
+        draft = create(app, ASIDE, DISPLACED, [Tree(root) for root in counts], release=release)
+        checkpoint = write(replace(draft, counts=counts))
+        for path in (path for root in counts for path in paths[root]):
+            aside.create_parents(path, checkpoint.place_of(path))
+            aside.move(path, checkpoint.place_of(path))
+        os.sync()
+        events.record(f"{app.name}: kept {checkpoint.describe()}", "warning")
+    for root in paths.keys() - counts.keys():
+        for path in paths[root]:
+            _remove_empty_directories(path)
+
+
+def _remove_empty_directories(top: str) -> None:
+    for directory, _, _ in os.walk(top, topdown=False):
+        with contextlib.suppress(OSError):  # it has a file
+            os.rmdir(directory)
+
+
+def open_incoming(name: str, trees: list[Tree], origin: str, created: float = 0.0) -> Checkpoint:
     """
-    Return a checkpoint without the paths that `prepare` would not save now. Returning to it could not be undone there.
+    Return the checkpoint in which a restore or a move stages its data, with what an interrupted one has left there.
 
-    :raises Failure: only some directories inside one of its trees would be saved
+    :param origin: the node that the data is from
+    :param created: the Unix time of a backup; 0 for a move
     """
-    version = app.installed()
-    saved = scope.of(version).trees if version else []
-    trees = []
-    for tree in checkpoint.trees:
-        if outer := next((other for other in saved if other.covers(tree.path)), None):
-            trees.append(scope.excluding(tree, [*outer.excluded_paths, *_new_mount_points(checkpoint)]))
-        elif tree == checkpoint.trees[0] or any(tree.covers(other.path) for other in saved):
-            cause = f"{tree.path} cannot be returned: not all of it is the data of the current version"
-            raise Failure(cause, f"rpiomega restore app {app.name}")
-    return replace(checkpoint, trees=trees)
-
-
-def paths_left(name: str, checkpoint_id: str) -> list[str]:
-    """Return the paths of a checkpoint that `limited` leaves out. Raise Failure if the app cannot return to it."""
     app = App(name)
-    checkpoint = find(app, checkpoint_id)
-    _require_own_paths(app, checkpoint)
-    returned = {tree.path: tree for tree in limited(app, checkpoint).trees}
-    left: list[str] = []
-    for tree in checkpoint.trees:
-        if tree.path in returned:
-            left += filter(tree.covers, returned[tree.path].excluded_paths)
-        else:
-            left.append(tree.path)
-    return left
+    with app.locked():
+        if journal.phase(name) in journal.RENAMING:
+            raise Failure(f"the last restore or move of {name} has not finished", "rpiomega status")
+        incoming = None
+        for earlier in read_all(name):
+            if earlier.reason != INCOMING:
+                continue
+            if (earlier.trees, earlier.origin, earlier.created) == (trees, origin, created):
+                incoming = earlier
+            else:
+                with contextlib.suppress(Failure):  # its disk is absent
+                    delete(app, earlier)
+        incoming = incoming or write(replace(create(app, ASIDE, INCOMING, trees), origin=origin, created=created))
+        _require_disks(app, incoming)
+        for tree in trees:
+            aside.require_no_link(incoming.place_of(tree.path))
+            os.makedirs(incoming.folders[tree.path], 0o700, exist_ok=True)
+            os.makedirs(os.path.dirname(incoming.place_of(tree.path)), exist_ok=True)
+        return incoming
+
+
+# -- restoring ---------------------------------------------------------------------------------------------
 
 
 def require(app: App, checkpoint: Checkpoint) -> None:
-    """Raise Failure unless `restore` could begin now."""
-    _require_own_paths(app, checkpoint)
+    """Raise Failure unless `rewind` or `bring_back` could begin now."""
+    current_trees(app, checkpoint)
     _backend(app, checkpoint).require(checkpoint)
 
 
-def restore(app: App, checkpoint: Checkpoint) -> None:
-    """Return the data of the stopped app to a checkpoint, durably. After an error or a power cut, call it again."""
-    _require_own_paths(app, checkpoint)
-    for other in _read(app.name):
-        if not other.location or (other.is_failed and other.id != checkpoint.id and _is_in_the_way(other)):
-            _delete(app, other)
-    foreign = list(scope.foreign_paths(app.name))  # there may be more than on the day of the checkpoint
-    trees = [scope.excluding(tree, [*foreign, *_new_mount_points(checkpoint)]) for tree in checkpoint.trees]
-    _backend(app, checkpoint).restore(replace(checkpoint, trees=trees))
+def rewind(app: App, checkpoint: Checkpoint, release: float, keeps_folder: bool = False) -> None:
+    """
+    Copy a checkpoint over the data of the stopped app, durably. After an error or a power cut, call it again.
+
+    The files that it does not have are displaced first.
+
+    :param release: as in `Checkpoint`
+    :param keeps_folder: also displace those in the app's folder, instead of deleting them
+    """
+    trees = current_trees(app, checkpoint)
+    backend = _backend(app, checkpoint)
+    backend.require(checkpoint)
+    for draft in _read(app.name):
+        if not draft.location:
+            delete(app, draft)
+    displaced = {}
+    for tree in trees:
+        new_paths = backend.new_paths(checkpoint, tree)
+        is_deleted = not keeps_folder or replicas.live_volume(app.name)  # no rename leaves the pool
+        if is_deleted and within(tree.path, scope.folder_of(app.name)):
+            for path in new_paths:
+                files.remove_tree(path)
+        else:
+            displaced[tree.path] = new_paths
+    displace(app, displaced, release)
+    for tree in trees:
+        backend.restore(checkpoint, tree)
     os.sync()
 
 
+def bring_back(app: App, checkpoint: Checkpoint) -> None:
+    """Rename a checkpoint of the kind ASIDE into its emptied trees, durably. It can be repeated."""
+    trees = current_trees(app, checkpoint)
+    stored = [item for item in read_all(app.name) if item.id == checkpoint.id]
+    for item in stored:
+        write(replace(item, version=""))  # what stays is not all the data of a version
+    for tree in trees:
+        aside.move_tree(replace(tree, path=checkpoint.place_of(tree.path)), tree.path)
+    os.sync()
+    for item in stored:
+        if item.reason == INCOMING or is_empty(item):
+            delete(app, item)
+
+
+def current_trees(app: App, checkpoint: Checkpoint) -> list[Tree]:
+    """Return a checkpoint's trees without the disks and the writers that have come into them since."""
+    _require_disks(app, checkpoint)
+    others = scope.foreign_claims(app.name)
+    for tree in checkpoint.trees:
+        aside.require_no_link(tree.path)
+        for claim in others:
+            if claim.path == tree.path and checkpoint.kind != ASIDE:
+                hint = f"remove that mount or share; or to leave the path as it is: rpiomega restore app {app.name}"
+                raise Failure(f"{tree.path} cannot be returned: {claim.describe()}", hint)
+    return [tree.without([*(claim.path for claim in others), *mounts.known("1")]) for tree in checkpoint.trees]
+
+
+def _require_disks(app: App, checkpoint: Checkpoint) -> None:
+    # The app's folder becomes a mount of the pool when replication is switched on.
+    recorded = set(checkpoint.mount_points) - {scope.folder_of(app.name)}
+    mounted = mounts.known("1").keys() - {scope.folder_of(app.name)}
+    for tree in checkpoint.trees:
+        former_disk = mounts.mount_point(tree.path, recorded)
+        if disk := runtime.absent_disk(tree.path, former_disk):
+            raise Failure(f"the disk at {disk} is not mounted", f"connect it, then: sudo mount --mkdir {disk}")
+        disk = mounts.mount_point(tree.path, mounted)
+        if disk != former_disk:
+            cause = f"a disk has been mounted at {disk} since the checkpoint"
+            raise Failure(cause, f"unmount it; or: rpiomega restore app {app.name}")
+
+
+# -- deleting ----------------------------------------------------------------------------------------------
+
+
+def is_empty(checkpoint: Checkpoint) -> bool:
+    """Return whether a checkpoint of the kind ASIDE has no file, or its disks are absent."""
+    return checkpoint.kind == ASIDE and not any(Tree(folder).has_files() for folder in checkpoint.folders.values())
+
+
 def prune(app: App) -> None:
-    """Unless a release is unfinished, keep only the newest checkpoint of KEPT_VERSIONS, and of a failed version."""
+    """Unless a release is unfinished, delete the drafts, and all but the newest checkpoints of updates."""
     if journal.phase(app.name):
         return
-    complete = read_all(app.name)
-    newest = {item.version: item for item in complete if not item.is_failed}
-    good = [item for item in complete if item in newest.values()]
-    failed = [item for item in complete if item.is_failed]
+    listed = read_all(app.name)
+    updates = [item for item in listed if item.reason == UPDATE]
+    newest = {item.version: item for item in updates}
+    wanted = [item for item in updates if item in newest.values()][-KEPT_VERSIONS:]
     for checkpoint in _read(app.name):
-        if checkpoint not in good[-KEPT_VERSIONS:] + failed[-1:]:
+        is_superseded = checkpoint in updates and checkpoint not in wanted
+        is_unused = is_empty(checkpoint) and checkpoint.reason != INCOMING
+        if is_superseded or is_unused or checkpoint not in listed:
             with contextlib.suppress(Failure, OSError):  # `expire` tries again
-                _delete(app, checkpoint)
+                delete(app, checkpoint)
 
 
 def expire() -> None:
-    """Delete the checkpoints of all apps that are older than LIFETIME, or that fill their disk."""
-    for directory in glob.glob(naming.checkpoints_of("*")):
-        app = App(os.path.basename(directory).partition(".")[0])
+    """Delete the checkpoints of all apps that have expired, and those of updates that fill their disk."""
+    for app in map(App, apps()):
         with contextlib.suppress(Failure, OSError), app.locked(wait=False):
             if journal.phase(app.name):
                 continue
             prune(app)
             for checkpoint in read_all(app.name):
-                if checkpoint.created < time.time() - LIFETIME or _is_in_the_way(checkpoint):
-                    _delete(app, checkpoint)
-
-
-def _require_own_paths(app: App, checkpoint: Checkpoint) -> None:
-    version = app.installed()
-    disks = version.disks.values() if version else ()
-    for tree in checkpoint.trees:
-        for recorded in ("", *disks):
-            if disk := runtime.absent_disk(tree.path, recorded):
-                raise Failure(f"the disk at {disk} is not mounted", f"connect it, then: sudo mount --mkdir {disk}")
-        if os.path.realpath(tree.path) != tree.path:
-            raise Failure(f"{tree.path} now leads through a link", "remove the link")
-    for path, writer in scope.foreign_paths(app.name).items():
-        if any(within(tree.path, path) for tree in checkpoint.trees[1:]):
-            raise Failure(f"{path} cannot be returned: {writer}", f"rpiomega restore app {app.name}")
-    for point in _new_mount_points(checkpoint):
-        # Not for the app's folder, which becomes a mount of the pool when replication is switched on.
-        if any(within(tree.path, point) for tree in checkpoint.trees[1:]):
-            cause = f"a disk has been mounted at {point} since the checkpoint"
-            raise Failure(cause, f"unmount it; or: rpiomega restore app {app.name}")
-
-
-def _new_mount_points(checkpoint: Checkpoint) -> list[str]:
-    """The checkpoint has nothing of these file systems, so returning to it would empty them."""
-    return [point for point in mounts.known("1") if point not in checkpoint.mount_points]
+                if checkpoint.expires and (checkpoint.expires < time.time() or _is_in_the_way(checkpoint)):
+                    delete(app, checkpoint)
 
 
 def _is_in_the_way(checkpoint: Checkpoint) -> bool:
-    if checkpoint.kind == BACKUP:
+    if checkpoint.kind == BACKUP or checkpoint.reason not in (UPDATE, FAILED):
         return False
     if checkpoint.kind == POOL and (pool := replicas.read_status()) and pool.used > replicas.FULL:
         return True
     return files.free_bytes(checkpoint.location) < MIN_FREE
 
 
-def _may_serve_dns(version: AppVersion) -> bool:
-    state = inspection.state(App(version.name), version)
-    ports = [port for service in state.services.values() for port in service.ports]
-    return any(port.rpartition(":")[2].startswith(f"{DNS_PORT}/") for port in ports)
+def delete(app: App, checkpoint: Checkpoint) -> None:
+    """Delete a checkpoint or a draft."""
+    if checkpoint.kind == ASIDE:
+        _require_disks(app, checkpoint)
+        if checkpoint.version and len(set(checkpoint.folders.values())) > 1:  # a power cut may leave one of them
+            write(replace(checkpoint, version=""))
+    _backend(app, checkpoint).delete(checkpoint)
+    files.remove(_file_of(checkpoint))
+
+
+# -- the records -------------------------------------------------------------------------------------------
+
+
+def write(checkpoint: Checkpoint) -> Checkpoint:
+    """Record a checkpoint durably, and return it."""
+    os.makedirs(naming.kept_of(checkpoint.app), 0o700, exist_ok=True)
+    files.write(_file_of(checkpoint), json.dumps(asdict(checkpoint)), 0o600)
+    return checkpoint
 
 
 def _backend(app: App, checkpoint: Checkpoint) -> backends.Backend:
@@ -223,7 +298,7 @@ def _backend(app: App, checkpoint: Checkpoint) -> backends.Backend:
 
 def _read(name: str) -> list[Checkpoint]:
     found = []
-    for path in glob.glob(f"{naming.checkpoints_of(name)}/*.json"):
+    for path in glob.glob(f"{naming.kept_of(name)}/*.json"):
         with contextlib.suppress(ValueError):  # damaged, or just deleted
             found.append(schema.decode(Checkpoint, json.loads(files.read(path) or ""), path))
     return sorted(found, key=lambda checkpoint: int(checkpoint.id))
@@ -236,17 +311,7 @@ def _next_id(app: App) -> str:
 
 
 def _file_of(checkpoint: Checkpoint) -> str:
-    return f"{naming.checkpoints_of(checkpoint.app)}/{checkpoint.id}.json"
-
-
-def _write(checkpoint: Checkpoint) -> None:
-    os.makedirs(naming.checkpoints_of(checkpoint.app), 0o700, exist_ok=True)
-    files.write(_file_of(checkpoint), json.dumps(asdict(checkpoint)), 0o600)
-
-
-def _delete(app: App, checkpoint: Checkpoint) -> None:
-    _backend(app, checkpoint).delete(checkpoint)
-    files.remove(_file_of(checkpoint))
+    return f"{naming.kept_of(checkpoint.app)}/{checkpoint.id}.json"
 
 
 if __name__ == "__main__":

@@ -48,12 +48,14 @@ RECEIVER_CAPABILITIES = ("CAP_DAC_OVERRIDE", "CAP_CHOWN", "CAP_FOWNER", "CAP_FSE
 class CopyPass:
     """One run of rsync for the directory `path`.
 
+    :param staging: the directory of the target that gets the copy
     :param changed: the IDs of the files that are compared by content, whatever their size and mtime; None: all
     :param verify: compare the checksums of all files, read from the target's disk, and copy those that differ
     :param final: the services are stopped, so no file may change
     """
 
     path: str
+    staging: str
     changed: Optional[list[str]] = None
     verify: bool = False
     final: bool = False
@@ -82,9 +84,8 @@ def run(role: str, copy: CopyPass, source: int, sink: int) -> None:
     if role == SEND:
         code = send(os.path.realpath(copy.path), copy, source, sink)
     else:
-        staging, lock = prepare(copy.path)
-        with lock:
-            code = receive(staging, copy, source, sink)
+        with prepare(copy.staging):
+            code = receive(copy.staging, copy, source, sink)
     if code in FILES_CHANGED and not copy.final:
         return
     if code:

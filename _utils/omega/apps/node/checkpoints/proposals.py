@@ -1,0 +1,90 @@
+"""Tells a plan what a release would save and replace on this node. Changes nothing. All functions raise Failure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from omega.apps import ownership
+from omega.apps.node import inspection, replicas, requirements
+from omega.apps.node.checkpoints import backends, libraries, scope, store
+from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, POOL, Proposal
+from omega.apps.node.runtime import App
+from omega.apps.trees import Tree
+from omega.apps.version import AppVersion
+from omega.core.service_data import within
+
+DNS_PORT = 53
+
+
+def for_update(new: AppVersion) -> Proposal:
+    """Return the proposal for a version that starts on the current data."""
+    old = App(new.name).installed()
+    if not old:
+        return Proposal()
+    proposal = scope.for_update(old, new)
+    proposal = replace(proposal, lacking=proposal.lacking | _databases_in_libraries(new))
+    return _with_place(proposal, old, new) if proposal.trees else proposal
+
+
+def for_checkpoint(new: AppVersion, checkpoint_id: str) -> Proposal:
+    """Return the proposal for a version that starts on a checkpoint."""
+    app = App(new.name)
+    source = store.find(app, checkpoint_id)
+    old = app.installed() or new
+    proposal = scope.for_replacement(old, new, source.trees, fills_gaps=source.kind == ASIDE)
+    store.require(app, replace(source, trees=proposal.trees))
+    return _by_renaming(proposal, new) if source.kind == ASIDE else _with_place(proposal, old, new)
+
+
+def for_backup(current: AppVersion, new: AppVersion, contents: list[Tree]) -> Proposal:
+    """Return the proposal for a version that starts on a backup. `contents`: as in `plans.backups.BackupContents`."""
+    if unusable := requirements.unusable_mount(new):
+        raise unusable
+    available = [scope.resolve(tree) for tree in contents]
+    return _by_renaming(scope.for_replacement(current, new, available, fills_gaps=True), new)
+
+
+def for_departure(name: str) -> Proposal:
+    """Return what `departure.finish` would set aside; nothing if this node has no version of the app."""
+    version = App(name).installed()
+    return scope.for_departure(version) if version else Proposal()
+
+
+def for_arrival(version: AppVersion) -> Proposal:
+    """Return where a move would put an app's data, and who else writes there."""
+    return scope.for_departure(version)
+
+
+def _by_renaming(proposal: Proposal, new: AppVersion) -> Proposal:
+    return replace(proposal, kind=POOL if replicas.live_volume(new.name) else ASIDE)
+
+
+def _with_place(proposal: Proposal, old: AppVersion, new: AppVersion) -> Proposal:
+    """Return a proposal with the first kind of checkpoint that has space for its trees, or else with a problem."""
+    app = App(new.name)
+    folder = scope.folder_of(app.name)
+    if old.replicate and new.replicate and all(within(tree.path, folder) for tree in proposal.trees):
+        return replace(proposal, kind=POOL)
+    problems = []
+    # While the household's DNS server is stopped, the node may not find its bucket.
+    order = (COPY, BACKUP) if _may_serve_dns(old) else (BACKUP, COPY)
+    for kind in order:
+        problem = backends.BY_KIND[kind](app).problem(proposal.trees)
+        if not problem:
+            return replace(proposal, kind=kind)
+        problems.append(problem)
+    return replace(proposal, problem=", and ".join(problems))
+
+
+def _databases_in_libraries(version: AppVersion) -> dict[str, str]:
+    """A directory may have become a library while it was empty. Only a label says that its database does not count."""
+    labelled = ownership.labelled_uses(version)
+    unlabelled = [scope.resolve(Tree(path)).path for path in version.data_paths() if path not in labelled]
+    doubtful = [tree for tree in scope.of(version).libraries if tree.path in unlabelled]
+    return {tree.path: "it is a library, but has a database" for tree in doubtful if libraries.has_database(tree)}
+
+
+def _may_serve_dns(version: AppVersion) -> bool:
+    state = inspection.state(App(version.name), version)
+    ports = [port for service in state.services.values() for port in service.ports]
+    return any(port.rpartition(":")[2].startswith(f"{DNS_PORT}/") for port in ports)

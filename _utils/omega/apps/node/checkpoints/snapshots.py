@@ -1,0 +1,133 @@
+"""
+Checkpoints in a node's restic repository, for `backends.BackupSnapshot`. The functions raise Failure or OSError.
+
+Unlike a backup, a checkpoint has a database's files in place of its dump, and ignores `backup.exclude`: the app must
+find its data exactly as it left it.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+from typing import Any
+
+from omega.apps.node.checkpoints.model import Checkpoint
+from omega.apps.trees import Tree, outermost
+from omega.core.errors import Failure
+from omega.core.service_data import within
+from omega.repository import manifest, restic
+from omega.repository.catalog import CHECKPOINT_TAG, PRECOPY_TAG, time_of
+from omega.repository.errors import ResticError
+from omega.repository.restic import Repository, escape_pattern
+
+PROBE_TIMEOUT = 60  # seconds
+# {a bit of Go's fs.FileMode, which restic prints: that bit of chmod(2)}
+_SPECIAL_BITS = {1 << 23: stat.S_ISUID, 1 << 22: stat.S_ISGID, 1 << 20: stat.S_ISVTX}
+_FILE_TYPES = {"dir": stat.S_IFDIR, "file": stat.S_IFREG, "symlink": stat.S_IFLNK, "fifo": stat.S_IFIFO}
+
+
+def prepare(repository: Repository, draft: Checkpoint, on_status: Callable[[Any], object]) -> str:
+    """Upload the data of the running app, and return the ID of that inconsistent snapshot. `on_status` may raise."""
+    restic.unlock(repository)
+    # With the last backup as its parent, restic reads only the files that have changed since.
+    paths = {tree.path for tree in draft.trees}
+    newest_first = reversed(restic.snapshots(repository))
+    parent = max(newest_first, key=lambda snapshot: len(paths.intersection(snapshot["paths"])), default=None)
+    if parent:
+        draft = replace(draft, snapshot=parent["id"], created=time_of(parent))
+    try:
+        return _back_up(repository, draft, ["--tag", PRECOPY_TAG], on_status)
+    except ResticError as error:
+        if error.kind != "unreadable":  # the app has deleted a file meanwhile
+            raise
+        return _snapshot_id(error.events)
+
+
+def save(repository: Repository, draft: Checkpoint) -> str:
+    """Upload what has changed since the draft's snapshot, and return the ID of the new one."""
+    # The app is down, so this does not wait for the end of a prune.
+    return _back_up(repository, draft, ["--tag", CHECKPOINT_TAG, "--retry-lock", "10s"])
+
+
+def require(repository: Repository, snapshot: str = "") -> None:
+    """Raise ResticError unless a snapshot can be read; without one, the repository."""
+    subject = ["snapshot", snapshot] if snapshot else ["config"]
+    restic.run(repository, ["cat", *subject, "--no-lock"], timeout=PROBE_TIMEOUT)
+
+
+def file_types(repository: Repository, snapshot: str, root: str) -> dict[str, int]:
+    """Return `backends.Backend.file_types`."""
+    types = {}
+
+    def add(entry: dict[str, Any]) -> None:
+        if within(entry.get("path", ""), root):
+            types[entry["path"].removeprefix(root)] = _FILE_TYPES.get(entry["type"], 0)
+
+    restic.run(repository, ["ls", "--no-lock", "--recursive", snapshot, root], add)
+    return types
+
+
+def restore(repository: Repository, snapshot: str, root: str, target: Tree) -> None:
+    """Copy what a snapshot has at `root` over a tree. Nothing is deleted."""
+    parent, name = os.path.split(root)
+    listing = restic.run(repository, ["ls", "--no-lock", snapshot, parent])
+    entry = next((entry for entry in listing if entry.get("path") == root), None)
+    if not entry:
+        return
+    # Without a lock, because that of a prune which the same power cut has ended stays for 30 minutes.
+    command = ["restore", "--no-lock", "--overwrite", "if-changed", "--sparse"]
+    if entry["type"] == "dir":
+        command += [f"{snapshot}:{root}", "--target", target.path]
+        command += [f"--exclude=/{escape_pattern(excluded)}" for excluded in target.excluded]
+    elif entry["type"] == "file":
+        command += [f"{snapshot}:{parent}", "--target", os.path.dirname(target.path)]
+        command.append(f"--include=/{escape_pattern(name)}")
+    else:
+        raise Failure(f"the checkpoint has a {entry['type']} in place of {root}", "use `rpiomega restore app`")
+    restic.run(repository, command)
+    _restore_attributes(target.path, entry)
+
+
+def extract(repository: Repository, snapshot: str, target: str) -> None:
+    """Restore a snapshot into a new private directory. Raise Failure."""
+    if os.path.lexists(target) or not os.path.isabs(target):
+        raise Failure(f"cannot extract to {target}", "name an absolute path that does not exist yet")
+    restic.run(repository, ["restore", "--sparse", "--target", target, "--", snapshot])
+
+
+def _restore_attributes(path: str, entry: dict[str, Any]) -> None:
+    """restic leaves the owner and the mode of its target directory alone."""
+    mode = entry.get("mode", 0)
+    special = sum(bit for go_bit, bit in _SPECIAL_BITS.items() if mode & go_bit)
+    os.chown(path, entry["uid"], entry["gid"])
+    os.chmod(path, mode & 0o777 | special)
+
+
+def _back_up(
+    repository: Repository, draft: Checkpoint, options: list[str], on_status: Callable[[Any], object] | None = None
+) -> str:
+    paths = [tree.path for tree in draft.trees if os.path.lexists(tree.path)]
+    patterns = [escape_pattern(path) for tree in draft.trees for path in _exclusions(tree.excluded_paths, paths)]
+    command = ["backup", "--no-scan", *options, *(f"--exclude={pattern}" for pattern in patterns)]
+    if draft.snapshot:
+        manifest.touch_recent(paths, draft.created, patterns)
+        command += ["--parent", draft.snapshot]
+    return _snapshot_id(restic.run(repository, [*command, "--", *outermost(paths)], on_status))
+
+
+def _exclusions(excluded: Iterable[str], roots: list[str]) -> Iterator[str]:
+    """restic saves nothing below an excluded directory. So in one with another tree, exclude the other entries."""
+    for path in excluded:
+        if not any(within(root, path) for root in roots):
+            yield path
+        elif path not in roots:
+            yield from _exclusions([os.path.join(path, name) for name in os.listdir(path)], roots)
+
+
+def _snapshot_id(events: list[dict[str, Any]]) -> str:
+    for event in events:
+        if event.get("snapshot_id"):
+            return str(event["snapshot_id"])
+    raise Failure("restic created no snapshot", "see `rpiomega backup status`")

@@ -1,0 +1,119 @@
+"""
+The phases of a release that change an app's data; see `journal`. Each can be repeated after a power cut.
+
+The caller holds the app's lock. All functions raise Failure or OSError, and then the journal stays.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from dataclasses import replace
+
+from omega.apps.node import journal, replicas
+from omega.apps.node.checkpoints import backends, scope, store
+from omega.apps.node.checkpoints.model import ASIDE, FAILED, INCOMING, POOL, Checkpoint
+from omega.apps.node.journal import ARRIVING, KEEPING, RETURNING, SETTING_ASIDE, ReleaseJournal
+from omega.apps.node.runtime import App
+from omega.apps.trees import Tree
+from omega.core import files
+from omega.core.errors import Failure
+from omega.core.service_data import within
+
+
+def save(app: App, draft: Checkpoint) -> Checkpoint:
+    """SAVING: copy the last changes of the stopped app."""
+    checkpoint = store.save(app, draft)
+    if checkpoint.kind == POOL:
+        # The standby gets no other copy until the journal is closed, so a failover continues from this moment.
+        try:
+            replicas.call("", "flush", app.name)
+        except replicas.ReplicationError as error:
+            app.report(f"warning: the standby lacks the last writes of {app.name}: {error.message}")
+    return checkpoint
+
+
+def rewind(app: App, entry: ReleaseJournal, source: Checkpoint) -> ReleaseJournal:
+    """RETURNING, on the owner's command: copy a source over the data. Return the journal."""
+    is_saved = bool(entry.checkpoint)
+    if not is_saved:  # the current data is given up, so the way back leads to the source too
+        entry = replace(entry, previous=entry.version, checkpoint=source)
+    entry = entry.enter(RETURNING)
+    store.rewind(app, source, entry.release, keeps_folder=is_saved)
+    if is_saved and source.reason == INCOMING:
+        store.delete(app, source)
+    return entry
+
+
+def exchange(app: App, entry: ReleaseJournal) -> None:
+    """SETTING_ASIDE and ARRIVING: rename the present data into the journal's checkpoint, and its source into place."""
+    journal.free_reserve(app.name)
+    if entry.phase == SETTING_ASIDE and entry.checkpoint:
+        store.set_aside(app, entry.checkpoint)
+    if entry.source:
+        entry.enter(ARRIVING)
+        store.bring_back(app, entry.source)
+
+
+def remove_emptied(checkpoint: Checkpoint) -> None:
+    """Remove the directories that an app has left, which would pass for its data."""
+    for tree in checkpoint.trees:
+        with contextlib.suppress(OSError):  # it has other files, or is a mount point
+            os.rmdir(tree.path)
+
+
+def return_data(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> str:
+    """KEEPING and RETURNING: keep what a failed version wrote, and restore a checkpoint. Return a warning, or ""."""
+    app.stop(entry.version)
+    journal.free_reserve(app.name)
+    is_renamed = checkpoint.kind == ASIDE and not replicas.live_volume(app.name)
+    warning = ""
+    if entry.phase != RETURNING:
+        entry = entry.enter(KEEPING)
+        store.require(app, checkpoint)
+        if is_renamed:
+            _set_failed_aside(app, entry, checkpoint)
+        else:
+            warning = _copy_failed(app, entry, checkpoint)
+        entry.enter(RETURNING)
+    if is_renamed:
+        store.bring_back(app, checkpoint)
+    else:
+        store.rewind(app, checkpoint, entry.release)
+    return warning
+
+
+def _set_failed_aside(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> None:
+    failed = entry.failed or create_aside(app, FAILED, checkpoint.trees, entry.version.id, entry.release)
+    replace(entry, failed=failed).enter(KEEPING)
+    store.set_aside(app, failed)
+
+
+def create_aside(app: App, reason: str, trees: list[Tree], version: str, release: float) -> Checkpoint:
+    """Return a checkpoint for `store.set_aside`. Until that has finished, its record names no version."""
+    return replace(store.create(app, ASIDE, reason, trees, release=release), version=version)
+
+
+def _copy_failed(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> str:
+    trees = store.current_trees(app, checkpoint)
+    cause = entry.unsaved
+    if not cause:
+        try:
+            draft = store.create(app, checkpoint.kind, FAILED, trees, entry.version.id, entry.release)
+            store.save(app, replace(draft, snapshot=checkpoint.snapshot, created=checkpoint.created))
+            return ""
+        except (Failure, OSError) as error:
+            cause = str(error)
+        replace(entry, unsaved=cause).enter(KEEPING)
+    # Renaming the files that it has changed needs no space. But the app needs some in its folder.
+    changed = {tree.path: backends.changed_files(tree, checkpoint.created) for tree in trees}
+    given_up = [root for root, paths in changed.items() if _is_full_folder(app, root, paths)]
+    store.displace(app, {root: paths for root, paths in changed.items() if root not in given_up}, entry.release)
+    return f"what the failed version wrote to {', '.join(given_up)} could not be kept: {cause}" if given_up else ""
+
+
+def _is_full_folder(app: App, root: str, changed: list[str]) -> bool:
+    if not within(root, scope.folder_of(app.name)):
+        return False
+    needed = store.MIN_FREE + sum(map(os.path.getsize, changed))
+    return bool(replicas.live_volume(app.name)) or files.free_bytes(root) < needed

@@ -1,0 +1,61 @@
+"""The release on the node that an app leaves: it stops the app, and keeps its data once another node has the app."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omega.apps.node import data_phases, journal, release
+from omega.apps.node.checkpoints import scope, store
+from omega.apps.node.checkpoints.model import MOVED
+from omega.apps.node.journal import LEAVING, SETTING_ASIDE, ReleaseJournal
+from omega.apps.node.runtime import BACKUP_LOCK, App
+from omega.apps.trees import Tree, common
+from omega.core import files
+from omega.core.errors import Failure
+
+
+def begin(name: str, target: str) -> None:
+    """Stop an app for its move to the node `target`. Nothing starts it here before `cancel`, or the next boot."""
+    app = App(name)
+    with app.locked():
+        version = app.installed()
+        if not version or journal.phase(name) not in ("", LEAVING):
+            raise Failure(f"the last change of {name} has not finished", "rpiomega status")
+        files.write(_marker(app), "")
+        ReleaseJournal(LEAVING, version, version, 0.0, starts=False, target=target).enter(LEAVING)
+        app.stop(version)
+
+
+def is_in_progress(name: str) -> bool:
+    """Return whether `begin` has stopped an app since this node's boot, so that its move may still go on."""
+    return journal.phase(name) == LEAVING and os.path.exists(_marker(App(name)))
+
+
+def _marker(app: App) -> str:
+    return f"{app.runtime}/leaving"  # in memory
+
+
+def cancel(name: str) -> None:
+    """Undo `begin`. The caller knows that no other node runs the app."""
+    with App(name).locked():
+        if journal.phase(name) == LEAVING:
+            journal.close(name)
+
+
+def finish(name: str, trees: list[Tree]) -> list[str]:
+    """Remove an app that another node has now, and set these trees aside. Return `release.Activation.kept`."""
+    app = App(name)
+    with app.locked():
+        release.finish_renames(app)
+        version = app.installed()
+        if not version:
+            return []
+        app.remove_containers(version)
+        writer = "" if journal.phase(name) in journal.MIXED else version.id
+        trees = common(trees, scope.for_departure(version).trees)
+        checkpoint = data_phases.create_aside(app, MOVED, trees, writer, time.time())
+        with app.locked(BACKUP_LOCK):
+            ReleaseJournal(LEAVING, version, version, 0.0, checkpoint=checkpoint, starts=False).enter(SETTING_ASIDE)
+        release.finish_renames(app)
+        return store.describe_kept(app, checkpoint.release)
