@@ -7,4 +7,4 @@ services:
     environment:
       JELLYFIN_PublishedServerUrl: https://jellyfin.local
     labels:
-      rpiomega.data: "disposable:/cache, shared:/media"    # your media are NOT backed up
+      rpiomega.data: "disposable:/cache, shared:/media"    # the site file can exclude the media from backups

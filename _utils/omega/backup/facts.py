@@ -6,12 +6,15 @@ import os
 import re
 import stat
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from omega.apps import naming
-from omega.apps.node import replicas
-from omega.core import dockerd, service_data
+from omega.apps.mounts import real_path
+from omega.apps.node import replicas, runtime
+from omega.apps.ownership import Claim, all_claims
+from omega.apps.version import AppVersion
+from omega.core import dockerd, layout, service_data
 from omega.core.mounts import fstab as read_fstab
 from omega.core.mounts import known as mounted
 from omega.core.mounts import mount_point
@@ -72,6 +75,8 @@ class BackupFacts:
     manager: bool = False
     autolocked: bool = False  # the swarm state is encrypted; a manager that is still locked has `manager` False
     engine_problem: str = ""  # why Docker could not be queried; "" if it was, or if it is not installed
+    claims: tuple[Claim, ...] = ()  # of the installed apps, with real paths
+    app_data: str = layout.APP_DATA  # its real path
 
     def path_info(self, path: str) -> PathInfo:
         """Return the state of a path. A path that was not probed counts as missing."""
@@ -155,7 +160,21 @@ def gather(
         manager=manager,
         autolocked=bool(root and dockerd.autolocked(root)),
         engine_problem=engine_problem,
+        claims=tuple(real_claims(installed_versions())),
+        app_data=os.path.realpath(layout.APP_DATA),
     )
+
+
+def installed_versions() -> list[AppVersion]:
+    """Return the versions of this node's apps."""
+    names = [name for name in runtime.installed_mounts() if not naming.is_sealed(name)]
+    return [version for name in names if (version := runtime.App(name).installed())]
+
+
+def real_claims(versions: Iterable[AppVersion]) -> list[Claim]:
+    """Return the claims of versions with their links resolved. Touches no share."""
+    shares = [point for point, kind in mounted().items() if is_remote(kind)]
+    return [replace(claim, path=real_path(claim.path, shares)) for claim in all_claims(versions)]
 
 
 def _list_volumes(client: DockerClient) -> tuple[Volume, ...]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from omega.apps.naming import APP_LABEL
+from omega.apps.ownership import LIBRARY
 from omega.backup.facts import BackupFacts, Container, Volume, is_bind, volume_path
 from omega.backup.settings import BackupSettings
 from omega.core import dockerd, service_data
@@ -20,27 +22,53 @@ def mode_of(
     """Return (mode, warnings) for a volume that the containers `users` mount."""
     mode, warnings = _requested_mode(volume, users, settings)
     inherited = not (is_anonymous(volume.name) or volume.name in settings.volumes or LABEL in volume.labels)
+    if inherited and mode in ("no", "dump") and (others := _other_writers(volume, _labelled(users), facts)):
+        hint = "choose its mode in `backup.volumes`"
+        warning = f"{others[0]} writes to {volume.name} too, so its files are backed up instead of a dump: {hint}"
+        return DEFAULT_MODE, (warning,) if mode == "dump" else ()
+    if inherited and mode != "no" and is_labelled_shared(volume, users):
+        return "hot", warnings  # no pause stops the others who write there, and no dump contains it
     if mode != "dump" or not inherited or not _has_other_folder(volume, users, facts, settings):
         return mode, warnings
     # The dumped container has several mounts, any of which may be the database.
     if facts.path_info(volume_path(volume)).kind == "file":
         return "hot", ()  # a configuration file
+    if any(claim.path == volume_path(volume) and claim.use == LIBRARY for claim in facts.claims):
+        return DEFAULT_MODE, warnings
     hint = f"in `backup.volumes`, set {volume.name} to dump if it holds the database, otherwise to hot"
     return "dump", (f"only the dump is backed up, not the files of {volume.name}: {hint}",)
 
 
-def opt_out_reason(volume: Volume, mode: str, users: tuple[Container, ...], settings: BackupSettings) -> str:
+def opt_out_reason(
+    volume: Volume, mode: str, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
+) -> str:
     """Return why a volume is deliberately not backed up, or "" if it must be backed up."""
     if mode == "no":
         return "backup mode is `no`"
     if volume.name in settings.volumes:
         return ""
-    if users and all(volume.name in item.exempt for item in users):
+    if users and all(volume.name in item.exempt for item in users) and not _other_writers(volume, (), facts):
         return f"{users[0].exempt[volume.name]} (label {service_data.LABEL})"
     absolute_patterns = [pattern for pattern in settings.exclude if pattern.lstrip("!").startswith("/")]
     if is_bind(volume.name) and manifest.exclude_matcher(absolute_patterns)(volume.name):
         return "in `backup.exclude`"
     return ""
+
+
+def is_labelled_shared(volume: Volume, users: tuple[Container, ...]) -> bool:
+    """Return whether all containers of a volume have labelled it as shared."""
+    return {item.exempt.get(volume.name) for item in users} == {service_data.SHARED}
+
+
+def _labelled(users: tuple[Container, ...]) -> tuple[Container, ...]:
+    return tuple(item for item in users if item.labels.get(LABEL) in ("no", "dump"))
+
+
+def _other_writers(volume: Volume, containers: tuple[Container, ...], facts: BackupFacts) -> list[str]:
+    """Return the apps whose data or library a volume is, except the apps of these containers."""
+    claims = [claim for claim in facts.claims if claim.path == volume_path(volume)]
+    writers = {claim.app for claim in claims if claim.use != service_data.DISPOSABLE}
+    return sorted(writers.difference(item.labels.get(APP_LABEL) for item in containers))
 
 
 def managed_by_rpiomega(users: tuple[Container, ...]) -> bool:

@@ -31,7 +31,7 @@ from omega.backup.groups import (
     is_system_location,
     mount_hint,
 )
-from omega.backup.modes import LABEL, managed_by_rpiomega, mode_of, opt_out_reason
+from omega.backup.modes import LABEL, is_labelled_shared, managed_by_rpiomega, mode_of, opt_out_reason
 from omega.core import dockerd, layout
 from omega.core.mounts import mount_point
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, belongs_to_docker, bound_folder, is_anonymous, within
@@ -68,7 +68,7 @@ def plan_volumes(draft: PlanDraft) -> None:
         if managed_by_rpiomega(containers) and volume.name not in settings.volumes:
             continue  # Consul must not be paused; the master saves its snapshot as the group `consul`
         mode, warnings = mode_of(volume, containers, facts, settings)
-        if reason := opt_out_reason(volume, mode, containers, settings):
+        if reason := opt_out_reason(volume, mode, containers, facts, settings):
             draft.skipped.append(SkippedItem(_group_name(volume.name), reason))
             draft.binds.pop(volume.name, None)
             # A home directory or an entry of `backup.paths` holds more than the data of the service that mounts it.
@@ -78,7 +78,7 @@ def plan_volumes(draft: PlanDraft) -> None:
             if (is_bind(volume.name) and not requested) or APP_LABEL in volume.labels:
                 draft.opted_out.append(path)
         elif skipped := _skip_non_local(volume, containers, facts):
-            draft.skipped.append(skipped)
+            draft.skipped.append(replace(skipped, hint="") if is_labelled_shared(volume, containers) else skipped)
         elif problem := _volume_problem(volume, mode, facts, draft):
             draft.failed.append(FailedItem(_group_name(volume.name), mode, *problem))
         else:
@@ -202,11 +202,12 @@ def _add_nested_disks(ready: list[_ReadyVolume], users: _Users, draft: PlanDraft
 
 
 def _separate_subpaths(ready: list[_ReadyVolume], draft: PlanDraft) -> dict[str, list[str]]:
-    """Return {a volume's path: the paths below it that get their own snapshot, for another mode or disk}."""
+    """Return {a volume's path: the paths below it that get their own snapshot, for another mode, disk or opt-out}."""
     kinds = {}
     for item in ready:
         path = volume_path(item.volume)
-        kinds[path] = (item.mode, mount_point(path, draft.facts.mounts))
+        opt_outs = [other for other in draft.opted_out if within(path, other)]
+        kinds[path] = (item.mode, mount_point(path, draft.facts.mounts), opt_outs)
     return {path: [sub for sub in paths_below(path, draft.separate) if kinds[sub] != kinds[path]] for path in kinds}
 
 
@@ -230,7 +231,7 @@ def _split_by_depth(volumes: list[Volume], separate: dict[str, list[str]]) -> li
 
 def _disks_below(bind: Volume, facts: BackupFacts, draft: PlanDraft) -> list[Volume]:
     """Return the disks mounted below a bind mount as bind mounts, so that each is restored on its own file system."""
-    excluded = (*paths_below(bind.path, [facts.docker_root]), *NODE_PATHS, *draft.opted_out)
+    excluded = (*paths_below(bind.path, [facts.docker_root, *draft.opted_out]), *NODE_PATHS)
     points = [point for point in paths_below(bind.path, facts.mounts) if not unsupported_reason(facts.mounts[point])]
     return [
         Volume(mount, path=mount, disk=mount) for mount in points if not any(within(mount, path) for path in excluded)
