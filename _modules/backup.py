@@ -10,7 +10,7 @@ from dataclasses import asdict, replace
 from salt.exceptions import CommandExecutionError
 
 from omega.apps.node.checkpoints import snapshots as checkpoint_snapshots
-from omega.backup import history, plan_volumes, retention, save
+from omega.backup import history, inventory, plan_volumes, retention, save
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
 from omega.backup.app_catalog import AppCatalog
@@ -172,6 +172,23 @@ def list_apps(names, source=""):
     if not isinstance(names, list):
         names = str(names).split(",")
     return {name: [asdict(backup) for backup in apps.backups(name, source)] for name in names}
+
+
+@execution.errors_of_node
+def acknowledge():
+    """End the finding and the alert about the snapshots that have vanished from this node's repositories so far.
+
+    :return: their number
+    :raises CommandExecutionError: the state file cannot be written
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt-call --local backup.acknowledge
+    """
+    with disk_errors("backup"):
+        return inventory.acknowledge(_dirs())
 
 
 @execution.errors_of_node

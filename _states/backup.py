@@ -6,8 +6,7 @@ Secrets are read from the node's pillar and never appear in an SLS file, a retur
 
 import os
 
-from omega.apps import mounts
-from omega.apps.node import requirements, runtime
+from omega.apps.node import backup_guard, requirements, runtime
 from omega.backup import config_files, install, repositories
 from omega.core import apt, layout, pillar
 from omega.core import files as core_files
@@ -121,7 +120,7 @@ def unconfigured(name=FOLDER):
 
 @core_files.disk_errors_returned
 def folder_protected(name, cluster):
-    """Fail if an app of this node has a writable mount of the backups' folder, or of a parent. Changes nothing.
+    """Hide the backups' folder from the apps that start on this node, and fail if an app can still write to it.
 
     :param name: the site's ``backup.disk``
     :param cluster: the cluster's name
@@ -135,11 +134,25 @@ def folder_protected(name, cluster):
     """
     ret = _ret(name, "no app can write to the backups")
     folder = backup_disk.folder(name, cluster)
+    versions = [runtime.App(app).installed() for app in sorted(runtime.installed_mounts())]
     hanging = requirements.hanging_shares()
-    problems = []
-    for app, mounted in sorted(runtime.installed_mounts().items()):
-        for problem in mounts.backup_problems(mounted, folder, hanging):
-            problems.append(f"{app}: {problem}; deploy it, then apply again")
+    problems = [
+        f"{version.name}: {problem}; deploy it, then apply again"
+        for version in versions
+        for problem in backup_guard.problems(version, folder, hanging=hanging)
+    ]
+    if problems:  # before the change, after which these apps would no longer start
+        return _failed(ret, "\n".join(problems))
+    if backup_guard.served_folder() != folder:
+        ret["changes"] = {layout.BACKUP_FOLDER: "written"}
+        if __opts__["test"]:
+            return {**ret, "result": None, "comment": f"would hide {folder} from the apps"}
+        core_files.write(layout.BACKUP_FOLDER, f"{folder}\n")
+    problems = [
+        f"{version.name} still sees {folder}: run `rpiomega restart {version.name}`, then apply again"
+        for version in versions
+        if runtime.App(version.name).reaches_backups(version, version.services)
+    ]
     return _failed(ret, "\n".join(problems)) if problems else ret
 
 

@@ -3,7 +3,7 @@
 {% set server = omega.rest_server %}
 {% set secrets = pillar.get('rpiomega_secrets', {}).get('backup', {}) %}
 {% set has_disk = omega.backup.node == grains['id'] %}
-{% set had_disk = not has_disk and salt['file.file_exists'](server.unit) %}
+{% set had_disk = not has_disk and (salt['file.file_exists'](server.unit) or salt['file.file_exists'](server.marker)) %}
 
 {% if omega.backup.node or had_disk %}
 include:

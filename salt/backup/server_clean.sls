@@ -10,6 +10,7 @@ backup.server_clean.files:
   file.absent:
     - names:
       - {{ omega.rest_server.settings }}
+      - {{ omega.rest_server.marker }}
       - {{ omega.rest_server.folder }}
       - {{ omega.rest_server.unit }}
     - require:

@@ -68,7 +68,8 @@ replication:
 
 # restic's REST server for the backup disk. omega.repository.backup_disk has the same ports.
 rest_server:
-  ports: {nodes: 5497, maintenance: 5498}
+  ports: {nodes: 5497, maintenance: 5498, space: 5499}
+  marker: /etc/rpiomega/backup-folder
   settings: /etc/rpiomega/backup/server.json
   unit: /etc/systemd/system/rpiomega-rest-server.service
   # These releases get the vendor's binary.

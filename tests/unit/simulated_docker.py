@@ -71,6 +71,7 @@ class SimulatedNode:
         monkeypatch.setattr(mounts, "expected", list)
         monkeypatch.setattr(mounts, "known", lambda pid="self": dict.fromkeys(self.mounted, "ext4"))
         monkeypatch.setattr(journal, "RESERVE", 1)
+        monkeypatch.setattr(layout, "BACKUP_FOLDER", str(root / "backup-folder"))
         monkeypatch.setattr(layout, "BACKUP_SETTINGS", str(root / "backup.json"))
         monkeypatch.setattr("os.sync", lambda: None)
         monkeypatch.setattr("os.fsync", lambda descriptor: None)

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.apps import naming
-from omega.core import files, layout, mounts
+from omega.core import files, layout
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, is_system_path, within
 from omega.repository import backup_disk
@@ -199,25 +199,6 @@ def backup_folder() -> str:
     except (OSError, ValueError):
         settings = {}
     return backup_disk.folder(settings["disk"], settings["cluster"]) if settings.get("disk") else ""
-
-
-def backup_problems(own: Sequence[Mount], folder: str, hanging: Sequence[str] = ()) -> Iterator[Failure]:
-    """
-    Yield the mounts with which an app could delete the backups, except those that the owner has allowed as root access.
-
-    :param folder: the directory of the backups
-    :param hanging: as for `link_problems`
-    """
-    if not folder:
-        return
-    aliases = mounts.aliases(folder)
-    for mount in own:
-        if not mount.writable or mount.is_system:
-            continue
-        real = real_path(mount.path, hanging)
-        if any(overlap(real, alias) for alias in aliases):
-            cause = f"with {mount.path}, the app could delete the cluster's backups in {folder}"
-            yield Failure(cause, "add `:ro` to that mount, or mount another directory of the disk")
 
 
 def resolve_trusted(path: str, installed: Sequence[Mount]) -> str:

@@ -14,7 +14,7 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import facts as node_facts
-from omega.backup import plan, quiesce, save, state
+from omega.backup import inventory, plan, quiesce, save, state
 from omega.backup.groups import BackupGroup, BackupPlan
 from omega.backup.lock import run_lock
 from omega.backup.progress import Progress
@@ -76,7 +76,7 @@ def run(
         _ping(settings, "" if report["ok"] else "/fail")
         for item in reversed(targets):  # the node's `stored` is that of the nearest
             if any(group["ok"] for group in reports[item.target]["groups"]):
-                _record_repository_facts(dirs, with_key_hint(item, dirs))
+                _record_repository_facts(dirs, settings, with_key_hint(item, dirs))
         return report
 
 
@@ -191,6 +191,7 @@ def _save_groups(
     restic.require_recent(context.repository.program)
     restic.unlock(context.repository)
     snapshots = tuple(restic.snapshots(context.repository, [catalog.TAG]))
+    inventory.record(dirs, settings, context.repository, snapshots, time.time())
     context.progress.at("plan")
     backup_plan, client = current_plan(dirs, settings)
     try:
@@ -230,10 +231,13 @@ def _save_groups(
         report["hint"] = "see `salt-call backup.plan`"
 
 
-def _record_repository_facts(dirs: BackupDirs, repository: restic.Repository) -> None:
-    """Record the repository's size and the ID of this node's key. After a failure, the previous values stay."""
+def _record_repository_facts(dirs: BackupDirs, settings: BackupSettings, repository: restic.Repository) -> None:
+    """Record the repository's snapshots, its size and the ID of this node's key. A failure keeps the old values."""
     with contextlib.suppress(ResticError):
         # Without a lock, so that the backup does not wait for the master's prune.
+        inventory.record(
+            dirs, settings, repository, restic.snapshots(repository, [catalog.TAG], lock=False), time.time()
+        )
         for event in restic.run(repository, ["stats", "--mode", "raw-data", "--no-lock"], timeout=_QUERY_TIMEOUT):
             if "total_size" in event:
                 state.update(dirs.state_file, stored=event["total_size"])

@@ -13,7 +13,9 @@ import contextlib
 import json
 import os
 import select
+import shutil
 import signal
+import socket
 import stat
 import subprocess
 import sys
@@ -58,12 +60,15 @@ def open_storage(settings: ServerSettings) -> Storage:
     path = backup_disk.folder(settings.disk, settings.cluster)
     if not os.path.lexists(path):
         os.mkdir(path, 0o700)
-        # exFAT, NTFS, CIFS and NFS with root_squash choose the owner themselves. The servers then run as that user.
-        with contextlib.suppress(OSError):
-            os.lchown(path, backup_disk.SERVER_USER_ID, backup_disk.SERVER_USER_ID)
     status = os.lstat(path)
     if not stat.S_ISDIR(status.st_mode):
         raise Failure(f"{path} is not a directory", "move it away")
+    # Docker may have created it, for `omega.apps.node.backup_guard`. The link count lets a disk in use sleep.
+    if status.st_uid == 0 and status.st_nlink <= 2 and not os.listdir(path):
+        # exFAT, NTFS, CIFS and NFS with root_squash choose the owner themselves. The servers then run as that user.
+        with contextlib.suppress(OSError):
+            os.lchown(path, backup_disk.SERVER_USER_ID, backup_disk.SERVER_USER_ID)
+            status = os.lstat(path)
     return Storage(path, status.st_dev, status.st_ino, status.st_uid, status.st_gid)
 
 
@@ -77,24 +82,34 @@ def serve(settings: ServerSettings, program: str) -> None:
     reported = ""
     with open("/proc/self/mounts", "rb") as mount_table:
 
-        def wait() -> None:
+        def wait(*listeners: socket.socket) -> None:
             signal.alarm(HANG_TIMEOUT)
-            select.select([], [], [mount_table], POLL_INTERVAL)  # proc_pid_mounts(5)
+            select.select(listeners, [], [mount_table], POLL_INTERVAL)  # proc_pid_mounts(5)
 
         while True:
             try:
                 storage = open_storage(settings)
-                with _servers(settings, program, storage) as servers:
+                address = (settings.address, backup_disk.SPACE_PORT)
+                with socket.create_server(address) as listener, _servers(settings, program, storage) as servers:
                     reported = ""
                     while open_storage(settings) == storage:
                         if any(server.poll() is not None for server in servers):
                             raise Failure(f"{program} has exited")
-                        wait()
+                        _tell_space(listener, storage)
+                        wait(listener)
             except (Failure, OSError, subprocess.SubprocessError) as error:
                 if str(error) != reported:
                     reported = str(error)
                     print(f"not serving the backup disk: {reported}", flush=True)
                 wait()
+
+
+def _tell_space(listener: socket.socket, storage: Storage) -> None:
+    """Answer a waiting `disk_health.spare_space`, for which restic's protocol has no request. Reads no input."""
+    listener.setblocking(False)
+    with contextlib.suppress(OSError), listener.accept()[0] as connection:
+        usage = shutil.disk_usage(storage.path)
+        connection.sendall(f"{usage.free} {usage.total}\n".encode())
 
 
 @contextlib.contextmanager

@@ -63,6 +63,8 @@ class BackupSettings:
     ping: str = ""
     disk: str = ""  # the directory of the backup disk, on whichever node
     docker_url: str = SOCKET
+    keep: dict[str, int] = field(default_factory=dict)
+    hidden_days: int = 0
 
 
 def load(folder: str | None = None) -> BackupSettings:
@@ -91,6 +93,8 @@ def load(folder: str | None = None) -> BackupSettings:
         volumes=dict(content.get("volumes") or {}),
         upload=int(content.get("upload") or 0),
         disk=str(content.get("disk") or ""),
+        keep=dict(content.get("keep") or {}),
+        hidden_days=int(content.get("hidden_days") or 0),
         ping=str(content.get("ping") or ""),
         docker_url=str(content.get("docker_url") or BackupSettings.docker_url),
     )

@@ -35,6 +35,7 @@ FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall
 
 BACKUP_CONFIG = "/etc/rpiomega/backup"
 BACKUP_SETTINGS = f"{BACKUP_CONFIG}/settings.json"
+BACKUP_FOLDER = "/etc/rpiomega/backup-folder"  # on the backup disk's node: has the path of the backups
 BACKUP_STATE = "/var/lib/rpiomega/backup"
 BACKUP_RUNTIME = "/run/rpiomega/backup"
 BACKUP_LOAN = "/run/rpiomega/backup-loan"  # credentials that the workstation lends a new board for its restore

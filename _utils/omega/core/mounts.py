@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from omega.core.errors import Failure
@@ -76,6 +76,30 @@ def aliases(directory: str) -> set[str]:
         elif mount.device == own.device and within(mount.root, on_disk):
             found.add(mount.point)
     return found
+
+
+def pool_aliases(directories: Collection[str]) -> set[str]:
+    """Return each path where a mergerfs pool shows one of these directories, or a part of one."""
+    found = set()
+    for pool in table().values():
+        if pool.kind != "fuse.mergerfs" or pool.root != "/":
+            continue
+        for branch in _branches(pool.point):
+            for directory in directories:
+                if within(directory, branch):
+                    found |= aliases(_moved(directory, branch, pool.point))
+                elif within(branch, directory):
+                    found |= aliases(pool.point)
+    return found
+
+
+def _branches(pool: str) -> list[str]:
+    """The mount table abbreviates them (mergerfs(1), "Runtime config")."""
+    try:
+        listed = os.fsdecode(os.getxattr(f"{pool}/.mergerfs", "user.mergerfs.branches"))
+    except OSError:  # its daemon has ended
+        return []
+    return [os.path.realpath(entry.rpartition("=")[0]) for entry in listed.split(":")]
 
 
 def _moved(path: str, old_parent: str, new_parent: str) -> str:

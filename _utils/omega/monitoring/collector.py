@@ -114,6 +114,8 @@ def backups(settings: MonitoringSettings) -> Iterator[Sample]:
     if settings.drill_max_age:
         yield "drill_max_age_seconds", {}, settings.drill_max_age
     state = json.loads(BACKUP_STATE.read_text()) if BACKUP_STATE.exists() else {}
+    if state.get("vanished"):
+        yield "backup_vanished_snapshots", {}, sum(state["vanished"].values())
     for job, success in (("backup", "success"), ("drill", "proven")):
         if state.get(success):
             yield f"{job}_last_success_timestamp_seconds", {}, state[success]

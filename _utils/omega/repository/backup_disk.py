@@ -19,6 +19,7 @@ UNIT = "rpiomega-rest-server.service"
 # rest_server in salt/rpiomega/defaults.yaml has the same ports.
 PORT = 5497  # for the nodes: append-only
 MAINTENANCE_PORT = 5498  # for the master, which also deletes
+SPACE_PORT = 5499  # tells the nodes how much space is free
 # The same on every node, so that the disk can move. Neither adduser nor systemd assigns it (systemd.io/UIDS-GIDS).
 SERVER_USER_ID = 60917
 SECRETS = "disk"  # in the master's backup secrets: the server's CA and certificate, and logins/NODE

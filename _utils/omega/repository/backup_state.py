@@ -62,6 +62,7 @@ _TYPES: dict[str, Any] = {
     "stored": Optional[int],
     "files": dict[str, int],
     "targets": dict[str, TargetState],
+    "vanished": dict[str, int],  # {target: snapshots}; see omega.backup.inventory
     "binds": dict[str, str],
 }
 StateFile = Annotated[dict[str, Any], Keys({}, **_TYPES)]

@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
+import urllib.parse
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from omega.core import mount_health, mounts
 from omega.repository import backup_disk
+from omega.repository.errors import DISK_HINTS, ResticError
 
 MIN_FREE_BYTES = 50_000_000  # a few of restic's packs
+MAX_RESERVE = 5_000_000_000  # bytes for the next backups; on a small disk, a tenth of it
 TCP_TABLES = Path("/proc/net")
 _TCP_LISTEN = "0A"  # the kernel's include/net/tcp_states.h
 
@@ -45,6 +49,21 @@ def probe(disk: str, data_paths: Sequence[str] = ()) -> DiskHealth:
     except OSError:
         return DiskHealth("errors")
     return health or DiskHealth("hanging")
+
+
+def spare_space(url: str) -> int:
+    """On any node: return the bytes that the disk of a repository can spare for other data than backups.
+
+    :raises ResticError: unreachable
+    """
+    host = urllib.parse.urlsplit(url.removeprefix("rest:")).hostname
+    try:
+        with socket.create_connection((host, backup_disk.SPACE_PORT), mount_health.TIMEOUT) as connection:
+            free, size = map(int, connection.recv(64).split())
+    except (OSError, ValueError) as error:
+        cause = f"{host} does not tell the free space of the backup disk ({error})"
+        raise ResticError("unreachable", cause, DISK_HINTS["unreachable"]) from None
+    return max(0, free - MIN_FREE_BYTES - min(size // 10, MAX_RESERVE))
 
 
 def _examine(disk: str, data_paths: Sequence[str]) -> DiskHealth:

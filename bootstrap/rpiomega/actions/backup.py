@@ -166,6 +166,19 @@ def status(session: Session, names: list[str]) -> tuple[dict[str, BackupState], 
     return states, ordered(findings)
 
 
+def acknowledge(session: Session, names: list[str]) -> int:
+    """Acknowledge the vanished snapshots of nodes, and return their number. Raise NodesFailed."""
+    session.require_backups()
+    counts: list[int] = []
+
+    def call(row: Row) -> None:
+        answer = session.node(row.name, row).call("backup.acknowledge", local=True)
+        counts.append(boundary.decode(int, answer, "backup.acknowledge"))
+
+    session.run(names, call, quiet=True).check()
+    return sum(counts)
+
+
 def list_snapshots(session: Session, names: list[str], volume: str) -> tuple[dict[str, list[dict[str, Any]]], Bulk]:
     """Return the snapshots of each reachable node (see `backup.list`), and the Bulk, for the caller to check."""
     session.require_backups()

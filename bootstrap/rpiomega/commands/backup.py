@@ -106,6 +106,16 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
         raise ChecksFailed
 
 
+@backup.command()
+@options.nodes
+@options.connection(wait=QUERY_WAIT)
+@options.pass_session
+def acknowledge(session: Session, nodes: tuple[str, ...]) -> None:
+    """End the finding and the alert about snapshots that have vanished."""
+    number = backups.acknowledge(session, session.select_backed_up(nodes))
+    session.say(f"acknowledged the loss of {report.count(number, 'snapshot')}")
+
+
 @backup.command(name="list")
 @options.nodes
 @options.connection(wait=QUERY_WAIT)

@@ -7,7 +7,7 @@ import pytest
 from app_project import Project
 
 from omega.apps import naming
-from omega.core import routes
+from omega.core import layout, routes
 
 
 @pytest.fixture(scope="module")
@@ -68,3 +68,23 @@ def test_haproxy_forwards_without_privileges_and_without_the_nodes_files(site, a
 
     app.stop_supervisor()
     assert app.containers() == []
+
+
+@pytest.fixture
+def backup_disk(site):
+    site.master.run("mkdir -p /mnt/usb; mount -t tmpfs disk /mnt/usb; mkdir -p /mnt/usb/rpiomega-home /etc/rpiomega")
+    site.master.run("echo saved >/mnt/usb/rpiomega-home/snapshot")
+    yield
+    site.master.run(f"rm -f {layout.BACKUP_FOLDER}; umount --lazy /mnt/usb")
+
+
+def test_an_app_that_mounts_the_backup_disk_cannot_touch_the_backups(site, app, backup_disk):
+    app.main["volumes"].append("/mnt/usb:/media")
+    app.compose["services"]["heir"] = {**app.main, "volumes": [], "volumes_from": ["main"]}
+    app.deploy()
+    site.master.run(f"echo /mnt/usb/rpiomega-home >{layout.BACKUP_FOLDER}")
+    app.command("restart")
+    for container in app.containers():
+        attack = "echo >/media/rpiomega-home/snapshot; echo film >>/media/film"
+        site.master.run(f"docker exec {container['Id']} sh -c '{attack}'")
+    assert site.master.run("cat /mnt/usb/rpiomega-home/snapshot /mnt/usb/film").split() == ["saved", "film", "film"]

@@ -225,6 +225,11 @@ def test_overdue_backups_and_drills_alert_unless_their_failure_has(history):
     history.expect(98, ["BackupOverdue node=pi3", "DrillOverdue node=pi3", "BackupFailed node=pi4"])
 
 
+def test_vanished_snapshots_alert_until_they_are_acknowledged(history):
+    history.set("pi4", "rpiomega_backup_vanished_snapshots", 120, (5, 12))
+    history.expect(20, ["BackupsVanished node=pi4"], {10: ["BackupsVanished node=pi4"], 20: []})
+
+
 def test_a_full_backup_disk_is_one_alert_until_the_missed_backups_are_made(history):
     history.set("pi2", "rpiomega_backup_disk_failed", 1, (4, 9))
     history.set("pi2", "rpiomega_backup_disk_free_ratio", 0, (4, 9))

@@ -425,9 +425,11 @@ def test_the_same_path_is_writable_on_a_node_without_the_backups(node):
 
 
 def test_a_disk_that_an_app_can_write_does_not_become_the_backup_disk(node):
-    state = runpy.run_path(str(Path(__file__).parents[3] / "_states/backup.py"))["folder_protected"]
-    update("old", [node.root / "usb"])
+    states = runpy.run_path(str(Path(__file__).parents[3] / "_states/backup.py"), {"__opts__": {"test": False}})
+    state = states["folder_protected"]
+    update("old", [node.root / "mnt"])
     assert state(str(node.root / "other"), "home")["result"]
-    refusal = state(str(node.root / "usb"), "home")
+    refusal = state(str(node.root / "mnt/usb"), "home")
     assert refusal["result"] is False
     assert "shop" in refusal["comment"]
+    assert Path(layout.BACKUP_FOLDER).read_text() == f"{node.root}/other/rpiomega-home\n"

@@ -361,3 +361,9 @@ def test_an_exposed_key_is_reported_on_the_master(board, keys, severity):
     put(board, f"{backup_kit.FOLDER}/generations.json", {"nodes": {}, "keys": keys})
     finding = found(board, "m").get("backup-key")
     assert (finding and finding.severity) == severity
+
+
+def test_vanished_snapshots_are_an_error_after_a_good_backup():
+    state = {"last": GOOD, "success": NOW, "proven": NOW, "vanished": {"disk": 120}}
+    found = findings.check("w", backup.BackupState(configured=True, state=state, now=NOW), site())
+    assert [(item.check, item.severity) for item in found] == [("backup-vanished", "error")]

@@ -26,7 +26,7 @@ from urllib.parse import quote
 from omega.apps import mounts as app_mounts
 from omega.apps import naming, validation
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
-from omega.apps.node import journal, lease, local_names, replicas, requirements
+from omega.apps.node import backup_guard, journal, lease, local_names, replicas, requirements
 from omega.apps.node.address import claims
 from omega.apps.node.images import registry, tags
 from omega.apps.state import (
@@ -283,23 +283,21 @@ class App:
             yield Failure(problem)
 
         own = app_mounts.of_compose(version.compose)
+        bound: list[app_mounts.Mount] = []
         for volume in version.compose.get("volumes", {}).values():
             existing = engine("GET", f"/volumes/{quote(volume['name'])}") or {}
             options = existing.get("Options") or {}
-            if failure := app_mounts.volume_problem(volume, options, own):
+            if failure := app_mounts.volume_problem(volume, options, own + bound):
                 yield failure
             elif directory := service_data.bound_folder(options):
-                own.append(app_mounts.Mount(directory, writable=True))
+                bound.append(app_mounts.Mount(directory, writable=True))
 
-        backups = app_mounts.backup_folder()
-        for exposure in app_mounts.backup_problems(own, backups):
-            if os.path.lexists(backups):  # on the other nodes, that path is another disk
-                yield exposure
+        yield from backup_guard.problems(version, backup_guard.served_folder(), bound)
 
         by_app = installed_mounts()
         installed = by_app.pop(self.name, [])
         others = [mount for of_app in by_app.values() for mount in of_app]
-        for cause in app_mounts.link_problems(own, others, installed, requirements.hanging_shares()):
+        for cause in app_mounts.link_problems(own + bound, others, installed, requirements.hanging_shares()):
             yield Failure(cause, "remove the link, or name another path, such as its target, in the Compose file")
 
     def contains(self, path: str) -> bool:
@@ -325,8 +323,22 @@ class App:
         finally:
             self._register_requirements(version)  # again, because Compose has created the volumes
             self.record_finished(version)
+        if self.reaches_backups(version, names):
+            self.stop(version)
+            cause = "a link or another mount in its container has uncovered the cluster's backups"
+            raise AppError("mount", cause, "mount another directory of the backup disk")
         self.connect_supervisor(version)
         files.remove(self.error_file)
+
+    def reaches_backups(self, version: AppVersion, services: Collection[str]) -> bool:
+        """Return whether one of these services runs without the cover that `backup_guard` gives it."""
+        covered = backup_guard.with_covers(version).services
+        names = [name for name in services if covered[name] != version.services[name]]
+        if not names:
+            return False
+        ids = [item["Id"] for item in self.containers() if item["Labels"][SERVICE_LABEL] in names]
+        details = filter(None, (engine("GET", f"/containers/{container}/json") for container in ids))
+        return any(backup_guard.is_exposed(item["State"].get("Pid", 0)) for item in details)
 
     def _up(self, version: AppVersion, image_ids: dict[str, str]) -> None:
         """Run `compose up` for {service: the ID of its image}, under the tags: see `omega.apps.node.images.tags`."""
@@ -541,7 +553,7 @@ def _compose_file(version: AppVersion) -> str:
     def driver_of(network: str) -> str:
         return str((engine("GET", f"/networks/{quote(network)}") or {}).get("Driver", "bridge"))
 
-    return local_names.added_to(version.with_bound_ports(), driver_of).to_text()
+    return local_names.added_to(backup_guard.with_covers(version.with_bound_ports()), driver_of).to_text()
 
 
 def _service_state(container: dict[str, Any]) -> ServiceState:

@@ -10,7 +10,7 @@ from omega.core.errors import steps
 from omega.repository.backup_state import backup_failed, drill_failed
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node.backup import BackupState
-from rpiomega.remote.report import age
+from rpiomega.remote.report import age, count
 
 if TYPE_CHECKING:
     from rpiomega.health.site_outline import AnySite
@@ -45,6 +45,7 @@ def check(name: str, facts: BackupState | None, site: AnySite) -> Iterator[Findi
         return
     yield from _timers(name, facts, site)
     yield from _last_backup(name, facts, site)
+    yield from _vanished(name, facts)
     yield from _mode_warnings(name, facts)
     yield from _skipped(name, facts)
     yield from _last_drill(name, facts, site)
@@ -128,6 +129,13 @@ def _outdated_copies(name: str, facts: BackupState, site: AnySite) -> Iterator[F
         if succeeded_at and facts.now - succeeded_at > site.backup.max_age * HOUR:
             message = f"the last successful backup to the {target} is {age(facts.now - succeeded_at)} old"
             yield Finding(name, "backup-copy", "error", message, f"rpiomega backup now {name}")
+
+
+def _vanished(name: str, facts: BackupState) -> Iterator[Finding]:
+    hint = f"find the cause: `rpiomega help backup when-snapshots-vanish`; then rpiomega backup acknowledge {name}"
+    for target, number in facts.state.get("vanished", {}).items():
+        message = f"the {target} has lost {count(number, 'snapshot')} that retention would have kept"
+        yield Finding(name, "backup-vanished", "error", message, hint)
 
 
 def _mode_warnings(name: str, facts: BackupState) -> Iterator[Finding]:

@@ -1,0 +1,58 @@
+"""Which mounts of the backup disk get a cover on the backups' folder, and which are refused."""
+
+import os
+
+import pytest
+
+from omega.apps.node import backup_guard
+from omega.apps.version import AppVersion
+from omega.core import layout, mounts
+
+FOLDER = "/mnt/usb/rpiomega-home"
+DISK = "8:1 / /mnt/usb rw - ext4"
+
+
+@pytest.fixture
+def set_mounts(tmp_path, monkeypatch):
+    monkeypatch.setattr(layout, "BACKUP_FOLDER", str(tmp_path / "folder"))
+    monkeypatch.setattr(mounts, "MOUNTINFO", f"{tmp_path}/{{pid}}")
+    monkeypatch.setattr(os, "getxattr", lambda *_: b"/mnt/other=RW:/mnt/usb=RW")
+    (tmp_path / "folder").write_text(f"{FOLDER}\n")
+
+    def write(lines, pid="self"):
+        (tmp_path / pid).write_text("".join(f"2 1 {line} source rw\n" for line in ["179:2 / / rw - ext4", *lines]))
+
+    return write
+
+
+@pytest.mark.parametrize(
+    ("table", "mount", "outcome"),
+    [
+        ([DISK], {"source": "/mnt/usb"}, "covered"),
+        ([], {"source": "/mnt/usb"}, "covered"),
+        ([DISK, "8:1 / /srv/media rw - ext4"], {"source": "/srv/media"}, "covered"),
+        ([DISK], {"source": "/mnt/usb/films"}, ""),
+        ([], {"source": "/mnt"}, "refused"),
+        ([DISK], {"source": FOLDER}, "refused"),
+        ([DISK], {"source": "/mnt/usb", "bind": {"propagation": "rslave"}}, "refused"),
+        ([DISK, "8:1 / /mnt/usb/again rw - ext4"], {"source": "/mnt/usb"}, "refused"),
+        (["0:9 / /mnt/usb rw - cifs"], {"source": "/mnt/usb"}, "refused"),
+        ([DISK, "0:9 / /mnt/pool rw - fuse.mergerfs"], {"source": "/mnt/pool"}, "refused"),
+        ([DISK, "0:9 / /mnt/pool rw - fuse.mergerfs"], {"source": "/mnt/pool/films"}, ""),
+    ],
+)
+def test_a_mount_that_reaches_the_backups_is_covered_or_refused(set_mounts, table, mount, outcome):
+    set_mounts(table)
+    version = AppVersion(
+        {"name": "shop", "services": {"web": {"volumes": [{"type": "bind", "target": "/m", **mount}]}}}
+    )
+    covers = [cover["target"] for cover in backup_guard.with_covers(version).services["web"]["volumes"][1:]]
+    assert covers == (["/m/rpiomega-home"] if outcome == "covered" else [])
+    assert bool(list(backup_guard.problems(version, FOLDER))) == (outcome == "refused")
+
+
+@pytest.mark.parametrize(("cover", "is_exposed"), [("/m/rpiomega-home", False), ("/m/link/rpiomega-home", True)])
+def test_a_container_without_its_cover_is_noticed(set_mounts, cover, is_exposed):
+    set_mounts([DISK])
+    set_mounts(["8:1 / /m rw - ext4", f"0:7 / {cover} ro - tmpfs"], "42")
+    assert backup_guard.is_exposed(42) == is_exposed
