@@ -15,6 +15,11 @@ group = replica_lab.group
 client = replica_lab.client
 
 
+def kept_snapshots(cluster):
+    listed = json.loads(cluster.rpiomega("kept", "ls", APP, "--json").stdout)
+    return [item for item in listed if item["reason"] == "failover"]
+
+
 def ingress_holders(cluster):
     show = f"ip address show to {cluster.lab.address(ingress.HOST)}"
     return [node for node in cluster.managers if cluster.run(node, show).out]
@@ -70,11 +75,11 @@ def test_r13_a_consul_snapshot_and_a_kept_snapshot_are_restored(fault, cluster, 
     assert await_protection(cluster).primary == roles.standby
     assert replica_lab.containers(cluster, roles.standby) == running
 
-    (kept,) = json.loads(cluster.rpiomega("kept", "ls", APP, "--json").stdout)
+    (kept,) = kept_snapshots(cluster)
     began = time.monotonic()
     cluster.rpiomega("kept", "restore", APP, kept["name"], "--yes")
     assert {write.node for write in client.missing() if write.time < began} == {roles.standby}
-    _, former = json.loads(cluster.rpiomega("kept", "ls", APP, "--json").stdout)
+    _, former = kept_snapshots(cluster)
     cluster.rpiomega("kept", "restore", APP, former["name"], "--yes")
     cluster.rpiomega("kept", "rm", APP, former["name"], "--yes")
     assert roles.standby not in {write.node for write in client.missing()}

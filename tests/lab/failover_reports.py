@@ -60,7 +60,7 @@ class FailoverReports:
 
         def paths():
             snapshots = json.loads(self.cluster.must("kept", "ls", self.app, "--json"))
-            return [snapshot["path"] for snapshot in snapshots if snapshot["node"] == self.node]
+            return [item["path"] for item in snapshots if (item["node"], item["reason"]) == (self.node, "failover")]
 
         kept = self.cluster.wait("the kept snapshot", paths)
         self.cluster.on(self.node, remote.quote("grep", "-rqF", missing_text, *kept))

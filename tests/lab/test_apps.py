@@ -6,16 +6,19 @@ tests/modules/*/test_app_*.py has the others.
 Each test has an app of its own.
 """
 
+import contextlib
 import ipaddress
 import json
 import re
 import textwrap
+from concurrent.futures import ThreadPoolExecutor
 
 import commands
 import pytest
 from lab_cluster import Cluster, reboot
 
 from omega.apps import naming
+from omega.core import layout
 from rpiomega_lab import engine, household, ingress, registry
 
 pytestmark = pytest.mark.long
@@ -96,9 +99,18 @@ def project(cluster, tmp_path):
         cluster.rpiomega("rm", name, "--volumes", "--yes")
 
 
-def findings(cluster, check="service"):
+def findings(cluster, check="service", field="message"):
     result = json.loads(cluster.rpiomega("status", "--json").stdout)
-    return [finding["message"] for finding in result["findings"] if finding["check"] == check]
+    return [finding[field] for finding in result["findings"] if finding["check"] == check]
+
+
+def move_as_status_says(cluster, check):
+    def hints():
+        return [hint for hint in findings(cluster, check, "hint") if hint.startswith("rpiomega move")]
+
+    (hint,) = set(cluster.wait("status to suggest a move", hints))
+    cluster.must(*hint.split()[1:], "--yes")
+    assert hints() == []
 
 
 def test_the_ingress_reaches_services_on_the_network_of_the_host_or_of_a_vpn(cluster, project):
@@ -315,6 +327,78 @@ def test_no_container_starts_without_its_disk(cluster, project):
         cluster.on(NODE, "sed -i '\\#/mnt/ssd#d' /etc/fstab")
 
 
+@pytest.fixture
+def two_paths(cluster, project):
+    """An app on NODE with the word "first" in a volume and in a host path."""
+    app = project("cut").write("services: {a: {<<: *idle, restart: always, volumes: [/data, '/var/lib/cut:/host']}}")
+    for node in (NODE, OTHER):
+        cluster.on(node, f"rm -rf /var/lib/cut {naming.kept_of('cut')}")
+    app.must_deploy()
+    app.run("a", "echo first | tee /data/word /host/word")
+    return app
+
+
+def words(app):
+    app.wait_running()
+    return app.run("a", "cat /data/word /host/word").split()
+
+
+def in_phase(phase):
+    return f"""grep -qs '"phase": "{phase}"' {layout.APP_RELEASES}/cut"""
+
+
+@contextlib.contextmanager
+def power_cut(cluster, command, node, condition):
+    """Run a command, and cut a node's power while a shell condition holds there. The block runs while it is off."""
+    with ThreadPoolExecutor() as pool:
+        done = pool.submit(cluster.rpiomega, *command.split(), "--yes", timeout=600)
+        # The cut takes a moment, in which the agent must not get any further.
+        cluster.on(node, f"until {condition}; do sleep 0.05; done; pkill -STOP python3", timeout=300)
+        is_in_time = cluster.on(node, f"{condition} && echo yes", check=False)
+        with cluster.powered_off(node):
+            assert is_in_time
+            assert done.result().returncode != 0
+            cluster.wait(f"{node} to be down", lambda: f"{node} Down" in str(cluster.swarm_nodes()))
+            yield
+    cluster.wait_in_service()
+
+
+def test_a_node_finishes_a_restore_after_a_power_cut_between_two_paths(cluster, two_paths):
+    app = two_paths
+    cluster.on(NODE, "cd /var/lib/cut && seq 5000 | xargs touch")  # renamed one by one, before `word`
+    cluster.must("backup", "now", NODE)
+    app.run("a", "echo second | tee /data/word /host/word")
+    is_half_restored = f"{in_phase('arriving')} && test -e /var/lib/cut/1 && test ! -e /var/lib/cut/word"
+    with power_cut(cluster, "restore app cut", NODE, is_half_restored):
+        pass
+    assert words(app) == ["first"] * 2
+    assert cluster.on(NODE, "ls /var/lib/cut | wc -l") == "5001"
+
+    cluster.wait("the end of the release", lambda: not cluster.on(NODE, f"ls {layout.APP_RELEASES}"))
+    (kept,) = json.loads(cluster.must("kept", "ls", "cut", "--json"))
+    cluster.must("kept", "restore", "cut", kept["name"], "--yes")
+    assert words(app) == ["second"] * 2
+
+
+def test_an_app_stays_on_its_source_after_a_power_cut_at_either_end_of_a_move(cluster, two_paths):
+    app = two_paths
+    move = f"move cut --to {OTHER}"
+    with power_cut(cluster, move, NODE, in_phase("leaving")):
+        pass
+    assert (words(app), app.row()["nodes"]) == (["first"] * 2, [NODE])
+
+    app.run("a", "echo second | tee /data/word /host/word")
+    with power_cut(cluster, move, OTHER, "docker ps -aq --filter label=rpiomega.app=cut | grep -q ."):
+        assert app.started() == ""
+        move_as_status_says(cluster, "service")
+        assert app.run("a", "cat /data/word /host/word").split() == ["second"] * 2
+    assert cluster.on(OTHER, "docker ps -q --filter label=rpiomega.app=cut") == ""
+    move_as_status_says(cluster, "former-copy")
+    assert (words(app), app.row()["nodes"]) == (["second"] * 2, [NODE])
+    (kept,) = json.loads(cluster.must("kept", "ls", "cut", "--json"))
+    assert cluster.on(OTHER, f"cat {kept['path']}/var/lib/cut/word") == "second"
+
+
 def test_the_site_file_puts_app_data_on_a_disk(cluster, project):
     cluster.on(OTHER, "mkdir -p /usb /mnt/usb && mount --bind /usb /mnt/usb; rmdir /srv/rpiomega-data; true")
     cluster.edit_site(nodes={OTHER: {"app_data": "/mnt/usb/apps"}})
@@ -322,8 +406,6 @@ def test_the_site_file_puts_app_data_on_a_disk(cluster, project):
     app = project("ondisk").write("services: {a: {<<: *idle, volumes: ['/data']}}")
     app.must_deploy(node=OTHER)
     app.run("a", "echo first > /data/file")
-    assert cluster.rpiomega("restore", "app", "ondisk", "--yes").returncode == 1  # no backup yet
-    assert app.row()["running"] == 1
     cluster.must("backup", "now", OTHER)
     app.run("a", "echo second > /data/file")
     cluster.must("restore", "app", "ondisk", "--yes")
@@ -410,6 +492,7 @@ def test_backups_follow_an_app_with_a_dump_and_a_host_path(cluster, project):
         cluster.must("restore", "app", "roaming", "--node", MASTER, "--yes")
         assert read() == ["first"] * 3
         assert not cluster.on(OTHER, "docker ps -q --filter label=rpiomega.app=roaming")
+        move_as_status_says(cluster, "former-copy")
     finally:
         for node in (MASTER, NODE, OTHER):
             cluster.on(node, "rm -rf /var/lib/roaming*")

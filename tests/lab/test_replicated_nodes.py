@@ -100,7 +100,7 @@ def test_replace_prefers_the_copy_to_the_older_backup(cluster):
     cluster.must("replace", THIRD, "--yes", *cluster.admin_key)
     assert served_by(cluster, standby) == "copied"
     folder = f"{layout.APP_DATA}/{APP}"
-    cluster.on(THIRD, f"test ! -e {folder} && test ! -e {folder}.moved")
+    cluster.on(THIRD, f"test ! -e {folder} && test ! -e {folder}.kept")
 
 
 def test_an_eviction_fails_the_app_over_although_the_board_keeps_running(cluster):

@@ -33,7 +33,6 @@ class Salt:
             "swarm.remove_stack": self._remove_stack,
             "backup.plan": self.site.backups.plan,
             "backup.list_apps": self.site.backups.list_apps,
-            "backup_restore.node": self.site.backups.restore,
             "backup_restore.app_contents": self.site.backups.contents,
             "backup_restore.stage": self.site.backups.stage,
         }
@@ -80,7 +79,7 @@ class Snapshot:
 
 
 class Backups:
-    """A stand-in for the backup unit and `backup_restore.node`, with `cp`.
+    """A stand-in for the backup unit and `backup_restore`, with `cp`.
 
     :ivar failure: what goes wrong: "backup", "restore", "part of the restore", or ""
     """
@@ -130,17 +129,3 @@ class Backups:
         if self.failure == "part of the restore":
             raise CallError("damaged", "the stand-in's backup is damaged", "")
         return True
-
-    def restore(self, node, app, only, snapshots, **_options):
-        host = self.site[node.remote.name]
-        (snapshot,) = [item for item in self.snapshots if item.folder in snapshots]
-        folder = naming.folder_of(app)
-        assert f"volume {folder}" in only
-        report = {"what": app, "snapshot": "stand-in", "time": snapshot.time, "files": 1, "bytes": 1, "actions": []}
-        assert not host.containers(f"{naming.APP_LABEL}={app}"), "the app runs during its restore"
-        if self.failure == "restore":
-            raise CallError("failed", "the stand-in's bucket does not respond", "")
-        if self.failure == "part of the restore":
-            return {**report, "left": [{"name": folder, "why": "damaged", "hint": "", "failed": True}]}
-        host.run(f"rm -rf {folder}; cp -a {snapshot.folder}/{app} {folder}")
-        return report

@@ -1,13 +1,13 @@
 """`move` and `rm` between real engines lose no data, and no app starts without its data."""
 
 import dataclasses
+import json
 
 import app_site
 import docker.errors
 import pytest
 from app_project import Project
 
-from omega.apps import naming
 from omega.apps.node import lease
 from omega.apps.version import AppVersion
 from omega.core import layout
@@ -15,6 +15,11 @@ from omega.core import layout
 # Fails once the app has stopped. The sender's sandbox has the app's folder at /data.
 FAILING_RSYNC = """#!/bin/sh
 [ "$(tail -n 1 /data/volumes/data/log)" != stop ] && exec /usr/local/bin/real-rsync "$@"
+"""
+OPEN_INCOMING = """
+from omega.apps.node.checkpoints import store
+from omega.apps.trees import Tree
+print(store.open_incoming("{app}", [Tree(path) for path in {paths}], "pi1").location)
 """
 
 
@@ -82,11 +87,11 @@ def test_rm_with_volumes_deletes_only_the_apps_own_data(site, deployed):
         app.deploy("--node=pi1")
         app.run("echo photo > /photos/file; echo letter > /archive/file")
         pi1.run(f"ln -s /srv/photos {app.volume}/link")
-        site["pi2"].run(f"mkdir -p {app.data}.moved/volumes")  # as after a move
+        site["pi2"].run(f"mkdir -p {app.data}.kept/1")  # as after a move
         app.command("rm", "--volumes", "--yes")
         assert app.containers(stopped_too=True) == []
     assert not pi1.path(app.data).exists()
-    assert not site["pi2"].path(f"{app.data}.moved").exists()
+    assert not site["pi2"].path(f"{app.data}.kept").exists()
     assert pi1.run(f"cat /srv/photos/file {archive}/file").split() == ["photo", "letter"]
 
 
@@ -111,7 +116,8 @@ def test_a_move_brings_the_last_write_and_keeps_the_old_data(site, app):
     app.deploy("--node=pi1")
     app.run("echo film > /films/file")
     # An interrupted copy has left a link where the source has a directory now.
-    staging = f"{naming.move_directory_of(app.data)}/data"
+    opening = OPEN_INCOMING.format(app=app.name, paths=[app.data, "/srv/films"])
+    staging = site["pi2"].run(f"cd {app_site.PROGRAMS}; python3 -", opening) + app.data
     site["pi2"].run(f"mkdir -p {staging} /srv/elsewhere; ln -s /srv/elsewhere {staging}/volumes")
     app.command("move", "--to=pi2", "--yes")
 
@@ -121,9 +127,10 @@ def test_a_move_brings_the_last_write_and_keeps_the_old_data(site, app):
     assert app.read("/films/file") == "film"
     app.wait_supervised()
     assert app.containers(site["pi1"], stopped_too=True) == []
-    (old,) = folders(app, site["pi1"])
-    assert old.name == f"{app.name}.moved"
-    assert (old / "volumes/data/log").read_text().splitlines() == ["job", "start 1 a", "stop"]
+    assert not site["pi1"].path(app.data).exists()
+    (kept,) = json.loads(app.command("kept ls", "--json").stdout)
+    old = site["pi1"].run(f"cd {kept['path']}; cat .{app.volume}/log srv/films/file")
+    assert old.splitlines() == ["job", "start 1 a", "stop", "film"]
 
 
 @pytest.mark.cluster

@@ -103,8 +103,11 @@ def test_a_withdrawn_image_blocks_neither_an_update_nor_a_restore(site, app):
     assert app.running() == "1 b"
 
     app.host.run(f"docker image rm {first}")
-    assert f"rpiomega update {app.name}" in app.command("restore app", "--yes", code=1).output
-    app.command("update", "--retry", code=1)  # the tag of `side` is still missing
+    app.run("echo newer >> /data/log")
+    assert "--current-version" in app.command("restore app", "--yes", code=1).output
+    assert app.log()[-1] == "newer"
+    app.command("restore app", "--yes", "--current-version")
+    assert "newer" not in app.log()
     assert app.running() == "1 b"
 
 

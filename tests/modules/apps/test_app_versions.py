@@ -254,9 +254,10 @@ def test_a_restore_needs_consent(site, deployed):
 
 
 @pytest.mark.parametrize("failure", ["restore", "part of the restore"])
-def test_an_app_does_not_start_after_a_failed_restore(site, deployed, monkeypatch, failure):
+def test_an_app_keeps_running_if_its_backup_cannot_be_staged(site, deployed, monkeypatch, failure):
     site.backups.back_up("pi1")
     monkeypatch.setattr(site.backups, "failure", failure)
+    deployed.run("echo newer >> /data/log")
+    log = deployed.log()
     deployed.command("restore app", "--yes", code=1)
-    assert deployed.containers() == []
-    deployed.command("start")
+    assert deployed.log() == log
