@@ -9,7 +9,7 @@ from omega.apps.node import journal, lease, local_names, logs, preflight, readin
 from omega.apps.node.images import registry
 from omega.apps.node.runtime import App, AppError
 from omega.apps.version import AppVersion, keep_in_folder
-from omega.core import events, layout, mounts, service_data
+from omega.core import events, files, layout, mounts, service_data
 
 LONG_AGO = "2020-01-01T00:00:00Z"
 # The images that misbehave: {image: the status of its container}.
@@ -31,6 +31,11 @@ def version_of(image="old", binds=(), service=None, **fields):
     }
     keep_in_folder(compose, "db")
     return AppVersion(compose, **fields).with_images({}, {})
+
+
+def install(version):
+    """Give the node a version without a release, as Salt does on a new card."""
+    files.write(App(version.name).version_file, version.to_text())
 
 
 class SimulatedNode:

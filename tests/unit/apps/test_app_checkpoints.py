@@ -5,24 +5,24 @@ import itertools
 import json
 import os
 import shutil
+import time
 from pathlib import Path
 
 import pytest
 import restic_program
 import restic_repository
-from simulated_docker import SimulatedNode, version_of
+from simulated_docker import SimulatedNode, install, version_of
 
-from omega.apps import naming
+from omega.apps import naming, ownership
 from omega.apps.node import control, journal, recovery, release, storage, supervisor
-from omega.apps.node.checkpoints import backends, scope, store
-from omega.apps.node.checkpoints.model import BACKUP, COPY, LIFETIME
+from omega.apps.node.checkpoints import backends, model, proposals, scope, store
+from omega.apps.node.checkpoints.model import BACKUP, COPY, FAILED, LIFETIME
 from omega.apps.node.release import ReleaseOptions
 from omega.apps.node.runtime import App, AppError
 from omega.apps.node.transfer import rsync
-from omega.backup import checkpoint as backup_checkpoint
 from omega.backup import retention, save
 from omega.backup.groups import BackupGroup
-from omega.core import files, layout, mounts, rpc, service_data
+from omega.core import files, layout, rpc, service_data
 from omega.core.errors import Cancelled, Failure
 from omega.repository import restic
 
@@ -39,12 +39,10 @@ def create_node(root, patch):
     def run(app, command, description):
         if command[0] == "sync":
             return 0, ""
-        if command[0] == "backup":
-            return 0, backup_checkpoint.execute(node.repository, *command[1:])
         return REAL_RUN(app, command, description)
 
     patch.setattr(App, "run", run)
-    patch.setattr(backends, "BACKUP_PROGRAM", ["backup"])
+    patch.setattr(restic, "node_repository", lambda: node.repository)
     patch.setattr(rsync, "install_packages", lambda: None)
     patch.setattr(scope, "FILE_SERVERS", {str(root / "smb.conf"): scope.FILE_SERVERS["/etc/samba/smb.conf"]})
     patch.setattr(files, "free_bytes", lambda path: 10**12)
@@ -65,8 +63,18 @@ def set_up_backups(node):
     Path(layout.BACKUP_SETTINGS).write_text("{}")
 
 
-def update(image, binds=(), checkpoint=COPY, **options):
-    return release.activate(version_of(image, binds), ReleaseOptions(0, checkpoint, **options))
+def activate(version, checkpoint=COPY, source=""):
+    """Release a version with the trees that a plan would get."""
+    proposal = proposals.for_checkpoint(version, source) if source else proposals.for_update(version)
+    return release.activate(version, ReleaseOptions(0, checkpoint, proposal.trees, source, time.time()))
+
+
+def update(image, binds=(), checkpoint=COPY, restore=""):
+    return activate(version_of(image, binds), checkpoint, restore)
+
+
+def kept_of(reason):
+    return [item for item in store.read_all("shop") if item.reason == reason]
 
 
 def describe(*roots):
@@ -109,12 +117,12 @@ def test_the_data_returns_as_it_was_at_the_stop_and_nothing_else_changes(node, t
     node.add_container("scanner", Mounts=[{"Source": str(inbox), "RW": True}])
     binds = [data, single, inbox.parent]
     update("old", binds)
-    assert store.propose(version_of("new")).kind == kind
+    assert proposals.for_update(version_of("new")).kind == kind
     expected = {}
 
     def save_after_a_last_write(app, draft, save=store.save):
         assert not node.running
-        if not draft.is_failed:
+        if draft.reason != FAILED:
             overwrite_unnoticed(data / "rows", "last")
             expected.update(describe(data, single))
         return save(app, draft)
@@ -137,9 +145,9 @@ def test_the_data_returns_as_it_was_at_the_stop_and_nothing_else_changes(node, t
     outcome = release.roll_back(version_of("old", binds), [], 0, result.checkpoint)
     assert node.running == {"db", "old"}, outcome
     assert describe(data, single, inbox, outside) == expected
-    failed = store.read_all("shop")[-1]
+    (failed,) = kept_of(FAILED)
     assert failed.location in outcome
-    store.restore(node.app, failed)
+    store.rewind(node.app, failed, 0)
     assert (data / "rows").read_text() == "next"
 
 
@@ -201,7 +209,7 @@ def test_without_its_checkpoint_a_version_does_not_start(node, monkeypatch, step
     assert not update("new").has_run
     assert "new" not in node.starts
     assert node.running == {"db", "old"}
-    assert not os.listdir(naming.checkpoints_of("shop"))
+    assert not os.listdir(naming.kept_of("shop"))
 
 
 def test_nothing_starts_until_the_data_has_returned(node, monkeypatch):
@@ -209,11 +217,16 @@ def test_nothing_starts_until_the_data_has_returned(node, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(backends.LocalCopy, "restore", fail)
         update("crashing")
-    control.suspend("shop")
-    for command in (lambda: control.start("shop", [], 0), lambda: update("new")):
-        with pytest.raises(Failure):
-            command()
-    monkeypatch.setattr(store, "LIFETIME", 0)
+        commands = [
+            lambda: control.stop("shop", []),
+            lambda: control.start("shop", [], 0),
+            lambda: release.uninstall("shop"),
+            lambda: update("new"),
+        ]
+        for command in commands:
+            with pytest.raises(Failure):
+                command()
+    monkeypatch.setattr(model, "LIFETIME", 0)
     store.expire()
     assert not node.running
     recovery.attempt("shop")
@@ -223,10 +236,10 @@ def test_nothing_starts_until_the_data_has_returned(node, monkeypatch):
 def test_on_a_full_disk_the_app_matters_more_than_what_the_failed_version_wrote(node, monkeypatch):
     update("old")
     monkeypatch.setattr(files, "free_bytes", lambda path: 0)
-    assert store.propose(version_of("new")).problem
+    assert proposals.for_update(version_of("new")).problem
     update("crashing")
     assert node.journal == ["db", "old", "db", "old"]
-    assert [checkpoint.is_failed for checkpoint in store.read_all("shop")] == [False]
+    assert not kept_of(FAILED)
 
 
 @pytest.mark.parametrize("kind", [COPY, ""])
@@ -250,12 +263,14 @@ def test_a_return_that_fails_leads_back_to_the_later_data(node):
 def test_checkpoints_are_limited_by_number_and_age_and_deleted_with_the_data(node, monkeypatch):
     for image in ("1", "2", "3", "crashing", "crashing"):
         update(image)
-    assert [item.version for item in store.read_all("shop")] == [version_of(name).id for name in ("2", "3", "crashing")]
+    assert [item.version for item in store.read_all("shop")] == [
+        version_of(name).id for name in ("2", "crashing", "3", "crashing")
+    ]
     store.expire()
-    assert len(store.read_all("shop")) == 3
-    monkeypatch.setattr(store, "LIFETIME", 0)
+    assert len(store.read_all("shop")) == 4
+    monkeypatch.setattr(model, "LIFETIME", 0)
     store.expire()
-    assert not os.listdir(naming.checkpoints_of("shop"))
+    assert not os.listdir(naming.kept_of("shop"))
     storage.delete("shop")
     assert not os.listdir(layout.APP_DATA)
 
@@ -266,31 +281,34 @@ def test_the_master_forgets_a_checkpoint_only_after_its_node(age, calls):
     assert retention.plan([snapshot], {"daily": 1}, age) == calls
 
 
-@pytest.mark.parametrize("writer", ["nobody", "app", "samba", "nas", "label", "no backup", "backup disk"])
+@pytest.mark.parametrize("writer", ["nobody", "app", "samba", "library", "label", "no backup", "backup disk"])
 def test_a_path_that_is_not_the_apps_alone_is_named_and_left_out(node, tmp_path, monkeypatch, writer):
     media = tmp_path / "rpiomega-home"
     labels = {service_data.LABEL: service_data.SHARED} if writer == "label" else {}
     version = version_of(binds=[media], service={"labels": labels})
     release.activate(version, ReleaseOptions(0))
     if writer == "app":
-        other = version_of(binds=[tmp_path])
+        other = version_of(binds=[media])
         other.compose.update(name="files", volumes={})
-        release.install(other)
+        del other.compose["services"]["db"]
+        install(other)
     elif writer == "samba":
         (tmp_path / "smb.conf").write_text(f"[media]\n  path = {media}\n")
-    elif writer == "nas":
-        monkeypatch.setattr(mounts, "known", lambda pid="self": {"/": "ext4", str(media): "nfs4"})
+    elif writer == "library":
+        version.uses[str(media)] = ownership.LIBRARY
     settings = {"no backup": {"volumes": {str(media): "no"}}, "backup disk": {"disk": str(tmp_path), "cluster": "home"}}
+    monkeypatch.setattr(backends.BackupSnapshot, "problem", lambda *_: "")
     Path(layout.BACKUP_SETTINGS).write_text(json.dumps(settings.get(writer, {})))
-    found = scope.of(version)
-    assert found.has_data
-    assert list(found.uncovered) == ([] if writer == "nobody" else [str(media)])
+    found = proposals.for_update(version)
+    assert found.kind
+    assert list(found.lacking) == ([str(media)] if writer == "no backup" else [])
+    assert list(found.left) == ([] if writer in ("nobody", "no backup") else [str(media)])
     assert (str(media) in [tree.path for tree in found.trees]) == (writer == "nobody")
 
 
 def test_a_backup_and_an_update_of_one_app_exclude_each_other(node, monkeypatch):
     update("old")
-    request = rpc.Request.of(release.activate, version_of("new"), ReleaseOptions(0, COPY))
+    request = rpc.Request.of(release.activate, version_of("new"), ReleaseOptions(0, COPY, scope.of(version_of()).own))
     group = BackupGroup("volume:shop", "pause", (str(node.folder),))
     monkeypatch.setattr(backends.LocalCopy, "prepare", backends.Backend.prepare)
     monkeypatch.setattr(save, "RELEASE_TIMEOUT", 0)

@@ -2,34 +2,23 @@
 
 import json
 import runpy
-import shutil
 import subprocess
 import sys
-from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
-from simulated_apps import SimulatedCluster, record_of
 from simulated_docker import version_of
-from test_app_checkpoints import PowerCut, create_node, set_up_backups, update
+from test_app_checkpoints import activate, create_node, kept_of, set_up_backups, update
 from test_app_node import with_upload
 
 from omega.apps import naming
-from omega.apps.node import control, preflight, release, storage, supervisor
-from omega.apps.node.checkpoints import store
-from omega.apps.node.checkpoints.model import BACKUP, COPY
+from omega.apps.node import preflight, release, storage
+from omega.apps.node.checkpoints import aside, proposals
+from omega.apps.node.checkpoints.model import BACKUP, COPY, DISPLACED
 from omega.apps.node.release import ReleaseOptions
 from omega.apps.node.transfer import directory
-from omega.apps.records.placement_history import AppBackup
-from omega.backup import save
-from omega.backup.groups import BackupGroup
-from omega.core import dockerd, files, layout, mounts, routes, service_data
+from omega.core import dockerd, files, layout, mounts, service_data
 from omega.core.errors import Failure
-from omega.plans import move
-from omega.plans.restore import plan_restore
-from rpiomega.actions import app_backups
-from rpiomega.actions.deploy import restore as restore_action
 
 
 @pytest.fixture
@@ -69,7 +58,7 @@ def test_a_tree_with_a_real_bind_mount_is_not_removed(tmp_path, point):
     assert str(tmp_path / point) in result.stderr
 
 
-@pytest.mark.parametrize("point", ["APP_DATA/shop/volumes/db/disk", "APP_DATA/shop.moved", "docker/shop_old/disk"])
+@pytest.mark.parametrize("point", ["APP_DATA/shop/volumes/db/disk", "APP_DATA/shop.kept/1", "docker/shop_old/disk"])
 def test_rm_with_volumes_is_refused_while_a_disk_is_mounted_in_the_data(node, point):
     update("old")
     node.add_volume("shop_old", {dockerd.STACK_NAME: "shop"})
@@ -81,7 +70,7 @@ def test_rm_with_volumes_is_refused_while_a_disk_is_mounted_in_the_data(node, po
     assert node.running == {"db", "old"}
 
 
-@pytest.mark.parametrize("function", [directory.retire, directory.prepare])
+@pytest.mark.parametrize("function", [lambda path: aside.move(path, f"{path}.new"), directory.prepare])
 def test_a_move_renames_no_directory_with_a_disk_in_it(node, function):
     film = mount_disk(node, node.root / "films/disk")
     assert directory.read_state(str(node.root / "films")).mount_points == [str(film.parent)]
@@ -116,7 +105,7 @@ def version_with(films, change):
 def test_a_rollback_leaves_a_path_that_is_no_longer_the_apps_data(node, change, kind):
     films = node.root / "films"
     update("old", [films])
-    checkpoint = release.activate(version_with(films, change), ReleaseOptions(0, COPY)).checkpoint
+    checkpoint = activate(version_with(films, change)).checkpoint
     film = add_film(films)
     assert not update("old", [films], kind, restore=checkpoint).error
     assert film.exists()
@@ -127,40 +116,43 @@ def test_a_rollback_leaves_a_path_that_is_no_longer_the_apps_data(node, change, 
 def test_a_failed_update_rewinds_only_what_the_new_version_had_for_itself(node, change):
     films = node.root / "films"
     update("old", [films])
-    checkpoint = release.activate(version_with(films, change), ReleaseOptions(0, COPY)).checkpoint
+    checkpoint = activate(version_with(films, change)).checkpoint
     film = add_film(films)
     release.roll_back(version_of("old", [films]), [], 0, checkpoint)
-    assert film.exists() == (change != service_data.DISPOSABLE)
+    assert film.exists()
     assert node.journal == ["db", "old", "db", "old"]
 
 
 def test_a_rollback_leaves_and_names_a_part_of_its_data_that_is_now_shared(node):
     films = node.folder / "films"
     update("old", [films])
-    checkpoint = release.activate(version_with(films, service_data.SHARED), ReleaseOptions(0, COPY)).checkpoint
+    checkpoint = activate(version_with(films, service_data.SHARED)).checkpoint
     film = add_film(films)
-    left = store.paths_left("shop", checkpoint)
+    left = list(proposals.for_checkpoint(version_of("old", [films]), checkpoint).left)
     assert not update("old", [films], restore=checkpoint).error
     assert film.exists()
     assert left == [str(films)]
 
 
-def test_a_rollback_is_refused_if_it_could_save_only_a_part_of_a_path(node):
+def test_a_rollback_returns_only_the_part_of_a_path_that_both_versions_own(node):
     films = node.root / "films"
     update("old", [films])
-    checkpoint = update("new", [films / "index"]).checkpoint
+    index = add_film(films / "index")
+    checkpoint = update("new", [index.parent]).checkpoint
     film = add_film(films)
-    assert str(films) in update("old", [films], restore=checkpoint).error
+    index.write_text("converted")
+    assert not update("old", [films], restore=checkpoint).error
     assert film.exists()
-    assert node.running == {"db", "new"}
+    assert index.read_text() == "film"
 
 
 def test_a_rollback_with_data_saves_the_folder_of_a_version_that_writes_nothing(node):
     version = version_of()
     version.services["db"]["volumes"][0]["read_only"] = True
-    release.activate(version, ReleaseOptions(0))
-    assert not store.propose(version_of("new")).kind
-    assert store.propose(version_of("new"), replaces_data=True).kind
+    update("old")
+    checkpoint = activate(version).checkpoint
+    assert not proposals.for_update(version).kind
+    assert proposals.for_checkpoint(version_of("old"), checkpoint).kind
 
 
 @pytest.mark.parametrize(("kind", "is_automatic"), [(COPY, False), (COPY, True), (BACKUP, True)])
@@ -189,7 +181,8 @@ def test_a_rollback_is_refused_if_a_disk_has_taken_the_place_of_a_path(node):
     update("old", [films])
     checkpoint = update("new", [films]).checkpoint
     film = mount_disk(node, films)
-    assert str(films) in update("old", [films], restore=checkpoint).error
+    with pytest.raises(Failure, match=str(films)):
+        update("old", [films], restore=checkpoint)
     assert film.exists()
     assert node.running == {"db", "new"}
 
@@ -212,8 +205,8 @@ def test_rm_with_volumes_leaves_and_names_what_a_rollback_has_taken_from_a_host_
     checkpoint = update("new", [films]).checkpoint
     add_film(films)
     assert not update("old", [films], restore=checkpoint).error
-    (only_copy,) = node.root.rglob("film")
-    assert naming.checkpoints_of("shop") not in storage.find("shop")
+    only_copy = Path(kept_of(DISPLACED)[0].place_of(str(films / "film")))
+    assert naming.kept_of("shop") not in storage.find("shop")
     storage.delete("shop")
     assert only_copy.exists()
     assert not node.folder.exists()
@@ -260,107 +253,6 @@ def test_rm_with_volumes_leaves_a_volume_that_is_older_than_the_stack(node, labe
     node.add_volume("shop_db", labels)
     storage.delete("shop")
     assert volumes_with(node, "shop_db") == ["shop_db"]
-
-
-# -- an interrupted restore --------------------------------------------------------------------------------
-
-MONDAY = AppBackup("a", "a", "disk", 100.0, ["monday"], 1, [])
-FRIDAY = replace(MONDAY, time=500.0, snapshots=["friday"])
-
-
-class RestoreCluster(SimulatedCluster):
-    """The node a runs the real code up to the start of the restored version. `cut` is raised between two paths."""
-
-    def __init__(self, node, monkeypatch):
-        self.node = node
-        self.photos = node.root / "photos"
-        self.cut = None
-        self.session = Mock()
-        update("old", [self.photos])
-        record = record_of(node.app.installed())
-        record.compose["services"][naming.SUPERVISOR][routes.EXTENSION] = []
-        super().__init__(record)
-        monkeypatch.setattr(app_backups, "list_all", lambda *_: {"shop": [MONDAY, FRIDAY]})
-
-    def call(self, node, function, /, *args):
-        if node == "a" and function.__module__.rpartition(".")[2] in ("control", "journal", "release"):
-            return function(*args)
-        return super().call(node, function, *args)
-
-    query = call
-
-    def restore_data(self, node, record, snapshots):
-        (self.node.folder / "day").write_text(snapshots[0])
-        if self.cut:
-            raise self.cut()
-        (self.photos / "day").write_text(snapshots[0])
-
-    def restore(self, at=0):
-        facts = restore_action.gather(self, restore_action.AppRestoreRequest("shop", at, 0))
-        plan_restore(facts, 0).run(self)
-
-    def boot(self):
-        """Return the error of a command whose node has booted meanwhile."""
-        shutil.rmtree(self.node.app.runtime)
-        return Failure("the connection was lost")
-
-
-def back_up(monkeypatch, path):
-    monkeypatch.setattr(save, "_save_group", lambda *arguments: {"saved": True})
-    return save.save_group(None, BackupGroup(f"volume:{path}", "pause", (str(path),)))
-
-
-@pytest.fixture(params=["the command dies", "the node boots"])
-def interrupted(request, node, monkeypatch):
-    cluster = RestoreCluster(node, monkeypatch)
-    cluster.cut = cluster.boot if request.param == "the node boots" else PowerCut
-    with pytest.raises((PowerCut, Failure)):
-        cluster.restore(MONDAY.time)
-    cluster.cut = None
-    return cluster
-
-
-def test_nothing_starts_saves_or_moves_half_restored_data(node, interrupted, monkeypatch):
-    commands = [
-        lambda: supervisor.start_once(node.app),
-        lambda: control.start("shop", [], 0),
-        lambda: update("new"),
-        lambda: back_up(monkeypatch, node.folder),
-        lambda: back_up(monkeypatch, interrupted.photos),
-        lambda: move.prepare(interrupted, "shop", "b", 0),
-    ]
-    for command in commands:
-        with pytest.raises(Failure, match="rpiomega restore app shop"):
-            command()
-    assert not node.running
-    assert back_up(monkeypatch, node.root / "other")
-
-
-def test_the_command_in_the_status_completes_the_restore_from_the_same_backup(node, interrupted, monkeypatch):
-    control.stop("shop", [])
-    assert control.read_state("shop").hint == "rpiomega restore app shop"
-    interrupted.restore()
-    assert [(path / "day").read_text() for path in (node.folder, interrupted.photos)] == ["monday", "monday"]
-    assert node.running == {"db", "old"}
-    assert not control.read_state("shop").problem
-    assert back_up(monkeypatch, interrupted.photos)
-
-
-def test_after_a_restore_that_has_reported_its_failure_only_the_owner_starts_the_app(node, monkeypatch):
-    cluster = RestoreCluster(node, monkeypatch)
-    cluster.cut = lambda: Failure("the backup is damaged")
-    with pytest.raises(Failure):
-        cluster.restore()
-    with pytest.raises(Failure):
-        supervisor.start_once(node.app)
-    control.start("shop", [], 0)
-    assert node.running == {"db", "old"}
-    assert back_up(monkeypatch, cluster.photos)
-
-
-def test_rm_with_volumes_ends_an_unfinished_restore(node, interrupted):
-    storage.delete("shop")
-    assert not update("new").error
 
 
 # -- the backups' folder -----------------------------------------------------------------------------------

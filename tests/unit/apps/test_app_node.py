@@ -8,10 +8,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from simulated_docker import SimulatedNode, version_of
+from simulated_docker import SimulatedNode, install, version_of
 
 from omega.apps import naming
-from omega.apps.node import control, preflight, readiness, release, replicas, runtime, storage
+from omega.apps.node import control, departure, preflight, readiness, release, replicas, runtime, storage
 from omega.apps.node.images import image_pull, images, tags
 from omega.apps.node.release import ReleaseOptions
 from omega.apps.node.replicas import AUTO, PoolState, ReplicationError
@@ -238,10 +238,11 @@ def test_a_stopped_service_stays_stopped_until_the_owner_starts_it(node):
     assert not control.read_state("shop").should_answer
     assert node.running == {"db"}
     assert control.read_state("shop").is_stopped
-    control.suspend("shop")
+    departure.begin("shop", "b")
     assert not node.running
     assert not Path(naming.gate_of("shop")).exists()
-    control.resume("shop", NO_WAIT)
+    departure.cancel("shop")
+    control.await_ready("shop", NO_WAIT)
     assert node.running == {"db"}
     control.stop("shop", ["db"])
     control.start("shop", ["web"], NO_WAIT)
@@ -264,7 +265,8 @@ def test_an_unknown_app_or_service_and_a_start_that_is_not_ready_are_errors(node
     with pytest.raises(Failure, match="cache"):
         control.stop("shop", ["cache"])
     with pytest.raises(StillStarting):
-        control.resume("shop", NO_WAIT)
+        departure.cancel("shop")
+    control.await_ready("shop", NO_WAIT)
 
 
 def test_without_its_lease_an_app_neither_starts_nor_writes(node):
@@ -274,7 +276,8 @@ def test_without_its_lease_an_app_neither_starts_nor_writes(node):
     control.stop("shop", [])
     assert not node.app.data_state().stopped
     with pytest.raises(Failure, match="lease"):
-        control.resume("shop", NO_WAIT)
+        departure.cancel("shop")
+    control.await_ready("shop", NO_WAIT)
     assert not node.running
     assert "lease" in control.read_state("shop").problem
     assert "lease" in str(preflight.inspect(version).problems)
@@ -293,8 +296,10 @@ def cancel(seconds):
         lambda: rpc.Request.of(storage.delete, "shop"),
         lambda: rpc.Request.of(control.stop, "shop", []),
         lambda: rpc.Request.of(control.start, "shop", [], NO_WAIT),
-        lambda: rpc.Request.of(control.suspend, "shop"),
-        lambda: rpc.Request.of(control.resume, "shop", NO_WAIT),
+        lambda: rpc.Request.of(departure.begin, "shop", "b"),
+        lambda: rpc.Request.of(departure.finish, "shop", []),
+        lambda: rpc.Request.of(release.receive, version_of(), ReleaseOptions(NO_WAIT)),
+        lambda: rpc.Request.of(control.await_ready, "shop", NO_WAIT),
     ],
 )
 def test_each_change_waits_for_the_lock_of_the_app(node, create_request):
@@ -316,10 +321,11 @@ def test_a_call_of_the_replication_daemon_waits_only_for_a_busy_app(node, monkey
 
 def test_a_service_that_exits_cleanly_when_it_is_stopped_is_no_finished_job(node):
     activate(version_of())
-    control.suspend("shop")
+    departure.begin("shop", "b")
     node.containers["db"]["Status"] = "Exited (0)"
     node.containers["db"]["details"]["FinishedAt"] = datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
-    control.resume("shop", NO_WAIT)
+    departure.cancel("shop")
+    control.await_ready("shop", NO_WAIT)
     assert node.running == {"db", "old"}
 
 
@@ -351,7 +357,8 @@ def test_a_start_creates_external_networks_and_disposable_directories_but_no_ext
     node.add_volume("media")
     assert activate(version).is_active
     (tmp_path / "cache").rmdir()
-    control.resume("shop", NO_WAIT)
+    departure.cancel("shop")
+    control.await_ready("shop", NO_WAIT)
     assert (tmp_path / "cache").exists()
     assert list(node.networks) == ["proxy"]
 
@@ -372,7 +379,7 @@ def test_a_link_is_not_followed_in_a_directory_that_a_container_can_write(node, 
     if writer == "another app":
         blog = version_of(binds=[media])
         blog.compose["name"] = "blog"
-        release.install(blog)
+        install(blog)
     else:
         node.add_volume("media", options={"type": "none", "o": "bind", "device": str(media)})
         version.compose["volumes"]["media"] = {"name": "media", "external": True}
@@ -506,7 +513,8 @@ def test_a_stopped_service_does_not_hide_one_that_is_not_ready(node):
     activate(version_of("slow"))
     control.stop("shop", ["db"])
     with pytest.raises(StillStarting):
-        control.resume("shop", NO_WAIT)
+        departure.cancel("shop")
+    control.await_ready("shop", NO_WAIT)
 
 
 def test_a_crash_loop_fails_at_once_if_no_other_service_is_starting(node):
@@ -626,8 +634,8 @@ def test_a_volume_is_kept_if_its_copy_is_incomplete(node, monkeypatch):
 
 def test_exactly_the_announced_data_is_deleted(node, tmp_path):
     activate(version_of(binds=[tmp_path / "photos"], replicate=AUTO))
-    copies = [node.folder.with_name(name) for name in ("shop.moved", "shop.before-restore-1", ".rpiomega-moving-shop")]
-    others = [node.folder.with_name(name) for name in ("shop2", "shop2.moved")]
+    copies = [node.folder.with_name("shop.kept")]
+    others = [node.folder.with_name(name) for name in ("shop2", "shop2.kept")]
     for path in copies + others:
         path.mkdir()
     node.add_volume("labelled", {dockerd.STACK_NAME: "shop"})

@@ -9,7 +9,7 @@ import pytest
 from simulated_docker import SimulatedNode
 
 from omega.apps import naming
-from omega.apps.node import control, inspection, remount, requirements, watcher
+from omega.apps.node import control, departure, inspection, remount, requirements, watcher
 from omega.apps.node.remount import MountError
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files, layout, mount_health, mounts, process
@@ -142,7 +142,7 @@ def test_the_owner_can_unmount_under_a_stopped_app(share):
 
 def test_an_app_that_a_move_has_stopped_is_not_started(share):
     watcher.interrupt(share.node.app)
-    control.suspend("shop")
+    departure.begin("shop", "b")
     share.examine = stale
     share.check(3)
     assert share.actions == ["detach", "mount"]

@@ -138,7 +138,7 @@ def test_the_watch_gives_way_to_a_command_and_ends_with_the_owners_stop(node, mo
         monkeypatch.setattr(time, "sleep", lambda seconds: fcntl.flock(wanted, fcntl.LOCK_SH))
         recovery.attempt("shop")
     assert journal.phase("shop") == journal.STARTING
-    control.suspend("shop")
+    control.stop("shop", [])
     recovery.attempt("shop")
     assert not node.running
 

@@ -60,7 +60,7 @@ class Copy:
     def run(self, verify=False):
         """Run a pass as the workstation does, and check the copy; return the number of bytes from the sender."""
         changes = tree.changes(str(self.old), self.since, sync=True)
-        sent = self.rsync(CopyPass("data", changes.files if self.since else None, verify))
+        sent = self.rsync(CopyPass("data", "staging", changes.files if self.since else None, verify))
         self.since = changes.time
         assert self.checksum(self.new) == self.checksum(self.old)
         return sent
@@ -162,7 +162,7 @@ def test_a_write_through_mmap_is_not_missed(copy):
     with open(file, "r+b") as opened, mmap.mmap(opened.fileno(), 0) as memory:
         copy.since = tree.changes(str(copy.old), None, sync=True).time
         memory[0:3] = b"one"
-        copy.rsync(CopyPass("data"))
+        copy.rsync(CopyPass("data", "staging"))
         memory[0:3] = b"two"
         copy.run()
     assert (copy.new / "mapped").read_bytes()[:3] == b"two"
@@ -222,7 +222,7 @@ def test_a_device_file_is_refused_by_an_honest_source_and_not_created_for_a_host
     os.mknod(copy.old / "card", stat.S_IFBLK | 0o666, os.makedev(179, 0))
     with pytest.raises(Failure, match="card"):
         copy.run()
-    copy.rsync(CopyPass("data"))
+    copy.rsync(CopyPass("data", "staging"))
     assert os.listdir(copy.new) == []
 
 

@@ -11,6 +11,7 @@ from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, POOL, Proposa
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
+from omega.core import mounts
 from omega.core.service_data import within
 
 DNS_PORT = 53
@@ -31,7 +32,8 @@ def for_checkpoint(new: AppVersion, checkpoint_id: str) -> Proposal:
     app = App(new.name)
     source = store.find(app, checkpoint_id)
     old = app.installed() or new
-    proposal = scope.for_replacement(old, new, source.trees, fills_gaps=source.kind == ASIDE)
+    available = [tree.without(mounts.known("1")) for tree in source.trees]
+    proposal = scope.for_replacement(old, new, available, fills_gaps=source.kind == ASIDE)
     store.require(app, replace(source, trees=proposal.trees))
     return _by_renaming(proposal, new) if source.kind == ASIDE else _with_place(proposal, old, new)
 

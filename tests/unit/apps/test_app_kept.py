@@ -1,0 +1,222 @@
+"""What a release takes from an app is kept. Directories, rsync and restic are real; tests/search cuts the power."""
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+from simulated_docker import version_of
+from test_app_checkpoints import activate, create_node, fail, kept_of, set_up_backups, update
+
+from omega.apps.node import control, departure, kept, release, supervisor
+from omega.apps.node.checkpoints import aside, backends, model, proposals, store
+from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, DISPLACED, FAILED, RESTORE
+from omega.apps.node.release import ReleaseOptions
+from omega.apps.ownership import LIBRARY
+from omega.apps.trees import Tree
+from omega.core import files
+from omega.core.errors import Failure
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    return create_node(tmp_path, monkeypatch)
+
+
+@pytest.fixture
+def photos(node):
+    return node.root / "photos"
+
+
+def write(path, text="text"):
+    files.write(str(path), text)
+    return path
+
+
+def copy_in(checkpoint, path):
+    return Path(checkpoint.place_of(str(path)))
+
+
+def stage(node, version, *paths):
+    """Return the options that restore a backup in which the app's folder and these paths have the file `day`."""
+    trees = proposals.for_backup(
+        node.app.installed(), version, [Tree(str(path)) for path in (node.folder, *paths)]
+    ).trees
+    incoming = store.open_incoming("shop", trees, "a", 100.0)
+    for tree in trees:
+        write(copy_in(incoming, tree.path) / "day", "monday")
+    return ReleaseOptions(0, ASIDE, trees, incoming.id)
+
+
+@pytest.mark.parametrize("kind", [COPY, BACKUP])
+def test_the_new_files_of_a_rewind_are_counted_never_expire_and_can_be_put_back(node, photos, monkeypatch, kind):
+    if kind == BACKUP:
+        set_up_backups(node)
+    write(photos / "old.jpg")
+    update("old", [photos])
+    checkpoint = update("new", [photos], kind).checkpoint
+    added = [write(photos / name) for name in ("album/a.jpg", "b.jpg", "index.db-wal")]
+    os.chown(photos / "album", 1000, 1000)
+    release.roll_back(version_of("old", [photos]), [], 0, checkpoint)
+    monkeypatch.setattr(model, "LIFETIME", 0)
+    store.expire()
+    (displaced,) = store.read_all("shop")
+    assert displaced.counts == {str(photos): 3}
+
+    write(photos / "b.jpg", "newer")
+    assert kept.put_back("shop", displaced.id) == 2
+    assert [path.exists() for path in added] == [True, True, False]
+    assert (photos / "b.jpg").read_text() == "newer"
+    assert (photos / "album").stat().st_uid == 1000
+
+
+def test_a_rollback_also_keeps_the_new_files_in_the_apps_folder_for_good(node):
+    update("old")
+    checkpoint = update("new").checkpoint
+    upload = write(node.folder / "volumes/db/upload.jpg")
+    update("old", restore=checkpoint)
+    assert copy_in(kept_of(DISPLACED)[0], upload).exists()
+
+
+def test_changed_files_are_set_aside_if_a_failed_version_cannot_be_copied(node, photos, monkeypatch):
+    letter = write(photos / "letter", "draft")
+    update("old", [photos])
+    checkpoint = update("new", [photos]).checkpoint
+    letter.write_text("final")
+    monkeypatch.setattr(backends.LocalCopy, "save", fail)
+    release.roll_back(version_of("old", [photos]), [], 0, checkpoint)
+    assert letter.read_text() == "draft"
+    assert copy_in(kept_of(DISPLACED)[0], letter).read_text() == "final"
+
+
+@pytest.mark.parametrize("kind", [COPY, BACKUP])
+def test_own_data_in_a_library_in_own_data_returns_and_the_library_does_not(node, photos, kind):
+    if kind == BACKUP:
+        set_up_backups(node)
+    binds = [photos, photos / "library", photos / "library/index"]
+    written = [write(path / "file", "old") for path in binds]
+    old, new = (version_of(image, binds, uses={str(binds[1]): LIBRARY}) for image in ("old", "new"))
+    activate(old)
+    checkpoint = activate(new, kind).checkpoint
+    for path in written:
+        path.write_text("new")
+    release.roll_back(old, [], 0, checkpoint)
+    assert [path.read_text() for path in written] == ["old", "new", "old"]
+
+
+def test_a_restore_keeps_the_present_data_from_which_the_app_can_start_again(node, photos):
+    day = write(photos / "day", "friday")
+    update("new", [photos])
+    old = version_of("old", [photos])
+    assert not release.activate(old, stage(node, old, photos)).error
+    assert day.read_text() == "monday"
+    (before,) = store.read_all("shop")
+    assert before.expires is None
+    assert not update("new", [photos], ASIDE, before.id).error
+    assert day.read_text() == "friday"
+    assert copy_in(kept_of(RESTORE)[0], day).read_text() == "monday"
+
+
+def test_a_restored_version_that_fails_gives_way_to_the_present_one(node, photos):
+    day = write(photos / "day", "friday")
+    update("new", [photos])
+    old = version_of("crashing", [photos])
+    assert not release.activate(old, stage(node, old, photos)).is_active
+    assert node.journal == ["db", "new", "db", "new"]
+    assert day.read_text() == "friday"
+    assert [item.reason for item in store.read_all("shop")] == [FAILED]
+
+
+@pytest.mark.parametrize("has_files", [True, False])
+def test_a_library_is_restored_only_if_it_is_empty(node, photos, has_files):
+    version = version_of(binds=[photos], uses={str(photos): LIBRARY})
+    activate(version)
+    if has_files:
+        write(photos / "a.jpg")
+    assert not release.activate(version, stage(node, version, photos)).error
+    assert os.listdir(photos) == (["a.jpg"] if has_files else ["day"])
+
+
+def test_a_path_that_gets_a_second_writer_after_the_plan_is_not_replaced(node, photos):
+    scan = write(photos / "inbox/scan")
+    version = version_of(binds=[photos])
+    activate(version)
+    options = stage(node, version, photos)
+    node.add_container("scanner", Mounts=[{"Source": str(photos), "RW": True}])
+    assert not release.activate(version, options).has_run
+    assert scan.exists()
+
+
+def test_data_that_is_staged_only_in_part_replaces_nothing(node, photos):
+    photo = write(photos / "a.jpg")
+    version = version_of(binds=[photos])
+    activate(version)
+    options = stage(node, version, photos)
+    files.remove_tree(store.find(node.app, options.source).place_of(str(photos)))
+    assert not release.activate(version, options).has_run
+    assert photo.exists()
+
+
+def test_a_restore_ends_a_rollback_that_cannot_finish_and_no_version_starts_on_what_that_left(node, monkeypatch):
+    update("old")
+    monkeypatch.setattr(backends.LocalCopy, "restore", fail)
+    update("crashing")
+    release.receive(version_of("old"), stage(node, version_of("old")))
+    supervisor.start_once(node.app)
+    assert node.running == {"db", "old"}
+    assert [item.version for item in kept_of(RESTORE)] == [""]
+
+
+def test_nothing_starts_an_app_that_is_leaving_its_node(node):
+    update("old")
+    departure.begin("shop", "b")
+    commands = [
+        lambda: control.start("shop", [], 0, restart=True),
+        lambda: supervisor.start_once(node.app),
+        lambda: update("new"),
+    ]
+    for command in commands:
+        with pytest.raises(Failure):
+            command()
+    assert not node.running
+
+
+def test_the_checkpoint_of_an_unfinished_release_cannot_be_deleted(node):
+    update("old")
+    checkpoint = update("slow").checkpoint
+    with pytest.raises(Failure):
+        kept.delete("shop", checkpoint)
+
+
+def test_what_is_kept_on_an_absent_disk_stays_listed(node, photos):
+    node.mounted.append(str(photos))
+    update("old", [photos])
+    store.displace(node.app, {str(photos): [str(write(photos / "a.jpg"))]})
+    node.mounted.clear()
+    photos.rename(node.root / "unplugged")
+    store.expire()
+    assert kept_of(DISPLACED)
+
+
+def test_renames_overwrite_nothing_and_follow_no_link(tmp_path):
+    write(tmp_path / "staged/file", "staged")
+    write(tmp_path / "staged/sub/file")
+    write(tmp_path / "live/file", "added meanwhile")
+    (tmp_path / "outside").mkdir()
+    (tmp_path / "live/sub").symlink_to(tmp_path / "outside")
+    aside.move_tree(Tree(str(tmp_path / "staged")), str(tmp_path / "live"))
+    assert {path.read_text() for path in (tmp_path / "live").glob("file*")} == {"staged", "added meanwhile"}
+    assert not os.listdir(tmp_path / "outside")
+
+
+def test_a_file_system_that_refuses_a_rename_gets_a_copy(node, photos, monkeypatch):
+    def rename_within_a_directory(source, target, rename=os.rename):
+        if os.path.dirname(source) != os.path.dirname(target):
+            raise OSError(errno.EXDEV, "as mergerfs does")
+        rename(source, target)
+
+    os.chown(write(photos / "album/a.jpg"), 1000, 1000)
+    monkeypatch.setattr(os, "rename", rename_within_a_directory)
+    aside.move_tree(Tree(str(photos)), str(node.root / "aside"))
+    assert (node.root / "aside/album/a.jpg").stat().st_uid == 1000
+    assert not os.listdir(photos)
