@@ -82,10 +82,10 @@ def move(source: str, target: str) -> None:
 
 
 def _move_by_copying(source: str, target: str) -> None:
-    """mergerfs and overlayfs refuse some renames within one mount."""
+    """For another file system. Also, mergerfs and overlayfs refuse some renames within one mount."""
     partial = target + files.TEMPORARY
     files.remove_tree(partial)
-    result = process.run(["cp", "--archive", "--no-target-directory", source, partial], COPY_TIMEOUT)
+    result = process.run(["cp", "--archive", "--sparse=always", "--no-target-directory", source, partial], COPY_TIMEOUT)
     if result.returncode:
         raise Failure(f"cannot move {source}: {result.error}", "see `df -h`")
     os.sync()

@@ -13,7 +13,7 @@ import glob
 import json
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import asdict, replace
 
 from omega.apps import naming
@@ -65,11 +65,21 @@ def describe_kept(app: App, release: float) -> list[str]:
 
 def create(app: App, kind: str, reason: str, trees: list[Tree], version: str = "", release: float = 0.0) -> Checkpoint:
     """Record a checkpoint that has no data yet. The arguments are its fields."""
+    draft = replace(_draft(app, kind, reason, trees), version=version, release=release)
+    return _create_folders(draft) if kind == ASIDE else write(draft)
+
+
+def _draft(app: App, kind: str, reason: str, trees: list[Tree]) -> Checkpoint:
     points = [point for point in mounts.known("1") if any(within(tree.path, point) for tree in trees)]
-    draft = Checkpoint(app.name, _next_id(app), kind, version, time.time(), trees, "", reason, release, "", points)
-    if kind != ASIDE:
-        return write(draft)
-    folders = {tree.path: aside.folder_for(app.name, draft.id, tree.path) for tree in trees}
+    return Checkpoint(app.name, _next_id(app), kind, "", time.time(), trees, reason=reason, mount_points=points)
+
+
+def _create_folders(draft: Checkpoint, leaving: Collection[str] = ()) -> Checkpoint:
+    """Record a checkpoint of the kind ASIDE. The trees in `leaving` go to the file system of the records."""
+    records = os.path.realpath(naming.kept_of(draft.app))
+    folders = {}
+    for tree in draft.trees:
+        folders[tree.path] = aside.folder_for(draft.app, draft.id, records if tree.path in leaving else tree.path)
     checkpoint = write(replace(draft, folders=folders, location=" and ".join(sorted(set(folders.values())))))
     for folder in folders.values():
         aside.require_no_link(folder)
@@ -101,8 +111,8 @@ def displace(app: App, paths: Mapping[str, list[str]], release: float = 0.0) -> 
     counts = {root: sum(1 for path in entries for _ in Tree(path).files()) for root, entries in paths.items()}
     counts = {root: count for root, count in counts.items() if count}
     if counts:
-        draft = create(app, ASIDE, DISPLACED, [Tree(root) for root in counts], release=release)
-        checkpoint = write(replace(draft, counts=counts))
+        draft = _draft(app, ASIDE, DISPLACED, [Tree(root) for root in counts])
+        checkpoint = _create_folders(replace(draft, release=release, counts=counts), _trees_to_relieve(app, paths))
         for path in (path for root in counts for path in paths[root]):
             aside.create_parents(path, checkpoint.place_of(path))
             aside.move(path, checkpoint.place_of(path))
@@ -111,6 +121,13 @@ def displace(app: App, paths: Mapping[str, list[str]], release: float = 0.0) -> 
     for root in paths.keys() - counts.keys():
         for path in paths[root]:
             _remove_empty_directories(path)
+
+
+def _trees_to_relieve(app: App, paths: Mapping[str, list[str]]) -> list[str]:
+    """The files of a failed version may have filled a disk, on which no version could start. They leave if they can."""
+    full = [root for root in paths if files.free_bytes(root) < MIN_FREE]
+    entries = [Tree(path) for root in full for path in paths[root]]
+    return [] if backends.lack_of_space(app, entries, copies=1) else full
 
 
 def _remove_empty_directories(top: str) -> None:
