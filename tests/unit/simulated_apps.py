@@ -9,11 +9,13 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 
 from omega.apps import naming
-from omega.apps.node.checkpoints.model import COPY, Checkpoint, Proposal
+from omega.apps.node import journal
+from omega.apps.node.checkpoints.model import ASIDE, COPY, INCOMING, RESTORE, UPDATE, Checkpoint, Proposal
 from omega.apps.node.images.images import ImageFacts, Resolution
+from omega.apps.node.kept import KeptData
 from omega.apps.node.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.node.preflight import NodeReport
 from omega.apps.node.release import Activation
@@ -21,8 +23,10 @@ from omega.apps.node.replicas import Replicas
 from omega.apps.node.transfer.directory import DirectoryState
 from omega.apps.node.transfer.tree import Changes, Checksum
 from omega.apps.records import history
+from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.state import RUNNING, STOPPED, AppState, ServiceState
+from omega.apps.trees import Tree
 from omega.apps.version import AppVersion, Forward
 from omega.core import routes, service_data
 from omega.core.errors import Failure
@@ -33,6 +37,8 @@ from omega.plans.transport import User
 APP = "shop"
 FOLDER = naming.folder_of(APP)
 PHOTOS = "/mnt/photos"
+TREES = [Tree(FOLDER), Tree(PHOTOS)]
+STAGING = "/staging"
 TAG = "shop:latest"
 OLD = f"{TAG}@sha256:{'1' * 64}"
 NEW = f"{TAG}@sha256:{'2' * 64}"
@@ -87,7 +93,7 @@ class Write:
 
 @dataclass
 class Node:
-    """`data`, `staged`: {directory: its writes}; `origins`: {directory: the node that it is a copy from}."""
+    """`data`, `staged`, `retired`: {directory: its writes}. `incoming`: the checkpoint of `staged`."""
 
     name: str
     installed: AppVersion | None = None
@@ -95,14 +101,29 @@ class Node:
     stopped: list = field(default_factory=list)
     data: dict = field(default_factory=dict)
     staged: dict = field(default_factory=dict)
-    origins: dict = field(default_factory=dict)
+    incoming: Checkpoint | None = None
     retired: dict = field(default_factory=dict)
-    checkpoints: list = field(default_factory=list)  # (version ID, data)
+    checkpoints: list = field(default_factory=list)  # (Checkpoint, data); the index is the ID
     uploads: dict = field(default_factory=dict)
     images: set = field(default_factory=set)
-    restore: object = None
+    moving_to: str = ""
     has_rsync: bool = False
     is_reachable: bool = True
+
+    def set_aside(self, trees):
+        for tree in trees:
+            if tree.path in self.data:
+                self.retired.setdefault(tree.path, []).extend(self.data.pop(tree.path))
+
+    def replace_data(self, options):
+        """Give the trees of a release the data of its source."""
+        if self.incoming and self.incoming.id == options.source:
+            source = self.staged
+            self.staged = {}
+            self.incoming = None
+        else:
+            source = self.checkpoints[int(options.source)][1]
+        self.data.update({tree.path: list(source[tree.path]) for tree in options.trees})
 
 
 def failing_runs(create, command, fault):
@@ -137,6 +158,7 @@ class SimulatedCluster(Cluster):
         self.history = {}
         self.entries = []
         self.answer = None  # to each question; None: its default
+        self.questions = []
         self.labels = {}  # {label: node}
         self.replicas = Replicas()
         self.registry = {TAG: Resolution(NEW.partition("@")[2])}
@@ -145,8 +167,8 @@ class SimulatedCluster(Cluster):
         self.silent_images = set()  # they become ready, but their URLs fail
         self.rejecting_images = set()  # they answer with status 400
         self.backup_errors = {}
-        self.backups = []  # copies of nodes
-        self.restored_version = ""
+        self.backups = []  # copies of nodes; the first is from the time 100, the next from 200
+        self.last_writer = ""
         self.writes = []
         self.calls = []
         self.passes = []
@@ -171,6 +193,11 @@ class SimulatedCluster(Cluster):
         self.faults.clear()
         for node in self.nodes.values():
             node.is_reachable = True
+
+    def cut_power(self, name):
+        self.nodes[name].running = None
+        self.nodes[name].is_reachable = False
+        self.down.add(name)
 
     def _perform(self, name, function, effect):
         earlier = [call for call in self.calls if (call.node, call.function) == (name, function)]
@@ -197,6 +224,8 @@ class SimulatedCluster(Cluster):
                 node.data.setdefault(path, []).append(self.writes[-1])
 
     def _start(self, node):
+        if node.moving_to:
+            return
         assert set(self.running) <= {node.name}, "two copies of the app would run"
         if not node.stopped:
             node.running = node.installed
@@ -215,6 +244,12 @@ class SimulatedCluster(Cluster):
 
     query = call
 
+    def query_all(self, nodes, function, /, *args):
+        return {node: self.call(node, function, *args) for node in nodes}
+
+    def query_available(self, nodes, function, /, *args):
+        return self.query_all([node for node in nodes if self.nodes[node].is_reachable], function, *args)
+
     @property
     def placement(self):
         nodes = {}
@@ -228,8 +263,8 @@ class SimulatedCluster(Cluster):
             assert self.nodes[source].has_rsync
             receiver = self.nodes[target]
             assert receiver.has_rsync
-            if receiver.origins.pop(copy_pass.path, None):
-                del receiver.data[copy_pass.path]
+            assert copy_pass.staging == receiver.incoming.place_of(copy_pass.path)
+            receiver.stopped = self.nodes[source].stopped  # the app's folder has that list
             receiver.staged[copy_pass.path] = list(self.nodes[source].data[copy_pass.path])
             self.passes.append(copy_pass)
             return 1
@@ -245,19 +280,6 @@ class SimulatedCluster(Cluster):
 
     def describe_backup(self, node, volumes):
         return self._perform(node, "describe_backup", lambda: [f"backup of {volume}" for volume in volumes])
-
-    def provide_backup(self, node, app, backup):
-        return self._perform("m", "provide_backup", lambda: backup.snapshots)
-
-    def restore_data(self, node, record, snapshots):
-        def effect():
-            assert not self.running, "the data of a running app would be replaced"
-            backup = self.backups[int(snapshots[0])]
-            self.nodes[node].retired = self.nodes[node].data
-            self.nodes[node].data = copy.deepcopy(backup.data)
-            self.restored_version = backup.installed.id
-
-        self._perform(node, "restore_data", effect)
 
     def upload(self, node, app, sources):
         self._perform(node, "upload", lambda: self.nodes[node].uploads.update(sources))
@@ -297,6 +319,7 @@ class SimulatedCluster(Cluster):
         pass
 
     def ask(self, question, default):
+        self.questions.append(question)
         return default if self.answer is None else self.answer
 
     def confirm(self, plan):
@@ -386,27 +409,19 @@ class SimulatedCluster(Cluster):
         if not node.installed:
             return None
         services = {"web": ServiceState(STOPPED if node.stopped else RUNNING)}
-        return AppState(node.installed.id, services, is_restoring=bool(node.restore))
+        if node.moving_to:
+            return AppState(
+                node.installed.id, services, problem="it moves", phase=journal.LEAVING, moving_to=node.moving_to
+            )
+        return AppState(node.installed.id, services)
 
     def control_check_requirements(self, node, app):
         if FOLDER not in node.data:
             raise Failure("waits for its data")
 
-    def control_suspend(self, node, app):
-        node.running = None
-
-    def control_begin_restore(self, node, restore):
-        node.running = None
-        node.restore = restore
-
-    def control_allow_start(self, node, app):
-        return True
-
-    def journal_read_restore(self, node, app):
-        return node.restore
-
-    def control_resume(self, node, app, timeout):
-        assert node.installed
+    def control_await_ready(self, node, app, timeout):
+        if not node.installed or node.moving_to:
+            raise Failure("it cannot start here")
         self._start(node)
 
     def control_call_replica(self, node, app, operation, arguments):
@@ -427,46 +442,106 @@ class SimulatedCluster(Cluster):
         successor.stopped = primary.stopped
         return successor.name
 
-    def store_paths_left(self, node, app, checkpoint):
-        return []
+    def departure_begin(self, node, app, target):
+        node.moving_to = target
+        node.running = None
 
-    def store_propose(self, node, new, replaces_data=False):
-        return Proposal(COPY if node.installed.data_paths() else "")
+    def departure_is_in_progress(self, node, app):
+        return bool(node.moving_to)
+
+    def departure_cancel(self, node, app):
+        node.moving_to = ""
+
+    def departure_finish(self, node, app, trees):
+        if not node.installed:
+            return []
+        self.release_uninstall(node, app)
+        node.set_aside(trees)
+        return [f"kept {tree.path}" for tree in trees]
+
+    def libraries_suggest(self, node, version, paths):
+        assert "hunter2" not in version.to_text()
+        return {path: path == PHOTOS for path in paths}
+
+    def proposals_for_update(self, node, new):
+        return Proposal(COPY, trees=TREES) if node.installed.data_paths() else Proposal()
+
+    def proposals_for_checkpoint(self, node, new, checkpoint):
+        return Proposal(node.checkpoints[int(checkpoint)][0].kind, trees=TREES)
+
+    def proposals_for_backup(self, node, current, new, contents):
+        lacking = {tree.path: "the backup lacks it" for tree in TREES if tree not in contents}
+        return Proposal(ASIDE, trees=contents, lacking=lacking)
+
+    def proposals_for_departure(self, node, app):
+        return Proposal(trees=TREES if node.installed else [])
+
+    def proposals_for_arrival(self, node, version):
+        assert "hunter2" not in version.to_text()
+        return Proposal(trees=TREES)
 
     def store_read_all(self, node, app):
-        return [Checkpoint(app, str(index), COPY, version, 1.0) for index, (version, _) in enumerate(node.checkpoints)]
+        saved = [checkpoint for checkpoint, _ in node.checkpoints]
+        return [*saved, node.incoming] if node.incoming else saved
+
+    def store_open_incoming(self, node, app, trees, origin, created=0.0):
+        folders = {tree.path: STAGING for tree in trees}
+        node.incoming = Checkpoint(app, "999", ASIDE, "", created, trees, reason=INCOMING, folders=folders)
+        return node.incoming
+
+    def kept_read_all(self, node):
+        return [
+            KeptData(APP, item.name, item.created, "/kept", item.reason, version=item.version, checkpoint=item.id)
+            for item in self.store_read_all(node, APP)
+        ]
+
+    def release_settle(self, node, app):
+        pass
+
+    def release_receive(self, node, version, options):
+        node.running = None
+        node.set_aside(options.trees)
+        node.replace_data(options)
+        node.installed = version
+        node.moving_to = ""
+        return []
 
     def release_activate(self, node, version, options):
+        if node.moving_to:
+            raise Failure("it moves")
         previous = node.installed
         stopped = node.stopped
         checkpoint = ""
         if options.checkpoint:
             checkpoint = str(len(node.checkpoints))
-            node.checkpoints.append((previous.id, copy.deepcopy(node.data)))
-        if options.restore:
-            node.data = copy.deepcopy(node.checkpoints[int(options.restore)][1])
+            reason = RESTORE if options.checkpoint == ASIDE else UPDATE
+            saved = Checkpoint(
+                APP, checkpoint, options.checkpoint, previous.id, 1.0, reason=reason, release=options.release
+            )
+            node.checkpoints.append((saved, {tree.path: list(node.data[tree.path]) for tree in options.trees}))
+        if options.source:
+            node.replace_data(options)
         node.installed = version
         node.stopped = []
         self._start(node)
         if version.images[0] not in self.crashing_images:
             return Activation(states={"web": RUNNING}, stopped=stopped, checkpoint=checkpoint)
+        if options.is_first:
+            return Activation("web has ended")
         outcome = self.release_roll_back(node, previous, stopped, options.timeout, checkpoint)
         return Activation("web has ended", is_active=False, outcome=outcome, logs={"web": ["bad login hunter2"]})
 
     def release_roll_back(self, node, previous, stopped, timeout, checkpoint):
         if checkpoint:
-            node.data = copy.deepcopy(node.checkpoints[int(checkpoint)][1])
+            node.data.update(copy.deepcopy(node.checkpoints[int(checkpoint)][1]))
         node.running = None
         node.installed = previous
         node.stopped = stopped
         self._start(node)
         return "rolled back"
 
-    def release_install(self, node, version):
-        node.restore = None
-        node.installed = version
-
     def release_uninstall(self, node, app):
+        node.moving_to = ""
         node.installed = None
         node.running = None
 
@@ -474,7 +549,7 @@ class SimulatedCluster(Cluster):
         return dict.fromkeys(paths, 1)
 
     def storage_last_writer(self, node, app):
-        return self.restored_version
+        return self.last_writer
 
     def storage_delete(self, node, app):
         assert not self.supervisor, "the data of a deployed app would be deleted"
@@ -487,7 +562,7 @@ class SimulatedCluster(Cluster):
         node.has_rsync = True
 
     def directory_read_state(self, node, path):
-        return DirectoryState(2**40, has_data=path in node.data, copied_from=node.origins.get(path, ""))
+        return DirectoryState(path, 2**40, has_data=path in node.data)
 
     def directory_list_changes(self, node, path, since, final):
         return Changes(len(self.writes), [str(write.number) for write in node.data[path][since:]])
@@ -495,25 +570,26 @@ class SimulatedCluster(Cluster):
     def directory_checksum_original(self, node, path, changed):
         return Checksum(len(node.data[path]), 0, "")
 
-    def directory_checksum_copy(self, node, path, changed):
-        return Checksum(len(node.staged[path]), 0, "")
+    def directory_checksum_copy(self, node, staging, changed):
+        return Checksum(len(node.staged[staging.removeprefix(STAGING)]), 0, "")
 
-    def directory_install(self, node, path, source):
-        assert path not in node.data
-        node.data[path] = node.staged.pop(path)
-        node.origins[path] = source
-        node.stopped = self.nodes[source].stopped
+    # -- Salt's functions; the ID of a snapshot is its index in `backups` ----------------------------------
 
-    def directory_finalize(self, node, path):
-        node.origins.pop(path, None)
+    def backup_list_apps(self, master, names, source):
+        listed = [
+            AppBackup(node.name, node.name, "disk", 100.0 * (index + 1), [str(index)], 1, [])
+            for index, node in enumerate(self.backups)
+        ]
+        return {APP: [asdict(backup) for backup in listed if source in ("", backup.node)]}
 
-    def directory_retire(self, node, path):
-        assert not node.running, "a running app would lose its directory"
-        if path not in node.data:
-            return ""
-        node.retired[path] = node.data.pop(path)
-        return f"{path}.moved"
+    def backup_restore_app_contents(self, master, snapshots, **_):
+        backup = self.backups[int(snapshots[0])]
+        return {"version": backup.installed.id, "trees": [{"path": path} for path in backup.data]}
 
-    def directory_retire_copy(self, node, path):
-        if node.origins.pop(path, None):
-            self.directory_retire(node, path)
+    def backup_restore_transfer(self, master, snapshots, **_):
+        return snapshots
+
+    def backup_restore_stage(self, node, version, snapshots, trees, places):
+        assert "hunter2" not in version
+        assert places == node.incoming.places(node.incoming.trees)
+        node.staged = {path: list(self.backups[int(snapshots[0])].data[path]) for path in places}

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from simulated_apps import APP, bind, record_of, version_of
 
-from omega.apps import naming
 from omega.apps.node.replicas import AUTO
 from omega.apps.node.transfer import directory
 from omega.apps.records import record_store
@@ -103,81 +102,23 @@ def test_a_node_gets_only_the_versions_of_its_own_apps():
     assert list(record_store.replicated_apps(replicated)) == [APP]
 
 
-def prepare(path):
-    staging, lock = directory.prepare(str(path))
-    lock.close()
-    return Path(staging)
-
-
-@pytest.fixture
-def copy(tmp_path):
-    """The installed copy of an unfinished move from the node a."""
-    path = tmp_path / APP
-    (prepare(path) / "rows").write_text("copied")
-    directory.install(str(path), "a")
-    return path
-
-
-def test_an_untouched_copy_is_reused(copy):
-    before = directory.read_state(str(copy))
-    assert not before.is_file
-    assert (before.has_data, before.copied_from, before.modified) == (True, "a", False)
-    assert (prepare(copy) / "rows").read_text() == "copied"
-    after = directory.read_state(str(copy))
-    assert not after.has_data
-    assert after.staged == before.size >= len("copied")
-    directory.install(str(copy), "a")
-    assert (copy / "rows").exists()
-
-
-def test_a_new_directory_takes_several_passes_one_at_a_time(tmp_path):
-    path = str(tmp_path / APP)
-    state = directory.read_state(path)
+def test_a_copy_takes_several_passes_one_at_a_time(tmp_path):
+    staging = tmp_path / APP
+    state = directory.read_state(str(staging))
     assert not state.has_data
     assert not state.is_file
-    (prepare(path) / "rows").touch()
-    staging, lock = directory.prepare(path)
-    with lock:
+    with directory.prepare(str(staging)):
+        (staging / "rows").write_text("copied")
+    with directory.prepare(str(staging)) as lock:
         assert files.locked(lock.name)
-    assert Path(staging, "rows").exists()
+    assert (staging / "rows").read_text() == "copied"
+    state = directory.read_state(str(staging))
+    assert state.has_data
+    assert state.size >= len("copied")
 
 
-def write_later(copy):
-    os.utime(f"{naming.move_directory_of(str(copy))}/origin", (0, 0))  # a real write may have the same timestamp
-
-
-def finalize(copy):
-    for _ in range(2):  # as when an interrupted move is finished
-        directory.finalize(str(copy))
-
-
-def replace_directory(copy):
-    former = copy.rename(copy.with_name("former"))
-    copy.mkdir()
-    (former / "rows").rename(copy / "rows")
-
-
-@pytest.mark.parametrize("change", [write_later, finalize, replace_directory])
-def test_no_other_data_is_overwritten(copy, change):
-    change(copy)
+def test_a_copy_overwrites_no_other_data_through_a_link(tmp_path):
+    (tmp_path / "photos").mkdir()
+    (tmp_path / APP).symlink_to("photos")
     with pytest.raises(Failure):
-        prepare(copy)
-    with pytest.raises(Failure):
-        directory.install(str(copy), "a")
-    assert (copy / "rows").read_text() == "copied"
-
-
-@pytest.mark.parametrize(("change", "place"), [(write_later, "shop.moved"), (finalize, APP), (replace_directory, APP)])
-def test_a_rollback_renames_its_own_copy_only(copy, change, place):
-    change(copy)
-    directory.retire_copy(str(copy))
-    assert (copy.with_name(place) / "rows").read_text() == "copied"
-
-
-def test_a_retired_directory_does_not_replace_an_earlier_one(copy):
-    first = directory.retire(str(copy))
-    assert directory.retire(str(copy)) == ""
-    (copy / "later").mkdir(parents=True)
-    second = directory.retire(str(copy))
-    assert Path(first, "rows").exists()
-    assert Path(second, "later").exists()
+        directory.prepare(str(tmp_path / APP))

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 from rich.console import Console
 
-from omega.apps.naming import SERVICES_LABEL
+from omega.apps.naming import SERVICES_LABEL, label_of
 from omega.core import schema
 from rpiomega import __version__
 from rpiomega.cloud.driver import CloudError, Instance
@@ -842,10 +842,42 @@ def test_an_app_that_has_not_started_shows_the_error_of_its_supervisor(site, fac
 
 def test_an_unfinished_restore_is_an_error_even_if_the_owner_has_stopped_the_app(site, facts):
     with_database(facts, app_services=["web"], pins=[PIN])
-    restore = {"is_restoring": True, "problem": "unfinished", "hint": "rpiomega restore app shop_db"}
+    restore = {"phase": "arriving", "problem": "unfinished", "hint": "rpiomega restore app shop_db"}
     facts["w"]["apps"] = {"shop_db": {"services": {"web": {"state": "stopped"}}, **restore}}
     finding = evaluate_facts(site, facts)[1]["w", "service"]
     assert (finding.severity, finding.hint) == ("error", restore["hint"])
+
+
+COPY = {"version": "1", "services": {"web": {"state": "running"}}}
+
+
+def findings_of_copies(site, facts, holder, label="here", **copies):
+    """Return the findings for an app of which some nodes report a state."""
+    with_database(facts, app_services=["web"], pins=[PIN])
+    for fact in facts.values():
+        for node in fact["nodes"]:
+            if node["name"] == holder:
+                node["data"] = {**node.get("data", {}), label_of("shop_db"): label}
+    for name, state in copies.items():
+        facts[name]["apps"] = {"shop_db": state}
+    return evaluate_facts(site, facts)[1]
+
+
+@pytest.mark.parametrize(("holder", "on_target", "goal"), [("a", COPY, "a"), ("w", COPY, "w"), ("w", {}, "a")])
+def test_d12_an_unfinished_move_goes_on_only_to_a_target_that_reports_the_app(site, facts, holder, on_target, goal):
+    finding = findings_of_copies(site, facts, holder, a={**COPY, "moving_to": "w"}, w=on_target)["a", "service"]
+    assert (finding.severity, finding.hint) == ("error", f"rpiomega move shop_db --to {goal}")
+
+
+def test_a_former_copy_is_named_with_the_command_that_sets_it_aside(site, facts):
+    findings = findings_of_copies(site, facts, "w", a=COPY, w=COPY)
+    assert list(findings) == [("a", "former-copy")]
+    assert findings["a", "former-copy"].hint == "rpiomega move shop_db --to w"
+
+
+@pytest.mark.parametrize("change", [{"w": {}}, {"label": "missing"}, {"a": {**COPY, "is_replicated": True}}])
+def test_neither_the_only_copy_nor_a_replica_is_a_former_copy(site, facts, change):
+    assert ("a", "former-copy") not in findings_of_copies(site, facts, "w", **({"a": COPY, "w": COPY} | change))
 
 
 def test_an_app_is_counted_by_its_services_without_the_finished_jobs(site, facts):

@@ -10,6 +10,7 @@ from simulated_apps import (
     ERROR,
     FAULTS,
     FOLDER,
+    INTERRUPT,
     LOST_ANSWER,
     NEW,
     OLD,
@@ -30,11 +31,12 @@ from omega.apps.node.replicas import AUTO, PoolState, Replicas, ReplicaState
 from omega.apps.node.transfer.directory import DirectoryState
 from omega.apps.node.transfer.rsync import RESERVE
 from omega.apps.node.transfer.tree import Checksum
+from omega.apps.trees import Tree
 from omega.core.errors import BadInput, Failure, Refused
 from omega.plans import copier
 from omega.plans.move import MoveFacts, NodeFacts, plan_move, prepare
 
-EMPTY = DirectoryState(free=2**40)
+EMPTY = DirectoryState(FOLDER, free=2**40)
 
 
 def deployed():
@@ -54,7 +56,7 @@ def assert_moved(cluster):
     assert not source.installed
     assert not source.data
     assert source.retired.keys() == {FOLDER, PHOTOS}
-    assert not cluster.nodes["b"].origins
+    assert not cluster.nodes["b"].incoming
 
 
 def assert_no_write_lost(cluster):
@@ -78,7 +80,7 @@ def test_an_app_moves_with_all_its_writes():
 
 def test_the_images_and_the_data_are_on_the_target_before_the_app_stops():
     cluster = deployed()
-    cluster.faults[Call("a", "control_suspend")] = ERROR
+    cluster.faults[Call("a", "departure_begin")] = ERROR
     with pytest.raises(Failure):
         move(cluster)
     assert cluster.nodes["b"].images == {OLD}
@@ -110,7 +112,7 @@ def test_a_copy_is_verified_once_and_repeated_while_it_is_slow(monkeypatch, seco
 
 def test_an_app_that_is_not_ready_on_the_target_returns_to_the_source():
     cluster = deployed()
-    cluster.faults[Call("b", "control_resume")] = ERROR
+    cluster.faults[Call("b", "control_await_ready")] = ERROR
     with pytest.raises(Failure):
         move(cluster)
     assert cluster.running == {"a": OLD}
@@ -118,11 +120,57 @@ def test_an_app_that_is_not_ready_on_the_target_returns_to_the_source():
 
 def test_the_source_stays_stopped_while_the_target_may_run_the_app():
     cluster = deployed()
-    cluster.faults[Call("b", "control_resume")] = PARTITION
+    cluster.faults[Call("b", "control_await_ready")] = PARTITION
     with pytest.raises(Failure) as failure:
         move(cluster)
     assert cluster.running == {"b": OLD}
-    assert "release_uninstall" in str(failure.value.__notes__)
+    assert f"rpiomega move {APP} --to a" in str(failure.value.__notes__)
+
+
+def test_d12_an_app_returns_from_a_dead_target_whose_writes_are_kept_after_its_boot():
+    cluster = deployed()
+    cluster.faults[Call("b", "control_await_ready")] = PARTITION
+    with pytest.raises(Failure):
+        move(cluster)
+    cluster.cut_power("b")
+    move(cluster, "a")
+    assert cluster.running == {"a": OLD}
+    assert cluster.placement.holder(APP) == cluster.record.node == "a"
+
+    cluster.repair()
+    cluster.down.clear()
+    move(cluster, "a")
+    assert not cluster.nodes["b"].installed
+    assert_no_write_lost(cluster)
+
+
+def test_a_move_that_is_interrupted_anywhere_can_be_given_up_with_all_writes():
+    for cluster in failing_runs(deployed, move, INTERRUPT):
+        cluster.repair()
+        move(cluster, "a")
+        assert cluster.running == {"a": OLD}
+        assert cluster.placement.holder(APP) == cluster.record.node == "a"
+        assert cluster.nodes["a"].data == {FOLDER: cluster.writes, PHOTOS: cluster.writes}
+        assert not cluster.nodes["b"].installed
+
+
+def test_a_move_that_is_interrupted_anywhere_can_go_to_a_third_node():
+    for cluster in failing_runs(deployed, move, INTERRUPT):
+        cluster.repair()
+        move(cluster, "m")
+        assert cluster.running == {"m": OLD}
+        assert cluster.nodes["m"].data[FOLDER] == cluster.writes
+        move(cluster, "m")  # as `status` advises for a former copy
+        assert [name for name, node in cluster.nodes.items() if node.installed] == ["m"]
+
+
+def test_the_copy_is_not_started_after_a_boot_of_the_source():
+    cluster = deployed()
+    cluster.departure_is_in_progress = lambda *_: False
+    with pytest.raises(Refused):
+        move(cluster)
+    assert cluster.running == {"a": OLD}
+    assert cluster.nodes["a"].data[FOLDER] == cluster.writes
 
 
 def test_the_owner_sees_the_data_and_the_permissions_before_a_move_and_the_old_data_after_it():
@@ -132,7 +180,7 @@ def test_the_owner_sees_the_data_and_the_permissions_before_a_move_and_the_old_d
     assert "privileged" in str(plan.notes)
     assert cluster.nodes["b"] == Node("b")
     plan.run(cluster)
-    assert f"{PHOTOS}.moved" in str(cluster.output)
+    assert f"a has kept {PHOTOS}" in str(cluster.output)
     assert "rpiomega backup now" in str(cluster.output)
 
 
@@ -158,7 +206,7 @@ def test_a_silent_url_is_reported_without_a_return_to_the_older_data():
     [
         ({"supervisor": None}, BadInput),
         ({"record": None}, BadInput),
-        ({"record": record_of(version_of(NEW))}, Refused),
+        ({"record": record_of(version_of(NEW)), "history": {}}, Refused),
         ({"record": record_of(version_of(replicate=AUTO))}, Refused),
         ({"site": replace(deployed().site, remote=["a"])}, BadInput),
         ({"site": replace(deployed().site, remote=["b"])}, BadInput),
@@ -180,14 +228,14 @@ def test_the_target_needs_the_disks_of_the_host_paths_only():
     assert cluster.record.version.disks == {PHOTOS: "/mnt"}
 
 
-def can_move(source=None, target=None, original=EMPTY, copy=EMPTY, volumes=None):
+def can_move(source=None, target=None, original=EMPTY, copy=EMPTY, volumes=None, shared=None, **on_target):
     mounts = [bind(PHOTOS), bind(f"{PHOTOS}/old", read_only=True), bind("/mnt/music", read_only=True)]
     version = version_of(mounts=mounts)
     version.compose["volumes"] = volumes or {}
     facts = MoveFacts(
         record_of(version),
-        NodeFacts("a", source or NodeReport(), {FOLDER: original, PHOTOS: EMPTY}),
-        NodeFacts("b", target or NodeReport(), {FOLDER: copy, PHOTOS: EMPTY}),
+        NodeFacts("a", source or NodeReport(), {FOLDER: original, PHOTOS: EMPTY}, shared or {}),
+        NodeFacts("b", target or NodeReport(), {FOLDER: copy, PHOTOS: EMPTY}, **on_target),
     )
     return has_plan(facts)
 
@@ -214,20 +262,20 @@ def has_plan(facts):
         ({"original": replace(EMPTY, mount_points=[f"{FOLDER}/disk"])}, False),
         ({"copy": replace(EMPTY, mount_points=[FOLDER])}, False),
         ({"copy": replace(EMPTY, has_data=True)}, False),
-        ({"copy": replace(EMPTY, has_data=True, copied_from="a")}, True),
-        ({"copy": replace(EMPTY, has_data=True, copied_from="m")}, False),
-        ({"copy": replace(EMPTY, has_data=True, copied_from="a", modified=True)}, False),
+        ({"copy": replace(EMPTY, has_data=True), "former": [Tree(FOLDER)]}, True),
+        ({"copy": replace(EMPTY, has_data=True), "former": [Tree(PHOTOS)]}, False),
+        ({"shared": {PHOTOS: "gallery writes there"}}, False),
     ],
 )
 def test_a_move_leaves_nothing_behind_and_overwrites_nothing(facts, expected):
     assert can_move(**facts) == expected
 
 
-@pytest.mark.parametrize(("copy", "needed"), [({}, 100), ({"staged": 30}, 70), ({"size": 40, "copied_from": "a"}, 60)])
-def test_the_target_needs_space_for_what_it_does_not_have_yet(copy, needed):
+@pytest.mark.parametrize(("staged", "needed"), [({}, 100), ({FOLDER: 30}, 70)])
+def test_the_target_needs_space_for_what_it_does_not_have_yet(staged, needed):
     original = replace(EMPTY, size=100)
-    assert can_move(original=original, copy=DirectoryState(RESERVE + needed, **copy))
-    assert not can_move(original=original, copy=DirectoryState(RESERVE + needed - 1, **copy))
+    assert can_move(original=original, copy=DirectoryState(FOLDER, RESERVE + needed), staged=staged)
+    assert not can_move(original=original, copy=DirectoryState(FOLDER, RESERVE + needed - 1), staged=staged)
 
 
 @pytest.mark.parametrize(
@@ -236,7 +284,7 @@ def test_the_target_needs_space_for_what_it_does_not_have_yet(copy, needed):
 def test_each_disk_of_the_target_needs_space_for_its_own_directories(disks, free, expected):
     original = replace(EMPTY, size=100)
     source = NodeFacts("a", NodeReport(), {FOLDER: original, PHOTOS: original})
-    directories = {FOLDER: DirectoryState(RESERVE + 100), PHOTOS: DirectoryState(RESERVE + free)}
+    directories = {FOLDER: DirectoryState(FOLDER, RESERVE + 100), PHOTOS: DirectoryState(PHOTOS, RESERVE + free)}
     target = NodeFacts("b", NodeReport(disks=disks), directories)
     assert has_plan(MoveFacts(record_of(version_of()), source, target)) == expected
 

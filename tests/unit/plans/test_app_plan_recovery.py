@@ -4,7 +4,7 @@ import pytest
 from simulated_apps import ADDRESSES, APP, NEW, OLD, TIMEOUT, SimulatedCluster, record_of, version_of
 
 from omega.apps.node import saved_routes
-from omega.apps.node.kept import KeptSnapshot
+from omega.apps.node.kept import KeptData
 from omega.apps.node.replicas import AUTO, PoolState, Replicas, ReplicaState
 from omega.core.errors import BadInput, Refused
 from omega.plans import kept
@@ -26,13 +26,13 @@ def replicas_of(nodes, **fields):
     return Replicas({node: PoolState(apps={APP: ReplicaState(2, "a", "b", **fields)}) for node in nodes})
 
 
-def cluster_with_snapshot(holders, mode=AUTO, leased=True):
+def cluster_with_snapshot(holders, mode=AUTO, leased=True, **fields):
     cluster = SimulatedCluster(record_of(version_of(NEW, replicate=mode)))
     cluster.site = SITE
     cluster.replicas = replicas_of(ADDRESSES, leased=leased)
-    old = record_of(version_of(OLD, replicate=AUTO))
+    old = record_of(version_of(OLD, replicate=AUTO), **fields)
     cluster.history[old.version.id] = old
-    snapshot = KeptSnapshot(APP, "kept-1", 1.0, old.version.id)
+    snapshot = KeptData(APP, "kept-1", 1.0, "/pool", version=old.version.id)
     cluster.kept_read_all = lambda node: [snapshot] if node.name in holders else []
     cluster.replicas_primaries = lambda node: [APP] if node.name == "a" else []
     return cluster
@@ -47,29 +47,39 @@ def test_an_empty_list_comes_with_a_warning_until_the_former_primary_has_compare
         cluster.replicas.pools["b"] = PoolState("the pool is not mounted")
     elif stage == "comparing":
         cluster.replicas_primaries = lambda node: [APP] if node.name in "ab" else []
-    assert kept.list_kept(cluster, cluster.replicas, APP) == []
+    assert kept.list_kept(cluster, APP) == []
     assert len(cluster.warnings) == warnings
 
 
 @pytest.mark.parametrize(("holder", "leased", "moves"), [("a", True, False), ("b", True, True), ("b", False, False)])
 def test_a_restore_runs_the_snapshots_version_on_its_node(holder, leased, moves):
-    facts = kept.gather_restore(cluster_with_snapshot(holder, leased=leased), APP, "kept-1", TIMEOUT)
-    assert (facts.target.node, facts.target.version.images) == (holder, [OLD])
-    plan = kept.plan_restore(facts)
+    plan = kept.prepare_restore(cluster_with_snapshot(holder, leased=leased), APP, "kept-1", TIMEOUT)
+    record = plan.operations[-1].release.record
+    assert (record.node, record.version.images) == (holder, [OLD])
     assert plan.needs_confirmation
     assert any(isinstance(operation, SwitchPrimary) for operation in plan.operations) == moves
 
 
+def test_d9_a_snapshots_version_gets_no_permission_back_unasked():
+    cluster = cluster_with_snapshot("b", permissions={"privileged": ""})
+    plan = kept.prepare_restore(cluster, APP, "kept-1", TIMEOUT)
+    cluster.calls.clear()
+    with pytest.raises(Refused, match="privileged"):
+        plan.run(cluster)
+    assert not cluster.calls
+    assert not kept.prepare_restore(cluster, APP, "kept-1", TIMEOUT, ["privileged"]).questions
+
+
 def test_a_plain_app_is_not_restored():
     with pytest.raises(Refused):
-        kept.gather_restore(cluster_with_snapshot("b", mode=""), APP, "kept-1", TIMEOUT)
+        kept.prepare_restore(cluster_with_snapshot("b", mode=""), APP, "kept-1", TIMEOUT)
 
 
 def test_an_ambiguous_name_deletes_nothing():
     cluster = cluster_with_snapshot("ab")
     with pytest.raises(BadInput):
-        kept.plan_deletion(cluster, APP, "kept-1")
-    assert kept.plan_deletion(cluster, APP, "b:kept-1").operations[0].snapshot.node == "b"
+        kept.prepare_deletion(cluster, APP, "kept-1")
+    assert kept.prepare_deletion(cluster, APP, "b:kept-1").operations[0].item.node == "b"
 
 
 @pytest.mark.parametrize(("nodes", "kind"), [("", "no_node"), ("bm", "not_alone"), ("m", "no_copy")])

@@ -12,6 +12,7 @@ from simulated_apps import (
     PHOTOS,
     TAG,
     TIMEOUT,
+    TREES,
     Call,
     Interrupted,
     record_of,
@@ -19,11 +20,15 @@ from simulated_apps import (
 )
 from test_app_plans import assert_runs, deploy, deployed, restore, update, writers
 
-from omega.apps.node.checkpoints.model import COPY, Checkpoint, Proposal
+from omega.apps import naming
+from omega.apps.node.checkpoints.model import COPY, FAILED, Checkpoint, Proposal
 from omega.apps.node.images.images import Resolution
 from omega.apps.node.preflight import NodeReport
+from omega.apps.ownership import LIBRARY, OWN
 from omega.apps.records import history, record_store
+from omega.core import routes
 from omega.core.errors import BadInput, Refused
+from omega.plans import kept
 from omega.plans.deploy import DeployFacts, plan_deploy, with_removed
 from omega.plans.facts import read_images
 from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
@@ -45,6 +50,11 @@ def roll_back(cluster, version="", **options):
     plan_rollback(gather_rollback(cluster, APP, request), request).run(cluster)
 
 
+def restore_kept(cluster, **options):
+    """Restore the newest entry."""
+    kept.prepare_restore(cluster, APP, kept.list_kept(cluster)[-1].name, TIMEOUT, **options).run(cluster)
+
+
 def publish(cluster, image):
     cluster.registry[TAG] = Resolution(image.partition("@")[2])
 
@@ -54,27 +64,77 @@ def refusal(command, cluster, *arguments, **options):
     cluster.calls.clear()
     with pytest.raises(Refused) as failure:
         command(cluster, *arguments, **options)
-    assert not [call for call in cluster.calls if call.function.startswith("release_")]
+    assert not [
+        call for call in cluster.calls if call.function.startswith("release_") and call.function != "release_settle"
+    ]
     return failure.value.kind
 
 
 def test_the_plan_names_each_path_that_keeps_its_current_data(cluster):
     update(cluster)
-    cluster.store_paths_left = lambda *_: ["/srv/removed", "/srv/shared"]
-    cluster.store_propose = lambda *_: Proposal(COPY, uncovered={"/srv/shared": "it is shared"})
+    proposal = Proposal(COPY, left={"/srv/shared": "it is shared"}, lacking={"/srv/removed": "it was not saved"})
+    cluster.proposals_for_checkpoint = lambda *_: proposal
     request = RollbackRequest(TIMEOUT, with_data=True)
     notes = "\n".join(plan_rollback(gather_rollback(cluster, APP, request), request).notes)
     assert notes.count("/srv/removed") == notes.count("/srv/shared") == 1
 
 
 def test_data_that_cannot_be_saved_needs_the_owners_word(cluster):
-    cluster.store_propose = lambda *_: Proposal(problem="no space")
+    cluster.proposals_for_update = lambda *_: Proposal(problem="no space")
     assert refusal(update, cluster) == "no_checkpoint"
     update(cluster, UpdateOptions(TIMEOUT, with_backup=False))
     assert refusal(roll_back, cluster) == "no_checkpoint"
     cluster.answer = True
     roll_back(cluster)
     assert_runs(cluster, OLD)
+
+
+def test_a_checkpoint_that_lacks_some_of_the_apps_own_data_needs_the_owners_word(cluster):
+    cluster.proposals_for_update = lambda *_: Proposal(COPY, trees=TREES, lacking={"/mnt/rows": "it is excluded"})
+    assert refusal(update, cluster) == "partial_checkpoint"
+    cluster.answer = True
+    update(cluster)
+    assert "/mnt/rows" in cluster.questions[-1]
+    assert cluster.nodes["a"].checkpoints
+
+
+@pytest.mark.parametrize("go_back", [roll_back, restore, restore_kept])
+def test_a_library_stays_one_in_an_earlier_version(cluster, go_back):
+    deploy(cluster, record_of(version_of(uses={PHOTOS: OWN})))
+    cluster.back_up(["a"])
+    update(cluster)
+    cluster.record = record_of(version_of(NEW, uses={PHOTOS: LIBRARY}))
+    go_back(cluster)
+    assert_runs(cluster, OLD)
+    assert cluster.record.version.uses == {PHOTOS: LIBRARY}
+
+
+def test_a_restore_can_be_undone(cluster):
+    cluster.back_up(["a"])
+    update(cluster)
+    written = set(cluster.writes)
+    restore(cluster)
+    restore_kept(cluster)
+    assert_runs(cluster, NEW)
+    assert written <= set(cluster.nodes["a"].data[FOLDER])
+
+
+def test_the_copy_of_an_unfinished_restore_is_never_started(cluster):
+    cluster.store_open_incoming(cluster.nodes["a"], APP, TREES, "a")
+    assert refusal(restore_kept, cluster) == "no_data"
+
+
+def test_d11_a_rollback_does_not_take_the_data_of_an_earlier_run_of_the_same_version(cluster):
+    cluster.back_up(["a"])
+    update(cluster)
+    roll_back(cluster)
+    restore(cluster)
+    changed = version_of()
+    changed.services["web"]["environment"]["MODE"] = "other"
+    deploy(cluster, record_of(changed))
+    assert refusal(roll_back, cluster, with_data=True) == "no_data"
+    roll_back(cluster, "1", with_data=True)
+    assert writers(cluster.nodes["a"]) == {OLD}
 
 
 def test_a_moved_data_path_needs_its_own_option(cluster):
@@ -87,7 +147,7 @@ def test_a_moved_data_path_needs_its_own_option(cluster):
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_a_deployment_asks_about_a_moved_data_path_also_after_rm(cluster, is_removed):
     cluster.declared_volumes = {OLD: [PHOTOS], NEW: ["/library"]}
-    cluster.restored_version = cluster.record.version.id
+    cluster.last_writer = cluster.record.version.id
     previous = None if is_removed else cluster.record
     record = record_of(version_of(NEW))
     known = read_images(cluster, "a", record.version, previous and previous.version)
@@ -157,12 +217,19 @@ def test_a_rollback_starts_neither_on_other_data_than_was_asked_for_nor_on_none(
         assert refusal(roll_back, cluster) == "cannot_roll_back"
 
 
-def test_a_rollback_gives_no_permission_back_unasked(cluster):
-    deploy(cluster, record_of(version_of(), permissions={"privileged": "", "public:shop": ""}))
+@pytest.mark.parametrize("go_back", [roll_back, restore, restore_kept])
+def test_d9_no_way_back_returns_a_permission_or_a_public_route_unasked(cluster, go_back):
+    wide = record_of(version_of(), permissions={"privileged": "", "public:shop": ""})
+    wide.compose["services"][naming.SUPERVISOR][routes.EXTENSION][0]["public"] = True
+    deploy(cluster, wide)
+    cluster.back_up(["a"])
+    update(cluster)
     deploy(cluster)
-    assert refusal(roll_back, cluster) == "permission"
-    roll_back(cluster, allow=["privileged"])
+    assert refusal(go_back, cluster) == "permission"
+    go_back(cluster, allow=["privileged"])
+    assert_runs(cluster, OLD)
     assert list(cluster.record.permissions) == ["privileged"]
+    assert "public" not in str(cluster.supervisor)
 
 
 @pytest.mark.parametrize("defect", ["crashing_images", "silent_images"])
@@ -184,8 +251,9 @@ def test_the_history_says_where_the_data_of_a_failed_version_is(cluster):
     cluster.crashing_images.add(NEW)
     with pytest.raises(Refused):
         update(cluster)
-    kept = Checkpoint(APP, "1", COPY, cluster.read_history(APP)[-1].version, 1.0, location="/kept", is_failed=True)
-    cluster.store_read_all = lambda node, app: [kept]
+    entry = cluster.read_history(APP)[-1]
+    failed = Checkpoint(APP, "1", COPY, entry.version, 1.0, location="/kept", reason=FAILED, release=entry.time)
+    cluster.store_read_all = lambda node, app: [failed]
     assert [row.kept_data for row in read_versions(cluster, APP)] == ["", "/kept"]
 
 

@@ -8,12 +8,14 @@ from simulated_apps import (
     ERROR,
     FAULTS,
     FOLDER,
+    INTERRUPT,
     NEW,
     OLD,
     PHOTOS,
     TAG,
     TIMEOUT,
     Call,
+    Interrupted,
     SimulatedCluster,
     bind,
     failing_runs,
@@ -27,15 +29,15 @@ from omega.apps.node.images.registry_errors import NOT_FOUND, UNREACHABLE, Regis
 from omega.apps.node.preflight import NodeReport
 from omega.apps.node.release import Activation
 from omega.apps.node.replicas import AUTO
-from omega.apps.records.placement_history import AppBackup
+from omega.apps.ownership import LIBRARY, OWN
 from omega.core import routes
 from omega.core.errors import Failure, Refused
-from omega.core.service_data import VOLUME, Data
-from omega.plans.deploy import DeployFacts, describe_changes, plan_deploy, with_proposal
+from omega.core.service_data import LABEL, VOLUME, Data
+from omega.plans.deploy import DeployFacts, describe_changes, plan_deploy, with_proposal, with_uses
 from omega.plans.facts import read_running_state, reconcile, resolve_images, with_declared_volumes
 from omega.plans.gate import admit, restored_record
 from omega.plans.remove import RemovalFacts, plan_removal
-from omega.plans.restore import RestoreFacts, plan_restore
+from omega.plans.restore import RestoreOptions, prepare
 from omega.plans.update import UpdateOptions, gather_app, gather_stack, plan_update
 
 NEW_RECORD = record_of(version_of(NEW), route="store")
@@ -91,7 +93,7 @@ def test_a_deployment_saves_the_data_only_for_another_image(image):
     cluster = deployed()
     facts = DeployFacts(cluster.site, cluster.placement, record_of(version_of(image, [])), cluster.record, NodeReport())
     plan_deploy(with_proposal(cluster, facts)).run(cluster)
-    assert (Call("a", "store_propose") in cluster.calls) == (image == NEW)
+    assert (Call("a", "proposals_for_update") in cluster.calls) == (image == NEW)
     assert bool(cluster.store_read_all(cluster.nodes["a"], APP)) == (image == NEW)
 
 
@@ -110,6 +112,49 @@ def test_a_node_cannot_bring_back_a_version_with_other_routes_or_more_permission
     cluster.save_earlier_record(APP, record_of(version_of(NEW), **fields))
     cluster.nodes["a"].installed = version_of(NEW)
     assert reconcile(cluster, "a", cluster.record).version == version_of(OLD)
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_the_next_command_finishes_an_interrupted_deployment_with_its_routes_and_permissions(dry_run):
+    cluster = deployed()
+    record = replace(NEW_RECORD, permissions={"privileged": ""})
+    cluster.faults[Call("m", "deploy_supervisor")] = INTERRUPT
+    with pytest.raises(Interrupted):
+        deploy(cluster, record)
+    expected = cluster.record if dry_run else record
+    cluster.dry_run = dry_run
+    assert reconcile(cluster, "a", cluster.record) == record
+    assert (cluster.record, cluster.supervisor) == (expected, expected.compose)
+
+
+def test_a_node_cannot_finish_a_deployment_that_has_failed():
+    cluster = deployed()
+    cluster.crashing_images.add(NEW)
+    with pytest.raises(Refused):
+        deploy(cluster)
+    cluster.nodes["a"].installed = NEW_RECORD.version
+    assert reconcile(cluster, "a", cluster.record).version == version_of(OLD)
+
+
+@pytest.mark.parametrize(
+    ("answer", "photos", "rows"), [(None, LIBRARY, OWN), (True, LIBRARY, LIBRARY), (False, OWN, OWN)]
+)
+def test_the_owner_is_asked_once_whether_a_host_path_is_a_library(answer, photos, rows):
+    cluster = SimulatedCluster()
+    cluster.answer = answer
+    first = with_uses(cluster, "a", version_of(), None)
+    second = with_uses(cluster, "a", version_of(NEW, [bind(PHOTOS), bind("/mnt/rows")]), first)
+    assert second.uses == {PHOTOS: photos, "/mnt/rows": rows}
+    assert len(cluster.questions) == 2
+
+
+@pytest.mark.parametrize(("earlier", "label"), [({}, OWN), ({PHOTOS: LIBRARY}, OWN), ({PHOTOS: OWN}, LIBRARY)])
+def test_a_label_replaces_the_question_and_an_earlier_answer(earlier, label):
+    cluster = SimulatedCluster()
+    version = version_of()
+    version.services["web"]["labels"][LABEL] = f"{label}:{PHOTOS}"
+    assert with_uses(cluster, "a", version, version_of(uses=earlier)).uses == {PHOTOS: label}
+    assert not cluster.questions
 
 
 def test_a_deployment_without_changes_only_starts_the_app():
@@ -402,11 +447,8 @@ def updated():
     return cluster
 
 
-def restore(cluster):
-    facts = RestoreFacts(
-        cluster.record, AppBackup("a", "a", "disk", 0, ["0"], 1, []), is_data_missing=not cluster.labels
-    )
-    plan = plan_restore(facts, TIMEOUT)
+def restore(cluster, **options):
+    plan = prepare(cluster, APP, RestoreOptions(TIMEOUT, **options))
     assert plan.needs_confirmation
     plan.run(cluster)
 
@@ -416,20 +458,41 @@ def test_a_restore_starts_the_version_that_wrote_the_data(is_new_card):
     cluster = updated()
     if is_new_card:
         cluster.labels.clear()
-    restore(cluster)
+    restore(cluster, node="a")
     assert_runs(cluster, OLD)
     assert writers(cluster.nodes["a"]) == {OLD}
     assert not cluster.warnings
 
 
-@pytest.mark.parametrize("photos", [[], [bind(PHOTOS) | {"read_only": True}]], ids=["removed", "read-only"])
-def test_a_restore_names_a_path_that_it_has_left_because_the_newer_version_did_not_write_it(photos):
-    cluster = deployed()
-    cluster.back_up(["a"])
-    deploy(cluster, record_of(version_of(NEW, [bind(f"{FOLDER}/db"), *photos])))
-    restore(cluster)
-    assert_runs(cluster, OLD)
-    assert [PHOTOS in warning for warning in cluster.warnings] == [True]
+def test_a_backup_that_lacks_a_path_needs_the_owners_word_and_leaves_that_path():
+    cluster = updated()
+    node = cluster.nodes["a"]
+    del cluster.backups[0].data[PHOTOS]
+    with pytest.raises(Refused, match=PHOTOS):
+        restore(cluster)
+    assert node.data[FOLDER] == cluster.writes
+    restore(cluster, incomplete=True)
+    assert writers(node) == {OLD}
+    assert node.data[PHOTOS] == cluster.writes
+
+
+def test_the_current_version_can_start_on_a_backup_whose_image_is_gone():
+    cluster = updated()
+    later = cluster.writes[-1]
+    cluster.faults[Call("a", "images_pull")] = ERROR
+    with pytest.raises(Failure) as failure:
+        restore(cluster)
+    assert "--current-version" in notes(failure.value)
+    restore(cluster, current_version=True)
+    assert_runs(cluster, NEW)
+    assert later not in cluster.nodes["a"].data[FOLDER]
+
+
+def test_a_dry_run_of_a_restore_names_its_paths_and_changes_nothing():
+    cluster = updated()
+    cluster.dry_run = True
+    assert f"replace {FOLDER}, {PHOTOS} " in str(prepare(cluster, APP, RestoreOptions(TIMEOUT)).phrases())
+    assert not {"release_settle", "images_pull", "store_open_incoming"} & {call.function for call in cluster.calls}
 
 
 def test_a_restore_without_that_version_starts_the_current_one_with_a_warning():
@@ -441,34 +504,54 @@ def test_a_restore_without_that_version_starts_the_current_one_with_a_warning():
 
 
 @pytest.mark.parametrize("defect", ["crashing_images", "silent_images"])
-def test_a_restored_version_that_fails_is_not_replaced_by_the_newer_one(defect):
+def test_a_restored_version_that_fails_gives_way_to_the_current_version_and_data(defect):
     cluster = updated()
+    before = list(cluster.writes)
     getattr(cluster, defect).add(OLD)
     with pytest.raises(Refused):
         restore(cluster)
-    assert cluster.nodes["a"].installed.images == [OLD]
+    assert_runs(cluster, NEW)
+    assert cluster.nodes["a"].data[FOLDER] == [
+        write for write in cluster.writes if write in before or write.image == NEW
+    ]
+
+
+@pytest.mark.parametrize("defect", ["crashing_images", "silent_images"])
+def test_on_a_new_card_a_restored_version_that_fails_is_not_replaced_by_the_newer_one(defect):
+    cluster = updated()
+    cluster.labels.clear()
+    getattr(cluster, defect).add(OLD)
+    with pytest.raises(Refused):
+        restore(cluster, node="a")
+    assert_runs(cluster, OLD)
     assert writers(cluster.nodes["a"]) == {OLD}
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_no_failure_starts_the_newer_version_on_restored_data(fault):
+def test_no_failure_of_a_restore_stops_the_app_loses_a_write_or_starts_the_newer_version_on_restored_data(fault):
     for cluster in failing_runs(updated, restore, fault):
+        node = cluster.nodes["a"]
         assert cluster.error
-        if cluster.restored_version:
-            assert writers(cluster.nodes["a"]) == {OLD}
+        if cluster.running["a"] == OLD:
+            assert writers(node) == {OLD}
+        else:
+            assert node.data[FOLDER] == cluster.writes
         cluster.repair()
         restore(cluster)
         assert_runs(cluster, OLD)
+        kept = [write for _, data in node.checkpoints for write in data[FOLDER]]
+        assert {*node.data[FOLDER], *kept} == set(cluster.writes)
 
 
-@pytest.mark.parametrize(("function", "is_stopped"), [("control_begin_restore", False), ("restore_data", True)])
-def test_a_failed_restore_says_how_to_start_the_app_that_it_has_stopped(function, is_stopped):
+@pytest.mark.parametrize(("at", "image"), [(0, OLD), (200, NEW)])
+def test_a_repeated_restore_continues_with_its_backup_unless_the_owner_chooses_another(at, image):
     cluster = updated()
-    cluster.faults[Call("a", function)] = ERROR
-    with pytest.raises(Failure) as failure:
+    cluster.faults[Call("a", "backup_restore_stage")] = ERROR
+    with pytest.raises(Failure):
         restore(cluster)
-    assert bool(cluster.running) != is_stopped
-    assert (f"rpiomega start {APP}" in notes(failure.value)) == is_stopped
+    cluster.back_up(["a"])
+    restore(cluster, at=at)
+    assert_runs(cluster, image)
 
 
 @pytest.mark.parametrize("shared", [[], ["public:blog"], ["public:shop"], ["public:shop", "public:blog"]])

@@ -13,7 +13,7 @@ from omega.apps.node.replicas import AUTO
 from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import AppBackup
 from omega.core.errors import Refused
-from omega.plans.restore import plan_restore
+from omega.plans.restore import RestoreOptions, prepare
 from rpiomega.actions import app_backups
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy import restore as action
@@ -31,16 +31,13 @@ def lost(**fields):
     cluster = SimulatedCluster(record_of(version_of(**fields)))
     cluster.session = Mock()
     cluster.back_up(["a"])
-    cluster.nodes["a"].running = None
-    cluster.nodes["a"].is_reachable = False
-    cluster.down.add("a")
+    cluster.cut_power("a")
     cluster.calls.clear()
     return cluster
 
 
 def restore(cluster, node="b"):
-    facts = action.gather(cluster, action.AppRestoreRequest(APP, 0, TIMEOUT, node))
-    plan_restore(facts, TIMEOUT).run(cluster)
+    prepare(cluster, APP, RestoreOptions(TIMEOUT, node=node)).run(cluster)
 
 
 def assert_restored(cluster):
@@ -52,7 +49,7 @@ def assert_restored(cluster):
 @pytest.mark.parametrize("fault", FAULTS)
 def test_an_app_leaves_a_dead_node_and_never_starts_empty(fault):
     for cluster in failing_runs(lost, restore, fault):
-        assert cluster.restored_version or not cluster.running
+        assert not cluster.running or cluster.nodes["b"].data[FOLDER][0].node == "a"
         cluster.repair()
         restore(cluster)
         assert_restored(cluster)
@@ -69,7 +66,7 @@ def test_a_restore_that_would_abandon_or_replace_other_data_is_refused(blocker):
         cluster.labels[naming.label_of(APP)] = "b"
     with pytest.raises(Refused):
         restore(cluster, "" if blocker == "no --node" else "b")
-    assert not cluster.restored_version
+    assert not cluster.nodes["b"].data
 
 
 @pytest.mark.parametrize("has_older_data", [False, True])
@@ -82,12 +79,12 @@ def test_a_replaced_node_gets_an_app_that_it_had_not_backed_up(monkeypatch, has_
     monkeypatch.setattr(records, "read", lambda session: {APP: cluster.record})
     assert action.restore_moved_apps(None, ["m"], 200) == []
     assert action.restore_moved_apps(None, ["b"], 50) == []
-    assert not cluster.restored_version
+    assert not cluster.nodes["b"].data
 
     problems = action.restore_moved_apps(None, ["b"], 200)
     if has_older_data:
         assert f"rpiomega restore app {APP} " in problems[0]
-        assert not cluster.restored_version
+        assert not cluster.nodes["b"].data
     else:
         assert not problems
         assert_restored(cluster)

@@ -166,7 +166,7 @@ def test_move_takes_over_only_on_the_standby_of_a_dead_primary(folder, monkeypat
         ListServices: ServiceList({}, members),
         control.read_pool: lambda node, step: reported.get(node.remote.name),
         control.call_replica: lambda node, call: made.append((node.remote.name, call["operation"])),
-        control.resume: None,
+        control.await_ready: None,
         control.read_state: AppState(services={"web": ServiceState(STOPPED)}),
     }
     FakeNode(answers).install(monkeypatch)

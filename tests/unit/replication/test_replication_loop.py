@@ -609,7 +609,7 @@ def test_a_failover_during_an_update_has_the_old_versions_last_write(cluster, a,
 
 
 def test_the_standby_gets_no_copy_of_half_restored_data(cluster, a, b, monkeypatch):
-    monkeypatch.setattr(journal, "read_restore", lambda app: journal.Restore(app, 1.0, []))
+    monkeypatch.setattr(journal, "read", lambda app: journal.ReleaseJournal(journal.RETURNING, None, None, 0))
     a.write("half restored")
     cluster.run(2 * TIMING.copy)
     a.unreachable = {"consul", "b", "c"}
@@ -635,6 +635,11 @@ def test_a_reset_of_all_managers_costs_no_data(cluster, a, b, c, label, is_adopt
     assert a.state().leased == is_adopted
 
 
+def kept_entries(manager):
+    (folder,) = manager.folder.with_suffix(".kept").glob(f"*{manager.folder}")
+    return fake_app.entries(folder)
+
+
 def restore_on_new_card(manager):
     manager.cut_power()
     shutil.rmtree(manager.root)
@@ -646,7 +651,7 @@ def test_a_restored_backup_does_not_replace_the_newer_copy_of_the_standby(cluste
     restore_on_new_card(a)
     cluster.run(AFTER_FAILOVER)
     assert b.data() == {"first"}
-    assert fake_app.entries(a.folder.with_suffix(".moved")) == {"from the backup"}
+    assert kept_entries(a) == {"from the backup"}
 
 
 def test_a_restored_cluster_replicates_the_backup_of_the_pinned_node(cluster, a, b, c):
@@ -666,4 +671,4 @@ def test_a_mount_hides_no_files(cluster, a, b):
     b.gate.mkdir(parents=True)
     a.call("move")
     assert not b.gate.exists()
-    assert fake_app.entries(b.folder.with_suffix(".moved")) == {"older"}
+    assert kept_entries(b) == {"older"}
