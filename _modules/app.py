@@ -23,9 +23,11 @@ from omega.master import cluster as master
 from omega.master.unattended.run import UnattendedRun, UpdateSettings
 from omega.plans import kept as kept_plan
 from omega.plans import move as move_plan
+from omega.plans import restore as restore_plan
 from omega.plans.cluster import SiteFacts
 from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.plans.update import UpdateOptions
+from omega.repository import catalog
 from omega.site import nodes as site_nodes
 from omega.upgrade import minions
 from omega.upgrade.journal import upgrade_lock
@@ -276,6 +278,57 @@ def move(name, to, timeout=300, force=False, test=False):
     return _run(name, prepare, timeout, force, test)
 
 
+@execution.errors
+def restore(
+    name,
+    at="",
+    node="",
+    source="",
+    allow=(),
+    current_version=False,
+    incomplete=False,
+    timeout=300,
+    force=False,
+    test=False,
+):
+    """
+    Restore an app's data, and the version that wrote it, as `rpiomega restore app` does. Run it on the master.
+
+    :param name: the app
+    :param at: use the newest backup up to this time (2026-11-28, '2026-11-28 14:00' or Unix time); default: the newest
+    :param node: restore the app on this node, because its own is lost
+    :param source: use the backups that this node has made
+    :param allow: as for `rollback`
+    :param current_version: True: start the current version on the restored data
+    :param incomplete: True: accept a backup that lacks some of the app's data
+    :param timeout: seconds for the services to become ready
+    :param force: must be True. The app's present data is kept: see `kept_list`
+    :param test: only return the plan
+    :return: dict: ``result``, ``plan`` and ``comment``, as for `update`
+    :raises CommandExecutionError: this is not the master; there is no such app or backup; the app's node is down
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt rpiomega-master app.restore shop at='2026-11-28 14:00' test=True
+    """
+
+    def prepare(cluster):
+        options = restore_plan.RestoreOptions(
+            timeout,
+            at=catalog.parse_time(at) or 0.0,
+            node=_node(cluster, node) if node else "",
+            source=str(source),
+            allow=_words(allow),
+            current_version=current_version is True,
+            incomplete=incomplete is True,
+        )
+        return restore_plan.prepare(cluster, str(name), options)
+
+    return _run(name, prepare, timeout, force, test)
+
+
 @execution.errors_of_node
 def kept_list():
     """
@@ -294,12 +347,13 @@ def kept_list():
 
 
 @execution.errors
-def kept_restore(name, snapshot, timeout=300, force=False, test=False):
+def kept_restore(name, snapshot, allow=(), timeout=300, force=False, test=False):
     """
     Start an app on kept data, or put displaced files back, as `rpiomega kept restore` does. Run it on the master.
 
     :param name: the app
     :param snapshot: a name from `kept_list`
+    :param allow: as for `rollback`
     :param timeout: seconds for the services to become ready
     :param force: must be True. The app's present data is kept in turn
     :param test: only return the plan
@@ -314,7 +368,7 @@ def kept_restore(name, snapshot, timeout=300, force=False, test=False):
     """
 
     def prepare(cluster):
-        return kept_plan.prepare_restore(cluster, str(name), str(snapshot), timeout)
+        return kept_plan.prepare_restore(cluster, str(name), str(snapshot), timeout, _words(allow))
 
     return _run(name, prepare, timeout, force, test)
 

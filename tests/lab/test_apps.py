@@ -484,7 +484,7 @@ def test_backups_follow_an_app_with_a_dump_and_a_host_path(cluster, project):
         write("second")
         cluster.must("restore", "file", "roaming:/data/file", "--yes")
         assert read() == ["first", "second", "second"]
-        cluster.must("restore", "app", "roaming", "--yes")
+        cluster.on(MASTER, "salt-call app.restore roaming force=True", timeout=600)
         assert read() == ["first"] * 3
 
         # As after `remove --force-dead`, no node has the app's label.

@@ -7,8 +7,16 @@ standard output. The journey runs the same functions through real Salt.
 import json
 import os
 import runpy
+import subprocess
 import sys
 import types
+from dataclasses import asdict
+
+from omega.apps import naming
+from omega.apps.records.placement_history import AppBackup
+from omega.apps.trees import Tree
+
+BACKUP = "/var/lib/backup"  # a copy of an app's folder on pi1 stands in for its backup
 
 
 class CommandExecutionError(Exception):
@@ -24,6 +32,20 @@ class Minions:
         return json.loads(input())
 
 
+def list_backups(names, source):
+    backup = AppBackup("pi1", "pi1", "disk", os.path.getmtime(BACKUP), [BACKUP], 1, [])
+    return {app: [asdict(backup)] for app in names}
+
+
+def read_backup(app, **_):
+    return {"version": "", "trees": [asdict(Tree(naming.folder_of(app)))]}
+
+
+def stage_backup(places, **_):
+    (place,) = places.values()
+    subprocess.run(["cp", "-aT", BACKUP, place], check=True)
+
+
 def main():
     job = json.loads(input())
     exceptions = types.SimpleNamespace(CommandExecutionError=CommandExecutionError, SaltException=CommandExecutionError)
@@ -35,6 +57,11 @@ def main():
     # As on a real minion, this pillar is older than the edit that has enabled the backups.
     old_pillar = {"rpiomega": {**job["pillar"]["rpiomega"], "backup": {}}}
     dunders = {"__opts__": {"id": job["id"]}, "__grains__": {}, "__pillar__": old_pillar, "__context__": context}
+    dunders["__salt__"] = {
+        "backup.list_apps": list_backups,
+        "backup_restore.app_contents": read_backup,
+        "backup_restore.stage": stage_backup,
+    }
     module = runpy.run_path(os.path.join(os.path.dirname(__file__), "app.py"), dunders)
     try:
         result = module[job["function"]](*job["args"], **job["kwargs"])

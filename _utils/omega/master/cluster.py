@@ -195,7 +195,7 @@ class SaltUser(User):
 
     def confirm(self, plan: Plan) -> bool:
         if not self._force:
-            cause = "; ".join([*plan.notes, *[f"would {phrase}" for phrase in plan.phrases()]])
+            cause = "; ".join([*self.take_messages(), *[f"would {phrase}" for phrase in plan.phrases()]])
             raise Refused(UNCONFIRMED, cause, "to do that, add force=True")
         return True
 

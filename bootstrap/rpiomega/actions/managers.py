@@ -51,9 +51,16 @@ def _is_down(session: Session, name: str) -> bool:
 
 def connect(session: Session, name: str, wait: float | None = None) -> Node:
     """Return a connection to a node that prints the progress of calls and steps. `wait`: as for `Session.node`."""
+    last_line = ""
 
     def print_progress(event: Event) -> None:
-        if event["event"] == "progress":
+        nonlocal last_line
+        if event["event"] == "progress" and event.get("percent") is not None:
+            line = f"{event['what']}: {event['percent'] // 10 * 10:.0f}%"  # a download reports each percent
+            if line != last_line:
+                session.say(line)
+            last_line = line
+        elif event["event"] == "progress":
             session.say(str(event["what"]))
         elif event["event"] in ("note", "waiting"):
             session.say(str(event["text"]))

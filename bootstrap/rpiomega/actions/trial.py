@@ -115,7 +115,7 @@ def _writer(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup, al
     cluster.say("an earlier version wrote this backup: the copy runs that version")
     version = earlier.app_version
     definition.require_sealable(version)
-    cluster.execute(Plan([*gate.admit_copy(cluster, record, earlier, allow)]))
+    cluster.execute(Plan([*gate.admit_copy(cluster, record, earlier, allow)], needs_confirmation=False))
     # The copy gets today's routes, with today's logins in front of them.
     forwards = version.forwards or [forward for forward in current.forwards if forward.service in version.services]
     version = replace(version, logins=version.logins | current.logins, disks=current.disks, forwards=forwards)

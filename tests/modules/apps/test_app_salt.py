@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 
+import app_minion
 import app_site
 import pytest
 import yaml
@@ -141,6 +142,23 @@ def test_a_rollback_waits_for_the_workstations_lock(salt, app):
     assert app.running() == "1 a"
     assert "start 1 b" not in app.log()
     assert salt("pi1", "history", "shop")[-1]["origin"] == "rollback"
+
+
+def test_a_restore_needs_force_and_keeps_the_present_data(salt, app):
+    file = app.host.path(f"{app.volume}/file")
+    file.write_text("saved")
+    app.host.run(f"cp -a {app.data} {app_minion.BACKUP}")
+    file.write_text("later")
+    assert salt("pi1", "restore", "shop", test=True)["result"] is None
+    salt("pi1", "restore", "shop", code=1)
+    salt("pi1", "restore", "shop", at="2020-01-01", force=True, code=1)
+    assert file.read_text() == "later"
+
+    salt("pi1", "restore", "shop", current_version=True, force=True)
+    assert (file.read_text(), app.running()) == ("saved", "1 a")
+    newest = max(salt("pi1", "kept_list"), key=lambda item: item["time"])
+    salt("pi1", "kept_restore", "shop", newest["name"], force=True)
+    assert file.read_text() == "later"
 
 
 @pytest.mark.long
