@@ -2,7 +2,8 @@
 What an app is and does. Standard library only, so that steps, Salt functions and daemons share it.
 
 The modules in this folder are the model, which every machine imports: `version` (a resolved Compose file), `naming`
-(labels and paths), `state` and `memory`. `validation` and `mounts` limit what an app gets.
+(labels and paths), `state` and `memory`. `validation` and `mounts` limit what an app gets. `ownership` says whose a
+path is, as `trees`.
 
 `records` is on the master: `record_store`, `history`, `placement_history` and `in_progress`.
 
@@ -12,7 +13,8 @@ The modules in this folder are the model, which every machine imports: `version`
     app's images, and tells what a new one would bring. `file_access` reads and writes the files in an app's mounts.
 
     A release also uses `checkpoints` (the saved data), `startup` and `activity` (how long to wait), and a `journal`,
-    from which `recovery` finishes it.
+    from which `recovery` finishes it. `data_phases` replaces the data, `departure` is for the node that an app leaves,
+    and `kept` lists what they have set aside.
 
     `requirements` are an app's disks, shares and devices, which the `watcher` keeps checking. `inspection` reports an
     app's state, and `placement` its node. `address` holds the address that follows an app. `sealed` runs an isolated

@@ -45,6 +45,7 @@ def stage(node, version, *paths):
     incoming = store.open_incoming("shop", trees, "a", 100.0)
     for tree in trees:
         write(copy_in(incoming, tree.path) / "day", "monday")
+    (copy_in(incoming, node.folder) / "volumes/db").mkdir(parents=True)
     return ReleaseOptions(0, ASIDE, trees, incoming.id)
 
 

@@ -265,8 +265,7 @@ def test_an_unknown_app_or_service_and_a_start_that_is_not_ready_are_errors(node
     with pytest.raises(Failure, match="cache"):
         control.stop("shop", ["cache"])
     with pytest.raises(StillStarting):
-        departure.cancel("shop")
-    control.await_ready("shop", NO_WAIT)
+        control.await_ready("shop", NO_WAIT)
 
 
 def test_without_its_lease_an_app_neither_starts_nor_writes(node):
@@ -276,8 +275,7 @@ def test_without_its_lease_an_app_neither_starts_nor_writes(node):
     control.stop("shop", [])
     assert not node.app.data_state().stopped
     with pytest.raises(Failure, match="lease"):
-        departure.cancel("shop")
-    control.await_ready("shop", NO_WAIT)
+        control.await_ready("shop", NO_WAIT)
     assert not node.running
     assert "lease" in control.read_state("shop").problem
     assert "lease" in str(preflight.inspect(version).problems)
@@ -513,8 +511,7 @@ def test_a_stopped_service_does_not_hide_one_that_is_not_ready(node):
     activate(version_of("slow"))
     control.stop("shop", ["db"])
     with pytest.raises(StillStarting):
-        departure.cancel("shop")
-    control.await_ready("shop", NO_WAIT)
+        control.await_ready("shop", NO_WAIT)
 
 
 def test_a_crash_loop_fails_at_once_if_no_other_service_is_starting(node):
