@@ -17,10 +17,14 @@ import pytest
 import restic_program
 import restic_repository
 
+from omega.apps.node.checkpoints.backends import BackupSnapshot
+from omega.apps.node.checkpoints.model import BACKUP, Checkpoint
+from omega.apps.node.runtime import App
+from omega.apps.trees import Tree
 from omega.backup import history, repositories, retention, state
 from omega.backup.disk_retention import DiskRetention
 from omega.core import layout
-from omega.repository import backup_disk, backup_targets, recovery_kit, restic
+from omega.repository import backup_disk, backup_targets, disk_health, recovery_kit, restic
 from omega.repository.backup_disk import DiskLocation
 from omega.repository.errors import ResticError
 from omega.restore import file as restore_file
@@ -278,3 +282,27 @@ def test_a_rotation_replaces_every_secret_and_keeps_the_history(site, session, m
     assert before["recovery"] != after["recovery"]
     assert not [key for key in before["disk"] if before["disk"][key] == after["disk"][key]]
     assert restored_letter(site, site.configure("pi2")) == "dear"
+
+
+def test_a_checkpoint_leaves_the_space_for_the_next_backup(site, monkeypatch):
+    own = site.configure("pi2")
+    monkeypatch.setattr(restic, "node_repository", lambda: own)
+    monkeypatch.setattr(layout, "BACKUP_SETTINGS", f"{site.dirs('pi2').settings}/settings.json")
+    monkeypatch.setattr(disk_health, "MIN_FREE_BYTES", 35_000_000)
+    film = site.letter.with_name("film")
+    film.write_bytes(os.urandom(10_000_000))
+    site.back_up(own, "dear")
+    draft = Checkpoint("shop", "1", BACKUP, "", 0.0, [Tree(str(film))])
+    backend = BackupSnapshot(App("shop"))
+    assert 0 < disk_health.spare_space(own.url) < 10_000_000
+    assert not backend.problem(draft.trees)  # the backup has that film
+
+    film.write_bytes(os.urandom(60_000_000))
+    assert backend.problem(draft.trees)
+    assert failure(backend.save, draft) == "no_space"
+    assert disk_health.spare_space(own.url) > 0
+
+    monkeypatch.setattr(restic, "_OPTIONS", (*restic._OPTIONS, "--limit-upload", "8000"))
+    assert failure(backend.prepare, draft) == "no_space"  # as if the film had come after the plan
+    film.write_bytes(os.urandom(10_000_000))
+    assert site.back_up(own, "again")["ok"]

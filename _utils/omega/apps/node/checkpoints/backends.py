@@ -205,7 +205,10 @@ class BackupSnapshot(Backend):
             return "the node has no backups"
         try:
             snapshots.require(restic.node_repository())
+            snapshots.require_space(restic.node_repository(), Checkpoint(self.app.name, "0", BACKUP, "", 0.0, trees))
         except Failure as error:
+            if error.kind == "no_space":
+                return error.message
             return f"the node's backups are unavailable ({error})"
         return ""
 

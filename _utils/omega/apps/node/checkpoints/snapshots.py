@@ -7,6 +7,7 @@ find its data exactly as it left it.
 
 from __future__ import annotations
 
+import itertools
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator
@@ -15,14 +16,17 @@ from typing import Any
 
 from omega.apps.node.checkpoints.model import Checkpoint
 from omega.apps.trees import Tree, outermost
+from omega.core import units
 from omega.core.errors import Failure
 from omega.core.service_data import within
-from omega.repository import manifest, restic
+from omega.repository import disk_health, manifest, restic
+from omega.repository.backup_targets import DISK
 from omega.repository.catalog import CHECKPOINT_TAG, PRECOPY_TAG, time_of
 from omega.repository.errors import ResticError
 from omega.repository.restic import Repository, escape_pattern
 
 PROBE_TIMEOUT = 60  # seconds
+_SPACE_HINT = "free some space on it: see `rpiomega help backup when-the-disk-fails`"
 # {a bit of Go's fs.FileMode, which restic prints: that bit of chmod(2)}
 _SPECIAL_BITS = {1 << 23: stat.S_ISUID, 1 << 22: stat.S_ISGID, 1 << 20: stat.S_ISVTX}
 _FILE_TYPES = {"dir": stat.S_IFDIR, "file": stat.S_IFREG, "symlink": stat.S_IFLNK, "fifo": stat.S_IFIFO}
@@ -31,14 +35,8 @@ _FILE_TYPES = {"dir": stat.S_IFDIR, "file": stat.S_IFREG, "symlink": stat.S_IFLN
 def prepare(repository: Repository, draft: Checkpoint, on_status: Callable[[Any], object]) -> str:
     """Upload the data of the running app, and return the ID of that inconsistent snapshot. `on_status` may raise."""
     restic.unlock(repository)
-    # With the last backup as its parent, restic reads only the files that have changed since.
-    paths = {tree.path for tree in draft.trees}
-    newest_first = reversed(restic.snapshots(repository))
-    parent = max(newest_first, key=lambda snapshot: len(paths.intersection(snapshot["paths"])), default=None)
-    if parent:
-        draft = replace(draft, snapshot=parent["id"], created=time_of(parent))
     try:
-        return _back_up(repository, draft, ["--tag", PRECOPY_TAG], on_status)
+        return _upload(repository, _with_parent(repository, draft), ["--tag", PRECOPY_TAG], on_status)
     except ResticError as error:
         if error.kind != "unreadable":  # the app has deleted a file meanwhile
             raise
@@ -47,8 +45,26 @@ def prepare(repository: Repository, draft: Checkpoint, on_status: Callable[[Any]
 
 def save(repository: Repository, draft: Checkpoint) -> str:
     """Upload what has changed since the draft's snapshot, and return the ID of the new one."""
+    require_space(repository, draft)
     # The app is down, so this does not wait for the end of a prune.
-    return _back_up(repository, draft, ["--tag", CHECKPOINT_TAG, "--retry-lock", "10s"])
+    return _upload(repository, draft, ["--tag", CHECKPOINT_TAG, "--retry-lock", "10s"])
+
+
+def require_space(repository: Repository, draft: Checkpoint) -> None:
+    """Raise ResticError (no_space) if a draft would take the space that the backup disk needs for the next backups."""
+    if repository.target != DISK:
+        return
+    spare = disk_health.spare_space(repository.url)
+    totals = itertools.accumulate(status.st_size for tree in draft.trees for _, status in tree.files())
+    if all(total < spare for total in totals):
+        return
+    # The repository may have most of it already.
+    draft = draft if draft.snapshot else _with_parent(repository, draft)
+    events = restic.run(repository, ["backup", "--dry-run", "--no-lock", *_arguments(draft)])
+    needed = sum(event.get("data_added_packed", 0) for event in events)
+    if needed >= spare:
+        cause = f"it needs {units.size(needed)} of the backup disk, which can spare {units.size(spare)}"
+        raise ResticError("no_space", cause, _SPACE_HINT)
 
 
 def require(repository: Repository, snapshot: str = "") -> None:
@@ -105,16 +121,42 @@ def _restore_attributes(path: str, entry: dict[str, Any]) -> None:
     os.chmod(path, mode & 0o777 | special)
 
 
-def _back_up(
+def _with_parent(repository: Repository, draft: Checkpoint) -> Checkpoint:
+    # With the last backup as its parent, restic reads only the files that have changed since.
+    paths = {tree.path for tree in draft.trees}
+    newest_first = reversed(restic.snapshots(repository, lock=False))
+    parent = max(newest_first, key=lambda snapshot: len(paths.intersection(snapshot["paths"])), default=None)
+    if parent:
+        draft = replace(draft, snapshot=parent["id"], created=time_of(parent))
+    return draft
+
+
+def _upload(
     repository: Repository, draft: Checkpoint, options: list[str], on_status: Callable[[Any], object] | None = None
 ) -> str:
-    paths = [tree.path for tree in draft.trees if os.path.lexists(tree.path)]
-    patterns = [escape_pattern(path) for tree in draft.trees for path in _exclusions(tree.excluded_paths, paths)]
-    command = ["backup", "--no-scan", *options, *(f"--exclude={pattern}" for pattern in patterns)]
+    def watch(event: Any) -> None:
+        # Others write to the disk too, and a node cannot delete what it has uploaded.
+        if repository.target == DISK and not disk_health.spare_space(repository.url):
+            raise ResticError("no_space", "the backup disk can spare no more space", _SPACE_HINT)
+        if on_status:
+            on_status(event)
+
     if draft.snapshot:
+        paths, patterns = _selection(draft)
         manifest.touch_recent(paths, draft.created, patterns)
-        command += ["--parent", draft.snapshot]
-    return _snapshot_id(restic.run(repository, [*command, "--", *outermost(paths)], on_status))
+    return _snapshot_id(restic.run(repository, ["backup", *options, *_arguments(draft)], watch))
+
+
+def _arguments(draft: Checkpoint) -> list[str]:
+    paths, patterns = _selection(draft)
+    parent = ["--parent", draft.snapshot] if draft.snapshot else []
+    return ["--no-scan", *parent, *(f"--exclude={pattern}" for pattern in patterns), "--", *outermost(paths)]
+
+
+def _selection(draft: Checkpoint) -> tuple[list[str], list[str]]:
+    """Return the paths to save, and the patterns to exclude."""
+    paths = [tree.path for tree in draft.trees if os.path.lexists(tree.path)]
+    return paths, [escape_pattern(path) for tree in draft.trees for path in _exclusions(tree.excluded_paths, paths)]
 
 
 def _exclusions(excluded: Iterable[str], roots: list[str]) -> Iterator[str]:
