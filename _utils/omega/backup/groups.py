@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field
 
+from omega.apps import naming
 from omega.backup.facts import BackupFacts, Container, Volume, is_remote, paths_below, unsupported_reason
 from omega.backup.settings import BackupSettings
 from omega.core import layout
 from omega.core.service_data import RUNTIME_MOUNT_TREES, within
 from omega.repository import manifest
+from omega.repository.restic import escape_pattern
 
 # Backed up on the master as the group `salt`.
 MASTER_PATHS = ("/etc/salt", "/var/lib/salt", layout.SECRETS, "/srv/rpiomega")
@@ -90,6 +93,16 @@ class PlanDraft:
     failed: list[FailedItem] = field(default_factory=list)
     separate: list[str] = field(default_factory=list)  # paths of volume groups, which the group `files` excludes
     opted_out: list[str] = field(default_factory=list)  # excluded bind mounts, and the backup disk's repositories
+
+    def kept_data(self, folder: str) -> list[str]:
+        """Return the patterns for what `rpiomega kept` may have below a backed-up directory."""
+        patterns = []
+        tops = [*self.facts.mounts, *(claim.path for claim in self.facts.claims)]
+        if any(within(top, folder) for top in tops):
+            patterns.append(naming.KEPT_ON_DISK)  # at any depth, since each btrfs subvolume has its own
+        if within(self.facts.app_data, folder):
+            patterns.append(f"{escape_pattern(self.facts.app_data)}/{os.path.basename(naming.kept_of('*'))}")
+        return patterns
 
     def skip_foreign_mounts(self, folder: str, separate: list[str]) -> list[str]:
         """Record the remote and virtual mount points below a backed-up directory as skipped, and return them.

@@ -108,6 +108,7 @@ def _plan_files(draft: PlanDraft) -> None:
             separate = paths_below(real, [*draft.separate, *draft.opted_out])
             foreign = draft.skip_foreign_mounts(real, separate)
             exclude += map(escape_pattern, [*separate, *foreign])
+            exclude += draft.kept_data(real)
     exclude += [f"{naming.TRY_PREFIX}*", f"{naming.DRILL_PREFIX}*"]  # the folders of sealed copies, on any disk
     if layout.POOL in facts.mounts:
         exclude += [layout.POOL, os.path.basename(layout.POOL_IMAGE)]

@@ -270,6 +270,7 @@ def _excludes(group: BackupGroup, separate: Mapping[str, list[str]], draft: Plan
         # Use only patterns that name this directory: `*.log` is meant for home directories and would break a database.
         patterns += paths_below(path, draft.settings.exclude)
         patterns += [f"{escape_pattern(path)}/{name}*" for name in (STAGING, KEPT) if path in facts.mounts]
+        patterns += draft.kept_data(path)
     for volume in filter(_is_app_folder, group.volumes):
         patterns += [
             f"{escape_pattern(volume_path(volume))}/{name}" for name in (f"**/*{KEPT}*", ".incoming*", ".prev*")

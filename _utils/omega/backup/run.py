@@ -14,7 +14,7 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import facts as node_facts
-from omega.backup import inventory, plan, quiesce, save, state
+from omega.backup import inventory, plan, quiesce, releases, save, state
 from omega.backup.groups import BackupGroup, BackupPlan
 from omega.backup.lock import run_lock
 from omega.backup.progress import Progress
@@ -194,6 +194,8 @@ def _save_groups(
     inventory.record(dirs, settings, context.repository, snapshots, time.time())
     context.progress.at("plan")
     backup_plan, client = current_plan(dirs, settings)
+    groups = [item for item in backup_plan.groups if not only or item.name in only]
+    locks = releases.ReleaseLocks(groups)
     try:
         context = replace(context, client=client, snapshots=snapshots, consul_snapshot=consul_snapshot)
         report["skipped"] = [asdict(item) for item in backup_plan.skipped]
@@ -208,22 +210,22 @@ def _save_groups(
             if not only or failure.name in only:
                 report["groups"].append(_failed_entry(failure.name, failure.mode, failure.message, failure.hint))
         fatal: ResticError | None = None
-        for item in backup_plan.groups:
-            if only and item.name not in only:
-                continue
+        for item in groups:
             if fatal:
                 report["groups"].append(
                     _failed_entry(item.name, item.mode, f"not attempted: {fatal.message}", fatal.hint)
                 )
                 continue
             try:
-                report["groups"].append(save.save_group(context, item))
+                with locks.holding(item):
+                    report["groups"].append(save.save_group(context, item))
             except (Failure, OSError) as error:
                 report["groups"].append(_error_entry(item, error))
                 if isinstance(error, ResticError) and error.kind in _FATAL_KINDS:
                     fatal = None if _reachable_after_unpause(context, item, error) else error
         report["unavailable"] = fatal is not None and fatal.kind in _TARGET_FAULTS
     finally:
+        locks.close()
         if client is not None:
             client.close()
     if not report["groups"]:

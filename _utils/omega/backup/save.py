@@ -11,16 +11,13 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from omega.apps import naming
-from omega.apps.node import journal as release_journal
-from omega.apps.node import lease, replicas, runtime
-from omega.apps.node.runtime import BACKUP_LOCK, App
+from omega.apps.node import lease, replicas
 from omega.backup import container_config, dump, quiesce, raft
 from omega.backup.facts import Volume, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import files, layout, mounts, process
-from omega.core.polling import until
 from omega.core.service_data import within
 from omega.repository import catalog, confinement, manifest, restic
 from omega.repository.backup_targets import BUCKET
@@ -35,7 +32,6 @@ PRECOPY_THRESHOLD = 8 * 1024 * 1024
 PAUSE_TIMEOUT = 600  # maximum seconds that containers stay paused
 LOCK_ATTEMPTS = 3
 SNAPSHOT_TIMEOUT = 600  # seconds for btrfs
-RELEASE_TIMEOUT = 900  # seconds for the update of an app to end
 
 
 @dataclass
@@ -53,45 +49,10 @@ class RunContext:
 
 
 def save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
-    """Back up one group and return its report entry.
+    """Back up one group and return its report entry. The caller holds its `releases.ReleaseLocks`.
 
     :raises ResticError, omega.docker.engine.EngineError, OSError: the group was not saved
     """
-    with contextlib.ExitStack() as stack:
-        for app in _apps_of(item):
-            stack.enter_context(_between_releases(app))
-        return _save_group(context, item)
-
-
-def _apps_of(item: BackupGroup) -> list[str]:
-    """Return the apps of this node whose data is in a group."""
-    labelled = {container.labels.get(naming.APP_LABEL) for container in item.containers}
-    apps = []
-    for app in sorted(runtime.installed_mounts()):
-        folder = os.path.realpath(naming.folder_of(app))
-        if app in labelled or any(within(path, folder) for path in item.paths):
-            apps.append(app)
-    return apps
-
-
-@contextlib.contextmanager
-def _between_releases(app: str) -> Iterator[None]:
-    """Wait for the end of an app's update, whose data may be half converted, and keep the next from beginning."""
-    with contextlib.ExitStack() as held:
-
-        def is_settled() -> bool:
-            held.enter_context(App(app).locked(BACKUP_LOCK))
-            if release_journal.phase(app) in ("", release_journal.RESUMING):
-                return True
-            held.close()
-            return False
-
-        failure = ResticError("updating", f"{app} is being updated", "the next backup saves it")
-        until(is_settled, RELEASE_TIMEOUT, f"the update of {app}", failure=failure)
-        yield
-
-
-def _save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
     if item.name == "consul":
         with _consul_snapshot(context) as folder:
             return _save_files(context, item, (folder,))

@@ -61,3 +61,10 @@ def test_a_dump_does_not_replace_the_library_of_its_service():
         BackupFacts(volumes, (container,), paths, docker_root="/docker", claims=claims), BackupSettings("pi1", paths=())
     ).groups
     assert [(group.mode, group.paths) for group in groups] == [("dump", ()), ("pause", ("/mnt/photos",))]
+
+
+def test_kept_data_is_not_saved():
+    assert not is_saved("/mnt/a/.rpiomega-kept/shop-1/file", ("/mnt/a", ""))
+    for apps in ([], [("/srv", "")]):
+        assert not is_saved("/srv/rpiomega-data/shop.kept/1/file", *apps)
+        assert is_saved("/srv/rpiomega-data/shop/notes.kept", *apps)
