@@ -60,7 +60,7 @@ def file(path, to=None, at=None, dry_run=False):
 
 @execution.errors_of_node
 def app_file(app, name, path="", to=None, at=None, dry_run=False, snapshots=()):
-    """Restore a file or directory in a mount of an app. Each file that differs is kept as NAME.before-restore-DATE.
+    """Restore a file or directory in a mount of an app. The files that it replaces are kept; see `rpiomega kept`.
 
     :param app: the name of the app, which may be running
     :param name: the source of the mount: a path of this node, or the name of a volume
@@ -100,8 +100,8 @@ def volume(name, at=None, dry_run=False, force=False):
         running database is replaced
     :return: dict: the keys of `file`, plus in_use (container names) and stopped (services that did not restart; the
         exit code is then 1: run `docker service update --force NAME` on a manager)
-    :raises CommandExecutionError: the volume is in use; no snapshot contains it; not enough space; a dump is damaged;
-        another backup, restore or drill is running; restic or Docker failed
+    :raises CommandExecutionError: the volume is in use, or has an app's data; no snapshot contains it; not enough
+        space; a dump is damaged; another backup, restore or drill is running; restic or Docker failed
 
     CLI Example:
 
@@ -121,7 +121,7 @@ def volume(name, at=None, dry_run=False, force=False):
 
 
 @execution.errors_of_node
-def node(at=None, dry_run=False, force=False, only=(), app="", snapshots=(), skip=()):
+def node(at=None, dry_run=False, force=False, only=(), skip=()):
     """Restore this node's backup on its replacement board: `backup.paths` outside /etc, then all volumes.
 
     Current data that differs is kept as NAME.before-restore-DATE. A failed item does not stop the others. Login
@@ -133,8 +133,6 @@ def node(at=None, dry_run=False, force=False, only=(), app="", snapshots=(), ski
     :param dry_run: report the actions without performing them
     :param force: also restore volumes in use: containers are paused for the swap and then restarted
     :param only: list of names from `left` of an earlier restore; by default, everything is restored
-    :param app: for `rpiomega restore app`: the app whose data `only` lists
-    :param snapshots: the IDs of that app's backup, from `backup.list_apps` or `transfer`
     :param skip: list of the folders and volumes of the apps that other nodes have now
     :return: dict: what, run (ID), snapshot, time, files, bytes, actions (one line per step), kept, seconds and left
         (items not restored: name, why, hint, failed); the exit code is 1 if an item failed
@@ -146,11 +144,11 @@ def node(at=None, dry_run=False, force=False, only=(), app="", snapshots=(), ski
 
         salt-call --local backup_restore.node dry_run=True
     """
-    options = RestoreOptions(at, bool(dry_run), bool(force), snapshots=tuple(snapshots))
+    options = RestoreOptions(at, bool(dry_run), bool(force))
     repository = restic.node_repository()
     with _optional_engine() as (client, problem):
         report = restore_node.NodeRestore(
-            repository, client, settings.load(), options, settings.BackupDirs(), problem, only or (), app, skip
+            repository, client, settings.load(), options, settings.BackupDirs(), problem, only or (), skip
         ).run()
     if report["stopped"] or any(item["failed"] for item in report["left"]):
         __context__["retcode"] = 1

@@ -20,7 +20,8 @@ from omega.core.errors import ClassifiedFailure
 class RestoreError(ClassifiedFailure):
     """A restore or a drill failed.
 
-    `kind` is one of: bad_request, not_found, in_use, no_space, damaged, busy, mounted, not_restored, link, forbidden.
+    `kind` is one of: bad_request, not_found, in_use, no_space, damaged, busy, mounted, not_restored, link, forbidden,
+    app_data.
     """
 
 
@@ -29,7 +30,7 @@ class ResticError(ClassifiedFailure):
 
     `kind` is one of: missing, no_repository, locked, wrong_password, denied, unreachable, busy, capped, clock,
     no_space, unreadable, missing_path, dump_failed, damaged, killed, bad_request, future (a snapshot is dated in the
-    future), updating, restoring (an app is).
+    future), updating (an app is).
 
     `events` holds restic's output, including a summary with a `snapshot_id` if it created an incomplete snapshot.
     """

@@ -18,8 +18,7 @@ class RestoreOptions:
     dry_run: bool = False  # report the actions without performing them
     force: bool = False  # restore data that is in use; does not apply to files
     named: tuple[str, ...] = ()  # the system locations that a volume may be restored to; see `Destinations`
-    snapshots: tuple[str, ...] = ()  # choose only among these IDs; see `history.snapshots`
-    app_volumes: tuple[str, ...] = ()  # all that a transferred snapshot may touch
+    snapshots: tuple[str, ...] = ()  # for a file: choose only among these IDs; see `history.snapshots`
 
 
 @dataclass

@@ -12,11 +12,11 @@ import stat
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from omega.apps.trees import is_directory, outermost
-from omega.backup.facts import paths_below
+from omega.apps.trees import Tree, is_directory, outermost
+from omega.backup.facts import installed_versions, paths_below, real_claims
 from omega.backup.groups import MASTER_PATHS, NODE_PATHS, is_system_location
 from omega.core import files, process
-from omega.core.service_data import belongs_to_docker, within
+from omega.core.service_data import DISPOSABLE, belongs_to_docker, within
 from omega.repository.errors import RestoreError
 from omega.restore import swap
 
@@ -114,6 +114,27 @@ class Destinations:
         # A symlink on the way to a reserved path must not be replaced either.
         resolved_homes = {os.path.join(resolve_parent(home), name) for home in homes for name in _LOGIN_FILES}
         return paths | resolved_homes | {os.path.realpath(path) for path in paths}
+
+
+def refuse_app_data(target: Tree, volume: str = "") -> None:
+    """Raise RestoreError (app_data) if replacing a tree would replace an installed app's mount that has files.
+
+    Only a release does that: with the version that wrote the data, and with an entry in `rpiomega kept`.
+
+    :param target: with its real path, which is "" if it does not exist
+    :param volume: the name of the volume whose data it is
+    """
+    if not target.path:
+        return
+    for version in installed_versions():
+        paths = [claim.path for claim in real_claims([version]) if claim.use != DISPOSABLE]
+        if volume in version.external("volumes"):
+            paths.append(target.path)
+        for path in filter(target.covers, paths):
+            if Tree(path).without(target.excluded_paths).has_files():
+                app = version.name
+                hint = f"rpiomega restore app {app}; for a library or single files: rpiomega restore file {app}:PATH"
+                raise RestoreError("app_data", f"the app {app} has data in {path}", hint, volume or target.path)
 
 
 def copy_reserved(target: str, restored: str, reserved: Iterable[str]) -> None:

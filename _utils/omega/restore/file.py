@@ -9,9 +9,10 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from omega.apps.node import file_access
+from omega.apps.trees import Tree
 from omega.backup import history, state
 from omega.backup.facts import mount_name
-from omega.backup.groups import KEPT, STAGING
+from omega.backup.groups import STAGING
 from omega.backup.lock import run_lock
 from omega.backup.settings import BackupDirs
 from omega.core import files, layout
@@ -23,13 +24,12 @@ from omega.repository.errors import RestoreError, disk_errors
 from omega.repository.restic import Repository
 from omega.restore import fetch, ssh_keys, swap
 from omega.restore.common import RestoreOptions, RestoreReport, progress_callback
-from omega.restore.destinations import Destinations, remove_privileges, resolve_parent
+from omega.restore.destinations import Destinations, refuse_app_data, remove_privileges, resolve_parent
 
 if TYPE_CHECKING:
     from docker import DockerClient
 
 SEARCH_DEPTH = 10  # snapshots to search for a path that the selected snapshot lacks
-MAX_LISTED = 20  # kept files in a report
 
 
 def restore_file(
@@ -53,7 +53,7 @@ def restore_file(
     :param destinations: keep its reserved paths, such as login files; None if the owner asked for exactly this path
     :param follow_links: also search the snapshots for the place that `path` leads to now
     :raises RestoreError: in_use: a running container would keep using the replaced files; link: a symlink to a missing
-        target would replace a directory with SSH keys; also not_found, no_space, mounted, busy, bad_request
+        target would replace a directory with SSH keys; also not_found, no_space, mounted, busy, bad_request, app_data
     :raises ResticError: see `restic.run`
     """
     start = time.monotonic()
@@ -73,6 +73,7 @@ def restore_file(
     if os.path.exists(folder) and not os.path.isdir(folder):
         raise RestoreError("bad_request", f"{folder} is not a directory", "pass a directory to --to", path)
     swap.refuse_mounts(target)
+    refuse_app_data(Tree(resolve_parent(target), catalog.excluded_below(snapshot, path)))
     if client:
         _refuse_in_use(client, target, swap.existing_paths(target, catalog.excluded_below(snapshot, path)))
     fetch.require_space(folder, size["bytes"], path)
@@ -140,9 +141,8 @@ def restore_app_file(
         path, snapshot["id"], catalog.time_of(snapshot), path, options.dry_run, size["files"], size["bytes"]
     )
     report.actions = _file_actions(report, os.path.dirname(path))
-    suffix = KEPT + catalog.file_timestamp(time.time())
     if options.dry_run:
-        report.actions.append(f"keep each file that differs as NAME{suffix}")
+        report.actions.append("keep each file that differs, for `rpiomega kept ls`")
         return report
 
     with run_lock(dirs), disk_errors(path):
@@ -152,12 +152,11 @@ def restore_app_file(
             progress = progress_callback(dirs, path, size["bytes"])
             restored_path = fetch.restore_into(history.source(snapshot), snapshot, source, staging, progress)
             report.actions += remove_privileges(restored_path)
-            kept = file_access.restore(access, restored_path, suffix)
+            kept = file_access.restore(access, restored_path)
         finally:
             files.remove_tree(staging)
-    report.actions += [f"keep the replaced file as {copy}" for copy in kept[:MAX_LISTED]]
-    if len(kept) > MAX_LISTED:
-        report.actions.append(f"keep {len(kept) - MAX_LISTED} more as NAME{suffix}")
+    if kept:
+        report.actions.append(f"keep {kept.describe()}")
     report.seconds = round(time.monotonic() - start, 1)
     return report
 

@@ -104,7 +104,6 @@ class NodeRestore:
     :param client: None if Docker is not available
     :param problem: why Docker is not available
     :param only: restore only these items, as named in the report of an earlier restore; empty for all
-    :param app: restore the data of this app, which `only` lists, from the `options.snapshots`
     :param skip: the folders and volumes of the apps that other nodes have now
     """
 
@@ -117,7 +116,6 @@ class NodeRestore:
         dirs: BackupDirs,
         problem: str = "",
         only: Iterable[str] = (),
-        app: str = "",
         skip: Iterable[str] = (),
     ):
         self.repository = repository
@@ -129,13 +127,7 @@ class NodeRestore:
         self.problem = problem
         self.only = set(only)
         self.skip = tuple(skip)
-        named = named_paths(settings)
-        if app:  # then `only` comes from the master's record, whose paths the owner has allowed
-            volumes = tuple(item.removeprefix("volume ") for item in self.only)
-            named += tuple(filter(is_bind, volumes))
-            self.options = replace(options, app_volumes=volumes)
-        self._destinations = Destinations(named)
-        self.app = app
+        self._destinations = Destinations(named_paths(settings))
         self.report: dict[str, Any] = {}
         self._matched: set[str] = set()  # the names in `only` that the run contains
         self._read_error: Failure | None = None  # from a part of the run that may contain the unmatched names
@@ -152,7 +144,7 @@ class NodeRestore:
                 self._destinations = Destinations(self._destinations.named, self.client.info()["DockerRootDir"])
         if not self.options.dry_run:
             self._unlock()
-        snapshots = history.snapshots(self.repository, self.options.snapshots)
+        snapshots = history.snapshots(self.repository)
         first = state.read(self.dirs.state_file).get("first")
         try:
             name, groups = select_run(snapshots, catalog.parse_time(self.options.at), first)
@@ -163,7 +155,7 @@ class NodeRestore:
         any_snapshot = groups.get("files") or next(iter(groups.values()))
         self.repository = history.source(any_snapshot)
         self.report = {
-            "what": f"app {self.app}" if self.app else f"node {self.node}",
+            "what": f"node {self.node}",
             "run": name,
             "snapshot": any_snapshot["id"],
             "time": _run_end(groups),
@@ -181,19 +173,17 @@ class NodeRestore:
         if not self.only:
             self._list_unrestored(groups, snapshots)
         self._check_unmatched()
-        if not self.options.dry_run and not self.app:
+        if not self.options.dry_run:
             failed = [item["name"] for item in self.report["left"] if item["failed"]]
             state.record_restore(self.dirs.state_file, name, self.report["time"], failed)
         self.report["seconds"] = round(time.monotonic() - start, 1)
         return self.report
 
     def _check_unmatched(self) -> None:
-        """Do not let a requested item pass as restored if the backup was unreadable, or lacks an app's folder."""
+        """Do not let a requested item pass as restored if the backup was unreadable."""
         if self._read_error:
             for name in sorted(self.only - self._matched):
                 self._not_restored(name, self._read_error.message, f"rpiomega backup list {self.node}", failed=True)
-        elif self.app and f"volume {naming.folder_of(self.app)}" not in self._matched:
-            raise RestoreError("damaged", "the backup lacks the app's folder", "choose another backup with --at")
 
     def _unlock(self) -> None:
         """Remove stale locks. If the old board died during a drill or a prune, its lock would block every read."""
@@ -317,8 +307,6 @@ class NodeRestore:
                     )
                     continue
                 hint = f"rpiomega restore volume {name} --node {self.node}"
-                if self.app:
-                    hint = "fix the cause, and run the same command again"
                 with self._recording_failure(f"volume {name}", hint, group):
                     self._restore_volume(snapshot, name)
 
@@ -400,7 +388,7 @@ class NodeRestore:
             if not self._is_selected(name, *aliases):  # restored by an earlier attempt, so it must not count as failed
                 self._read_error = error
                 return
-            if error.kind == "forbidden":  # the usual hint would name the forged path, which permits it
+            if error.kind in ("forbidden", "app_data"):  # the usual hint would permit a forged path, or be refused too
                 hint = error.hint
             force = " --force" if error.kind == "in_use" else ""
             self._not_restored(name, error.message, hint + force, failed=True)

@@ -13,6 +13,7 @@ import shutil
 import stat
 from collections.abc import Collection, Iterable, Sequence
 
+from omega.apps.naming import KEPT_ON_DISK
 from omega.backup.groups import KEPT, STAGING
 from omega.core import files, mounts
 from omega.repository.errors import RestoreError
@@ -102,7 +103,7 @@ def plan_renames(restored: str, target: str, kept: str, preserved: Collection[st
     renames = []
     for name in sorted({*os.listdir(target), *os.listdir(restored)}):
         new, old, aside = (os.path.join(folder, name) for folder in (restored, target, kept))
-        if old in preserved or name.startswith((STAGING, KEPT, "lost+found")) or identical(new, old):
+        if old in preserved or name.startswith((STAGING, KEPT, KEPT_ON_DISK, "lost+found")) or identical(new, old):
             continue
         if any(path.startswith(f"{old}/") for path in preserved) and not os.path.islink(old):
             if os.path.isdir(new) and not os.path.islink(new):

@@ -7,16 +7,12 @@ Retention deletes them.
 
 from __future__ import annotations
 
-import copy
-import os
 import secrets
 from collections.abc import Collection
 from typing import Any
 
 from omega.backup import history
-from omega.backup.facts import Volume, is_bind, paths_below
-from omega.core import job, layout
-from omega.core.service_data import bound_folder, within
+from omega.core import job
 from omega.repository import catalog, restic
 from omega.repository.errors import RestoreError
 from omega.repository.restic import Repository
@@ -49,40 +45,6 @@ def transfer(
     if len(copies) != len(ids):
         raise RestoreError("damaged", f"{len(copies)} of {len(ids)} snapshots were copied", "run the command again")
     return copies
-
-
-def confined(manifest: dict[str, Any], volumes: Collection[str]) -> dict[str, Any]:
-    """Return a transferred manifest in which the container that loads a dump gets only the app's `volumes`."""
-    manifest = copy.deepcopy(manifest)
-    for volume in manifest.get("volumes", []):
-        if os.path.dirname(volume["name"]) == layout.APP_DATA:
-            volume["disk"] = ""  # each node has its own `app_data`
-    if container := manifest.get("container"):
-        dumped = [volume["name"] for volume in manifest["volumes"]]  # new directories take their place
-        container["mounts"] = [
-            mount
-            for mount in container["mounts"]
-            if mount["type"] == "tmpfs" or mount["source"] in dumped or _is_own_path(mount["source"], volumes)
-        ]
-    return manifest
-
-
-def require_own(volume: Volume, volumes: Collection[str]) -> None:
-    """Raise RestoreError (forbidden) if restoring a volume would replace other data than the app's `volumes`."""
-    path = volume.name if is_bind(volume.name) else bound_folder(volume.options)
-    if volume.name not in volumes or (path and not _is_own_path(path, volumes)):
-        cause = "the backup of the app's former node would replace data that is not the app's"
-        raise RestoreError("forbidden", cause, "choose another backup with --at", f"volume {volume.name}")
-
-
-def _is_own_path(path: str, volumes: Collection[str]) -> bool:
-    """Only the outermost paths count: the same backup may have put a symlink in place of the others."""
-    roots = _outermost(set(filter(is_bind, volumes)))
-    return is_bind(path) and any(within(os.path.realpath(path), os.path.realpath(root)) for root in roots)
-
-
-def _outermost(paths: set[str]) -> set[str]:
-    return paths - {inner for path in paths for inner in paths_below(path, paths)}
 
 
 def _excludes(snapshot: dict[str, Any], volumes: Collection[str], path: str) -> list[str]:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
 from omega.apps import naming
+from omega.apps.trees import Tree
 from omega.backup import container_config, history, quiesce, state
 from omega.backup.facts import Container, Volume, bind_target_of, is_bind, mount_name, volume_path
 from omega.backup.lock import run_lock
@@ -32,11 +33,10 @@ from omega.docker.engine import api_errors
 from omega.repository import catalog
 from omega.repository.errors import RestoreError, disk_errors
 from omega.repository.restic import Repository
-from omega.repository.snapshots import is_transferred
 from omega.restore import dump as dump_restore
-from omega.restore import fetch, ssh_keys, swap, transfer
+from omega.restore import fetch, ssh_keys, swap
 from omega.restore.common import RestoreOptions, RestoreReport, progress_callback
-from omega.restore.destinations import Destinations, remove_privileges
+from omega.restore.destinations import Destinations, refuse_app_data, remove_privileges
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -67,7 +67,7 @@ def restore_volume(
     :param name: volume name or bind mount path; a missing volume is created from the manifest
     :param options: with `force`, containers that use the volume are paused for the swap and then restarted, and a
         running database is dumped to the report's `kept` and then replaced
-    :raises RestoreError: in_use, no_space, not_found, mounted, damaged, not_restored, busy, forbidden, link
+    :raises RestoreError: in_use, no_space, not_found, mounted, damaged, not_restored, busy, forbidden, link, app_data
     :raises ResticError: see `restic.run`
     :raises omega.docker.engine.EngineError: a Docker request failed
     """
@@ -181,15 +181,13 @@ def _find_backup(
 ) -> VolumeBackup:
     volume = inspect(client, name)
     data = volume_path(volume) if volume else ""
-    snapshots = history.snapshots(repository, options.snapshots)
+    snapshots = history.snapshots(repository)
 
     def matches(snapshot: dict[str, Any]) -> bool:
         return catalog.has_volume(snapshot, name) or bool(data and data in (snapshot.get("paths") or ()))
 
     snapshot = catalog.select(snapshots, matches, f"volume {name}", at)[0]
     manifest = fetch.read_manifest(history.source(snapshot), snapshot)
-    if is_transferred(snapshot):
-        manifest = transfer.confined(manifest, options.app_volumes)
     entry = next((item for item in manifest.get("volumes") or () if item["name"] == name), None)
     saved = _parse_volume(entry) if entry else None
     source = catalog.volume_path(snapshot, name) or (volume_path(saved) if saved else data)
@@ -198,8 +196,9 @@ def _find_backup(
     for member in (saved or Volume(name), *_dumped_volumes(manifest, name)):
         existing = inspect(client, member.name)
         _check_destination(member, existing, destinations)
-        if is_transferred(snapshot):
-            transfer.require_own(existing or member, options.app_volumes)
+        # A volume that Compose has not created yet may bind a directory that has data.
+        target = volume_path(existing) if existing else bind_target_of(member.options)
+        refuse_app_data(Tree(target, catalog.excluded_below(snapshot, source)), member.name)
     return VolumeBackup(snapshot, manifest, source, volume or saved, data, destinations)
 
 

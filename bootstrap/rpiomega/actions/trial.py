@@ -47,6 +47,7 @@ def start(session: Session, app: str, at: float, update: bool, timeout: int, all
         raise Refused("name_taken", f"{name} is the name of another app, stack or node", "rename that one")
     definition.require_sealable(record.app_version)
     urls = cluster.query(cluster.manager, route.preview, app, cluster.site.domain)
+    session.require_backups()
     backup = backups.find(cluster, app, at)
     session.say(*backups.describe(app, backup))
     planned = ", at ".join([f"would start a sealed copy on {record.node} for an hour", *urls])

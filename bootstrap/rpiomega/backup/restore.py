@@ -48,8 +48,8 @@ class RestoreRequest:
     :param to: restore the file into this folder instead of its original location
     :param at: use the newest snapshot up to this time, in seconds since 1970; 0: the newest
     :param only: the folders and volumes of a node that failed in an earlier restore; empty: all
-    :param app: the app that has the file, or whose data `only` lists
-    :param snapshots: the IDs of that app's backup; see `rpiomega.actions.app_backups`
+    :param app: the app that has the file
+    :param snapshots: the IDs of that app's backup; see `omega.plans.backups`
     :param skip: the folders and volumes that a node does not get back, because other nodes have their apps
     """
 

@@ -12,10 +12,12 @@ from typing import Any
 import click
 
 from omega.core.errors import Failure
+from omega.plans import backups as app_backups
 from omega.repository.backup_disk import DiskLocation
-from rpiomega.actions import app_backups, backup_disk, master_archive, retired_repositories
 from rpiomega.actions import backup as backups
+from rpiomega.actions import backup_disk, master_archive, retired_repositories
 from rpiomega.actions import kit as kits
+from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.backup import render
 from rpiomega.backup.account import AdminKey
 from rpiomega.commands import options
@@ -146,7 +148,8 @@ def list_(session: Session, nodes: tuple[str, ...], volume: str, app: str) -> No
 
 
 def _list_app(session: Session, app: str) -> None:
-    found = app_backups.list_all(session, [app])[app]
+    session.require_backups()
+    found = app_backups.list_all(SshCluster(session), [app])[app]
     if session.as_json:
         options.print_json([asdict(item) for item in found])
     elif found:

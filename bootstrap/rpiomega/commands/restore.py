@@ -61,7 +61,8 @@ def app(session: Session, name: str, **given: Any) -> None:
 def file(session: Session, source: str, at: float, to: str) -> None:
     """Restore a file or a folder of an app, or on a node.
 
-    APP:PATH is as for `cp`. A current file that differs is kept as NAME.before-restore-DATE.
+    APP:PATH is as for `cp`. A current file that differs is kept: an app's in `kept ls`, a node's as
+    NAME.before-restore-DATE.
     """
     if to and not to.startswith("/"):
         raise click.UsageError(f"--to must be an absolute path on the node, not {to}")

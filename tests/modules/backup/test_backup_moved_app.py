@@ -13,8 +13,8 @@ import backup_site
 import pytest
 import restic_program
 import restic_repository
-from backup_repository import restore_fails
 from docker.types import Mount
+from simulated_docker import version_of
 
 from omega.apps import naming
 from omega.apps.node import lease, replicas
@@ -23,6 +23,7 @@ from omega.apps.node.runtime import App
 from omega.apps.records import record_store
 from omega.apps.records.placement_history import MANAGERS
 from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.backup import history, retention, save
 from omega.backup.app_catalog import AppCatalog
@@ -36,6 +37,7 @@ from omega.restore import fetch, transfer
 from omega.restore.common import RestoreOptions
 from omega.restore.file import restore_app_file
 from omega.restore.node import NodeRestore
+from omega.restore.staging import Staging
 
 daemon = backup_site.daemon
 FOLDER = naming.folder_of("shop")
@@ -180,11 +182,6 @@ class Move:
         volumes = [str(self.folder), str(self.photos)]
         return tuple(transfer.transfer(self.old.repository, self.new.repository, [self.snapshot], volumes, path))
 
-    def restore(self, node, ids, *volumes):
-        only = [f"volume {name}" for name in (self.folder, *volumes)]
-        options = RestoreOptions(force=True, snapshots=ids)
-        return NodeRestore(node.repository, node.client, node.settings, options, node.dirs, "", only, "shop").run()
-
 
 @pytest.fixture
 def move(daemon, tmp_path, monkeypatch):
@@ -231,8 +228,10 @@ def test_a_new_card_of_the_old_node_neither_gets_the_app_nor_is_told_to_restore_
 
 def test_the_new_node_restores_the_app_and_gets_nothing_else(move):
     ids = move.transfer()
-    assert move.restore(move.new, ids, move.photos)["left"] == []
-    assert [path.read_text() for path in (move.folder / "config/file", move.photos / "file")] == ["saved"] * 2
+    places = {str(path): str(move.new.root / path.name) for path in (move.folder, move.photos)}
+    staging = Staging(version_of(binds=[move.photos]), [*map(Tree, places)], places, move.new.client, move.new.dirs)
+    staging.run(history.snapshots(move.new.repository, ids))
+    assert [(move.new.root / path).read_text() for path in ("shop/config/file", "photos/file")] == ["saved"] * 2
 
     (copy,) = history.snapshots(move.new.repository, ids)
     for path in ("disk/files/secret", "media/secret"):
@@ -253,21 +252,6 @@ def test_a_single_file_is_transferred_alone(move):
     restore_app_file(move.new.repository, file, RestoreOptions(snapshots=ids), None, move.new.dirs)
     assert (move.folder / "config/file").read_text() == "saved"
     assert not fetch.contains(move.new.repository, history.snapshots(move.new.repository, ids)[0], str(move.photos))
-
-
-def test_a_forged_dump_reaches_no_other_data_of_the_new_node(tmp_path):
-    (tmp_path / "shop").mkdir()
-    (tmp_path / "shop/link").symlink_to(tmp_path / "other")
-    own = [f"{tmp_path}/shop", f"{tmp_path}/shop/link", "shop_db"]
-    redirected = Volume("shop_db", options={"type": "none", "o": "bind", "device": f"{tmp_path}/other"})
-    for volume in (Volume("other_db"), Volume(f"{tmp_path}/shop/link"), redirected):
-        with restore_fails("forbidden"):
-            transfer.require_own(volume, own)
-
-    sources = ["shop_db", f"{tmp_path}/shop/init.sql", "other_db", f"{tmp_path}/other", f"{tmp_path}/shop/link"]
-    mounts = [{"type": "bind", "source": source} for source in sources]
-    manifest = {"volumes": [{"name": "shop_db"}], "container": {"mounts": mounts}}
-    assert transfer.confined(manifest, own)["container"]["mounts"] == mounts[:2]
 
 
 @pytest.mark.parametrize("is_held", [True, False])

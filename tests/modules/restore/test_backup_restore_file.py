@@ -9,6 +9,7 @@ import pytest
 from backup_repository import restore_fails
 
 from omega.apps import naming
+from omega.apps.node.checkpoints import store
 from omega.apps.node.file_access import AppFile
 from omega.apps.node.runtime import App
 from omega.apps.version import AppVersion
@@ -276,7 +277,10 @@ def test_an_apps_directory_is_restored_in_place_and_never_through_a_link(repo, t
         restore()
     restore()
     assert (mount / "changed").read_text() == "saved"
-    assert [path.read_text() for path in mount.glob("*.before-restore-*")] == ["current"]
+    (checkpoint,) = store.read_all("shop")
+    assert files.read(checkpoint.place_of(f"{mount}/changed")) == "current"
+    assert (checkpoint.counts, checkpoint.expires) == ({str(mount): 1}, None)
+    assert names(mount) == ["changed", "same", "sub"]
     status = (mount / "sub/deleted").stat()
     assert (status.st_uid, status.st_gid, status.st_mode & 0o777) == (7, 8, 0o640)
-    assert names(tmp_path / "APP_DATA") == ["shop"]
+    assert names(tmp_path / "APP_DATA") == ["shop", "shop.kept"]

@@ -15,13 +15,18 @@ import pytest
 from backup_repository import restore_fails
 from docker.types import Mount
 
-from omega.apps.node import runtime
+from omega.apps.node import journal, runtime
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion, keep_in_folder
-from omega.backup import history
+from omega.backup import history, releases
 from omega.core import files, layout
+from omega.repository import catalog
 from omega.restore import app_data, fetch
+from omega.restore.common import RestoreOptions
+from omega.restore.file import restore_file
+from omega.restore.node import NodeRestore
 from omega.restore.staging import Staging
+from omega.restore.volume import restore_volume
 
 daemon = backup_site.daemon
 node = backup_site.node
@@ -182,3 +187,29 @@ def test_an_interrupted_staging_continues_in_the_space_that_is_left(shop, monkey
     shop.stage(tree)
     assert shop.staged() == {"media/film"}
     assert shop.place(shop.media / "film").read_bytes() == content
+
+
+def test_no_other_restore_replaces_the_data_of_an_installed_app(shop):
+    node = shop.node
+    shop.back_up()
+    node.made[0].remove(force=True)
+    files.write(runtime.App("shop").version_file, shop.version.to_text())
+    (shop.media / "film").write_text("newer")
+    options = RestoreOptions(force=True)
+    with restore_fails("app_data"):
+        restore_volume(node.repository, node.client, str(shop.media), options, node.dirs)
+    with restore_fails("app_data"):
+        restore_file(node.repository, str(shop.media), options, None, node.dirs)
+
+    shutil.rmtree(shop.folder)
+    report = NodeRestore(node.repository, node.client, node.settings, options, node.dirs).run()
+    assert [item["name"] for item in report["left"] if item["failed"]] == [f"volume {shop.media}"]
+    assert (shop.media / "film").read_text() == "newer"
+    assert (shop.folder / runtime.STATE_FILE).exists()
+
+
+def test_a_run_saves_nothing_of_an_app_whose_data_is_arriving(shop, monkeypatch):
+    monkeypatch.setattr(releases, "RELEASE_TIMEOUT", 0)
+    journal.ReleaseJournal("", shop.version, shop.version, 0).enter(journal.ARRIVING)
+    assert not shop.node.run()["ok"]
+    assert [catalog.group_of(snapshot) for snapshot in shop.node.snapshots()] == ["files"]

@@ -19,8 +19,11 @@ from urllib.parse import quote
 
 from omega.apps import mounts, naming
 from omega.apps.node import runtime
+from omega.apps.node.checkpoints import aside, store
+from omega.apps.node.checkpoints.model import ASIDE, DISPLACED, Checkpoint
 from omega.apps.node.runtime import App
-from omega.core import file_stream, files, service_data
+from omega.apps.trees import Tree
+from omega.core import file_stream, service_data
 from omega.core.errors import Refused
 from omega.core.file_stream import DIRECTORY, FILE, PERMISSIONS, CopySummary, Header, StagedFile, StreamEntry
 
@@ -70,6 +73,7 @@ class MountAccess:
     """
     The access to an `AppFile` on this node. Raises Refused unless the node has the app's current data.
 
+    :ivar root: the real path of its mount
     :ivar path: of the file on this node. Use it only through `open`, since a container can put links on the way
     :ivar unresolved_path: the same as the app's version names it, on any node
     """
@@ -87,14 +91,14 @@ class MountAccess:
             if disk := runtime.absent_disk(path, version.disks.get(path, "")):
                 raise Refused("no_disk", f"the disk at {disk} is not mounted", f"connect it, then: sudo mount {disk}")
         installed = [mount for of_app in runtime.installed_mounts().values() for mount in of_app]
-        self._root = mounts.resolve_trusted(source, installed)
-        if not os.path.lexists(self._root):
+        self.root = mounts.resolve_trusted(source, installed)
+        if not os.path.lexists(self.root):
             raise Refused("no_data", f"{source} is missing", f"rpiomega restore app {file.app}")
-        self._root_status = os.lstat(self._root)
+        self._root_status = os.lstat(self.root)
         self._mounted = {os.path.realpath(mount.path) for mount in installed}
         self.unresolved_path = os.path.normpath(os.path.join(source, file.relative))
-        self.path = os.path.normpath(os.path.join(self._root, file.relative))
-        if not service_data.within(self.path, self._root):
+        self.path = os.path.normpath(os.path.join(self.root, file.relative))
+        if not service_data.within(self.path, self.root):
             raise Refused("not_mounted", f"{file.relative} is not in {file.source}")
 
     def open(self) -> contextlib.AbstractContextManager[StreamEntry]:
@@ -108,7 +112,7 @@ class MountAccess:
     def require_writable(self) -> None:
         """Raise Refused if a write would be lost, because another copy of the data is taking this one's place."""
         self._require_lease()
-        if self._is_suspended() or not os.path.samestat(os.lstat(self._root), self._root_status):
+        if self._is_suspended() or not os.path.samestat(os.lstat(self.root), self._root_status):
             hint = f"try again afterwards; if no such command is running: rpiomega start {self.app.name}"
             raise Refused("busy", f"{self.app.name} is being moved, restored or deployed", hint)
 
@@ -154,18 +158,19 @@ def write(file: AppFile, options: WriteOptions, stream: IO[bytes]) -> CopySummar
     return _Upload(stream, access, options).run()
 
 
-def restore(access: MountAccess, restored: str, suffix: str) -> list[str]:
+def restore(access: MountAccess, restored: str) -> Checkpoint | None:
     """
     Copy a restored file or tree into a mount, with its owners and modes. Files that it lacks stay.
 
     :param restored: a path that no container can reach
-    :param suffix: for the copy that is kept of each current file that differs
-    :return: the paths of those copies
+    :return: the checkpoint with a copy of each replaced file that differed; None if there was none
     """
     with file_stream.open_entry(*os.path.split(restored)) as source:
-        writer = _Restore(file_stream.as_file(file_stream.pack(source)), access, suffix)
+        writer = _Restore(file_stream.as_file(file_stream.pack(source)), access)
         writer.run()
-    return writer.kept
+    if not writer.kept:
+        return None
+    return store.write(replace(writer.kept, counts={access.root: writer.count}))
 
 
 class _MountWriter(file_stream.Unpacker):
@@ -213,10 +218,10 @@ class _Upload(_MountWriter):
 
 
 class _Restore(_MountWriter):
-    def __init__(self, stream: IO[bytes], access: MountAccess, suffix: str) -> None:
+    def __init__(self, stream: IO[bytes], access: MountAccess) -> None:
         super().__init__(stream, access)
-        self.kept: list[str] = []
-        self._suffix = suffix
+        self.kept: Checkpoint | None = None
+        self.count = 0
 
     def set_attributes(self, descriptor: int, target: StreamEntry, header: Header, old: os.stat_result | None) -> None:
         _set_attributes(descriptor, Owner(header.uid, header.gid), header.mode)
@@ -227,11 +232,19 @@ class _Restore(_MountWriter):
         super().commit(staged, target)
 
     def _keep(self, target: StreamEntry) -> None:
-        name = files.free_name(target.name + self._suffix, exists=lambda name: bool(replace(target, name=name).kind()))
-        with target.open_file() as current, target.staged(0o600) as copy:
-            _copy_file(current, copy.file)
-            copy.rename(replace(target, name=name))
-        self.kept.append(os.path.join(os.path.dirname(target.path), name))
+        with contextlib.ExitStack() as stack:
+            if not self.kept:
+                stack.enter_context(self._access.app.locked())  # until it has a file: an empty checkpoint is pruned
+                self.kept = store.create(self._access.app, ASIDE, DISPLACED, [Tree(self._access.root)])
+            place = self.kept.place_of(target.path)
+            aside.create_parents(target.path, place)
+            entry = stack.enter_context(file_stream.open_entry("/", place.lstrip("/")))
+            with target.open_file() as current, entry.staged(0o600) as copy:
+                _copy_file(current, copy.file)
+                copy.rename(entry)
+            with contextlib.suppress(OSError):  # not all shares can flush a directory
+                os.fsync(entry.directory)
+        self.count += 1
 
 
 def _overwrite(staged: StagedFile, target: StreamEntry) -> None:

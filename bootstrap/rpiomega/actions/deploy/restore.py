@@ -13,8 +13,8 @@ from omega.apps.records.record_store import DeploymentRecord
 from omega.core import layout, rfc3339
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, within
+from omega.plans import backups
 from omega.plans.restore import RestoreOptions, gather, plan_restore, prepare
-from rpiomega.actions import app_backups
 from rpiomega.actions.app_files import DeployedApp
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
@@ -50,13 +50,14 @@ def select_file_backup(app: DeployedApp, request: RestoreRequest) -> RestoreRequ
     ):
         return request
 
-    backup = app_backups.find(session, version.name, request.at)
+    session.require_backups()
+    backup = backups.find(app.cluster, version.name, request.at)
     if backup.repository == app.node:
         return replace(request, at=backup.time)
     if request.dry_run:
-        session.warn(*app_backups.describe(version.name, backup), f"would copy {path} from it to {app.node}")
+        session.warn(*backups.describe(version.name, backup), f"would copy {path} from it to {app.node}")
         return None
-    return replace(request, snapshots=app_backups.provide(session, version.name, backup, app.node, path))
+    return replace(request, snapshots=backups.provide(app.cluster, version.name, backup, app.node, path))
 
 
 def data_of_other_nodes(session: Session, node: str) -> list[str]:
@@ -93,9 +94,9 @@ def restore_moved_apps(session: Session, nodes: Collection[str], at: float) -> l
     if not apps:
         return []
     problems = []
-    for name, backups in app_backups.list_all(session, apps).items():
+    for name, listed in backups.list_all(cluster, apps).items():
         record = apps[name]
-        backup = app_backups.newest(backups, at)
+        backup = backups.newest(listed, at)
         if backup and backup.node != record.node and (cause := _restore_if_missing(cluster, record, backup)):
             command = f"rpiomega restore app {name} --node {record.node} --at '{rfc3339.local(backup.time)}'"
             problems.append(f"app {name}: its newest backup is from {backup.node}, but {cause}; next: {command}")
