@@ -20,7 +20,7 @@ from omega.apps.node.checkpoints.model import BACKUP, COPY, FAILED, LIFETIME
 from omega.apps.node.release import ReleaseOptions
 from omega.apps.node.runtime import App, AppError
 from omega.apps.node.transfer import rsync
-from omega.backup import retention, save
+from omega.backup import releases, retention
 from omega.backup.groups import BackupGroup
 from omega.core import files, layout, rpc, service_data
 from omega.core.errors import Cancelled, Failure
@@ -306,19 +306,21 @@ def test_a_path_that_is_not_the_apps_alone_is_named_and_left_out(node, tmp_path,
     assert (str(media) in [tree.path for tree in found.trees]) == (writer == "nobody")
 
 
-def test_a_backup_and_an_update_of_one_app_exclude_each_other(node, monkeypatch):
+@pytest.mark.parametrize("kind", [COPY, ""])
+def test_a_backup_and_an_update_of_one_app_exclude_each_other(node, monkeypatch, kind):
     update("old")
-    request = rpc.Request.of(release.activate, version_of("new"), ReleaseOptions(0, COPY, scope.of(version_of()).own))
+    trees = scope.of(version_of()).own if kind else []
+    request = rpc.Request.of(release.activate, version_of("new"), ReleaseOptions(0, kind, trees))
     group = BackupGroup("volume:shop", "pause", (str(node.folder),))
     monkeypatch.setattr(backends.LocalCopy, "prepare", backends.Backend.prepare)
-    monkeypatch.setattr(save, "RELEASE_TIMEOUT", 0)
-    monkeypatch.setattr(save, "_save_group", lambda *arguments: rpc.execute(request, rpc.Caller(sleep=cancel)))
-    save.save_group(None, group)
+    monkeypatch.setattr(releases, "RELEASE_TIMEOUT", 0)
+    with releases.ReleaseLocks([group]).holding(group):
+        rpc.execute(request, rpc.Caller(sleep=cancel))
     assert node.starts == ["db", "old"]
 
     update("slow")
-    with pytest.raises(Failure) as failure:
-        save.save_group(None, group)
+    with pytest.raises(Failure) as failure, releases.ReleaseLocks([group]).holding(group):
+        pass
     assert failure.value.kind == "updating"
 
 

@@ -13,8 +13,8 @@ from omega.apps.node.replicas import AUTO
 from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import AppBackup
 from omega.core.errors import Refused
+from omega.plans import backups
 from omega.plans.restore import RestoreOptions, prepare
-from rpiomega.actions import app_backups
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy import restore as action
 
@@ -23,7 +23,7 @@ BACKUP = AppBackup("a", "a", "disk", 100.0, ["0"], 1, [])
 
 @pytest.fixture(autouse=True)
 def _backups(monkeypatch):
-    monkeypatch.setattr(app_backups, "list_all", lambda *_: {APP: [BACKUP]})
+    monkeypatch.setattr(backups, "list_all", lambda *_: {APP: [BACKUP]})
 
 
 def lost(**fields):

@@ -373,13 +373,12 @@ def uninstall(name: str) -> None:
 
 def _begin(app: App, entry: ReleaseJournal, trees: list[Tree]) -> None:
     """Open the journal. From then on no backup of the app begins, so wait for one that is reading its data."""
-    if not trees:
-        entry.enter(entry.phase)
-        return
     with app.locked(BACKUP_LOCK):
-        scope.require_replaceable(entry.previous, entry.version, trees)
+        if trees:
+            scope.require_replaceable(entry.previous, entry.version, trees)
         entry.enter(entry.phase)
-    journal.reserve_space(app.name)
+    if trees:
+        journal.reserve_space(app.name)
 
 
 def _require_source(app: App, version: AppVersion, options: ReleaseOptions) -> Checkpoint:
