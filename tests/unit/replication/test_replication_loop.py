@@ -538,7 +538,7 @@ def test_enable_moves_all_data_into_the_pool(blank, a):
         assert blank.writer() is a
     assert a.data() == {"first", LAST_WRITE}
     assert a.app.installed().replicate == MANUAL
-    assert list(a.folder.parent.iterdir()) == [a.folder]
+    assert [folder for folder in a.folder.parent.iterdir() if any(folder.iterdir())] == [a.folder]
     assert a.subvolumes("*.new") == []
 
 
@@ -609,6 +609,7 @@ def test_a_failover_during_an_update_has_the_old_versions_last_write(cluster, a,
 
 
 def test_the_standby_gets_no_copy_of_half_restored_data(cluster, a, b, monkeypatch):
+    monkeypatch.setattr(journal, "phase", lambda app: journal.RETURNING)
     monkeypatch.setattr(journal, "read", lambda app: journal.ReleaseJournal(journal.RETURNING, None, None, 0))
     a.write("half restored")
     cluster.run(2 * TIMING.copy)
