@@ -11,6 +11,7 @@
 # make test-stale  the long files, fault rows and stories whose last green run is oldest, for MINUTES=20
 # make test-vm     an emulated arm64 machine in a cluster: real kernel, reboots and power cuts; not in CI
 # make faults      faults of a whole cluster on virtual Pis: all, or ONLY=F21,G01
+# make search      sequences of commands and power cuts that must lose no file, for MINUTES=30, or from SEED=1
 # make nemesis     a random mix of faults with a checked history, SEED=1 MINUTES=30
 # make lab-stacks  addresses on virtual Pis of every network stack
 # make bench       the benchmarks of docs/explanation/benchmarks.md: all, or ONLY=memory,failover
@@ -25,7 +26,7 @@ STORY ?= auto
 # Test files run in parallel, the short ones last: most tests wait for real daemons, so four workers fit on two cores.
 # Of tests/faults only the tests that need no cluster.
 checkers = $(patsubst %,tests/faults/test_%.py,comments delay entries health history moves results search setups shown table)
-TESTS ?= tests/lab tests/modules tests/unit $(checkers)
+TESTS ?= tests/search tests/lab tests/modules tests/unit $(checkers)
 WORKERS ?= 4
 # Tests start hundreds of Python processes: without cached bytecode each compiles this project again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -44,7 +45,7 @@ phase = @echo "$(1): $$(( $$(date +%s) - $(started) )) s after the start"
 
 .PHONY: demo demo-failover cloud-demo demo-down test test-cluster test-long test-vm faults nemesis lint lab-stacks bench
 .PHONY: lint-types lint-others test-daemons test-journey test-story test-changed test-stale
-.PHONY: screenshots kitchen lock clean
+.PHONY: search screenshots kitchen lock clean
 demo:
 	@sh bootstrap/workstation.sh lab
 	@.venv/bin/rpiomega lab demo $(options)
@@ -113,6 +114,10 @@ test-vm:
 faults:
 	@sh bootstrap/workstation.sh test
 	@RPIOMEGA_FAULTS_ONLY=$(ONLY) $(pytest) tests/faults
+
+search:
+	@sh bootstrap/workstation.sh test
+	@PYTHONHASHSEED=0 PYTHONPATH=tests .venv/bin/python -m tests.search --minutes $(or $(MINUTES),30) $(if $(SEED),--seed $(SEED))
 
 nemesis:
 	@sh bootstrap/workstation.sh test

@@ -38,7 +38,7 @@ from omega.plans.facts import (
 )
 from rpiomega.actions import replication
 from rpiomega.actions.build import Builds
-from rpiomega.actions.deploy import pins, records
+from rpiomega.actions.deploy import pins
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.deploy.lock import DeploymentLock
@@ -181,7 +181,7 @@ class AppDeployment:
         cluster = self.cluster
         has_grown = not self.old or memory.needed_by(self.version) > memory.needed_by(self.old)
         has_node = bool(cluster.placement.holder(self.project.name))
-        others = records.read(self.session) if has_grown or not has_node else {}
+        others = cluster.read_records() if has_grown or not has_node else {}
         candidates = candidate_nodes(cluster.site, cluster.placement, self.version, requested, others)
         reports = cluster.query_all(candidates, preflight.inspect, self.version.without_settings())
         for report in reports.values():

@@ -1,0 +1,109 @@
+"""`make search`: runs sequences until an invariant breaks, and prints the shortest one that still breaks it."""
+
+import argparse
+import collections
+import contextlib
+import itertools
+import math
+import random
+import sys
+import time
+import traceback
+
+import hypothesis
+from hypothesis.stateful import run_state_machine_as_test
+
+from tests.search import machines
+from tests.search.household import Household, household
+from tests.search.rules import Search
+
+# Hypothesis would replay hundreds of sequences to shrink one; `shorten` needs one for each step.
+SETTINGS = hypothesis.settings(
+    max_examples=9,  # of one batch; a larger one begins with many trivial sequences
+    stateful_step_count=25,
+    phases=[hypothesis.Phase.generate],
+    database=None,
+    deadline=None,
+    suppress_health_check=list(hypothesis.HealthCheck),
+    verbosity=hypothesis.Verbosity.quiet,
+)
+
+
+class Finished(KeyboardInterrupt):
+    """Ends Hypothesis' loop, which takes any other exception for a result of the sequence."""
+
+
+def search(seed, is_real, counts, is_finished):
+    """Return the first `Household` that has a failure, or None."""
+    latest = None
+
+    def begin():
+        nonlocal latest
+        if latest and (latest.failure or is_finished()):
+            raise Finished
+        counts["sequences"] += 1
+        latest = Household(is_real, counts)
+        return Search(latest)
+
+    # Flaky: Hypothesis has wanted to replay the failure.
+    with contextlib.suppress(Finished, hypothesis.errors.Flaky):
+        for batch in itertools.count():
+            run_state_machine_as_test(hypothesis.seed(f"{seed}.{batch}")(begin), settings=SETTINGS)
+    assert latest.failure or is_finished(), "a sequence is not repeatable"
+    return latest if latest.failure else None
+
+
+def shorten(failed):
+    """Return a `Household` that fails like this one, without the steps and the cuts that are not needed for it."""
+    for index in reversed(range(len(failed.steps))):
+        steps = failed.steps
+        for step in steps[index : index + 1]:
+            shorter = _replay(failed, steps[:index] + steps[index + 1 :])
+            if not shorter and step.options.get("cut"):
+                uncut = step._replace(options={**step.options, "cut": None})
+                shorter = _replay(failed, [*steps[:index], uncut, *steps[index + 1 :]])
+            failed = shorter or failed
+    return failed
+
+
+def _replay(failed, steps):
+    with household(failed.world.is_real) as home, contextlib.suppress(Exception):
+        for step in steps:
+            getattr(home, step.name)(*step.arguments, **step.options)
+    return home if repr(home.failure)[:24] == repr(failed.failure)[:24] else None  # the same invariant
+
+
+def print_counts(counts):
+    for verb in sorted({key[0] for key in counts if isinstance(key, tuple)}):
+        outcomes = [f"{counts[verb, outcome]} {outcome}" for outcome in ("done", "refused or failed", "cut")]
+        print(f"  {verb:13}{', '.join(outcomes)}")
+    print(", ".join(f"{counts[name]} {name}" for name in ("sequences", "steps", "cuts", "hints followed")))
+
+
+def main():
+    parser = argparse.ArgumentParser("python -m tests.search", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=30)
+    parser.add_argument("--steps", type=int, default=math.inf, help="end after about so many")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6))
+    parser.add_argument("--fast", action="store_true", help="use the stand-ins for restic and rsync")
+    options = parser.parse_args()
+    if problem := machines.problem():
+        sys.exit(problem)
+    print(f"seed {options.seed}", flush=True)
+    counts = collections.Counter()
+    end = time.monotonic() + 60 * options.minutes
+
+    def is_finished():
+        return time.monotonic() > end or counts["steps"] >= options.steps
+
+    failed = search(options.seed, not options.fast, counts, is_finished)
+    print_counts(counts)
+    if failed:
+        print(f"{failed.failure}\nshortening its {len(failed.steps)} steps", flush=True)
+        traceback.print_exception(shorten(failed).failure, limit=-6, file=sys.stdout)
+        sys.exit(1)
+    print("no violation")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,348 @@
+"""
+The steps of a sequence. After each, the nodes boot and settle, the invariants are checked, and the apps write.
+
+A violation prints the steps as the Python of a scenario test. Invariant 4 is checked here, the others by the `Oracle`.
+"""
+
+import collections
+import contextlib
+import functools
+import itertools
+import math
+import os
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from omega.apps.node.checkpoints import store
+from omega.core import layout
+from tests.search import home, owner, power
+from tests.search.home import APPS, HOST_PATHS, MASTER, NODES, STORAGE, File, Image
+from tests.search.oracle import Oracle, Violation
+from tests.search.owner import Command, Compose, paths_in
+from tests.search.world import World
+
+DAY = 86400
+MAX_HINTS = 3  # that the owner follows for one app
+_HINT = re.compile(r"rpiomega ((?:deploy|move|restore app|rollback|restart|start|rm)\b[\w =-]*)")
+
+
+@dataclass(frozen=True)
+class Cut:
+    """
+    A power cut before a command's step with this number.
+
+    :param victim: a node, the workstation, or all; by default the machine that makes the step
+    :param then: what follows the boot, before any recovery: backup, restart, no disk, or the step of a second cut
+    """
+
+    step: int
+    victim: str = ""
+    then: object = None
+
+
+class Step(NamedTuple):
+    """A call of a method of `Household`."""
+
+    name: str
+    arguments: tuple
+    options: dict
+
+    def __str__(self):
+        words = [*map(repr, self.arguments), *(f"{key}={value!r}" for key, value in self.options.items() if value)]
+        return f"home.{self.name}({', '.join(words)})"
+
+
+def step(method):
+    """Record a step, and check the invariants after it."""
+
+    @functools.wraps(method)
+    def wrapper(self, *args, **kwargs):
+        self.steps.append(Step(method.__name__, args, kwargs))
+        self.counts["steps"] += 1
+        try:
+            result = method(self, *args, **kwargs)
+            self._settle()
+        except Exception as error:
+            self.failure = error
+            error.add_note(self._describe())
+            raise
+        return result
+
+    return wrapper
+
+
+class Household:
+    """
+    A `World` with its owner. The commands return their `Command`.
+
+    :param counts: a Counter for the steps, the cuts and the commands' outcomes
+    """
+
+    def __init__(self, is_real=False, counts=None):
+        self.world = World(self._start, is_real)
+        self.oracle = Oracle(self.world)
+        self.counts = collections.Counter() if counts is None else counts
+        self.steps = []
+        self.failure = None
+        self.troubled_steps = 0  # since all apps and disks were last well
+        self.projects = {}  # {app: the last Compose file}
+        self.between_calls = lambda: None
+        self._commands = []
+        self._serials = itertools.count(1)
+        self._is_uploading = False
+
+    def close(self):
+        self.world.close()
+
+    # -- the owner's commands ------------------------------------------------------------------------------
+
+    @step
+    def deploy(self, app, mounts=None, grants=(), variable=0, image="", node="", cut=None):
+        """Deploy a `Compose` file. `image`: first publish a good or a bad one, and pull it."""
+        self.projects[app] = Compose(mounts or {}, grants, variable)
+        line = f"deploy {app} --allow=all"
+        if not self.node_of(app):
+            line += f" --node {node or MASTER}"
+        self.publish(app, is_bad=image == "bad" and self.is_running(app))
+        return self._execute(f"{line} --pull" if image else line, cut)
+
+    @step
+    def update(self, app, is_bad=False, is_uploading=False, cut=None):
+        """Publish an image, and update. `is_uploading`: a person adds files as the new version starts."""
+        self.publish(app, is_bad)
+        self._is_uploading = is_uploading
+        return self._execute(f"update {app}", cut)
+
+    @step
+    def run(self, line, cut=None):
+        """Run any other command, such as "rollback films --with-data"."""
+        return self._execute(line, cut)
+
+    @step
+    def kept(self, action, app, index, cut=None):
+        """Run `kept restore` or `kept rm` for one of an app's entries; -1 is the last."""
+        names = [entry.name for entry in owner.kept_ls(self.world) if entry.app == app] or ["none"]
+        return self._execute(f"kept {action} {app} {names[index % len(names)]}", cut)
+
+    def publish(self, app, is_bad=False):
+        self.world.swarm.tags[f"{app}:latest"] = Image(next(self._serials), is_bad).digest
+
+    def _execute(self, line, cut=None):
+        world = self.world
+        command = Command(line)
+        if line.startswith("deploy"):
+            command.compose = self.projects[command.app]
+        self._commands.append(command)
+        self.oracle.begin(command)
+        cut = cut or Cut(math.inf)
+        victims = [item for item in (*world.nodes.values(), world.workstation) if cut.victim in (item.name, "all")]
+        with power.through(power.Fuse(cut.step, victims)) as fuse:
+            owner.execute(world, command, self._between_calls)
+        command.steps = fuse.count
+        command.cut_at = fuse.blown_at
+        self._count(command)
+        if command.cut_at:
+            self._after_cut(command, cut.then)
+        if line.startswith("backup") and world.has_bucket:
+            self.oracle.check_backups()
+        return command
+
+    def _between_calls(self):
+        self.oracle.check_grants()
+        self.between_calls()
+
+    def _after_cut(self, command, then):
+        world = self.world
+        booting = [node for node in NODES if not world.nodes[node].is_on]
+        world.boot()
+        for node in booting:
+            if then == "no disk":
+                world.nodes[node].connect(STORAGE, False)
+            elif then == "backup":
+                self._execute(f"backup now {node}")
+        if then == "restart" and command.app:
+            self._execute(f"restart {command.app}")
+        if isinstance(then, int):
+            with power.through(power.Fuse(then, [])) as fuse:
+                world.run_daemons()
+            self.counts["cuts"] += bool(fuse.blown_at)
+
+    def _count(self, command):
+        verb = re.match(r"(kept )?\w+", command.line)[0]
+        outcome = "refused or failed" if command.error else "done"
+        self.counts[verb, "cut" if command.cut_at else outcome] += 1
+        self.counts["cuts"] += bool(command.cut_at)
+
+    # -- what else happens in a home -----------------------------------------------------------------------
+
+    @step
+    def add_files(self):
+        """A person adds a file to each host path and disk that exists. Return them."""
+        return [file for node in NODES for file in self._add_files(node)]
+
+    def _add_files(self, node):
+        machine = self.world.nodes[node]
+        is_used = any(self.node_of(app) == node for app in APPS)
+        directories = {path for paths in HOST_PATHS.values() for path in paths if is_used} | machine.disks.keys()
+        added = []
+        with machine.entered():
+            for directory in sorted(filter(os.path.isdir, directories)):
+                if machine.disks.get(directory, True) and home.has_room(directory):
+                    serial = next(self._serials)
+                    added.append(File(f"{directory}/person-{serial}.jpg", serial))
+                    Path(added[-1].path).write_bytes(added[-1].content)
+        self.oracle.note_files(node, added)
+        return added
+
+    @step
+    def pass_days(self, days):
+        self.world.pass_time(days * DAY)
+        for node in NODES:
+            with self.world.daemon(node):
+                store.expire()
+
+    @step
+    def mount_disk(self, node, point):
+        """Mount a new disk in a directory that exists, and put a file on it."""
+        machine = self.world.nodes[node]
+        with machine.entered():
+            is_possible = os.path.isdir(os.path.dirname(point)) and not os.path.exists(point) and not machine.full
+        if is_possible:
+            machine.add_disk(point)
+            self._add_files(node)
+
+    @step
+    def boot_without(self, node, point):
+        self.world.nodes[node].is_on = False
+        self.world.nodes[node].connect(point, False)
+
+    @step
+    def fill(self, node, point, free=0):
+        self.world.nodes[node].fill(point, free)
+
+    @step
+    def set_bucket(self, is_reachable):
+        """Without the bucket, checkpoints are copies on the node."""
+        self.world.has_bucket = is_reachable
+
+    @step
+    def repair(self):
+        """Connect all disks, and make room. Then follow the hints of `status`, which must cure all apps."""
+        self.world.has_bucket = True
+        for machine in self.world.nodes.values():
+            machine.make_room()
+            for point in machine.disks:
+                machine.connect(point, True)
+        self._settle()
+        for app in APPS:
+            self._follow_hints(app)
+
+    # -- invariant 4: every change ends --------------------------------------------------------------------
+
+    def _follow_hints(self, app):
+        for _ in range(MAX_HINTS):
+            if not self.problem_of(app):
+                return
+            hint = self.finding_of(app).hint
+            if not (match := _HINT.search(hint)):
+                raise Violation(4, f"{self.problem_of(app)}, and `status` names no command: {hint}")
+            self.counts["hints followed"] += 1
+            self.publish(app)
+            self._execute(f"deploy {app} --allow=all" if match[1].startswith("deploy") else match[1])
+            self._settle()
+        if problem := self.problem_of(app):
+            raise Violation(4, f"{problem}, also after the commands that `status` names")
+
+    def problem_of(self, app):
+        """Return how an app is neither running on one node nor removed, or ""."""
+        wanted = self.node_of(app) if app in self.world.swarm.supervisors else None
+        if wanted == "":
+            return f"{app} has no node"
+        for node, machine in self.world.nodes.items():
+            if self.world.engines[node].is_running(app) != (node == wanted):
+                return f"{app} {'is down' if node == wanted else 'runs unsupervised'} on {node}"
+            with machine.entered():
+                if os.path.exists(f"{layout.APP_RELEASES}/{app}"):
+                    return f"{app} has an unfinished change on {node}"
+        return ""
+
+    def finding_of(self, app):
+        """Return what `status` says of an app that has a problem."""
+        for finding in owner.status(self.world):
+            if re.search(rf"(?<![/\w]){app}", finding.message):
+                return finding
+        raise Violation(4, f"{self.problem_of(app)}, and `status` does not say so")
+
+    def _settle(self):
+        world = self.world
+        world.boot()
+        for _ in range(3):
+            world.run_daemons()
+        world.pass_time(600)
+        self._is_uploading = False
+        unfinished = list(filter(self.problem_of, APPS))
+        self.oracle.check_grants()
+        self.oracle.check_files(unfinished)
+        for app in APPS:
+            if app in unfinished:
+                self.finding_of(app)
+            elif not self.is_running(app) or self._write(self.node_of(app), app):
+                self.oracle.end(app)
+        for node in NODES:
+            self.oracle.note_owners(node)
+        has_disks = all(not machine.full and all(machine.disks.values()) for machine in world.nodes.values())
+        is_well = has_disks and world.has_bucket and not unfinished
+        self.troubled_steps = 0 if is_well else self.troubled_steps + 1
+
+    # -- the apps ------------------------------------------------------------------------------------------
+
+    def node_of(self, app):
+        return self.world.swarm.holder(app)
+
+    def is_running(self, app):
+        return any(engine.is_running(app) for engine in self.world.engines.values())
+
+    def _start(self, node, container):
+        app = container["Id"]
+        image = Image.parse(container["ImageID"])
+        with power.through(None):
+            self.oracle.check_grants()
+            self.oracle.check_changes(node)
+            self.oracle.note_owners(node)
+            self.oracle.check_start(node, app, image)
+            self._write(node, app)
+            if self._is_uploading:
+                self._add_files(node)
+        return not image.is_bad
+
+    def _write(self, node, app):
+        """Let an app write to all its mounts at once. Return False if one of them is full."""
+        container = self.world.engines[node].containers[app]
+        directories = paths_in(" ".join(mount["Directory"] for mount in container["Mounts"] if mount["RW"]))
+        with self.world.nodes[node].entered():
+            if missing := [path for path in directories if not os.path.isdir(path)]:
+                raise Violation(2, f"{app} runs, but {missing[0]} has gone")
+            if not all(map(home.has_room, directories)):
+                return False
+            serial = next(self._serials)
+            for directory in directories:
+                self.oracle.note_files(node, *home.commit(app, directory, serial))
+            self.oracle.note_commit(app, Image.parse(container["ImageID"]), serial, directories)
+        return True
+
+    def _describe(self):
+        lines = ["The steps:", *map(str, self.steps)]
+        for command in self._commands[-3:]:
+            lines += ["", f"$ rpiomega {command.line}", *command.output]
+            if command.cut_at:
+                lines.append(f"POWER CUT at {command.cut_at}")
+        return "\n".join(
+            [*lines, "", "The daemons:", *list(dict.fromkeys(self.world.log.getvalue().splitlines()))[-8:]]
+        )
+
+
+def household(is_real=False):
+    """Return a context manager for a new `Household`."""
+    return contextlib.closing(Household(is_real))

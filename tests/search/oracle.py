@@ -1,0 +1,335 @@
+"""
+Checks invariants 1, 2, 3 and 5, from the files on the nodes and from what the commands have printed.
+
+It imports none of the product's decisions: `owner` is a second implementation of whose a path is.
+"""
+
+import glob
+import json
+import re
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from tests.search import home, owner
+from tests.search.home import APPS, NODES, SOCKET, File, folder_of, volume_of, within
+from tests.search.machines import SHELF
+from tests.search.owner import paths_in
+from tests.search.world import BUCKET
+
+LEAVES_ALONE = re.compile("as it is")
+REWINDS = re.compile("restore app|kept restore|rollback .*--with-data")
+
+
+class Violation(AssertionError):
+    def __init__(self, invariant, text):
+        super().__init__(f"invariant {invariant}: {text}")
+        self.invariant = invariant
+
+
+@dataclass
+class Commit:
+    """The state of an app after a write. `files`: {directory that has been its own ever since: its files there}."""
+
+    serial: int
+    image: home.Image
+    files: dict
+
+
+@dataclass
+class Change:
+    """
+    A command that may still have an effect, with the facts at its start.
+
+    :param serial: of the app's last commit
+    :param claims: {node: the result of `read_claims`}
+    """
+
+    command: owner.Command
+    serial: int
+    claims: dict
+
+
+@dataclass
+class AppFacts:
+    """`grants`: what the owner has allowed. `may_start_empty`: it is new, or the owner has deleted its data."""
+
+    commits: dict = field(default_factory=dict)  # by serial number
+    changes: list = field(default_factory=list)
+    grants: set = field(default_factory=set)
+    may_start_empty: bool = True
+
+    @property
+    def serial(self):
+        return max(self.commits, default=0)
+
+    def is_asked_to(self, pattern):
+        """Return whether the plan of such a command has been confirmed."""
+        return any(re.match(pattern, change.command.line) and change.command.plan for change in self.changes)
+
+
+@dataclass
+class Displaced:
+    """A file that has left its place. `may_expire`: it is from an app's folder, or its path has another content now."""
+
+    app: str
+    may_expire: bool
+    changes: list
+    was_listed: bool = False
+
+
+def read_claims(machine):
+    """Return (path, its writer) for a node's disks and writable mounts. The writer of a library is ""."""
+    claims = []
+    with machine.entered():
+        for path in glob.glob("/var/lib/rpiomega/apps/*/compose.json"):
+            project = json.loads(Path(path).read_text())
+            service = project["services"]["web"]
+            answers = project["x-rpiomega"]["uses"]
+            for mount in service["volumes"]:
+                source = mount["source"]
+                if paths_in(source) and not mount.get("read_only"):
+                    claims.append((source, project["name"]))
+                    if answers.get(source) == "library" or source in paths_in(str(service["labels"])):
+                        claims.append((source, ""))
+    claims += [(point, "") for point in machine.disks if point not in dict(claims)]
+    return claims + [(folder_of(app), app) for app in APPS]
+
+
+def writers(path, claims):
+    """Return who has the narrowest claim on a path."""
+    narrowest = max((claimed for claimed, _ in claims if within(path, claimed)), key=len, default=None)
+    return {writer for claimed, writer in claims if claimed == narrowest}
+
+
+def is_own(app, path, claims):
+    return writers(path, claims) == {app}
+
+
+def is_printed(path, plan):
+    """Return whether the narrowest directory that a plan names above a path is one that it changes."""
+    changes = {}
+    for line in plan:
+        if LEAVES_ALONE.search(line):
+            changes |= dict.fromkeys(paths_in(line)[:1], False)
+        elif not line.startswith(("warning:", "note:", "ask:", "keep ", " ")):
+            changes = dict.fromkeys(paths_in(line), True) | changes
+    narrowest = max((named for named in changes if within(path, named)), key=len, default=None)
+    return changes.get(narrowest, False)
+
+
+class Oracle:
+    """Raises Violation."""
+
+    def __init__(self, world):
+        self.world = world
+        self.apps = {app: AppFacts() for app in APPS}
+        self.in_place = {node: {} for node in NODES}  # {node: {path: File}}
+        self.displaced = {}  # {File: Displaced}
+        self._kept = {}  # {(app, name in `kept ls`): its files}
+        self._checked_backups = set()
+
+    def begin(self, command):
+        if not command.app:
+            return
+        facts = self.apps[command.app]
+        claims = {node: read_claims(machine) for node, machine in self.world.nodes.items()}
+        facts.changes.append(Change(command, facts.serial, claims))
+        if "--allow=all" in command.line:
+            facts.grants |= set(command.compose.grants if command.compose else ("socket", "public"))
+
+    def end(self, app):
+        """Note that the changes of an app are over. What it has given up needs the owner's word again."""
+        facts = self.apps[app]
+        facts.grants &= self.grants_of(app) | {"public"}
+        # After a cut, only the next release deploys the routes that the owner has allowed.
+        if facts.changes and any(line.startswith(f"app {app} ") for line in facts.changes[-1].command.output):
+            facts.grants &= self.grants_of(app)
+        facts.changes.clear()
+
+    def note_files(self, node, written, deleted=()):
+        """Note what an app or a person has done."""
+        self.in_place[node] |= {file.path: file for file in written}
+        for path in deleted:
+            self.in_place[node].pop(path, None)
+
+    def note_commit(self, app, image, serial, directories):
+        self.apps[app].commits[serial] = Commit(serial, image, {path: home.files_of(app, path) for path in directories})
+        self.apps[app].may_start_empty = False
+
+    def note_owners(self, node):
+        """Forget that a path belongs to an app's state, once others write there or the app does not."""
+        claims = read_claims(self.world.nodes[node])
+        for app, facts in self.apps.items():
+            if self.world.swarm.holder(app) in (node, ""):
+                own = [volume_of(app), *(path for path, _ in claims if is_own(app, path, claims))]
+                for commit in facts.commits.values():
+                    commit.files = {path: files for path, files in commit.files.items() if path in own}
+
+    # -- invariant 3: what a version starts on, and what a backup saves ------------------------------------
+
+    def check_start(self, node, app, image):
+        facts = self.apps[app]
+        if any(engine.is_running(app) for engine in self.world.engines.values()):
+            raise Violation(3, f"{app} starts on {node}, and runs on the other node")
+        if facts.may_start_empty and not home.files_of(app, volume_of(app)):
+            return
+        commit = self._require_commit(app, lambda path: home.files_of(app, path), f"{app} starts on {node} with")
+        if commit.image.generation > image.generation and not facts.is_asked_to("rollback (?!.*--with-data)"):
+            raise Violation(3, f"{image} of {app} starts on the data of {commit.image}")
+        oldest = min((change.serial for change in facts.changes), default=facts.serial)
+        if commit.serial < oldest and not facts.is_asked_to(REWINDS):
+            raise Violation(3, f"{app} starts on {node} with write {commit.serial} in place of {oldest}, unasked")
+
+    def check_backups(self):
+        for app, listed in owner.backup_list(self.world).items():
+            for backup in listed:
+                if (app, *backup.snapshots) not in self._checked_backups:
+                    self._checked_backups.add((app, *backup.snapshots))
+                    self._check_backup(app, backup)
+
+    def _check_backup(self, app, backup):
+        saved = {file for snapshot in backup.snapshots for file in self._snapshot(backup.node, snapshot)}
+
+        def files_of(directory):
+            return {file for file in saved if file.path.startswith(f"{directory}/{app}.")}
+
+        if not backup.missing and not self.apps[app].may_start_empty:
+            self._require_commit(app, files_of, f"the backup of {app} has")
+
+    def _require_commit(self, app, files_of, subject):
+        serial = max((file.serial for file in files_of(volume_of(app))), default=0)
+        commit = self.apps[app].commits.get(serial)
+        if not commit:
+            raise Violation(3, f"{subject} an empty or damaged volume")
+        for path, files in commit.files.items():
+            if difference := files_of(path) ^ files:
+                raise Violation(3, f"{subject} a mixture: write {serial}, but for {sorted(difference)}")
+        return commit
+
+    def _snapshot(self, node, snapshot):
+        with self.world.nodes[node].entered():
+            saved = self.world.restic.files(f"{BUCKET}/{node}", snapshot)
+        return {file for path, content in saved.items() if (file := File.parse(content)) and file.path == path}
+
+    # -- invariant 5: permissions and public routes --------------------------------------------------------
+
+    def grants_of(self, app):
+        """Return what an app has now."""
+        containers = [engine.containers[app] for engine in self.world.engines.values() if app in engine.containers]
+        grants = {"socket" for item in containers for mount in item["Mounts"] if mount["Source"] == SOCKET}
+        if '"public": true' in json.dumps(self.world.swarm.supervisors.get(app)):
+            grants.add("public")
+        return grants
+
+    def check_grants(self):
+        for app, facts in self.apps.items():
+            if unasked := self.grants_of(app) - facts.grants:
+                raise Violation(5, f"{app} has got {sorted(unasked)} unasked")
+
+    # -- invariant 2: what has changed ---------------------------------------------------------------------
+
+    def scan(self, node):
+        """Return {where it is: File} of a node, with its absent disks at their mount points."""
+        machine = self.world.nodes[node]
+        with machine.entered():
+            found = home.scan("/srv", "/mnt", SHELF)
+        for point in machine.disks:
+            if not machine.disks[point] and any(within(place, point) for place in found):
+                raise Violation(2, f"{node} has files at {point}, whose disk is absent")
+        return {place.removeprefix(SHELF): file for place, file in found.items()}
+
+    def check_changes(self, node):
+        """Check each file that has come or gone since the last call, and return the `scan`."""
+        found = self.scan(node)
+        before = self.in_place[node]
+        after = {place: file for place, file in found.items() if place == file.path}
+        for file in sorted(set(before.values()) ^ set(after.values())):
+            has_gone = before.get(file.path) == file
+            change = self._cause(node, file, has_gone)
+            app = change.command.app
+            is_in_folder = within(file.path, folder_of(app))
+            if not has_gone and "back into" in change.command.plan[-1]:
+                self._note_put_back(file)
+            elif has_gone and is_in_folder and "--volumes" in change.command.line:
+                self.apps[app].may_start_empty = True
+            elif has_gone:
+                may_expire = is_in_folder or file.path.endswith(".state")
+                self.displaced[file] = Displaced(app, may_expire, list(self.apps[app].changes))
+        for file in after.values():
+            if file.path not in before or before[file.path] != file:
+                self.displaced.pop(file, None)
+        self.in_place[node] = after
+        return found
+
+    def _note_put_back(self, file):
+        """A loose file that the owner has put back belongs to the present state of the app that wrote it."""
+        directory, _, name = file.path.rpartition("/")
+        facts = self.apps.get(name.partition(".")[0])
+        if facts and facts.commits and name.endswith(".row"):
+            facts.commits[facts.serial].files.get(directory, set()).add(file)
+
+    def _cause(self, node, file, has_gone):
+        """Return the newest change that was allowed to remove or to bring a file."""
+        what = f"{file.path} has {'left' if has_gone else 'appeared on'} {node}"
+        changes = [change for facts in self.apps.values() for change in reversed(facts.changes)]
+        printed = [change for change in changes if is_printed(file.path, change.command.plan)]
+        if not printed:
+            raise Violation(2, f"{what}, but no plan has said so")
+        for change in printed:
+            others = writers(file.path, change.claims[node]) - {change.command.app}
+            # A library moves with its only app. A restore may fill an empty one.
+            if not others or (others == {""} and not has_gone) or self._moves_library(change, node, file.path):
+                return change
+        raise Violation(2, f"{what}, but it is not the own data of {printed[0].command.app}")
+
+    def _moves_library(self, change, node, path):
+        return change.command.line.startswith("move") and writers(path, change.claims[node]) == {"", change.command.app}
+
+    # -- invariant 1: where the files are ------------------------------------------------------------------
+
+    def check_files(self, unfinished):
+        """Check both nodes. The files of the apps in `unfinished` may be anywhere on them."""
+        found = {node: self.check_changes(node) for node in NODES}
+        if not self.displaced:
+            return
+        listed_before = self._kept
+        self._kept = self._read_kept(found)
+        anywhere = {file for files in found.values() for file in files.values()}
+        for file, displaced in list(self.displaced.items()):
+            names = [name for (_, name), files in self._kept.items() if file in files]
+            if names:
+                self._require_named(file, displaced, names)
+            elif displaced.app in unfinished and file in anywhere:
+                continue
+            elif self._may_be_gone(file, displaced, listed_before):
+                del self.displaced[file]
+            else:
+                raise Violation(1, f"{file} is {'not in `kept ls`' if file in anywhere else 'lost'}")
+
+    def _read_kept(self, found):
+        kept = {}
+        for entry in owner.kept_ls(self.world):
+            files = kept.setdefault((entry.app, entry.name), set())
+            for folder in paths_in(entry.path):
+                files.update(file for place, file in found[entry.node].items() if place.startswith(f"{folder}/"))
+            for snapshot in re.findall(r"id:(\w+)", entry.path):
+                files.update(self._snapshot(entry.node, snapshot))
+        return kept
+
+    def _require_named(self, file, displaced, names):
+        causes = [change.command for change in displaced.changes]
+        output = "\n".join(line for command in causes for line in command.output)
+        could_not_tell = any(command.cut_at for command in causes) or "keeps trying" in output
+        if not (displaced.was_listed or could_not_tell or any(name in output for name in names)):
+            raise Violation(1, f"{file} is in {names}, which the command has not named")
+        displaced.was_listed = True
+
+    def _may_be_gone(self, file, displaced, listed_before):
+        if self.in_place.get(self.world.swarm.holder(displaced.app), {}).get(file.path) == file:
+            return True  # it has moved with its app
+        for (app, name), files in listed_before.items():
+            if file in files and self.apps[app].is_asked_to(f"kept rm {app} {name}"):
+                return True
+        if within(file.path, folder_of(displaced.app)) and self.apps[displaced.app].is_asked_to("rm .*--volumes"):
+            return True
+        return displaced.may_expire and displaced.was_listed

@@ -1,0 +1,250 @@
+"""The owner's commands, by their command lines. They run the real plans, and record all that the owner would read."""
+
+import argparse
+import functools
+import re
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from types import SimpleNamespace
+
+from omega.apps import naming
+from omega.apps.node import control, inspection
+from omega.core import service_data
+from omega.core.errors import Failure
+from omega.plans import backups, kept, move, restore
+from omega.plans.cluster import Cluster, SiteFacts
+from omega.plans.facts import read_app_record
+from omega.plans.remove import plan_removal
+from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
+from omega.plans.transport import User
+from omega.plans.update import UpdateOptions, gather_app, plan_update
+from rpiomega.actions.build import Builds
+from rpiomega.actions.deploy import lifecycle, run
+from rpiomega.actions.deploy.app import AppDeployment, DeployRequest
+from rpiomega.actions.deploy.consent import PermissionRequest
+from rpiomega.apps import permissions
+from rpiomega.apps.app import convert
+from rpiomega.apps.compose import Project
+from rpiomega.apps.names import NamePlan
+from rpiomega.health.status import services
+from rpiomega.health.status.view import ClusterView, NodeEntry
+from rpiomega.node.steps.cluster import ClusterStatus
+from rpiomega.node.steps.services import Service
+from rpiomega.site.schema import Site
+from tests.search import power
+from tests.search.home import APPS, MASTER, NODES, SOCKET, folder_of
+from tests.search.stand_in_salt import WorldTransport
+from tests.search.world import ADDRESSES
+
+TIMEOUT = 60
+SITE = SiteFacts(ADDRESSES, [MASTER], backed_up=NODES, master=MASTER)
+
+
+@dataclass(frozen=True)
+class Compose:
+    """
+    What an app's Compose file says, besides its volume.
+
+    :param mounts: {host path: own or library (the answers to `deploy`), shared (the label), or ro}
+    :param grants: any of socket (Docker's) and public (its route)
+    """
+
+    mounts: dict = field(default_factory=dict)
+    grants: tuple = ()
+    variable: int = 0
+
+
+@dataclass
+class Command(User):
+    """
+    One command, and its owner: who confirms the plan, says which paths are libraries, and accepts no risk.
+
+    :param plan: the lines from before the first change; `output` has all lines
+    """
+
+    line: str
+    compose: Compose = None
+    plan: list = field(default_factory=list)
+    output: list = field(default_factory=list)
+    error: Failure = None
+    cut_at: str = ""
+    steps: int = 0
+
+    @property
+    def app(self):
+        return next((word for word in self.line.split() if word in APPS), "")
+
+    def say(self, *lines):
+        self.output += lines
+
+    def show_logs(self, lines):
+        self.say(*lines)
+
+    def confirm(self, plan):
+        return True
+
+    def ask(self, question, default):
+        self.say(question)
+        if re.match(r"Is \S+ a library", question):
+            return self.compose.mounts.get(paths_in(question)[0]) == "library"
+        return False
+
+
+def paths_in(text):
+    return re.findall(r"/(?:srv|mnt)/[\w./-]*\w", text)
+
+
+class _PrintingCluster(Cluster):
+    """Shows each plan as --dry-run would."""
+
+    def execute(self, plan):
+        self.user.show_plan(plan)
+        self.user.plan += [*plan.notes, *plan.phrases()]
+        return super().execute(plan)
+
+
+def _connect(world, command, between_calls=lambda: None):
+    return _PrintingCluster(SITE, WorldTransport(world, command.say, between_calls), command)
+
+
+@functools.cache
+def _parser():
+    parser = argparse.ArgumentParser("rpiomega")
+    parser.add_argument("words", nargs="+")
+    parser.add_argument("--allow", action="append", default=[])
+    parser.add_argument("--at", type=float, default=0)
+    for option in ("--to", "--node", "--from"):
+        parser.add_argument(option, default="")
+    for option in ("--with-data", "--volumes", "--pull"):
+        parser.add_argument(option, action="store_true")
+    return parser
+
+
+def execute(world, command, between_calls):
+    """Run a command on the workstation, and record its outcome. `between_calls`: as for `WorldTransport`."""
+    cluster = _connect(world, command, between_calls)
+    options = _parser().parse_args(command.line.split())
+    try:
+        with world.workstation.entered():
+            if options.words[0] == "backup":
+                command.say(cluster.call_salt(options.words[2], "backup.run", {})["message"])
+                return
+            with cluster.lock(command.app, TIMEOUT):
+                _change_app(cluster, command, options)
+    except Failure as error:
+        command.error = error
+        command.say(f"error: {error}", *getattr(error, "__notes__", ()))
+    except power.PowerCut:
+        command.error = Failure("the workstation is off")
+
+
+def _change_app(cluster, command, options):
+    app = command.app
+    verb, _, argument = (part.strip() for part in " ".join(options.words).partition(app))
+    if verb == "deploy":
+        _deploy(cluster, _project(app, command.compose), options)
+    elif verb in ("start", "restart"):
+        cluster.call(cluster.placement.app_node(app), control.start, app, [], TIMEOUT, verb == "restart")
+    else:
+        cluster.execute(_prepare(cluster, verb, app, argument, options))
+
+
+def _prepare(cluster, verb, app, argument, options):
+    if verb == "update":
+        update = UpdateOptions(TIMEOUT)
+        return plan_update(gather_app(cluster, app, read_app_record(cluster, app), update), update)
+    if verb == "rollback":
+        request = RollbackRequest(TIMEOUT, argument, options.with_data, allow=options.allow)
+        return plan_rollback(gather_rollback(cluster, app, request), request)
+    if verb == "restore app":
+        wanted = restore.RestoreOptions(TIMEOUT, options.at, options.node, vars(options)["from"], options.allow)
+        return restore.prepare(cluster, app, wanted)
+    if verb == "move":
+        return move.prepare(cluster, app, options.to, TIMEOUT)
+    if verb == "rm":
+        return plan_removal(lifecycle._removal_facts(cluster, app, options.volumes), options.volumes, TIMEOUT)
+    if verb == "kept restore":
+        return kept.prepare_restore(cluster, app, argument, TIMEOUT, options.allow)
+    assert verb == "kept rm", f"the search has no command {verb}"
+    return kept.prepare_deletion(cluster, app, argument)
+
+
+def _deploy(cluster, project, options):
+    """As `run.deploy`, without its choice of a kind and a name."""
+    session = SimpleNamespace(site=_site(), yes=True, dry_run=False, say=cluster.say, warn=cluster.warn)
+    recorded = cluster.read_records()
+    previous = recorded.get(project.name)
+    request = DeployRequest(node=options.node, pull=options.pull, timeout=TIMEOUT)
+    converted = convert(project)
+    wanted = permissions.wanted(project, converted.compose, session.site, False, recorded)
+    record = replace(run._new_record(project, request, previous), permissions=wanted)
+    consent = PermissionRequest(session, cluster, project.name, previous, set(options.allow))
+    cluster.session = session
+    lock = SimpleNamespace(publish=lambda progress: None)
+    deployment = AppDeployment(cluster, project, converted, Builds(session, project), previous, lock)
+    deployment.deploy(record, request, converted.problems, consent, NamePlan(project))
+
+
+def _project(app, compose):
+    """Return what `docker compose config` would make of the file."""
+    mounts = [{"type": "volume", "source": "db", "target": "/db"}]
+    for path, use in compose.mounts.items():
+        mounts.append({"type": "bind", "source": path, "target": path, "read_only": use == "ro"})
+    if "socket" in compose.grants:
+        mounts.append({"type": "bind", "source": SOCKET, "target": SOCKET})
+    shared = [f"shared:{path}" for path, use in compose.mounts.items() if use == "shared"]
+    service = {
+        "image": f"{app}:latest",
+        "environment": {"VARIABLE": str(compose.variable)},
+        "labels": {service_data.LABEL: ",".join(shared)} if shared else {},
+        "networks": {"default": None},
+        "volumes": mounts,
+        "x-ingress": {"name": app, "port": 80, "public": "public" in compose.grants},
+    }
+    model = {"name": app, "services": {"web": service}, "configs": {}, "secrets": {}}
+    model |= {"volumes": {"db": {"name": f"{app}_db"}}, "networks": {"default": {"name": f"{app}_default"}}}
+    return Project([Path(f"/projects/{app}/compose.yaml")], model, {}, "", [])
+
+
+@functools.cache
+def _site():
+    nodes = {name: {"name": name, "address": address, "roles": ["worker"]} for name, address in ADDRESSES.items()}
+    nodes[MASTER]["roles"] = ["master", "manager"]
+    return Site.model_validate({"cluster": "home", "nodes": nodes})
+
+
+# -- the commands that change nothing ----------------------------------------------------------------------
+
+
+def kept_ls(world):
+    """Return the entries of `kept ls`."""
+    with world.workstation.entered():
+        return kept.list_kept(_connect(world, Command("kept ls")))
+
+
+def backup_list(world):
+    """Return {app: its backups}."""
+    with world.workstation.entered():
+        return backups.list_all(_connect(world, Command("backup list")), APPS)
+
+
+def history(world, app):
+    """Return the entries of `history`."""
+    with world.workstation.entered():
+        cluster = _connect(world, Command("history"))
+        return read_versions(cluster, app) if cluster.read_record(app) else []
+
+
+def status(world):
+    """Return the findings of `status` about the apps."""
+    deployed = {}
+    for app in world.swarm.supervisors:
+        nodes = [node for node in NODES if world.tasks.get((node, app))]
+        data = [service_data.Data(service_data.BIND, folder_of(app))]
+        deployed[app] = Service(len(nodes), 1, nodes, data=data, pins=[naming.label_of(app)], app_services=["web"])
+    facts = {}
+    for node, machine in world.nodes.items():
+        with machine.entered():
+            facts[node] = ClusterStatus(deployed=deployed, apps=inspection.states())
+    entries = [NodeEntry(node, node, "ready", data=world.swarm.labels.get(node, {})) for node in NODES]
+    return list(services.check(ClusterView(_site(), facts, {}, managers={MASTER: facts[MASTER]}, swarm_nodes=entries)))
