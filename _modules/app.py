@@ -448,7 +448,7 @@ def _control(function, name, services, **options):
     if function is control.start and not is_supervised:  # a former node keeps its copy after `restore app --node`
         raise BadInput(f"the swarm does not run {name} on this node", "`rpiomega ps` shows its node")
     request = rpc.Request.of(function, str(name), [str(service) for service in services], **options)
-    rpc.execute(request, rpc.Caller(report=job.waiting))
+    rpc.execute(request, job.Caller())
     return _service_states(_state(name))
 
 

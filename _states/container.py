@@ -7,7 +7,6 @@ Salt 3008 has no Docker states, and those of earlier releases could not predict 
 import os
 
 from omega.apps.node.images import image_pull
-from omega.core import job
 from omega.docker import containers, engine, image_archive
 
 
@@ -132,5 +131,5 @@ def _pull(client, name):
     hint = "check this node's DNS, clock and disk (`df`), or set an image archive in the site file"
     with engine.api_errors(f"{name} cannot be pulled", hint):
         # The SDK's `images.pull` ignores errors in the stream, and then reports only that the image is missing.
-        if error := image_pull.follow(name, client.api.pull(name, stream=True, decode=True), job.waiting):
+        if error := image_pull.follow(name, client.api.pull(name, stream=True, decode=True)):
             raise docker.errors.DockerException(error)

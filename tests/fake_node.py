@@ -1,18 +1,17 @@
 """A `Node` that answers from a table, for tests of the workstation's logic."""
 
 import json
-import pkgutil
 
 from omega.core import rpc
 from rpiomega.node.step import Step
-from rpiomega.node.steps.apps import ChangeApps, QueryApps
-from rpiomega.remote.node import Node, Outcome, Outcomes
+from rpiomega.node.steps.call import Call
+from rpiomega.remote.node import Node, Outcome, Outcomes, key_of
 
 
 class FakeNode(Node):
     """Pass it as a node, or `install` it so that every `Node` answers from its table.
 
-    :param answers: step class, function of `omega.apps` or ``"module.function"`` -> the result, an `Outcome`, an
+    :param answers: step class, listed function or ``"module.function"`` -> the result, an `Outcome`, an
         exception to raise, or a function of (node, step or arguments) that returns one of these. A step without a
         result needs no entry.
 
@@ -27,27 +26,28 @@ class FakeNode(Node):
         """Answer for all nodes, which an answer can tell apart by `node.remote`; return self."""
         monkeypatch.setattr(Node, "steps", lambda node, *args, **kwargs: self._steps(node, *args, **kwargs))
         monkeypatch.setattr(Node, "call", lambda node, /, *args, **kwargs: self._call(node, *args, **kwargs))
+        monkeypatch.setattr(Node, "send", FakeNode.send)
         return self
 
     def steps(self, steps, dry_run=False):
         return self._steps(self, steps, dry_run)
+
+    def send(self, request, read_only):
+        return rpc.to_json(self.step(Call(request, locks=False), read_only))
 
     def call(self, /, *args, **kwargs):
         return self._call(self, *args, **kwargs)
 
     def _steps(self, node, steps, dry_run=False):
         self.dry_runs.append(dry_run)
-        outcomes = {}
+        outcomes = []
         for step in steps:
             assert Step.from_json(json.loads(json.dumps(step.to_json()))) == step, "the board reads another step"
             self.sent.append(step)
-            if isinstance(step, (ChangeApps, QueryApps)):
-                answer = self._answer(node, pkgutil.resolve_name(step.request.function), step.request.arguments)
-                outcomes[type(step)] = Outcome("ok", [], "", rpc.to_json(answer))
-                continue
-            has_answer = type(step) in self.answers or step.result_type() is not type(None)
-            answer = self._answer(node, type(step), step) if has_answer else None
-            outcomes[type(step)] = answer if isinstance(answer, Outcome) else Outcome("ok", [], "", answer)
+            has_answer = key_of(step) in self.answers or step.result_type() is not type(None)
+            request = step.request.arguments if isinstance(step, Call) else step
+            answer = self._answer(node, key_of(step), request) if has_answer else None
+            outcomes.append((step, answer if isinstance(answer, Outcome) else Outcome("ok", [], "", answer)))
         return Outcomes(outcomes)
 
     def _call(self, node, function, arguments=None, /, *, local=False, detach=False, timeout=0, cleanup="", **keywords):

@@ -13,8 +13,9 @@ import pytest
 import yaml
 
 from rpiomega.errors import NodeError
+from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.locale import Locale
-from rpiomega.node.steps.machineid import ReadIdentity
+from rpiomega.node.steps.machineid import read_identity
 from rpiomega.node.steps.sources import Sources
 from rpiomega.node.steps.sshd import Sshd
 from rpiomega.node.steps.timezone import Timezone
@@ -322,14 +323,14 @@ def test_a_copied_card_gets_an_identity_of_its_own_and_stays_reachable(lab, conn
     assert [severities(report, node).get("clone") for node in lab.node_names()] == ["error", "error"]
     identities = prepare.Identities()
     first, second = connected("rpiomega-master"), connected("rpiomega-2")
-    own = {"rpiomega-master": first.step(ReadIdentity()), "rpiomega-2": second.step(ReadIdentity())}
+    own = {"rpiomega-master": first.step(Call.of(read_identity)), "rpiomega-2": second.step(Call.of(read_identity))}
     assert own["rpiomega-master"].machine_id == own["rpiomega-2"].machine_id
     assert identities.claim("rpiomega-master", own["rpiomega-master"]) == {}
     same = identities.claim("rpiomega-2", own["rpiomega-2"])
     assert same == {"machine_id": "rpiomega-master", "host_keys": "rpiomega-master"}
     done = prepare.renew(second, same, force=False)
     assert done.status == "changed"
-    now = second.step(ReadIdentity())
+    now = second.step(Call.of(read_identity))
     assert now.machine_id != own["rpiomega-master"].machine_id
     assert not set(now.host_keys.values()) & set(own["rpiomega-master"].host_keys.values())
     assert identities.claim("rpiomega-2", now) == {}

@@ -19,7 +19,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Optional
 
 from omega.apps.node import replicas
@@ -167,9 +167,11 @@ def serve(master: str, address: str, call_salt: SaltCaller) -> None:
     """Connect to the node `master`, and run its commands until it closes the connection. Raise Failure."""
     with _connect(master, address) as connection, connection.makefile("rb") as reader:
 
-        def report(text: str, commit: bool = False) -> None:
+        def report(event: job.Event) -> None:
+            if "percent" in event:  # nobody watches, and the result would consist of these
+                return
             with contextlib.suppress(OSError):  # a rollback goes on without the master
-                _send(connection, Reply(status=text, commit=commit))
+                _send(connection, Reply(status=job.text_of(event), commit=bool(event.get("commit"))))
 
         def is_closed(seconds: float = 0) -> bool:
             # The master sends nothing while it waits, so a readable socket has been closed.
@@ -179,14 +181,12 @@ def serve(master: str, address: str, call_salt: SaltCaller) -> None:
             if is_closed(seconds):
                 raise Cancelled
 
-        def on_event(event: dict[str, Any]) -> None:
-            if "percent" not in event:  # nobody watches, and the result would consist of these
-                report(event.get("what") or event["text"], bool(event.get("commit")))
-
-        with contextlib.suppress(OSError, Cancelled), job.redirected(on_event, is_closed):  # the master may be gone
+        salt_caller = job.Caller(report, is_gone=is_closed)  # as over SSH, a Salt function decides where it stops
+        caller = replace(salt_caller, sleep=sleep)
+        with contextlib.suppress(OSError, Cancelled), job.called_by(salt_caller):  # the master may be gone
             for line in reader:
                 command = schema.decode(Command, json.loads(line), "command")
-                reply = _execute(command, rpc.Caller(report, sleep), call_salt, lambda: _connect(master, address))
+                reply = _execute(command, caller, call_salt, lambda: _connect(master, address))
                 _send(connection, reply)
 
 
@@ -202,7 +202,7 @@ def _connect(master: str, address: str) -> ssl.SSLSocket:
 
 
 def _execute(
-    command: Command, caller: rpc.Caller, call_salt: SaltCaller, connect: Callable[[], socket.socket]
+    command: Command, caller: job.Caller, call_salt: SaltCaller, connect: Callable[[], socket.socket]
 ) -> Reply:
     try:
         if command.request:

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from omega.apps.node.transfer.rsync import RECEIVE, SEND, CopyPass
 from omega.apps.records import in_progress
 from omega.apps.records.record_store import FAILURE_LOG
-from omega.core import files, rpc
+from omega.core import files, job, rpc
 from omega.core.errors import BadInput, Failure, NodeError, Refused
 from omega.master import channel
 from omega.master.channel import Command, NodeChannel
@@ -139,7 +139,7 @@ class TlsTransport(Transport):
 
     def _execute_here(self, request: rpc.Request) -> Any:
         try:
-            return rpc.execute(request, rpc.Caller(self._report))
+            return rpc.execute(request, job.Caller(lambda event: self._report(job.text_of(event))))
         except OSError as error:
             raise NodeError(f"cannot access the records: {error}", "see `df -h`", subject=self._master) from None
 

@@ -54,7 +54,7 @@ class Replica:
         self.name = name
         self.node = node
         self.timing = timing
-        self.app = App(name, log.info)
+        self.app = App(name)
         self.pool = AppPool(name)
         self.member = Member(name, node, timing, self._is_healthy)
         self.volume = ReplicatedVolume(self.app, self.member, self.pool)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from omega.apps.node.images import image_pull
 from omega.backup import dump
 from omega.backup.container_config import CONFIG, HOST_CONFIG, executable_name, listening_ports, pid_of
-from omega.core import consul_agent, files, job
+from omega.core import consul_agent, files
 from omega.core.polling import until_clear
 from omega.core.service_data import bound_folder
 from omega.docker.engine import EngineError, api_errors
@@ -123,7 +123,7 @@ def _ensure_image(client: DockerClient, description: Mapping[str, Any]) -> str:
         with api_errors(f"cannot pull image {tag}", "`docker pull` or `docker load` it on this node, then try again"):
             if not present(reference):
                 messages = client.api.pull(reference, stream=True, decode=True)
-                if error := image_pull.follow(reference, messages, job.waiting):
+                if error := image_pull.follow(reference, messages):
                     raise docker.errors.DockerException(error)
     except EngineError:
         if not present(tag):

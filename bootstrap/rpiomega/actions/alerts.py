@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rpiomega.actions import states
 from rpiomega.errors import BadInput, Refused, about_node
-from rpiomega.node.steps.alerts import AwaitSamples, SendTestAlert
+from rpiomega.node.steps.alerts import await_samples, deliver_test_alert
 from rpiomega.remote.session import Session
 
 
@@ -25,8 +25,8 @@ def send_test_alert(session: Session) -> list[str]:
     states.apply_on_node(session, site.monitoring_node, ["alerts"])
     with about_node(site.monitoring_node):
         node = session.node(site.monitoring_node)
-        node.step(AwaitSamples())
-        receivers = node.step(SendTestAlert(site.cluster))
+        node.invoke(await_samples)
+        receivers = node.invoke(deliver_test_alert, site.cluster)
     if deputy := site.monitoring_deputy:  # it has its own copy of the secrets
         states.apply_on_node(session, deputy, ["alerts"])
     if untested := ", ".join(sorted(configured.difference(receivers))):

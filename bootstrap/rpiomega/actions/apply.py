@@ -222,7 +222,7 @@ class Apply:
     def _update_master(self, row: Row) -> None:
         session = self.session
         master = self._connect(row)
-        inventory = master.step(upload.inventory_step(session), dry_run=True)
+        inventory = master.step(upload.inventory_call(session), dry_run=True)
         formula = upload.formula_step(session, master.remote, row, inventory)
         outcomes = master.steps([formula, *upload.master_steps(self.site, inventory)], session.dry_run)
         self._has_new_formula = formula.commit not in ("", inventory.formula)

@@ -17,10 +17,10 @@ from rpiomega.health.doctor import backup_targets
 from rpiomega.health.doctor.backup import check
 from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.backup import BackupState
-from rpiomega.node.steps.backup import ReadBackupState
-from rpiomega.node.steps.backup_disk import ReplaceDiskLogins
+from rpiomega.node.steps.backup import read_backup_state
+from rpiomega.node.steps.backup_disk import replace_disk_logins
 from rpiomega.node.steps.backup_secrets import BackupSecrets
-from rpiomega.node.steps.membership import ReadMembership
+from rpiomega.node.steps.membership import read_membership
 from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
@@ -84,7 +84,7 @@ def _rotate_disk_logins(session: Session) -> None:
     if session.dry_run:
         return
     site = session.site
-    session.master().step(ReplaceDiskLogins(site.backed_up, certificates=True))
+    session.master().invoke(replace_disk_logins, site.backed_up, certificates=True)
     try:
         apply_on_node(session, site.backup_node, ["backup.server"])  # first: the master needs the new server
     finally:
@@ -93,7 +93,7 @@ def _rotate_disk_logins(session: Session) -> None:
 
 def _apply_command(site: Site, master: Node) -> str:
     """Return the command that brings new keys to the nodes. `apply` refuses nodes that are not in the cluster yet."""
-    accepted = master.step(ReadMembership(), dry_run=True).accepted
+    accepted = master.query(read_membership).accepted
     return "rpiomega apply" if set(site.backed_up) <= set(accepted) else "rpiomega up --reboot"
 
 
@@ -142,7 +142,7 @@ def run(session: Session, names: list[str], job: str, skip_down: bool = False) -
 
 def read_state(session: Session, row: Row) -> BackupState:
     """Return the backup state of a row's node. Takes no lock on the node."""
-    return session.node(row.name, row).step(ReadBackupState(), dry_run=True)
+    return session.node(row.name, row).query(read_backup_state)
 
 
 def read_states(session: Session, names: list[str]) -> tuple[dict[str, BackupState], dict[str, NodeError]]:
@@ -150,7 +150,7 @@ def read_states(session: Session, names: list[str]) -> tuple[dict[str, BackupSta
     states: dict[str, BackupState] = {}
 
     def query(row: Row) -> None:
-        states[row.name] = connect_unless_down(session, row.name, row).step(ReadBackupState(), dry_run=True)
+        states[row.name] = connect_unless_down(session, row.name, row).query(read_backup_state)
 
     return states, session.run(names, query, quiet=True).errors
 

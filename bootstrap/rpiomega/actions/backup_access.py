@@ -17,7 +17,7 @@ from rpiomega.backup.discovery import MAX_GENERATION, list_disk
 from rpiomega.backup.init import BackupSetup
 from rpiomega.backup.targets import BucketAccess
 from rpiomega.errors import NodeError, Refused, Stopped
-from rpiomega.node.steps.backup_disk import ReplaceDiskLogins
+from rpiomega.node.steps.backup_disk import replace_disk_logins
 from rpiomega.node.steps.backup_secrets import BackupLoan, BackupSecrets, BackupSecretsResult
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import Phase
@@ -101,7 +101,7 @@ class KeyRevocation:
             return
         old_boards = [name for name in names if not resumed(name)]
         if session.site.backup.disk:
-            master.step(ReplaceDiskLogins(old_boards))
+            master.invoke(replace_disk_logins, old_boards)
         retired = list(filter(self._retires, old_boards))
         known = self._discover(stored, session.site.backed_up if restored_master else retired)
         changed = {name: number for name, number in known.items() if number > stored.generations.get(name, 1)}

@@ -13,7 +13,7 @@ from rpiomega.backup import site_files
 from rpiomega.backup.discovery import list_disk
 from rpiomega.errors import BadInput, Refused, about_node
 from rpiomega.node.steps import usb_disk
-from rpiomega.node.steps.usb_disk import ListUsbDisks, MountUsbDisk, UsbDisk
+from rpiomega.node.steps.usb_disk import MountUsbDisk, UsbDisk, list_usb_disks
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
@@ -54,7 +54,7 @@ def _list_usb_disks(session: Session) -> dict[str, list[UsbDisk]]:
     disks = {}
 
     def query(row: Row) -> None:
-        disks[row.name] = session.node(row.name, row).step(ListUsbDisks(), dry_run=True)
+        disks[row.name] = session.node(row.name, row).query(list_usb_disks)
 
     session.run(session.site.home_nodes, query, quiet=True).check()
     return disks

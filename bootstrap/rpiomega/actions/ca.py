@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from omega.secrets import pki
 from rpiomega.errors import Refused, about_node
-from rpiomega.node.steps.local_ca import ReadLocalCa
+from rpiomega.node.steps.local_ca import read_local_ca
 from rpiomega.remote.session import Session
 
 
@@ -20,7 +20,7 @@ def fetch_certificate(session: Session) -> tuple[bytes, str]:
         hint = f"set ingress.address in the site file, then run `rpiomega apply{session.site_option}`"
         raise Refused("no_ingress", "the cluster has no ingress, and therefore no CA", hint)
     with about_node(master):
-        text = session.master().step(ReadLocalCa(), dry_run=True)
+        text = session.master().query(read_local_ca)
     if not text:
         raise Refused("no_ca", f"{master} has not generated the CA yet", f"rpiomega apply{session.site_option}")
     try:

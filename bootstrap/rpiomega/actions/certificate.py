@@ -12,8 +12,8 @@ from omega.names.lego import AcmeSettings, Credentials
 from rpiomega.actions import states
 from rpiomega.actions.apply import Apply
 from rpiomega.errors import BadInput, Refused, about_node
-from rpiomega.node.steps.certificate import AwaitCertificate, RequestCertificate
-from rpiomega.node.steps.membership import ReadMembership
+from rpiomega.node.steps.certificate import await_certificate, request_certificate
+from rpiomega.node.steps.membership import read_membership
 from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.session import Session
 from rpiomega.site import SiteError, document
@@ -44,7 +44,7 @@ class CertificateSetup:
     def has_stored_token(self) -> bool:
         """Return whether the master has credentials for the provider. Raise Refused (``needs_bootstrap``)."""
         with about_node(self._master):
-            membership = self._session.master().step(ReadMembership(), dry_run=True)
+            membership = self._session.master().query(read_membership)
         if not membership.site:
             hint = f"run `rpiomega up{self._session.site_option}` first"
             raise Refused("needs_bootstrap", f"{self._master} is not a Salt master yet", hint)
@@ -80,7 +80,7 @@ class CertificateSetup:
     def _request(self, credentials: Credentials) -> None:
         settings = AcmeSettings(domain=self._ingress.domain, **self._ingress.acme.model_dump())
         with about_node(self._master):
-            self._record = self._session.master().step(RequestCertificate(settings, credentials))
+            self._record = self._session.master().invoke(request_certificate, settings, credentials)
         if self._record.fallback_reason:
             self._session.warn(f"warning: {self._master} has used an older lego: {self._record.fallback_reason}")
 
@@ -94,9 +94,8 @@ class CertificateSetup:
         states.print_result(self._session, apply.results, started)
 
     def _check_served(self) -> None:
-        step = AwaitCertificate(self._ingress.domain, self._ingress.address)
         with about_node(self._master):
-            trust_error = self._session.master().step(step, dry_run=True)
+            trust_error = self._session.master().query(await_certificate, self._ingress.domain, self._ingress.address)
         if trust_error:
             self._session.warn(f"warning: devices may not trust it ({trust_error}); check ingress.acme.server")
 

@@ -13,7 +13,7 @@ from rpiomega.actions.remove import Removal, RemovalRequest
 from rpiomega.cloud import inventory as inventories
 from rpiomega.cloud.driver import Instance
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
-from rpiomega.node.steps.keys import ReadKeys
+from rpiomega.node.steps.keys import read_minion_keys
 from rpiomega.provision import cloud_instance, preflight, secrets, upload
 from rpiomega.provision.admins import first_boot_keys
 from rpiomega.remote import known_hosts
@@ -81,7 +81,7 @@ class CloudUp:
         preflight.require_not_evicted(session.site, self.names, membership)
         apply.require_bootstrapped(session, list(session.site.home_nodes), membership)
         secrets.require_present(session, self._nodes_to_apply(), membership)
-        keys = master.step(ReadKeys(dict.fromkeys(new, "")), dry_run=True)
+        keys = master.query(read_minion_keys, dict.fromkeys(new, ""))
         self._ended = [name for name in new if keys[name]]
 
     def _check_new(self, name: str) -> str:

@@ -22,7 +22,7 @@ from rpiomega.backup.account import AdminKey
 from rpiomega.cloud import inventory as inventories
 from rpiomega.cloud.driver import CloudError
 from rpiomega.errors import ChecksFailed, NodeError, Refused
-from rpiomega.node.steps.eviction import BlockNode, EvictionRecord, Exposure, ReadEviction, WriteEviction
+from rpiomega.node.steps.eviction import BlockNode, EvictionRecord, Exposure, WriteEviction, read_eviction
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
 from rpiomega.provision import preflight
@@ -237,7 +237,7 @@ class Eviction:
         served = parse(membership.site, session.site_file, files=False)
         if name in served.all_nodes:
             self.record = first_record(served, name)
-        elif record := master.step(ReadEviction(name), dry_run=True):
+        elif record := master.query(read_eviction, name):
             self.record = record
         elif name in membership.accepted or self.force_dead:
             self.record = EvictionRecord(manager=True)  # its role is unknown

@@ -17,7 +17,7 @@ from rpiomega.cloud import inventory
 from rpiomega.errors import Refused
 from rpiomega.node.steps.formula import SITE_FILES, WIFI_SECRET
 from rpiomega.node.steps.inventory import SERVED
-from rpiomega.node.steps.keys import ReadHostKeys
+from rpiomega.node.steps.keys import read_host_keys
 from rpiomega.node.steps.membership import Membership
 from rpiomega.provision import preflight
 from rpiomega.remote import boundary, known_hosts, reach
@@ -164,7 +164,7 @@ def _store_host_keys(session: Session, master: Remote) -> None:
     """Store the nodes' host keys, which the master gets over Salt's authenticated connections."""
     site = session.site
     others = [name for name in site.nodes if name != site.master.name]
-    host_keys = Node(master).step(ReadHostKeys(others), dry_run=True) if others else {}
+    host_keys = Node(master).query(read_host_keys, others) if others else {}
     host_keys[site.master.name] = [" ".join(key) for key in known_hosts.stored(master)]
     for name, node in site.nodes.items():
         # A worker's invalid answer must not keep the other nodes' keys from being stored.

@@ -6,9 +6,9 @@ import contextlib
 
 from omega.apps.node.placement import Placement, SwarmListing
 from rpiomega.errors import NodeError, Refused
-from rpiomega.node.step import Step
-from rpiomega.node.steps.service_list import ListServices
-from rpiomega.node.steps.services import IsManager
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.service_list import list_swarm_services
+from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node, Result
 from rpiomega.remote.session import Session
@@ -44,7 +44,7 @@ def _is_down(session: Session, name: str) -> bool:
     for manager in session.site.managers:
         if manager.name != name:
             with contextlib.suppress(NodeError):
-                listed = session.node(manager.name, wait=0).step(ListServices(), dry_run=True)
+                listed = session.node(manager.name, wait=0).query(list_swarm_services)
                 return Placement(addresses, SwarmListing(listed.nodes, {})).is_down(name)
     return False
 
@@ -77,16 +77,16 @@ def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
     :raises Refused: ``no_manager``
     :raises SshError: the master is down
     """
-    name, manager, _ = query_manager(session, IsManager(), avoid)
+    name, manager, _ = query_manager(session, Call.of(is_swarm_manager), avoid)
     if name != session.site.master.name:
         connect_master(session)  # fail before any change, and not with the timeout of ``salt-call``
     return name, manager
 
 
-def query_manager(session: Session, step: Step[Result], avoid: str = "") -> tuple[str, Node, Result]:
-    """Return the result of `connect_manager`, and that of a read-only step, which needs no further SSH job.
+def query_manager(session: Session, call: Call[Result], avoid: str = "") -> tuple[str, Node, Result]:
+    """Return the result of `connect_manager`, and that of a read-only call, which needs no further SSH job.
 
-    :param step: fails or returns False on a node that is not a usable manager
+    :param call: fails or returns False on a node that is not a usable manager
     """
     site = session.site
     names = sorted((node.name for node in site.managers), key=lambda name: (name == avoid, name != site.master.name))
@@ -99,7 +99,7 @@ def query_manager(session: Session, step: Step[Result], avoid: str = "") -> tupl
         try:
             # Do not wait for a node that is off while there are other candidates.
             manager = connect(session, name, wait=session.wait if name == names[-1] else 0)
-            if result := manager.step(step, dry_run=True):
+            if result := manager.step(call, dry_run=True):
                 return name, manager, result
             problems.append(f"{name}: not a manager at present")
         except NodeError as error:

@@ -24,8 +24,9 @@ from rpiomega.backup.discovery import list_disk
 from rpiomega.errors import CallError, NodeError
 from rpiomega.node import backup_kit
 from rpiomega.node.steps.backup_secrets import BackupKit
+from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.master_restore import MasterFile
-from rpiomega.node.steps.services import Services
+from rpiomega.node.steps.services import wait_for_services
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import NodePhase, Phase
 from rpiomega.remote.session import Session
@@ -204,7 +205,7 @@ class Recovery:
         return result
 
     def _wait_for_services(self, row: Row) -> None:
-        result = self.session.node(row.name, row).step(Services(SERVICES_TIMEOUT))
+        result = self.session.node(row.name, row).step(Call.of(wait_for_services, SERVICES_TIMEOUT))
         if not result.services:
             return
         table = [("SERVICE", "NODE", "STATE")]

@@ -15,14 +15,12 @@ from typing import Any
 from omega.apps.naming import SUPERVISOR
 from omega.apps.node import control
 from omega.core.polling import until
-from omega.core.rpc import Request
 from rpiomega.actions import replication, states
 from rpiomega.actions.managers import connect_manager
 from rpiomega.errors import BadInput, NodeError, Refused
-from rpiomega.node.steps.alerts import SilenceAlerts
-from rpiomega.node.steps.apps import ChangeApps
+from rpiomega.node.steps.alerts import silence_alerts
 from rpiomega.node.steps.formula import SiteFile
-from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
+from rpiomega.node.steps.keys import DeleteKey, read_minion_keys, wait_for_minions
 from rpiomega.provision import preflight
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
@@ -218,12 +216,12 @@ class Removal:
         """Query the master, Consul and a manager about the node; set and return `facts`. Changes nothing."""
         name = self.name
         self._master = self.session.master()
-        has_key = bool(self._master.step(ReadKeys({name: ""}), dry_run=True)[name])
+        has_key = bool(self._master.query(read_minion_keys, {name: ""})[name])
         consul = self._master.call("rpiomega.removal", node=name)
         responds = False
         if has_key:
             addresses = {name: consul["address"]} | {node.name: node.address for node in self.site.nodes.values()}
-            responds = name not in self._master.step(WaitForMinions(addresses, [name], 0), dry_run=True)
+            responds = name not in self._master.query(wait_for_minions, addresses, [name], 0)
         swarm = {}
         if self.site.swarm.enabled:
             # After the node has left, it has no Consul agent, which the later calls need.
@@ -309,7 +307,7 @@ class Removal:
             replication.evacuate(self.session, [self.name], are_lost=True)
             return
         for app in self._replicated:
-            primary = self._node.step(ChangeApps(Request.of(control.call_replica, app, "move", {})))
+            primary = self._node.invoke(control.call_replica, app, "move", {})
             self.session.say(f"{app} has moved to {primary}")
 
     def _copy_site(self) -> None:
@@ -333,7 +331,7 @@ class Removal:
         assert self._node
         if monitor := self.site.monitoring_node:  # Prometheus remembers a removed target for five minutes
             with contextlib.suppress(NodeError):
-                self.session.node(monitor).step(SilenceAlerts([self.name]))
+                self.session.node(monitor).invoke(silence_alerts, [self.name])
         for function in ("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup"):
             self._node.call(function, detach=True)
         self._run_states("state.apply", mods="alerts.clean,monitoring.clean,firewall.clean", queue=states.QUEUE)

@@ -17,16 +17,17 @@ from rpiomega.actions.remove import Removal, RemovalRequest, site_entry
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.mark import Mark
 from rpiomega.node.step import Step
+from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.reset import (
     LOCAL_CONFIG,
     DeleteNodeData,
     Disconnect,
-    ReadRemains,
     Remains,
     RemoveSalt,
     SnapshotConsul,
     StageStates,
+    read_remains,
 )
 from rpiomega.node.steps.sources import Sources
 from rpiomega.provision import preflight
@@ -176,7 +177,7 @@ class Reset:
         if not Mark(found.node, found.cluster, found.master).of(self.site, name):
             cause = f"the board is {found.node} of the cluster {found.cluster or f'with the master {found.master}'}"
             raise Refused("foreign", cause, "check the address, or use that cluster's site file")
-        self._remains[name] = node.step(ReadRemains(), dry_run=True)
+        self._remains[name] = node.query(read_remains)
         self.marked[name] = found
 
     def _leave_gracefully(self, name: str) -> list[Phase]:
@@ -211,8 +212,8 @@ class Reset:
     def _remove_salt(self, row: Row) -> None:
         # Without arguments, Sources removes the site's proxy, package index and certificate authorities. This is the
         # board's last job: another would leave a cached agent behind.
-        outcomes = self.session.node(row.name, row).steps([Sources(), RemoveSalt(), ReadRemains()])
-        self._remains[row.name] = outcomes[ReadRemains].result
+        outcomes = self.session.node(row.name, row).steps([Sources(), RemoveSalt(), Call.of(read_remains)])
+        self._remains[row.name] = outcomes[read_remains].result
 
     def _list_remains(self) -> None:
         for name in self.request.names:

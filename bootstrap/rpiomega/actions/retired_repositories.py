@@ -8,7 +8,7 @@ from omega.repository import backup_disk, generations
 from rpiomega.backup import kit as kits
 from rpiomega.backup.account import Account, AdminKey, kit_account
 from rpiomega.errors import NodeError, Refused
-from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.backup import read_backup_state
 from rpiomega.node.steps.backup_disk import DeleteRetiredRepositories
 from rpiomega.node.steps.backup_secrets import BackupSecrets
 from rpiomega.remote.report import size
@@ -86,7 +86,7 @@ def _require_newer_backup(session: Session, name: str, urls: list[str]) -> None:
         hint = f"restore its data with `rpiomega replace {name}`"
     else:
         try:
-            state = session.node(name).step(ReadBackupState(), dry_run=True).state
+            state = session.node(name).query(read_backup_state).state
         except NodeError as error:
             raise Refused(
                 "last_backup", f"cannot ask {name} for its last backup: {error.message}", error.hint

@@ -15,11 +15,12 @@ from typing import Any
 
 from omega.apps import naming
 from omega.apps.naming import SUPERVISOR
-from omega.apps.node.control import check_requirements, start, stop
+from omega.apps.node.control import check_requirements, read_pool, start, stop
 from omega.apps.node.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.node.replicas import PoolState
 from omega.apps.node.runtime import App
 from omega.apps.node.sealed.copies import CopyState
+from omega.apps.node.sealed.copies import states as read_copies
 from omega.apps.records import in_progress
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.state import DOWN, AppState
@@ -32,8 +33,9 @@ from rpiomega.actions.deploy import lock
 from rpiomega.actions.managers import connect, query_manager
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.step import Step
-from rpiomega.node.steps.apps import ChangeApps, ReadApps, ReadCopies, ReadPool
-from rpiomega.node.steps.service_list import ListDeployments, ListServices, ServiceDetails, Task
+from rpiomega.node.steps.apps import read_apps
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.service_list import ServiceDetails, Task, list_deployments, list_swarm_services
 from rpiomega.node.steps.services import RestartService, Service
 from rpiomega.remote import boundary, report
 from rpiomega.remote.bulk import Row
@@ -148,7 +150,7 @@ class Swarm:
 def read_swarm(session: Session) -> Swarm:
     """Query the first available manager, in one SSH job. Raise Refused (``no_manager``)."""
     session.require_swarm()
-    _, manager, listed = query_manager(session, ListServices())
+    _, manager, listed = query_manager(session, Call.of(list_swarm_services))
     return Swarm(session.site, manager.remote, listed.services, listed.nodes, listed.overlays)
 
 
@@ -159,11 +161,11 @@ def read_swarm_with_new_apps(session: Session) -> Swarm:
     """
     session.require_swarm()
     master = session.site.master
-    _, manager, listed = query_manager(session, ListServices())
+    _, manager, listed = query_manager(session, Call.of(list_swarm_services))
     deployments = listed.deployments
     if "manager" not in master.roles:
         with contextlib.suppress(NodeError):  # nothing is deployed while the master is down
-            deployments = session.node(master.name, wait=0).step(ListDeployments(), dry_run=True)
+            deployments = session.node(master.name, wait=0).query(list_deployments)
 
     new_apps = {app: progress for app, progress in deployments.in_progress.items() if app not in listed.services}
     services = dict(listed.services)
@@ -197,16 +199,16 @@ def rows(session: Session, swarm: Swarm, name: str | None = None, with_system: b
 
     def query(row: Row) -> None:
         new_apps = [app for app in swarm.new_apps if apps.get(app) == row.name]
-        steps: list[Step[Any]] = [ReadApps(new_apps), ReadCopies()]
+        steps: list[Step[Any]] = [Call.of(read_apps, new_apps), Call.of(read_copies)]
         if session.site.replication.size:
-            steps.append(ReadPool())
+            steps.append(Call.of(read_pool))
         outcomes = session.node(row.name, row, wait=0).steps(steps, dry_run=True)
-        states[row.name] = outcomes[ReadApps].result
-        for copy in outcomes[ReadCopies].result:
+        states[row.name] = outcomes[read_apps].result
+        for copy in outcomes[read_copies].result:
             if apps.get(copy.term.app) == row.name:
                 copies[copy.term.app] = copy
         if session.site.replication.size:
-            pools[row.name] = outcomes[ReadPool].result or PoolState()
+            pools[row.name] = outcomes[read_pool].result or PoolState()
 
     up = swarm.node_names(node_id for node_id, node in swarm.nodes.items() if not node.down)
     if nodes := {*apps.values()} & {*up}:
@@ -529,7 +531,7 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
         node = session.node(node_name)
         remote = node.remote
         with about_node(remote.name):
-            node.step(ChangeApps(Request.of(check_requirements, app)))
+            node.invoke(check_requirements, app)
         compose = _compose(app, naming.running_file_of(app))
         docker = [*compose, "run", "--rm", "--no-deps", *_compose_options(user, terminal), service]
         return _attach(remote, [*docker, *command], terminal)
@@ -553,7 +555,7 @@ def control(session: Session, action: str, name: str, services: Sequence[str], t
     else:
         request = Request.of(start, name, services, timeout, restart=action == "restart")
     with _locked_app(session, swarm, name, timeout) as node, about_node(node):
-        connect(session, node).step(ChangeApps(request))
+        connect(session, node).send(request, read_only=False)
 
 
 @contextlib.contextmanager

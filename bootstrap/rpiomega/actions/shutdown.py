@@ -14,8 +14,8 @@ from omega.core.polling import NotYet, TimedOut, until
 from rpiomega.actions import replication
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.health.status.view import ClusterView, Quorum, compose
-from rpiomega.node.steps.alerts import SilenceAlerts
-from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
+from rpiomega.node.steps.alerts import silence_alerts
+from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.report import count
@@ -41,7 +41,7 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
     def query(row: Row) -> None:
         node = session.node(row.name, row)
         remotes[row.name] = node.remote
-        facts[row.name] = node.step(ReadClusterStatus(), dry_run=True)
+        facts[row.name] = node.query(read_cluster_status)
 
     session.warn(f"querying {count(len(session.site.nodes), 'node')}...")
     errors = session.run(session.site.nodes, query, quiet=True, all_at_once=True).errors
@@ -105,7 +105,7 @@ def _silence_alerts(session: Session, remotes: dict[str, Remote], names: list[st
         return
     if monitor in remotes:
         with contextlib.suppress(NodeError):
-            Node(remotes[monitor]).step(SilenceAlerts(names))
+            Node(remotes[monitor]).invoke(silence_alerts, names)
             return
     session.warn(f"warning: cannot silence the alerts on {monitor}")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from omega.repository.generations import prefix
 from rpiomega.backup.account import Account
 from rpiomega.errors import about_node
-from rpiomega.node.steps.backup_disk import ListDiskRepositories
+from rpiomega.node.steps.backup_disk import list_disk_repositories
 from rpiomega.remote.session import Session
 
 MAX_GENERATION = 100  # a node can create any number of folders below its own prefix
@@ -25,4 +25,4 @@ def list_disk(session: Session) -> list[str]:
     """Return the names of the repositories on the site's backup disk. Raise NodeError if the disk is unavailable."""
     site = session.site
     with about_node(site.backup_node):
-        return session.node(site.backup_node).step(ListDiskRepositories(site.backup.disk, site.cluster), dry_run=True)
+        return session.node(site.backup_node).query(list_disk_repositories, site.backup.disk, site.cluster)

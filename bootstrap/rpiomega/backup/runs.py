@@ -10,7 +10,8 @@ from typing import Any
 from rpiomega.errors import NodeError
 from rpiomega.health.doctor.backup import backup_hint, drill_hint, failure_cause
 from rpiomega.node.backup import UNITS
-from rpiomega.node.steps.backup import BackupFollow, BackupFollowResult, BackupStart
+from rpiomega.node.steps.backup import FOLLOW_TIMEOUT, BackupFollowResult, BackupStart, follow_backup
+from rpiomega.node.steps.call import Call
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 
@@ -26,7 +27,7 @@ def run(node: Node, row: Row, job: str, results: dict[str, dict[str, Any]]) -> N
     started = node.step(BackupStart(job))
     if started.attached:
         row.notes.append(f"a {job} was already running: this is its result")
-    outcome = node.follow(BackupFollow(job, started.before))
+    outcome = node.follow(Call.of(follow_backup, job, started.before), FOLLOW_TIMEOUT)
     if outcome.result is not None:
         results[row.name] = outcome.result
     _check_outcome(row.name, job, outcome)

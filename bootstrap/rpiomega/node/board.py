@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from omega.core import dropin
+from omega.core import dropin, job
 from omega.core.files import free_bytes
 from omega.core.polling import TimedOut, until, with_status
 from rpiomega.node.errors import Cancelled, StepError
@@ -38,7 +38,10 @@ class Board:
         cancelled: threading.Event | None = None,
         tell: Callable[..., object] | None = None,
     ):
-        """`log` receives lines for the node's log; `tell` sends an event (name, then values) to the workstation."""
+        """
+        :param log: receives lines for the node's log
+        :param tell: sends an event (name, then values) to the workstation. Report progress with `omega.core.job`
+        """
         self.root = root
         self.log = log or (lambda line: None)
         self.tell = tell or (lambda event, **values: None)
@@ -46,6 +49,11 @@ class Board:
         self.acknowledged = threading.Event()  # set when the workstation has handled the event `result` or `barrier`
         self.shell = Shell(self.log, self.cancelled)
         self.shared: dict[str, Any] = {}  # state shared by the steps of a job
+        self.caller = job.Caller(lambda event: self.tell(**event), self._sleep, job.waiting, self.cancelled.is_set)
+
+    def _sleep(self, seconds: float) -> None:
+        if self.cancelled.wait(seconds):
+            raise Cancelled
 
     @property
     def live(self) -> bool:
@@ -108,17 +116,9 @@ class Board:
 
         Raise StepError with `what` and the last status after `timeout` seconds, or Cancelled.
         """
-
-        def rest(seconds: float) -> None:
-            if self.cancelled.wait(seconds):
-                raise Cancelled
-
-        def report(text: str) -> None:
-            self.tell("waiting", text=text)
-
         self.log(f"waiting for {what} (timeout: {timeout:.0f} s)")
         try:
-            return until(with_status(probe), timeout, what, pause=pause, sleep=rest, report=report)
+            return until(with_status(probe), timeout, what, pause=pause, sleep=self._sleep)
         except TimedOut as late:
             raise StepError(late.message, hint) from None
 

@@ -25,6 +25,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from omega.core.errors import Failure
+from omega.core.job import called_by
 from rpiomega.node.board import Board
 from rpiomega.node.errors import Cancelled, StepError
 from rpiomega.node.step import Step
@@ -123,7 +124,7 @@ def _serve(job: dict[str, Any], received: float) -> int:
         steps = [Step.from_json(item).on(board) for item in job["steps"]]
         dry_run = job.get("dry_run", False)
         locks = board.live and not dry_run and any(step.locks for step in steps)
-        with _locked(board) if locks else contextlib.nullcontext():
+        with called_by(board.caller), _locked(board) if locks else contextlib.nullcontext():
             return _run(board, steps, dry_run)
     except ValueError as error:
         emit("failed", step="start", message=f"the job cannot be read: {error}", hint=DEFECT)

@@ -1,4 +1,4 @@
-"""The Salt execution module that serves a request of `Node.call`; `rpiomega.node.steps.call` has the protocol.
+"""The Salt execution module that serves a request of `Node.call`; `rpiomega.node.steps.salt_call` has the protocol.
 
 It is copied into the job's folder and loaded with ``salt-call --module-dirs``, so it also works on a minion whose
 modules are outdated or not synced yet. It imports nothing of `omega`: a `state.apply` may replace that package.

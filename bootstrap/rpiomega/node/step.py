@@ -6,9 +6,10 @@ import difflib
 import importlib
 import re
 from dataclasses import asdict, dataclass, field
-from typing import Any, ClassVar, Generic, TypeVar, cast, get_args
+from typing import Any, Generic, TypeVar, cast, get_args
 
 from omega.core import schema
+from omega.core.errors import Failure
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 
@@ -47,13 +48,13 @@ class Step(Generic[Result]):
     """Work on a board: a dataclass in `rpiomega.node.steps` whose fields are its arguments.
 
     The workstation creates the step and sends it with `Node.step`. The board calls `check`, then `apply` and `verify`
-    if something differs, then `result`. A step that only reads implements `result` alone. Fields and `Result` are types
-    that `omega.core.schema` can validate.
+    if something differs, then `result`. Fields and `Result` are types that `omega.core.schema` can validate. Work
+    that has nothing to check is a function: see `rpiomega.node.steps.call`.
     """
 
-    step_name: ClassVar[str]  # in the progress table and the log
-    locks: ClassVar[bool] = True  # whether its job takes the board's lock, which keeps two bootstraps apart
-    wait_timeout: ClassVar[float] = 0.0  # seconds that it may wait, in addition to the timeout of its job
+    step_name: str  # in the progress table and the log
+    locks: bool = True  # whether its job takes the board's lock, which keeps two bootstraps apart
+    wait_timeout: float = 0.0  # seconds that it may wait, in addition to the timeout of its job
 
     board: Board
     notes: list[str]  # sentences for the user
@@ -84,10 +85,9 @@ class Step(Generic[Result]):
         """Return the step's answer to the workstation, also in a dry run. Never write anything."""
         return cast(Result, None)
 
-    @classmethod
-    def result_type(cls) -> Any:
+    def result_type(self) -> Any:
         """Return the `Result` of this step's base class ``Step[Result]``."""
-        return get_args(cast(Any, cls).__orig_bases__[0])[0]
+        return get_args(cast(Any, self).__orig_bases__[0])[0]
 
     def to_json(self) -> dict[str, Any]:
         """Return the step as a job lists it: ``{"step": "module.Class", "args": {...}}``."""
@@ -101,30 +101,8 @@ class Step(Generic[Result]):
         match = re.fullmatch(r"(\w+)\.(\w+)", name)
         try:
             kind = getattr(importlib.import_module(f"{PACKAGE}.{match[1]}"), match[2], None) if match else None
-        except ImportError as error:
+            if not (isinstance(kind, type) and issubclass(kind, Step)):
+                raise ValueError(f"there is no step {name}")
+            return cast("Step[Any]", schema.decode(kind, item.get("args", {}), name))
+        except (ImportError, Failure) as error:
             raise ValueError(f"step {name}: {error}") from None
-        if not (isinstance(kind, type) and issubclass(kind, Step)):
-            raise ValueError(f"there is no step {name}")
-        return cast("Step[Any]", schema.decode(kind, item.get("args", {}), name))
-
-
-class Action(Step[Result]):
-    """A step that always has work to do, and checks its own result. It has a lock of its own, if it needs one."""
-
-    locks = False
-
-    def run(self) -> Result:
-        """Do the work, and return the step's answer; raise StepError with cause and hint."""
-        raise NotImplementedError
-
-    def check(self) -> Diff:
-        return Diff([self.step_name])
-
-    def apply(self) -> None:
-        self._result = self.run()
-
-    def verify(self) -> None:
-        """Do nothing: `run` has checked its result."""
-
-    def result(self) -> Result:
-        return self._result

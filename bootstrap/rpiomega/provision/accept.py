@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from rpiomega.errors import NodeError, Refused
-from rpiomega.node.steps.keys import ReadFingerprint
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.keys import read_fingerprint
 from rpiomega.provision import keys as minion_keys
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.session import Session
@@ -21,13 +22,13 @@ def accept(session: Session, bulk: Bulk) -> list[minion_keys.Key]:
     pool = session.pool
     fingerprints: dict[str, str] = {}
 
-    def read_fingerprint(row: Row) -> None:
-        fingerprint = session.node(row.name, row).step(ReadFingerprint())
+    def query(row: Row) -> None:
+        fingerprint = session.node(row.name, row).step(Call.of(read_fingerprint))
         if not fingerprint:
             raise NodeError("the Salt minion has no key yet", f"run `rpiomega bootstrap {row.name}` first")
         fingerprints[row.name] = fingerprint
 
-    if not bulk.run(read_fingerprint, pool.cancel) or not fingerprints:
+    if not bulk.run(query, pool.cancel) or not fingerprints:
         return []
     keys = minion_keys.compare(pool, site, fingerprints, KEYS_TIMEOUT, accept=True)
     accepted = sorted(key.name for key in keys if key.state in ("waiting", "accepted"))

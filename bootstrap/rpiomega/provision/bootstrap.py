@@ -11,12 +11,13 @@ from typing import Any
 from rpiomega import revision
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.step import Step
+from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cmdline import Cmdline
 from rpiomega.node.steps.firewall import AdmitNodes
 from rpiomega.node.steps.hostname import Hostname
-from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
-from rpiomega.node.steps.machineid import Identity, ReadIdentity
+from rpiomega.node.steps.inventory import Inventory, SaltKind, read_inventory
+from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import Salt
@@ -123,7 +124,7 @@ class Bootstrap:
         row.notes += self._other_firewalls.admit_nodes()
         if outcomes[Hostname].status == "changed":
             remote = prepare.renamed(remote, node.name)
-        renewal_reboot = self._prepare(Node(remote, row.event), row.name, outcomes[ReadIdentity].result)
+        renewal_reboot = self._prepare(Node(remote, row.event), row.name, outcomes[read_identity].result)
         reasons = " and ".join(filter(None, [*(outcome.reboot for outcome in outcomes), renewal_reboot]))
         if reasons:
             row.notes.append(f"reboot needed {reasons}")
@@ -137,7 +138,7 @@ class Bootstrap:
             row.notes.append(f"rebooted {reasons}")
             Node(remote, row.event).step(Cmdline(), dry_run=True)  # adds a note if the flags have had no effect
         row.advance(4, STAGES)
-        inventory = outcomes[ReadInventory].result
+        inventory = outcomes[read_inventory].result
         if is_master:
             fingerprint = self._install_master(remote, row, inventory)
             self.master_fingerprint.set_result(fingerprint)
@@ -198,14 +199,16 @@ class Bootstrap:
         # The site's mirrors are usually in the LAN, of which a remote node reaches only the cluster's ports.
         proxy, index = ("", "") if node.is_remote else (site.sources.apt_proxy, site.sources.pip_index)
         inventory = (
-            upload.inventory_step(self.session) if node is site.master else ReadInventory(upload.salt_spec(site))
+            upload.inventory_call(self.session)
+            if node is site.master
+            else Call.of(read_inventory, upload.salt_spec(site), [])
         )
         return [
             Hostname(node.name, site.cluster, {name: other.address for name, other in site.home_nodes.items()}),
             AdmitNodes([other.address for other in site.nodes.values()]),
             Cmdline(),
             UnmanageVeth(),
-            ReadIdentity(),
+            Call.of(read_identity),
             # Both must precede any step that may install a package.
             Clock(),
             Sources(proxy, index, upload.ca_bundle(self.session)),
@@ -267,7 +270,7 @@ class Bootstrap:
     def _read_master_fingerprint(self) -> None:
         """Read the master's fingerprint, for a run that does not include the master."""
         try:
-            inventory = self.session.master().step(ReadInventory(upload.salt_spec(self.site)), dry_run=True)
+            inventory = self.session.master().query(read_inventory, upload.salt_spec(self.site), [])
             self.master_fingerprint.set_result(inventory.master_finger)
         except BaseException as error:  # noqa: BLE001 - raised in the workers that wait for the result
             if not self.master_fingerprint.done():  # already set after Ctrl-C

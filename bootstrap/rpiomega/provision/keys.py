@@ -7,7 +7,8 @@ from typing import Any
 
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.step import Step
-from rpiomega.node.steps.keys import AcceptKeys, ReadKeys, WaitForMinions
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.keys import AcceptKeys, read_minion_keys, wait_for_minions
 from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
@@ -47,13 +48,14 @@ def compare(pool: Pool, site: Site, fingerprints: dict[str, str], timeout: float
     :param accept: accept the pending keys that have these fingerprints, and return the keys' new state
     :raises NodeError: the master cannot be queried
     """
-    steps: list[Step[Any]] = [ReadKeys(fingerprints, timeout)]
+    steps: list[Step[Any]] = [Call.of(read_minion_keys, fingerprints, timeout)]
     if accept:
-        steps += [AcceptKeys(fingerprints), ReadKeys(fingerprints)]
+        steps += [AcceptKeys(fingerprints), Call.of(read_minion_keys, fingerprints)]
     outcomes = _master(pool, site).steps(steps)
     evicted = outcomes[AcceptKeys].result if accept else []
     return [
-        Key(name, fingerprints[name], states, name in evicted) for name, states in outcomes[ReadKeys].result.items()
+        Key(name, fingerprints[name], states, name in evicted)
+        for name, states in outcomes[read_minion_keys].result.items()
     ]
 
 
@@ -81,7 +83,7 @@ def unresponsive_minions(pool: Pool, site: Site, names: list[str]) -> list[str]:
     if not names:
         return []
     addresses = {name: node.address for name, node in site.nodes.items()}
-    return _master(pool, site).step(WaitForMinions(addresses, names, RESPONSE_TIMEOUT))
+    return _master(pool, site).step(Call.of(wait_for_minions, addresses, names, RESPONSE_TIMEOUT))
 
 
 def _master(pool: Pool, site: Site) -> Node:

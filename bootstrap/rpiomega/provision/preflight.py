@@ -17,7 +17,7 @@ from typing import NamedTuple
 from rpiomega.errors import NodeError, Refused, Stopped
 from rpiomega.health.doctor import system
 from rpiomega.node.mark import Mark
-from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.node.steps.membership import Membership, read_membership
 from rpiomega.provision import admins, firewall
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
@@ -122,7 +122,7 @@ class Preflight:
 def membership(remote: Remote, peer: str = "") -> Membership:
     """Return the cluster membership of a connected board. `peer`: the address of another node, for its `source`."""
     try:
-        return Node(remote).step(ReadMembership(peer), dry_run=True)
+        return Node(remote).query(read_membership, peer)
     except SshError as error:
         if error.kind != "python":
             raise

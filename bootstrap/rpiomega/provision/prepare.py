@@ -10,7 +10,7 @@ from typing import Any
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.step import Step
 from rpiomega.node.steps.locale import Locale
-from rpiomega.node.steps.machineid import Identity, MachineId, ReadIdentity
+from rpiomega.node.steps.machineid import Identity, MachineId, read_identity
 from rpiomega.node.steps.rootfs import Rootfs
 from rpiomega.node.steps.sshd import Sshd
 from rpiomega.node.steps.swap import Swap
@@ -54,7 +54,7 @@ class Identities:
         try:
             remote = reach.board(pool, site, node, any_mark=True)
             remote.connect(0)
-            data = proven(remote, Node(remote).step(ReadIdentity(), dry_run=True))
+            data = proven(remote, Node(remote).query(read_identity))
         except (NodeError, Stopped):
             return
         with self._lock:

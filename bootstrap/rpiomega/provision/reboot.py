@@ -8,7 +8,8 @@ from omega.core import power
 from omega.core.polling import NotYet, until
 from omega.core.process import last_line
 from rpiomega.errors import NodeError
-from rpiomega.node.steps.network import ReadNetworkStatus
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.network import read_network_status
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError
 from rpiomega.site import Node as SiteNode
@@ -36,7 +37,7 @@ def reboot(remote: Remote, node: SiteNode, managed: bool = True, timeout: float 
     new = remote.moved(*destinations)
     wait_back(new, before, timeout)
     remote.log(f"back {time.monotonic() - began:.0f} s after its reboot")
-    status = ReadNetworkStatus(address=node.address, interface=node.interface)
+    status = Call.of(read_network_status, address=node.address, interface=node.interface)
     found = Node(new).step(status)
     if managed and node.address not in found.addresses:
         have = ", ".join(found.addresses) or "none"

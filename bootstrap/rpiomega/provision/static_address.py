@@ -18,7 +18,8 @@ from omega.core.process import last_line
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.network.stack import WifiSettings
 from rpiomega.node.network.wifi import derive_psk
-from rpiomega.node.steps.network import Network, NetworkConfirm, NetworkResult, ReadNetworkStatus
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.network import Network, NetworkConfirm, NetworkResult, read_network_status
 from rpiomega.remote import known_hosts
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError
@@ -99,7 +100,7 @@ def _await_rollback(
     log(f"{address} was not confirmed ({error}): waiting for the board to roll back to {at}")
 
     def read_outcome() -> dict[str, Any] | None:
-        asked = ReadNetworkStatus(data.pending, data.interface)
+        asked = Call.of(read_network_status, data.pending, data.interface)
         try:
             old.connect(max(deadline - time.monotonic(), 1.0))
             return Node(old, on_event).step(asked).outcome

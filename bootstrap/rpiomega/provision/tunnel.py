@@ -9,7 +9,8 @@ from typing import Any
 from omega.network import wireguard
 from omega.network.wireguard import TunnelPeer
 from rpiomega.errors import NodeError
-from rpiomega.node.steps.tunnel import ProbeTunnel, RecordPeers, Tunnel, TunnelKey
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.tunnel import RecordPeers, Tunnel, TunnelKey, probe_tunnel
 from rpiomega.remote import reach, ssh_config
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
@@ -51,7 +52,7 @@ class TunnelSetup:
                 self._node(row).step(Tunnel(config))
 
         def finish(row: Row) -> None:
-            if self._node(row).step(ProbeTunnel([self.site.master.address], HANDSHAKE_TIMEOUT)):
+            if self._node(row).step(Call.of(probe_tunnel, [self.site.master.address], HANDSHAKE_TIMEOUT)):
                 cause = f"{self.site.master.name} did not connect through the tunnel in {HANDSHAKE_TIMEOUT:.0f} s"
                 hint = f"allow UDP from home to {peers[row.name].endpoint}:{wireguard.PORT} in all firewalls"
                 raise NodeError(cause, hint)

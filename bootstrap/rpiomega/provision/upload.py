@@ -16,8 +16,9 @@ from rpiomega.errors import NodeError
 from rpiomega.node.salt_onedir import AptRepository
 from rpiomega.node.step import Step
 from rpiomega.node.steps.backup_secrets import RecoveryPhrase
+from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
-from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltSpec, ServedFile
+from rpiomega.node.steps.inventory import Inventory, SaltSpec, ServedFile, read_inventory
 from rpiomega.node.steps.master import Master
 from rpiomega.provision import formula, static_address
 from rpiomega.remote.bulk import Row
@@ -45,10 +46,10 @@ def check_workstation(session: Session) -> None:
         formula.find()
 
 
-def inventory_step(session: Session) -> ReadInventory:
+def inventory_call(session: Session) -> Call[Inventory]:
     """Return the step that reads which uploads the master already has."""
     site = session.site
-    return ReadInventory(salt_spec(site), list(served_files(session).values()), site.formula.branch)
+    return Call.of(read_inventory, salt_spec(site), list(served_files(session).values()), site.formula.branch)
 
 
 def master_steps(site: Site, inventory: Inventory) -> list[Step[Any]]:
@@ -105,7 +106,7 @@ def _backup_copies(session: Session) -> dict[str, str]:
 def formula_step(session: Session, remote: Remote, row: Row, inventory: Inventory) -> Formula:
     """Upload the large files that the master lacks, unless this is a dry run; return the step that installs everything.
 
-    :param inventory: the result of `inventory_step` on the master
+    :param inventory: the result of `inventory_call` on the master
     """
     source = session.site.formula
     files = []

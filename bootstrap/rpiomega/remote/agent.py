@@ -178,7 +178,7 @@ def run(
                 failed = NodeError(event["message"], event["hint"], event["step"])
             on_event(event)
             if kind in ("result", "barrier"):
-                boundary.send(process, b"\n")  # acknowledge it, see the steps `Call` and `ProbePorts`
+                boundary.send(process, b"\n")  # acknowledge it, see `SaltJob` and `probe_ports`
     except KeyboardInterrupt:
         remote.pool.cancel()
         process.wait()

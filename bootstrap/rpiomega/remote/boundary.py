@@ -32,7 +32,7 @@ MAX_DEPTH = 64
 MAX_NOTES = 1000  # of one job; notes are the only events that are kept in memory
 MAX_FAILED_STATES = 1000  # of one job; each is printed
 
-# Kind -> its keys. `rpiomega.node.job` and `rpiomega.node.steps.call` send the events; the launcher sends `upload`.
+# Kind -> its keys. `rpiomega.node.job` and `rpiomega.node.steps.salt_call` send them; the launcher sends `upload`.
 EVENTS = {
     "upload": Keys({}),
     "ready": Keys({}),

@@ -1,23 +1,26 @@
-"""A connected node, and the only two ways to run code on it: `Node.step` and `Node.call`."""
+"""A connected node, and the only ways to run code on it: steps, listed functions and Salt functions."""
 
 from __future__ import annotations
 
 import contextlib
 import time
 import uuid
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Generic, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from omega.core import mask
+from omega.core import mask, rpc
 from rpiomega.errors import CallError, NodeError, about_node
+from rpiomega.node.board import Board
 from rpiomega.node.step import Step
-from rpiomega.node.steps.call import CallResult, SaltCall, SaltRequest
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.salt_call import CallResult, SaltJob, SaltRequest
 from rpiomega.remote import agent
 from rpiomega.remote.boundary import decode, invalid
 from rpiomega.remote.ssh import Remote, SshError
 
 Result = TypeVar("Result")
+P = ParamSpec("P")
 Event = dict[str, Any]
 MAX_RECONNECTS = 5  # in a row, without progress in between
 # Seconds until the workstation gives up on a node that keeps its connection open. Steps and functions have their own,
@@ -42,19 +45,28 @@ class Outcome(Generic[Result]):
     result: Result
 
 
+def key_of(step: Step[Any]) -> Callable[..., Any]:
+    """Return the function of a call, or the class of another step."""
+    return step.function if isinstance(step, Call) else type(step)
+
+
 class Outcomes:
-    """
-    The outcomes of a batch, by the class of the step: ``outcomes[Hostname].status``. The last step of a class wins.
-    """
+    """The outcomes of a batch, by the step's class or the function: ``outcomes[Hostname].status``. The last wins."""
 
-    def __init__(self, by_class: dict[type, Outcome[Any]]):
-        self._by_class = by_class
+    def __init__(self, outcomes: Iterable[tuple[Step[Any], Outcome[Any]]]):
+        self._by_key = {key_of(step): outcome for step, outcome in outcomes}
 
-    def __getitem__(self, step: type[Step[Result]]) -> Outcome[Result]:
-        return self._by_class[step]
+    @overload
+    def __getitem__(self, key: type[Step[Result]]) -> Outcome[Result]: ...
+
+    @overload
+    def __getitem__(self, key: Callable[..., Result]) -> Outcome[Result]: ...
+
+    def __getitem__(self, key: Any) -> Outcome[Any]:
+        return self._by_key[key]
 
     def __iter__(self) -> Iterator[Outcome[Any]]:
-        return iter(self._by_class.values())
+        return iter(self._by_key.values())
 
 
 class Node:
@@ -74,7 +86,8 @@ class Node:
 
     def step(self, step: Step[Result], dry_run: bool = False) -> Result:
         """Run one step and return its result; see `steps`."""
-        return self.steps([step], dry_run)[type(step)].result
+        outcome: Outcome[Result] = self.steps([step], dry_run)[key_of(step)]
+        return outcome.result
 
     def steps(self, steps: Sequence[Step[Any]], dry_run: bool = False) -> Outcomes:
         """Run steps in order, in one SSH job. They need Python on the board, but not Salt.
@@ -83,13 +96,47 @@ class Node:
         :raises NodeError: a step failed, or its result is invalid
         """
         with self._attributed():
-            events = agent.run(self.remote, steps, self.on_event, _timeout(steps, dry_run), dry_run)
-            if len(events) != len(steps):
-                raise invalid(f"{len(events)} results for {len(steps)} steps")
-            return Outcomes({type(step): _outcome(step, event) for step, event in zip(steps, events)})
+            events = self._run(steps, dry_run)
+            return Outcomes((step, _outcome(step, event)) for step, event in zip(steps, events))
 
-    def follow(self, step: Step[Result]) -> Result:
-        """Run a read-only step that waits for something on the node; run it again if the connection is lost."""
+    def _run(self, steps: Sequence[Step[Any]], dry_run: bool) -> list[Event]:
+        events = agent.run(self.remote, steps, self.on_event, _timeout(steps, dry_run), dry_run)
+        if len(events) != len(steps):
+            raise invalid(f"{len(events)} results for {len(steps)} steps")
+        return events
+
+    @overload
+    def query(
+        self, function: Callable[Concatenate[Board, P], Result], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Result: ...
+
+    @overload
+    def query(self, function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Result: ...
+
+    def query(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Return the validated result of a listed function that changes nothing. It runs as a dry run of `steps`."""
+        return self.step(Call.of(function, *args, **kwargs), dry_run=True)
+
+    @overload
+    def invoke(
+        self, function: Callable[Concatenate[Board, P], Result], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Result: ...
+
+    @overload
+    def invoke(self, function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Result: ...
+
+    def invoke(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Like `query`, for a function that makes changes or takes long. It does not get the board's lock."""
+        return self.step(replace(Call.of(function, *args, **kwargs), locks=False))
+
+    def send(self, request: rpc.Request, read_only: bool) -> Any:
+        """Like `query` or `invoke`, but return the untrusted JSON value, which a `Cluster` validates."""
+        with self._attributed():
+            return self._run([Call(request, locks=False)], read_only)[0]["data"]
+
+    def follow(self, call: Call[Result], timeout: float) -> Result:
+        """Run a read-only call that waits for up to `timeout` seconds; run it again if the connection is lost."""
+        step = replace(call, wait_timeout=timeout)
         return self._reconnecting(
             lambda on_event: Node(self.remote, on_event).step(step, dry_run=True), _timeout([step], dry_run=True)
         )
@@ -178,7 +225,7 @@ class _Job:
         self.timeout = request.timeout + QUERY_TIMEOUT if request.timeout else CALL_TIMEOUT
         self._remote = remote
         self._read_only = read_only
-        self._step = SaltCall(request, uuid.uuid4().hex)
+        self._step = SaltJob(request, uuid.uuid4().hex)
         self._result: CallResult | None = None
 
     def run(self, on_event: Callable[[Event], None]) -> CallResult:

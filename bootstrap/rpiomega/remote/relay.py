@@ -12,7 +12,7 @@ from typing import cast
 from omega.apps.node.transfer.rsync import CopyPass
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.pipe import STARTED
-from rpiomega.node.steps.call import RETRY_HINT
+from rpiomega.node.steps.salt_call import RETRY_HINT
 from rpiomega.remote import agent
 from rpiomega.remote.ssh import Remote, classify
 

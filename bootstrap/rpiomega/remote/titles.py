@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-# A step, or a called Salt function -> its title. Others are shown under their own name.
+# A step, or a called function -> its title. Others are shown under their own name.
 STEPS = {
     "ssh": "connecting",
-    "membership": "checking the board",
+    "read_membership": "checking the board",
     "cmdline": "boot flags",
-    "identity": "checking for a cloned card",
+    "read_identity": "checking for a cloned card",
     "machineid": "machine ID and host keys",
     "sources": "package sources",
     "rootfs": "size of the root partition",
     "sshd": "SSH server",
-    "inventory": "checking what is installed",
+    "read_inventory": "checking what is installed",
     "veth": "NetworkManager's settings",
     "network": "static address",
     "network_confirm": "static address",
-    "network_status": "static address",
+    "read_network_status": "static address",
     "salt": "installing Salt",
     "formula": "sending the states",
     "master": "Salt master",

@@ -131,7 +131,7 @@ def test_an_image_beside_a_build_is_pulled_if_the_node_can_run_it(site, app):
 def test_the_errors_of_the_engine_are_classified(site, app, monkeypatch):
     def kinds(image, stored):
         with pytest.raises(registry.RegistryError) as pull:
-            registry.pull(image, stored, "", print, lambda _: None)
+            registry.pull(image, stored, "", lambda _: None)
         problems = [pull.value.problem, images.resolve([image], stored)[image].problem]
         print(problems)
         return {problem.kind for problem in problems}

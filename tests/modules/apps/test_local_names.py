@@ -154,7 +154,7 @@ def test_no_packet_ends_the_denials(noise, position):
 def session_with(answer):
     namespace = types.SimpleNamespace
     site = namespace(master=namespace(name="manager"), ingress=namespace(address="10.0.0.20"))
-    return namespace(site=site, site_option="", master=lambda: namespace(step=lambda *_, **__: answer.decode()))
+    return namespace(site=site, site_option="", master=lambda: namespace(query=lambda *_, **__: answer.decode()))
 
 
 def test_the_export_drops_a_second_certificate():

@@ -26,6 +26,7 @@ from omega.names.lego import AcmeError, AcmeSettings
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.steps import certificate
+from rpiomega.node.steps.call import Call
 
 pytestmark = pytest.mark.cluster
 HOST = "127.62.0.1"  # an address of its own, because a resolver needs port 53
@@ -173,7 +174,7 @@ def test_only_the_masters_own_certificate_counts_as_served(secrets, pebble, tmp_
     ingress.socket = context.wrap_socket(ingress.socket, server_side=True)
     monkeypatch.setattr(certificate, "HTTPS_PORT", ingress.server_port)
     monkeypatch.setattr(certificate, "RELOAD_TIMEOUT", 0)
-    step = certificate.AwaitCertificate(DOMAIN, HOST).on(Board(str(tmp_path)))
+    step = Call.of(certificate.await_certificate, DOMAIN, HOST).on(Board(str(tmp_path)))
     with serving(ingress):
         with pytest.raises(StepError):
             step.result()

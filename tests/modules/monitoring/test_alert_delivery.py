@@ -25,7 +25,8 @@ from omega.site import nodes as site_nodes
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.shell import ShellResult
-from rpiomega.node.steps.alerts import SendTestAlert
+from rpiomega.node.steps.alerts import deliver_test_alert
+from rpiomega.node.steps.call import Call
 
 SECRET = "s3cret-t0pic"
 EMAIL = {"to": "me@example.org", "server": "127.0.0.1", "port": 1, "user": "me", "password": "smtp"}
@@ -74,7 +75,7 @@ def alertmanager(tmp_path, machine_grains, monkeypatch):
         until(lambda: local_api.request(f"http://{listen}", "GET", "/-/ready", 5), 30, retry_on=ConnectionError)
         board = Board()
         monkeypatch.setattr(board.shell, "run", lambda _journalctl: ShellResult(0, log.read_text()))
-        return SendTestAlert("omega", f"http://{listen}").on(board)
+        return Call.of(deliver_test_alert, "omega", f"http://{listen}").on(board)
 
     with contextlib.ExitStack() as stack:
         yield start
@@ -86,13 +87,13 @@ def test_each_receiver_gets_the_test_alert_once(alertmanager, receiver):
     step = alertmanager({"alerts": {"ntfy": "a", "webhook": "b"}, "heartbeat": "c"}, secrets)
     assert sorted(step.result()) == sorted(secrets)
     assert sorted(receiver.requests) == [(name, "Test") for name in sorted(secrets)]
-    assert local_api.request(step.address, "GET", "/api/v2/alerts?silenced=false", 5).data == []
+    assert local_api.request(step.request.arguments["address"], "GET", "/api/v2/alerts?silenced=false", 5).data == []
 
 
 def test_a_notice_arrives_once_and_is_never_resolved(alertmanager, receiver, monkeypatch):
     secrets = {name: f"{receiver.url}/ok/{name}/{SECRET}" for name in ("ntfy", "heartbeat")}
     alerts = {"ntfy": "a", "email": EMAIL}
-    address = alertmanager({"alerts": alerts, "heartbeat": "c"}, secrets).address
+    address = alertmanager({"alerts": alerts, "heartbeat": "c"}, secrets).request.arguments["address"]
     monkeypatch.setattr(notices, "ALERTMANAGER", address)
     for _ in range(2):  # as after a power cut of the master
         notices.send(notices.of_updates({"shop": "1.0 -> 1.1"}, 1.0), "omega")
@@ -117,7 +118,7 @@ def test_a_wrong_url_fails_with_the_response_and_without_the_url(alertmanager, r
 def test_alertmanager_accepts_the_settings_of_email_and_telegram(alertmanager):
     alerts = {"email": EMAIL, "telegram": {"token": "bot", "chat": -100123}}
     step = alertmanager({"alerts": alerts}, {"email": f'{SECRET}: "#', "telegram": f"1:{SECRET}"})
-    receivers = local_api.request(step.address, "GET", "/api/v2/receivers", 5).data
+    receivers = local_api.request(step.request.arguments["address"], "GET", "/api/v2/receivers", 5).data
     assert {"email", "telegram"} < {each["name"] for each in receivers}
 
 
@@ -156,7 +157,9 @@ def test_only_a_damaged_history_is_set_aside_if_prometheus_does_not_start(
 @pytest.fixture
 def deputy(booted, monkeypatch, alertmanager, receiver, tmp_path):
     """`deputy(state, seconds)` lets the deputy watch pi1 while that is "ok", "broken" or "off"; returns its alerts."""
-    address = alertmanager({"alerts": {"webhook": "url"}}, {"webhook": f"{receiver.url}/ok/webhook"}).address
+    address = alertmanager({"alerts": {"webhook": "url"}}, {"webhook": f"{receiver.url}/ok/webhook"}).request.arguments[
+        "address"
+    ]
     settings = DeputySettings(cluster="omega", node="pi1", address="pi1", port=1, alertmanager=address)
     watcher, clock = watchdog.Deputy(settings, tmp_path / "rpiomega.prom"), itertools.count(step=15)
 

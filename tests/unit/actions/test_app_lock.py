@@ -17,7 +17,7 @@ from omega.core.service_data import HERE
 from rpiomega.actions import app_files
 from rpiomega.actions.deploy import lock, records
 from rpiomega.commands import cli
-from rpiomega.node.steps.service_list import ListServices, ServiceDetails, ServiceList
+from rpiomega.node.steps.service_list import ServiceDetails, ServiceList, list_swarm_services
 from rpiomega.node.steps.services import Service
 from rpiomega.remote import reach
 from rpiomega.remote.ssh import SshError
@@ -68,7 +68,7 @@ def home(tmp_path, monkeypatch):
     monkeypatch.setattr(reach, "connected", connected)
     monkeypatch.setattr(records, "read", lambda *_: {APP: record_of(version_of())})
     monkeypatch.setattr(app_files, "_read_file", lambda *_: b"")
-    answers = {ListServices: list_services, control.start: record_control, control.stop: record_control}
+    answers = {list_swarm_services: list_services, control.start: record_control, control.stop: record_control}
     FakeNode(answers).install(monkeypatch)
     return home
 

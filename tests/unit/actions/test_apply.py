@@ -19,13 +19,13 @@ from rpiomega.commands import cli
 from rpiomega.errors import CallError, NodeError, NodesFailed, Refused
 from rpiomega.node.steps.formula import Formula
 from rpiomega.node.steps.hostname import Hostname
-from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
-from rpiomega.node.steps.keys import WaitForMinions
+from rpiomega.node.steps.inventory import Inventory, SaltKind, read_inventory
+from rpiomega.node.steps.keys import wait_for_minions
 from rpiomega.node.steps.master import Master
-from rpiomega.node.steps.membership import Membership, ReadMembership, provided_secrets
+from rpiomega.node.steps.membership import Membership, provided_secrets, read_membership
 from rpiomega.provision import admins, formula
 from rpiomega.remote import reach
-from rpiomega.remote.node import Outcome
+from rpiomega.remote.node import Outcome, key_of
 from rpiomega.remote.phases import Phase
 from rpiomega.remote.session import Session
 
@@ -54,10 +54,10 @@ class Cluster:
         self.secrets = []
         self.edit()
         answers = {
-            ReadMembership: self._membership,
-            ReadInventory: Inventory(SaltKind("onedir", "", ""), [], COMMIT, "aa"),
+            read_membership: self._membership,
+            read_inventory: Inventory(SaltKind("onedir", "", ""), [], COMMIT, "aa"),
             Master: "aa",
-            WaitForMinions: [],
+            wait_for_minions: [],
             "state.apply": state("docker"),
         }
         self.node = FakeNode(answers).install(monkeypatch)
@@ -83,7 +83,7 @@ class Cluster:
             return apply.apply(session, session.select(names))
 
     def steps(self, kind):
-        return [step for step in self.node.sent if isinstance(step, kind)]
+        return [step for step in self.node.sent if key_of(step) is kind]
 
     def calls(self):
         return [call[1] for call in self.steps(tuple)]
@@ -145,7 +145,7 @@ def test_a_second_apply_does_not_reattach_to_the_first(cluster):
 def test_the_minions_are_awaited_after_a_restart_of_the_master(cluster):
     cluster.node.answers[Master] = Outcome("changed", [], "", "aa")
     cluster.apply()
-    assert [step.names for step in cluster.steps(WaitForMinions)] == [list(NODES)]
+    assert [step.request.arguments["names"] for step in cluster.steps(wait_for_minions)] == [list(NODES)]
 
 
 @pytest.mark.parametrize(
@@ -295,7 +295,7 @@ def test_up_and_apply_change_nothing_while_the_master_lacks_a_secret(cluster, se
     with pytest.raises(Refused) as by_apply:
         cluster.apply()
     assert by_up.value.kind == by_apply.value.kind == "missing_secrets"
-    assert cluster.node.sent == cluster.steps(ReadMembership)
+    assert cluster.node.sent == cluster.steps(read_membership)
 
     cluster.secrets = files
     assert list(cluster.apply()) == list(NODES)

@@ -3,12 +3,13 @@
 import hashlib
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 from test_apply import Cluster, site_text
 
-from omega.core import files
+from omega.core import files, rpc
 from omega.names import lego_release
 from omega.names.acme import CertificateRecord
 from rpiomega.actions import certificate as action
@@ -16,8 +17,8 @@ from rpiomega.commands import certificate, cli
 from rpiomega.errors import BadInput, NodeError
 from rpiomega.health.status.evaluate import evaluate
 from rpiomega.health.status.gather import gather
-from rpiomega.node.steps.certificate import AwaitCertificate, ReadCertificate, RequestCertificate
-from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
+from rpiomega.node.steps.certificate import await_certificate, read_certificate, request_certificate
+from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
 from rpiomega.node.steps.formula import Formula
 from rpiomega.provision import upload
 from rpiomega.site import load
@@ -32,7 +33,7 @@ DAY = 86400
 def cluster(tmp_path, monkeypatch):
     cluster = Cluster(tmp_path, monkeypatch)
     cluster.edit(ingress={"address": ADDRESS})
-    cluster.node.answers.update({RequestCertificate: CertificateRecord(expires=DAY), AwaitCertificate: ""})
+    cluster.node.answers.update({request_certificate: CertificateRecord(expires=DAY), await_certificate: ""})
     monkeypatch.setattr(action, "_resolve_wildcard", lambda domain: [])
     return cluster
 
@@ -46,7 +47,8 @@ def test_answers_become_the_site_file_and_the_token_goes_only_to_the_master(clus
     monkeypatch.setattr(certificate, "_has_terminal", lambda: True)
     result = run(cluster, stdin="example.org\nPorkbun\nme@example.org\npk1_s3cret\nsk1_s3cret\n")
     assert result.exit_code == 0, result.output
-    (request,) = cluster.steps(RequestCertificate)
+    (call,) = cluster.steps(request_certificate)
+    request = SimpleNamespace(**rpc.decode_arguments(call.request))
     assert request.credentials == {"PORKBUN_API_KEY": "pk1_s3cret", "PORKBUN_SECRET_API_KEY": "sk1_s3cret"}
     ingress = load(cluster.site_file).ingress
     assert (ingress.domain, ingress.acme.provider) == ("example.org", "porkbun")
@@ -78,23 +80,23 @@ def test_the_highstate_runs_only_if_more_than_the_certificate_is_new(cluster, mo
 
 def test_a_failed_request_changes_neither_the_site_file_nor_the_cluster(cluster):
     before = cluster.site_file.read_text()
-    cluster.node.answers[RequestCertificate] = NodeError("error 9109")
+    cluster.node.answers[request_certificate] = NodeError("error 9109")
     result = run(cluster, *OPTIONS, "--token-file", "-", stdin="wrong\n")
     assert result.exit_code == 1
     assert "error 9109" in result.output
     assert cluster.site_file.read_text() == before
-    assert isinstance(cluster.node.sent[-1], RequestCertificate)
+    assert cluster.node.sent[-1].function is request_certificate
 
 
 def test_a_certificate_that_is_not_served_fails_the_command(cluster):
-    cluster.node.answers[AwaitCertificate] = NodeError("another certificate")
+    cluster.node.answers[await_certificate] = NodeError("another certificate")
     assert run(cluster, *OPTIONS, "--token-file", "-", stdin="token\n").exit_code == 1
 
 
 @pytest.mark.parametrize("arguments", [(), OPTIONS, (*OPTIONS, "--provider", "../b2/key", "--token-file", "-")])
 def test_missing_or_invalid_input_requests_nothing(cluster, arguments):
     assert run(cluster, *arguments, stdin="A_KEY=token").exit_code == 2
-    assert not cluster.steps(RequestCertificate)
+    assert not cluster.steps(request_certificate)
 
 
 @pytest.mark.parametrize("text", ["AB${C}=\r\n", "DESEC_TOKEN=AB${C}=", "# mine\n\nexport DESEC_TOKEN='AB${C}='\n"])
@@ -122,7 +124,7 @@ def test_invalid_credentials_are_refused_without_quoting_them(text):
 def test_status_names_the_command_for_a_missing_or_unrenewed_certificate(cluster, monkeypatch, record, severities):
     monkeypatch.setattr("rpiomega.revision.digest", str)
     cluster.edit(ingress={"address": ADDRESS, "domain": "example.org"})
-    cluster.node.answers.update({ReadClusterStatus: ClusterStatus(), ReadCertificate: record})
+    cluster.node.answers.update({read_cluster_status: ClusterStatus(), read_certificate: record})
     with cluster.session() as session:
         view = gather(session)
     view.now = 100 * DAY

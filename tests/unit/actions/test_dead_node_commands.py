@@ -12,9 +12,9 @@ from omega.apps.node.placement import NodeDetails
 from omega.apps.node.replicas import AUTO, PoolState, ReplicaState, ReplicationError
 from omega.plans.deploy import CopyToStandby
 from rpiomega.commands import cli
-from rpiomega.node.steps.backup import BackupFollow, BackupFollowResult, BackupStart, BackupStartResult
-from rpiomega.node.steps.service_list import ListServices, ServiceList
-from rpiomega.node.steps.services import IsManager
+from rpiomega.node.steps.backup import BackupFollowResult, BackupStart, BackupStartResult, follow_backup
+from rpiomega.node.steps.service_list import ServiceList, list_swarm_services
+from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.remote import reach
 from rpiomega.remote.ssh import SshError
 
@@ -42,10 +42,10 @@ def run(tmp_path, monkeypatch):
 
     def invoke(command, is_listed_as_down=True):
         answers = {
-            IsManager: True,
-            ListServices: ServiceList({}, {"id": NodeDetails("192.168.1.10", is_listed_as_down, {})}),
+            is_swarm_manager: True,
+            list_swarm_services: ServiceList({}, {"id": NodeDetails("192.168.1.10", is_listed_as_down, {})}),
             BackupStart: BackupStartResult(False, ""),
-            BackupFollow: BackupFollowResult({"started": 1, "ended": 2, "ok": True, "groups": []}, ""),
+            follow_backup: BackupFollowResult({"started": 1, "ended": 2, "ok": True, "groups": []}, ""),
         }
         FakeNode(answers).install(monkeypatch)
         options = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path)]

@@ -17,8 +17,8 @@ from omega.core.urls import Answer
 from omega.swarm.stack import tasks
 from rpiomega.actions.deploy import lock, records
 from rpiomega.commands import cli
-from rpiomega.node.steps.service_list import ListServices, ServiceList
-from rpiomega.node.steps.services import IsManager
+from rpiomega.node.steps.service_list import ServiceList, list_swarm_services
+from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.remote import reach
 
 SITE = """\
@@ -63,8 +63,8 @@ def run(tmp_path, monkeypatch):
             return answer
 
         answers = {
-            IsManager: True,
-            ListServices: ServiceList({}, {}),
+            is_swarm_manager: True,
+            list_swarm_services: ServiceList({}, {}),
             images.inspect: {},
             in_progress.announce: [],
             images.resolve: {"nginx": Resolution(DIGEST)},

@@ -23,12 +23,12 @@ from rpiomega.cloud import driver
 from rpiomega.cloud.driver import CloudError, Instance
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
-from rpiomega.node.steps.eviction import BlockNode, ReadEviction, WriteEviction
+from rpiomega.node.steps.eviction import BlockNode, WriteEviction, read_eviction
 from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
 from rpiomega.node.steps.master_restore import MasterFile
-from rpiomega.node.steps.membership import Membership, ReadMembership
-from rpiomega.node.steps.services import IsManager
+from rpiomega.node.steps.membership import Membership, read_membership
+from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
@@ -65,7 +65,7 @@ def site_file(tmp_path):
 def cluster(tmp_path, monkeypatch):
     """A cluster that serves SITE. `changes` lists the requests that change something; `off` are unreachable nodes."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    fake = FakeNode({IsManager: True, "swarm.exposure": dict(EXPOSURE), "saltutil.refresh_pillar": True})
+    fake = FakeNode({is_swarm_manager: True, "swarm.exposure": dict(EXPOSURE), "saltutil.refresh_pillar": True})
     fake.install(monkeypatch)
     fake.changes, fake.off, fake.served, fake.record = [], set(), SITE, None
     fake.results = {
@@ -87,10 +87,10 @@ def cluster(tmp_path, monkeypatch):
     for key in fake.results:
         fake.answers[key] = lambda _node, _request, key=key: fake.changes.append(key) or fake.results[key]
     fake.answers |= {
-        ReadMembership: lambda *_: Membership(["m"], site=fake.served, accepted=["m", "w"]),
+        read_membership: lambda *_: Membership(["m"], site=fake.served, accepted=["m", "w"]),
         SiteFile: lambda _, step: setattr(fake, "served", step.site),
         BlockNode: None,
-        ReadEviction: lambda *_: fake.record,
+        read_eviction: lambda *_: fake.record,
         WriteEviction: lambda _, step: setattr(fake, "record", step.from_json(step.to_json()).record),
         "state.apply": apply_states,
     }

@@ -10,7 +10,7 @@ from fake_node import FakeNode
 
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
-from rpiomega.node.steps.services import IsManager
+from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.remote import reach
 from rpiomega.remote.ssh import SshError
 
@@ -52,7 +52,7 @@ def call(tmp_path, monkeypatch):
             return answers[function]
 
         monkeypatch.setattr(reach, "connected", connected)
-        fake = FakeNode({IsManager: is_manager, **dict.fromkeys(answers, answer)}).install(monkeypatch)
+        fake = FakeNode({is_swarm_manager: is_manager, **dict.fromkeys(answers, answer)}).install(monkeypatch)
         return CliRunner().invoke(cli.main, [*arguments, "--site", str(tmp_path / "site.sls")]), calls
 
     return run

@@ -5,9 +5,9 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 
 from rpiomega.commands import cli
-from rpiomega.node.steps.membership import Membership, ReadMembership
-from rpiomega.node.steps.service_list import ListServices, ServiceList
-from rpiomega.node.steps.services import IsManager
+from rpiomega.node.steps.membership import Membership, read_membership
+from rpiomega.node.steps.service_list import ServiceList, list_swarm_services
+from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.remote import reach
 from rpiomega.remote.ssh import SshError
 
@@ -28,7 +28,9 @@ def run(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     (tmp_path / "compose.yaml").write_text("name: shop\nservices: {web: {image: nginx}}")
-    FakeNode({IsManager: True, ListServices: ServiceList({}, {}), ReadMembership: Membership([])}).install(monkeypatch)
+    FakeNode(
+        {is_swarm_manager: True, list_swarm_services: ServiceList({}, {}), read_membership: Membership([])}
+    ).install(monkeypatch)
 
     def invoke(command, down="m", kind="unreachable", role="manager"):
         def connect(board, _wait):

@@ -18,11 +18,11 @@ from rpiomega.backup.archive.encrypted import EncryptedArchive
 from rpiomega.errors import CallError, NodesFailed
 from rpiomega.node import backup_kit
 from rpiomega.node.backup import BackupState
-from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.steps.backup import read_backup_state
 from rpiomega.node.steps.backup_secrets import BackupKit, BackupSecrets
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership
-from rpiomega.node.steps.services import Services
+from rpiomega.node.steps.services import wait_for_services
 from rpiomega.provision import preflight
 from rpiomega.remote import reach
 from rpiomega.remote.phases import run_phases
@@ -84,10 +84,10 @@ def cluster(monkeypatch):
     FakeNode(
         {
             "state.apply": cluster.apply,
-            ReadBackupState: lambda *_: BackupState(state={"restored": cluster.restored}),
+            read_backup_state: lambda *_: BackupState(state={"restored": cluster.restored}),
             BackupKit: lambda _node, step: cluster.record(("kit", step.hash), True)(),
             BackupSecrets: SimpleNamespace(oldest={}, keys={}),
-            Services: cluster.record("services", SimpleNamespace(services={})),
+            wait_for_services: cluster.record("services", SimpleNamespace(services={})),
         }
     ).install(monkeypatch)
     monkeypatch.setattr(reach, "board", connect)

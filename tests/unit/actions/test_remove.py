@@ -10,9 +10,9 @@ from rpiomega.actions.remove import NodeRemovalFacts, RemovalRequest, check_remo
 from rpiomega.commands import cli
 from rpiomega.errors import CallError, Refused
 from rpiomega.node.steps.formula import SiteFile
-from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
-from rpiomega.node.steps.membership import Membership, ReadMembership
-from rpiomega.node.steps.services import IsManager
+from rpiomega.node.steps.keys import DeleteKey, read_minion_keys, wait_for_minions
+from rpiomega.node.steps.membership import Membership, read_membership
+from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.remote import reach
 
 SITE = """\
@@ -91,11 +91,11 @@ def cluster(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     fake = FakeNode(
         {
-            ReadMembership: Membership(["m"]),
-            ReadKeys: {"old": {"accepted": "aa:bb"}},
-            WaitForMinions: [],
+            read_membership: Membership(["m"]),
+            read_minion_keys: {"old": {"accepted": "aa:bb"}},
+            wait_for_minions: [],
             "rpiomega.removal": {**GONE, "address": "192.168.1.12", "consul": "alive", "token": True},
-            IsManager: True,
+            is_swarm_manager: True,
             "swarm.removal": {"published": "x", "entries": [READY], "data": {}},
         }
     ).install(monkeypatch)
@@ -149,7 +149,7 @@ def test_the_node_leaves_before_its_credentials_are_revoked(cluster, site_file):
 
 
 def test_a_dead_node_is_not_contacted(cluster, site_file):
-    cluster.answers[WaitForMinions] = ["old"]
+    cluster.answers[wait_for_minions] = ["old"]
     cluster.answers["rpiomega.removal"]["consul"] = "failed"
     cluster.answers["swarm.removal"]["entries"] = [DOWN]
     del cluster.marks["192.168.1.12"]
@@ -180,7 +180,7 @@ def test_a_dry_run_changes_nothing(cluster, site_file):
 
 def test_a_node_that_is_already_removed_changes_nothing(cluster, site_file):
     cluster.answers |= {
-        ReadKeys: {"old": {}},
+        read_minion_keys: {"old": {}},
         "rpiomega.removal": GONE,
         "swarm.removal": {"published": None, "entries": []},
     }
@@ -201,7 +201,7 @@ def test_a_refused_removal_does_not_update_the_masters_site_file(cluster, site_f
 
 def test_a_site_file_that_lacks_a_second_node_does_not_reach_the_master(cluster, site_file):
     served = SITE + "    old: {address: 192.168.1.12}\n    other: {address: 192.168.1.13}\n"
-    cluster.answers[ReadMembership] = Membership(["m"], site=served, accepted=["m", "w", "old", "other"])
+    cluster.answers[read_membership] = Membership(["m"], site=served, accepted=["m", "w", "old", "other"])
     done = call(site_file, "old", "--yes")
     assert (done.exit_code, cluster.changes) == (1, [])
     assert "rpiomega remove other" in done.output

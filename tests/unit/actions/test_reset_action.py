@@ -15,10 +15,10 @@ from rpiomega.node import mark
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.steps.hostname import edit_hosts
-from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
-from rpiomega.node.steps.membership import Membership, ReadMembership
-from rpiomega.node.steps.reset import DeleteNodeData, Disconnect, ReadRemains, Remains, RemoveSalt, SnapshotConsul
-from rpiomega.node.steps.services import IsManager
+from rpiomega.node.steps.keys import DeleteKey, read_minion_keys, wait_for_minions
+from rpiomega.node.steps.membership import Membership, read_membership
+from rpiomega.node.steps.reset import DeleteNodeData, Disconnect, Remains, RemoveSalt, SnapshotConsul, read_remains
+from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.remote import reach
 from rpiomega.remote.ssh import SshError
 
@@ -44,12 +44,12 @@ def cluster(tmp_path, monkeypatch):
     entry = {"id": "x", "state": "ready", "refused": ""}
     fake = FakeNode(
         {
-            ReadMembership: lambda node, _: fake.boards[node.remote.name],
-            ReadRemains: Remains({"/var/lib/docker": "volumes"}),
-            ReadKeys: {"w": {"accepted": "aa:bb"}},
-            WaitForMinions: [],
+            read_membership: lambda node, _: fake.boards[node.remote.name],
+            read_remains: Remains({"/var/lib/docker": "volumes"}),
+            read_minion_keys: {"w": {"accepted": "aa:bb"}},
+            wait_for_minions: [],
             "rpiomega.removal": {**FORGOTTEN, "consul": "alive"},
-            IsManager: True,
+            is_swarm_manager: True,
             "swarm.removal": {"published": "x", "entries": [entry], "data": {}},
         }
     ).install(monkeypatch)
@@ -123,7 +123,9 @@ def test_an_interrupted_reset_resumes(cluster):
 
 
 def test_a_node_that_was_removed_is_reset_by_its_address(cluster):
-    cluster.answers.update({ReadKeys: {"old": {}}, "rpiomega.removal": FORGOTTEN, "swarm.removal": {"entries": []}})
+    cluster.answers.update(
+        {read_minion_keys: {"old": {}}, "rpiomega.removal": FORGOTTEN, "swarm.removal": {"entries": []}}
+    )
     done = cluster.reset("old", "--at", "192.168.1.12", "--yes")
     assert done.exit_code == 0, done.output
     assert cluster.changes == [("old", key) for key in LOCAL_RESET]
@@ -211,7 +213,7 @@ def run(step, board):
 def test_removing_salt_keeps_data_and_access(board):
     assert run(RemoveSalt(), board) == sorted(DATA + KEPT)
     assert board.read("/etc/hosts") == HOSTS
-    remains = ReadRemains().on(board).result()
+    remains = read_remains(board)
     assert set(remains.data) == {"/disk", "/etc/rpiomega/secrets/backup", layout.POOL_IMAGE, APP}
     assert "/etc/ssh/sshd_config.d/10-rpiomega.conf" in remains.other
 

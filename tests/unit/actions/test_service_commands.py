@@ -11,6 +11,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 
+from omega.apps.node.sealed.copies import states as read_copies
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.state import RUNNING, AppState, ServiceState
 from omega.core import schema
@@ -20,8 +21,15 @@ from rpiomega.actions import services
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node import api
-from rpiomega.node.steps.apps import ReadApps, ReadCopies
-from rpiomega.node.steps.service_list import Deployments, ListDeployments, ListServices, ServiceDetails, ServiceList
+from rpiomega.node.steps.apps import read_apps
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.service_list import (
+    Deployments,
+    ServiceDetails,
+    ServiceList,
+    list_deployments,
+    list_swarm_services,
+)
 from rpiomega.node.steps.services import Service
 from rpiomega.site import load
 from tests.fake_node import FakeNode
@@ -118,12 +126,12 @@ def listed(tmp_path, monkeypatch):
         ],
     }
     monkeypatch.setattr(api, "docker", lambda board, path, timeout: (responses[path], ""))
-    return schema.decode(ServiceList, dataclasses.asdict(ListServices().on(None).result()), "result")
+    return schema.decode(ServiceList, dataclasses.asdict(list_swarm_services(None)), "result")
 
 
 @pytest.fixture
 def manager(listed, monkeypatch):
-    return FakeNode({ListServices: listed, ReadCopies: []}).install(monkeypatch)
+    return FakeNode({list_swarm_services: listed, read_copies: []}).install(monkeypatch)
 
 
 @pytest.fixture
@@ -152,7 +160,7 @@ def invoke(*arguments, docker=""):
 
 def test_ps_needs_one_job_and_ignores_the_reported_hostnames(manager):
     rows = {row["name"]: row for row in json.loads(invoke("ps", "--json").stdout)}
-    assert manager.sent == [ListServices()]
+    assert manager.sent == [Call.of(list_swarm_services)]
     assert {name: (row["running"], row["nodes"], row["urls"], row["ports"]) for name, row in rows.items()} == {
         "blog_console": (1, ["id-stranger"], [], []),
         "blog_web": (2, ["far", "m"], [], ["203.0.113.5:53/udp", "192.168.1.10:53/udp"]),
@@ -187,7 +195,7 @@ def test_a_worker_can_neither_invent_nor_claim_a_new_app(manager, listed):
     listed.deployments.in_progress["vault"] = DeploymentProgress("m", ["main"], "starting", 0)
     listed.deployments.in_progress["game"] = DeploymentProgress("w", ["main"], "starting", 0)
     claims = dict.fromkeys(["vault", "game", "invented"], AppState(services={"main": ServiceState(RUNNING)}))
-    manager.answers[ReadApps] = lambda node, _: claims if node.remote.name == "w" else {}
+    manager.answers[read_apps] = lambda node, _: claims if node.remote.name == "w" else {}
     rows = json.loads(invoke("ps", "--json").stdout)
     apps = {row["name"]: (row["nodes"], row["running"]) for row in rows if row["kind"] == "app"}
     assert apps == {"vault": (["m"], 0), "game": (["w"], 1)}
@@ -197,10 +205,10 @@ def test_a_worker_can_neither_invent_nor_claim_a_new_app(manager, listed):
 def test_a_master_that_is_no_manager_reports_the_new_apps(manager, tmp_path):
     site = SITE.replace("master, manager", "master, worker").replace("13, roles: [worker]", "13, roles: [manager]")
     (tmp_path / "site.sls").write_text(site)
-    manager.answers[ReadApps] = {}
-    manager.answers[ListDeployments] = Deployments({"vault": DeploymentProgress("m", ["main"], "starting", 0)})
+    manager.answers[read_apps] = {}
+    manager.answers[list_deployments] = Deployments({"vault": DeploymentProgress("m", ["main"], "starting", 0)})
     assert "vault" in listed_names()
-    manager.answers[ListDeployments] = NodeError("down")
+    manager.answers[list_deployments] = NodeError("down")
     assert "shop_web" in listed_names()
 
 
@@ -210,12 +218,12 @@ def test_following_the_logs_of_a_new_app_waits_for_its_container(manager, listed
     listed.deployments.in_progress["vault"] = DeploymentProgress("m", ["main"], "pulling its images", 0)
     reports = [{}, {"vault": AppState(services={"main": ServiceState(RUNNING)})}]
 
-    def read_apps(*_):
+    def answer(*_):
         if not starts:
             listed.deployments.in_progress.clear()
         return reports.pop(0)
 
-    manager.answers[ReadApps] = read_apps
+    manager.answers[read_apps] = answer
     result = invoke("logs", "vault", "--follow")
     if starts:
         assert (result.exit_code, reports) == (0, [])
@@ -231,7 +239,7 @@ def test_ps_marks_public_names(manager, listed):
 
 
 def test_another_manager_is_queried_if_the_first_fails(manager, listed):
-    manager.answers[ListServices] = lambda node, _: listed if node.remote.name == "n" else NodeError("no leader")
+    manager.answers[list_swarm_services] = lambda node, _: listed if node.remote.name == "n" else NodeError("no leader")
     assert invoke("logs", "shop_web").stdout.startswith("192.168.1.11 ")
 
 

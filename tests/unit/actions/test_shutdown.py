@@ -11,8 +11,8 @@ from rpiomega.actions import shutdown
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
-from rpiomega.node.steps.alerts import SilenceAlerts
-from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember, ReadClusterStatus, SwarmStatus
+from rpiomega.node.steps.alerts import silence_alerts
+from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember, SwarmStatus, read_cluster_status
 from rpiomega.remote import reach
 from rpiomega.remote.ssh_errors import SshError
 
@@ -93,7 +93,7 @@ def test_all_reachable_nodes_are_powered_off_even_if_one_fails(site_file, tmp_pa
         return boards[name]
 
     monkeypatch.setattr(reach, "connected", connected)
-    FakeNode({ReadClusterStatus: ClusterStatus(SwarmStatus())}).install(monkeypatch)
+    FakeNode({read_cluster_status: ClusterStatus(SwarmStatus())}).install(monkeypatch)
     done = CliRunner().invoke(cli.main, ["shutdown", "--yes", "--site", str(site_file), "--log-dir", str(tmp_path)])
     assert (done.exit_code, list(done.exception.__cause__.errors), sorted(sent)) == (1, ["b"], sorted(boards))
     assert all(board.asked == [] for name, board in boards.items() if name != "b")
@@ -106,7 +106,7 @@ def test_a_node_with_an_invalid_status_is_powered_off_and_reported_as_off(site_f
     def status(*_):
         raise SshError("invalid_answer", "not JSON", "")
 
-    FakeNode({ReadClusterStatus: status}).install(monkeypatch)
+    FakeNode({read_cluster_status: status}).install(monkeypatch)
     done = CliRunner().invoke(cli.main, ["shutdown", "--yes", "--site", str(site_file), "--log-dir", str(tmp_path)])
     assert (done.exit_code, sorted(sent)) == (0, sorted("mabw"))
 
@@ -125,10 +125,10 @@ def test_alerts_are_silenced_first_and_a_failure_to_do_so_is_ignored(site_file, 
     site_file.write_text(f"{SITE}  monitoring: {{node: {monitor}}}\n")
     monkeypatch.setattr(reach, "connected", lambda _pool, _site, name, *_: Board(name, sent))
 
-    def silence(node, step):
-        sent.append((node.remote.name, step.names))
+    def silence(node, given):
+        sent.append((node.remote.name, given["names"]))
         raise NodeError("read-only file system")
 
-    FakeNode({ReadClusterStatus: ClusterStatus(SwarmStatus()), SilenceAlerts: silence}).install(monkeypatch)
+    FakeNode({read_cluster_status: ClusterStatus(SwarmStatus()), silence_alerts: silence}).install(monkeypatch)
     arguments = ["shutdown", "w", "--yes", "--site", str(site_file), "--log-dir", str(site_file.parent)]
     assert (CliRunner().invoke(cli.main, arguments).exit_code, sent) == (0, expected)

@@ -22,7 +22,7 @@ from omega.apps.node.runtime import App, AppError
 from omega.apps.node.transfer import rsync
 from omega.backup import releases, retention
 from omega.backup.groups import BackupGroup
-from omega.core import files, layout, rpc, service_data
+from omega.core import files, job, layout, rpc, service_data
 from omega.core.errors import Cancelled, Failure
 from omega.repository import restic
 
@@ -315,7 +315,7 @@ def test_a_backup_and_an_update_of_one_app_exclude_each_other(node, monkeypatch,
     monkeypatch.setattr(backends.LocalCopy, "prepare", backends.Backend.prepare)
     monkeypatch.setattr(releases, "RELEASE_TIMEOUT", 0)
     with releases.ReleaseLocks([group]).holding(group):
-        rpc.execute(request, rpc.Caller(sleep=cancel))
+        rpc.execute(request, job.Caller(sleep=cancel))
     assert node.starts == ["db", "old"]
 
     update("slow")

@@ -18,7 +18,7 @@ from omega.apps.node.replicas import AUTO, PoolState, ReplicationError
 from omega.apps.node.runtime import App, AppError
 from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
 from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, Forward, ProjectFile
-from omega.core import dockerd, files, layout, rpc, service_data
+from omega.core import dockerd, files, job, layout, rpc, service_data
 from omega.core.errors import Cancelled, Failure
 from omega.core.polling import NotYet
 
@@ -127,7 +127,7 @@ def test_a_rollback_goes_on_after_the_caller_has_disconnected(node, monkeypatch)
     activate(old)
     monkeypatch.setattr(time, "sleep", lambda seconds: node.open_ports.add(80))
     request = rpc.Request.of(release.activate, version_of("crashing"), ReleaseOptions(60))
-    assert not rpc.execute(request, rpc.Caller(sleep=cancel))["is_active"]
+    assert not rpc.execute(request, job.Caller(sleep=cancel))["is_active"]
     assert node.running == {"db", "old"}
 
 
@@ -303,7 +303,7 @@ def cancel(seconds):
 def test_each_change_waits_for_the_lock_of_the_app(node, create_request):
     activate(version_of())
     with node.app.locked(), pytest.raises(Cancelled):
-        rpc.execute(create_request(), rpc.Caller(sleep=cancel))
+        rpc.execute(create_request(), job.Caller(sleep=cancel))
     assert node.running == {"db", "old"}
 
 
@@ -314,7 +314,7 @@ def test_a_call_of_the_replication_daemon_waits_only_for_a_busy_app(node, monkey
 
     monkeypatch.setattr(replicas, "call", refuse)
     with pytest.raises(expected):
-        rpc.execute(rpc.Request.of(control.call_replica, "shop", "copy", {}), rpc.Caller(sleep=cancel))
+        rpc.execute(rpc.Request.of(control.call_replica, "shop", "copy", {}), job.Caller(sleep=cancel))
 
 
 def test_a_service_that_exits_cleanly_when_it_is_stopped_is_no_finished_job(node):

@@ -13,7 +13,7 @@ from omega.apps.node.activity import ContainerUsage
 from omega.apps.node.release import Activation, ReleaseOptions
 from omega.apps.node.runtime import App
 from omega.apps.version import Forward
-from omega.core import rpc, timer, urls
+from omega.core import job, rpc, timer, urls
 from omega.core.errors import Cancelled
 
 TIMEOUT = 300
@@ -57,7 +57,7 @@ def update(node, image, unattended=False, sleep=None, **fields):
     request = rpc.Request.of(
         release.activate, version_of(image, **fields), ReleaseOptions(TIMEOUT, unattended=unattended)
     )
-    return Activation(**rpc.execute(request, rpc.Caller(sleep=sleep or time.sleep, show_log=node.shown.append)))
+    return Activation(**rpc.execute(request, job.Caller(sleep=sleep or time.sleep, show_log=node.shown.append)))
 
 
 def cancel(seconds):

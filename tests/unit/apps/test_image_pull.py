@@ -9,7 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from omega.apps.node.images import image_pull
-from omega.core import dockerd
+from omega.core import dockerd, job
 
 DOWNLOAD = [
     {"status": "Pulling from library/notes", "id": "latest"},
@@ -47,10 +47,12 @@ def engine(tmp_path, monkeypatch):
         yield server
 
 
-def test_progress_adds_up_the_layers_that_are_missing(monkeypatch):
+def test_progress_adds_up_the_layers_that_are_missing(engine, monkeypatch):
     monkeypatch.setattr(image_pull, "REPORT_INTERVAL", 0)
     lines = []
-    assert image_pull.follow("notes", DOWNLOAD, lines.append) == ""
+    engine.messages = [*DOWNLOAD, {"errorDetail": {"message": "the end"}}]
+    with job.called_by(job.Caller(lambda event: lines.append(event["text"]))):
+        assert image_pull.pull("notes") == "the end"
     assert "5.0 MB" in lines[-1]
     assert "1 of 2" in lines[-1]
 
@@ -58,7 +60,7 @@ def test_progress_adds_up_the_layers_that_are_missing(monkeypatch):
 @pytest.mark.parametrize(("suffix", "tag"), [("", "latest"), (":2", "2"), (":2@sha256:ab", "sha256:ab")])
 def test_one_tag_is_pulled_and_an_error_after_status_200_is_returned(engine, suffix, tag):
     engine.messages = [*DOWNLOAD, {"errorDetail": {"message": "no space left on device"}}]
-    assert image_pull.pull(f"hub:5000/notes{suffix}", print) == "no space left on device"
+    assert image_pull.pull(f"hub:5000/notes{suffix}") == "no space left on device"
     assert parse_qs(urlsplit(engine.path).query) == {"fromImage": ["hub:5000/notes"], "tag": [tag]}
 
 
@@ -67,5 +69,5 @@ def test_a_stalled_pull_can_be_cancelled(engine):
         raise SystemExit
 
     with pytest.raises(SystemExit):
-        image_pull.pull("notes", print, sleep=cancel)
+        image_pull.pull("notes", sleep=cancel)
     assert engine.disconnected.wait(30)

@@ -8,7 +8,7 @@ from fake_node import FakeNode
 
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.node.steps.backup import BackupFollow, BackupFollowResult, BackupStart, BackupStartResult
+from rpiomega.node.steps.backup import BackupFollowResult, BackupStart, BackupStartResult, follow_backup
 from rpiomega.remote import reach
 
 SITE = """\
@@ -40,12 +40,12 @@ def call(tmp_path, monkeypatch):
             return type("Remote", (), {"connect": lambda self, wait: None, "name": node.name})()
 
         def follow(node, _step):
-            node.on_event({"event": "start", "step": "backup_follow"})
-            node.on_event({"event": "progress", "step": "backup_follow", "what": "saving", "group": "volume:db"})
+            node.on_event({"event": "start", "step": "follow_backup"})
+            node.on_event({"event": "progress", "step": "follow_backup", "what": "saving", "group": "volume:db"})
             return BackupFollowResult(results[node.remote.name], "")
 
         monkeypatch.setattr(reach, "board", board)
-        FakeNode({BackupStart: BackupStartResult(False, ""), BackupFollow: follow}).install(monkeypatch)
+        FakeNode({BackupStart: BackupStartResult(False, ""), follow_backup: follow}).install(monkeypatch)
         options = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path / "logs")]
         return CliRunner().invoke(cli.main, ["backup", *arguments, *options])
 
@@ -70,7 +70,7 @@ def test_the_progress_is_only_in_the_log(call, tmp_path, command):
     done = call(command, "m", m=GOOD)
     assert (done.exit_code, len(done.output.splitlines())) == (0, 1), done.output
     log = (tmp_path / "logs/m.log").read_text()
-    assert "saving volume:db" in log and "backup_follow" not in log
+    assert "saving volume:db" in log and "follow_backup" not in log
 
 
 def test_json_has_the_result_of_a_run_that_failed_beside_its_error(call):

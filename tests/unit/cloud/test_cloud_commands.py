@@ -15,9 +15,9 @@ from rpiomega.cloud import driver, inventory
 from rpiomega.cloud.driver import CloudError, Instance, Offer
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.node.steps.keys import DeleteKey, ReadKeys, WaitForMinions
-from rpiomega.node.steps.membership import Membership, ReadMembership
-from rpiomega.node.steps.services import IsManager
+from rpiomega.node.steps.keys import DeleteKey, read_minion_keys, wait_for_minions
+from rpiomega.node.steps.membership import Membership, read_membership
+from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.provision import cloud_instance
 from rpiomega.remote import reach
 from rpiomega.remote.phases import Phase
@@ -76,12 +76,12 @@ class World:
             return lambda *_: self.events.append(name) or result
 
         return {
-            ReadMembership: Membership(["m"], accepted=["m"]),
-            ReadKeys: lambda _, step: {
-                name: {"accepted": "aa"} if self.is_member else {} for name in step.fingerprints
+            read_membership: Membership(["m"], accepted=["m"]),
+            read_minion_keys: lambda _, given: {
+                name: {"accepted": "aa"} if self.is_member else {} for name in given["fingerprints"]
             },
-            WaitForMinions: lambda _, step: [] if self.responds else step.names,
-            IsManager: True,
+            wait_for_minions: lambda _, given: [] if self.responds else given["names"],
+            is_swarm_manager: True,
             "rpiomega.removal": consul,
             "swarm.removal": swarm,
             "state.single": event("leave", APPLIED),
@@ -149,12 +149,12 @@ def test_an_overlapping_subnet_is_refused_before_anything_costs_money(world, net
 
 
 def test_no_instance_is_created_while_the_master_is_unreachable(world):
-    world.node.answers[ReadMembership] = NodeError("off")
+    world.node.answers[read_membership] = NodeError("off")
     assert (world.run("up").exit_code, world.events) == (1, [])
 
 
 def test_no_instance_is_created_for_a_name_that_is_still_blocked(world):
-    world.node.answers[ReadMembership] = Membership(["m"], accepted=["m"], evicted=["c1"])
+    world.node.answers[read_membership] = Membership(["m"], accepted=["m"], evicted=["c1"])
     done = world.run("up")
     assert (done.exit_code, done.exception.__cause__.kind, world.events) == (1, "evicted", [])
 
@@ -185,7 +185,7 @@ def test_only_force_deletes_an_instance_despite_a_problem(world, problem):
     if problem == "data":
         world.data = {"db": "volume db"}
     else:
-        world.node.answers[ReadKeys] = NodeError("off")
+        world.node.answers[read_minion_keys] = NodeError("off")
     done = world.run("down", "c1", "--yes")
     assert (done.exit_code, world.instances) == (1, [RUNNING])
     assert "--force" in done.output
@@ -232,7 +232,7 @@ def test_an_instance_counts_as_ended_only_if_the_provider_says_so(world):
 def test_a_node_whose_entry_was_deleted_needs_cloud_down_and_not_remove(world, instances):
     served = world.site_file.read_text()
     world.site_file.write_text(yaml.safe_dump({"rpiomega": {"cluster": "home", "nodes": {"m": NODES["m"]}}}))
-    world.node.answers[ReadMembership] = Membership(["m"], site=served, accepted=["m", "c1"])
+    world.node.answers[read_membership] = Membership(["m"], site=served, accepted=["m", "c1"])
     world.instances, world.is_member = list(instances), True
     done = CliRunner().invoke(cli.main, ["remove", "c1", "--yes", "--force-dead", "--site", str(world.site_file)])
     assert (done.exit_code, world.events) == (2, [])

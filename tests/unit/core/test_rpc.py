@@ -12,7 +12,7 @@ import pytest
 from simulated_apps import SimulatedCluster
 
 from omega.apps.node.images import images
-from omega.core import rpc
+from omega.core import job, rpc
 from omega.core.errors import Failure, Refused
 from omega.core.rpc_functions import FUNCTIONS
 from omega.plans.cluster import decode_answer
@@ -97,7 +97,7 @@ def test_the_simulated_functions_take_as_many_arguments_as_the_real_ones():
 @pytest.mark.parametrize("function", ["os.getcwd", "omega.core.files.read", "omega.apps.node.runtime.containers"])
 def test_a_node_runs_only_listed_functions(function):
     with pytest.raises(Failure, match="not listed"):
-        rpc.execute(rpc.Request(function, {}), rpc.Caller())
+        rpc.execute(rpc.Request(function, {}), job.Caller())
 
 
 def test_an_invalid_answer_of_a_node_is_refused():

@@ -1,6 +1,7 @@
 """`rpiomega dashboard`: the page's content, its sources and its server. tests/lab has the tests with a browser."""
 
 import dataclasses
+import functools
 import json
 import re
 import socket
@@ -26,10 +27,10 @@ from rpiomega.health.status.evaluate import evaluate
 from rpiomega.node import usage
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.steps.alerts import MonitoringHealth, ReadMonitoringHealth
-from rpiomega.node.steps.backup import ReadBackupState
-from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
-from rpiomega.node.steps.history import History, PastAlert, ReadHistory
+from rpiomega.node.steps.alerts import MonitoringHealth, read_monitoring_health
+from rpiomega.node.steps.backup import read_backup_state
+from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
+from rpiomega.node.steps.history import History, PastAlert, read_metric_history
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 
@@ -276,7 +277,7 @@ def test_absurd_numbers_from_a_node_do_not_break_the_page():
     history = History(-1, {"Load": {"pi-4": [huge, -huge, 0.0] * 100, "pi-3": [-1.0, -1.0], "unknown": [1.0, 2.0]}})
     html = page.render(dataclasses.replace(data.snapshot(reported=reported), history=history), live=False)
     assert html.count(PLOT) == 2
-    assert gauges.plot([9.0] + [1.0] * gauges.READ_HISTORY.points, 10).maximum == 1
+    assert gauges.plot([9.0] + [1.0] * gauges.POINTS, 10).maximum == 1
 
 
 @pytest.mark.parametrize(("recorded", "points", "seconds"), [(10, 0, 0), (600, 20, 600), (86430, 96, 86400)])
@@ -293,7 +294,7 @@ def test_the_history_covers_what_prometheus_has_recorded(monkeypatch, recorded, 
         return local_api.Response(200, "", {"data": {"result": result}})
 
     monkeypatch.setattr(local_api, "request", prometheus)
-    history = ReadHistory({"Load": "node_load1"}, 86400, 96).result()
+    history = read_metric_history({"Load": "node_load1"}, 86400, 96)
     assert history == History(seconds, {"Load": {"pi-1": [1.5, *[None] * (points - 2), 2.0]}} if points else {})
 
 
@@ -317,7 +318,7 @@ def nodes(monkeypatch, tmp_path):
     monkeypatch.setenv("RPIOMEGA_LOGS", str(tmp_path))
     monkeypatch.setattr(Session, "node", lambda _session, name, _row=None: Node(name))
     facts = {name: schema.decode(ClusterStatus, entry, name) for name, entry in data.facts().items()}
-    answers = {ReadClusterStatus: lambda node, _: facts[node.remote], ReadMonitoringHealth: MonitoringHealth()}
+    answers = {read_cluster_status: lambda node, _: facts[node.remote], read_monitoring_health: MonitoringHealth()}
     return FakeNode(answers).install(monkeypatch)
 
 
@@ -329,21 +330,21 @@ def export(site_file):
 
 
 def test_the_history_is_one_job_that_runs_while_the_nodes_are_queried(nodes, site_file):
-    both_running, status = threading.Barrier(2, timeout=30), nodes.answers[ReadClusterStatus]
+    both_running, status = threading.Barrier(2, timeout=30), nodes.answers[read_cluster_status]
 
     def answer(node, step):
         if node.remote == "pi-2":
             both_running.wait()
-        return data.history() if isinstance(step, ReadHistory) else status(node, step)
+        return data.history() if "queries" in step else status(node, step)
 
-    nodes.answers |= {ReadClusterStatus: answer, ReadHistory: answer}
+    nodes.answers |= {read_cluster_status: answer, read_metric_history: answer}
     html = export(site_file(monitoring={"node": "pi-2"}))
     assert (html.count(PLOT), nodes.dry_runs, "<script" in html) == (15, [True] * 5, False)
 
 
 @pytest.mark.parametrize("more", [{}, {"monitoring": {}}], ids=["no monitoring", "no Prometheus"])
 def test_without_history_only_the_plots_are_missing(nodes, site_file, more):
-    nodes.answers[ReadHistory] = NodeError("connection refused")
+    nodes.answers[read_metric_history] = NodeError("connection refused")
     html = export(site_file(**more))
     shown = data.sections(html)
     assert PLOT not in html and "48 °C" in shown["nodes"] and "shop" in shown["apps"]
@@ -355,7 +356,7 @@ def test_a_prometheus_that_does_not_respond_is_an_error_of_the_step(monkeypatch)
         closed.bind(("127.0.0.1", 0))
         monkeypatch.setattr("omega.monitoring.prometheus.ADDRESS", f"http://127.0.0.1:{closed.getsockname()[1]}")
         with pytest.raises(StepError):
-            gauges.READ_HISTORY.result()
+            gauges.READ_HISTORY.on(Board()).result()
 
 
 def test_requests_share_a_recent_page_and_a_later_one_reads_the_site_file_again(
@@ -477,9 +478,9 @@ def household(tmp_path, monkeypatch):
 
 
 def answers(down=()):
-    backup = {ReadBackupState.step_name: {"result": dataclasses.asdict(data.backup())}}
+    backup = {read_backup_state.__name__: {"result": dataclasses.asdict(data.backup())}}
     return {
-        name: json.dumps({ReadClusterStatus.step_name: {"result": entry}, **backup}).encode()
+        name: json.dumps({read_cluster_status.__name__: {"result": entry}, **backup}).encode()
         for name, entry in data.facts(down).items()
     }
 
@@ -492,12 +493,18 @@ def test_a_manager_shows_what_the_workstation_shows(household, down):
     assert found == expected
 
 
-@pytest.mark.parametrize("answer", [b"", b"[]", b"[" * 50000, b'{"cluster_status": {"result": {"blank": 1}}}', b"\xff"])
+@pytest.mark.parametrize(
+    "answer", [b"", b"[]", b"[" * 50000, b'{"read_cluster_status": {"result": {"blank": 1}}}', b"\xff"]
+)
 def test_an_invalid_answer_is_a_finding_about_its_node(household, answer):
     snapshot = household(answers() | {"pi-4": answer})
     assert snapshot.cluster.unreachable["pi-4"].kind == "invalid_answer" and "notes" in sections(snapshot)["apps"]
 
 
 def test_a_nodes_answer_lacks_the_masters_site_file(monkeypatch):
-    monkeypatch.setattr(ReadClusterStatus, "result", lambda _: ClusterStatus(site="password: hunter2"))
+    @functools.wraps(read_cluster_status)
+    def read(board, ingress):
+        return ClusterStatus(site="password: hunter2")
+
+    monkeypatch.setattr(f"{read.__module__}.{read.__name__}", read)
     assert "hunter2" not in json.dumps(facts.answer(data.site(backup={}), "pi-1"))

@@ -20,7 +20,7 @@ from rpiomega.health.status import evaluate, gather, render, view
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps import services
 from rpiomega.node.steps.alerts import MonitoringHealth
-from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
+from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
 from rpiomega.remote.ssh import SshError
 from rpiomega.site.backup import Backup
 from rpiomega.site.schema import Node, Site
@@ -478,7 +478,7 @@ def test_a_master_with_another_site_file_is_a_warning(site, facts, tmp_path, mon
 
     def findings(served):
         answers = {**decoded, "m": dataclasses.replace(decoded["m"], site=served)}
-        monkeypatch.setattr(gather, "_ask", lambda _site, _node, name: {ReadClusterStatus: answers[name]})
+        monkeypatch.setattr(gather, "_ask", lambda _site, _node, name: {read_cluster_status: answers[name]})
         monkeypatch.setattr(gather.Session, "node", lambda *_: None)
         done = CliRunner().invoke(cli.main, ["status", "--site", str(file), "--json", "--log-dir", str(tmp_path)])
         return [finding["check"] for finding in json.loads(done.output)["findings"]]

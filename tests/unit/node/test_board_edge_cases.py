@@ -10,7 +10,7 @@ from rpiomega.node import api, salt_pip, saltkeys, service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.shell import ShellResult
-from rpiomega.node.steps.cluster import ReadClusterStatus, _node
+from rpiomega.node.steps.cluster import _node, read_cluster_status
 from rpiomega.node.steps.inventory import SUMS, ServedFile, known_sums, missing_files
 from rpiomega.node.steps.minion import Minion
 
@@ -85,7 +85,7 @@ def test_node_list_error_comes_from_the_engine(board, monkeypatch):
     said = {"/info": ({"Swarm": {"LocalNodeState": "active", "ControlAvailable": True}}, "")}
     said["/version"] = ({"Version": "29.0"}, "")
     monkeypatch.setattr(api, "docker", lambda board, path, *_: said.get(path, (None, "500: no leader")))
-    status = ReadClusterStatus().on(board).result()
+    status = read_cluster_status(board)
     assert (status.nodes, status.swarm.error) == ([], "500: no leader")
 
 

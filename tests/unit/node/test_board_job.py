@@ -21,16 +21,17 @@ from rpiomega.node.board import Board
 from rpiomega.node.files import FileStep
 from rpiomega.node.network.stack import WifiSettings
 from rpiomega.node.salt_onedir import AptRepository
-from rpiomega.node.step import Action, Step
-from rpiomega.node.steps.backup import ReadBackupState
+from rpiomega.node.step import Step
+from rpiomega.node.steps.backup import read_backup_state
+from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.clock import Clock
-from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
-from rpiomega.node.steps.doctor import Endpoint, ProbePorts
-from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltSpec, ServedFile
-from rpiomega.node.steps.keys import ReadFingerprint
-from rpiomega.node.steps.machineid import Identity, ReadIdentity
+from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
+from rpiomega.node.steps.doctor import Endpoint, probe_ports
+from rpiomega.node.steps.inventory import Inventory, SaltSpec, ServedFile, read_inventory
+from rpiomega.node.steps.keys import read_fingerprint, read_minion_keys
+from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
-from rpiomega.node.steps.membership import Membership, ReadMembership
+from rpiomega.node.steps.membership import Membership, read_membership
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.network import Network
 from rpiomega.node.steps.sources import Sources
@@ -254,7 +255,8 @@ def test_a_disconnect_ends_the_job_between_steps(board, tmp_path):
         ({"step": "hostname.Hostname", "args": {}}, "Hostname: missing: name"),
         ({"step": "swap.Swap", "args": {"swpa": "off"}}, "Swap: unknown: swpa"),
         ({"step": "hostname.Hostname", "args": {"name": "pi1", "nodes": {"pi2": 2}}}, "Hostname.nodes.pi2"),
-        ({"step": "keys.ReadKeys", "args": {"fingerprints": {}, "timeout": "60"}}, "ReadKeys.timeout"),
+        (Call.of(read_minion_keys, {}, "60").to_json(), "timeout: expected float"),
+        ({"step": "call.Call", "args": {"request": {"function": "os.abort", "arguments": {}}}}, "not listed"),
         (
             {"step": "network.Network", "args": {"address": "10.0.0.1", "prefix": 24, "wifi": {"ssid": "a"}}},
             "wifi: missing: psk",
@@ -275,8 +277,8 @@ def test_requests_round_trip_to_the_board():
     steps = [
         Clock(),
         Network("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi),
-        ReadInventory(SaltSpec("3008", "auto", repository), [ServedFile("a", "b", 1)]),
-        ProbePorts("10.0.0.1", [], [Endpoint("pi2", "10.0.0.2", "tcp", 22)]),
+        Call.of(read_inventory, SaltSpec("3008", "auto", repository), [ServedFile("a", "b", 1)]),
+        Call.of(probe_ports, "10.0.0.1", [], [Endpoint("pi2", "10.0.0.2", "tcp", 22)]),
     ]
     assert [Step.from_json(json.loads(json.dumps(step.to_json()))) for step in steps] == steps
 
@@ -292,10 +294,10 @@ def test_annotations_of_all_steps_can_be_evaluated_by_python_39():
 
     for module in pkgutil.iter_modules(step_package.__path__):
         importlib.import_module(f"{step_package.__name__}.{module.name}")
-    for step in {step for base in (Step, FileStep, Action) for step in base.__subclasses__()} - {FileStep, Action}:
+    for step in {step for base in (Step, FileStep) for step in base.__subclasses__()} - {FileStep, Call}:
         assert dataclasses.is_dataclass(step) and step.step_name
         visit(step)
-        visit(step.result_type())
+        visit(Step.result_type(step))
 
 
 def test_the_board_imports_only_the_steps_of_its_job():
@@ -311,14 +313,14 @@ def test_the_board_imports_only_the_steps_of_its_job():
 def test_results_round_trip_to_the_workstation(board, run):
     wanted = SaltSpec("3008", "onedir", AptRepository("http://salt", "http://salt/key", "AB"))
     steps = [
-        (ReadMembership(), Membership),
-        (ReadIdentity(), Identity),
-        (ReadInventory(wanted, [ServedFile("a", "b", 1)]), Inventory),
+        (Call.of(read_membership), Membership),
+        (Call.of(read_identity), Identity),
+        (Call.of(read_inventory, wanted, [ServedFile("a", "b", 1)]), Inventory),
         (Master("onedir"), str),
         (Minion("pi1", "10.0.0.1", "onedir"), str),
-        (ReadFingerprint(), str),
-        (ReadClusterStatus(), ClusterStatus),
-        (ReadBackupState(), BackupState),
+        (Call.of(read_fingerprint), str),
+        (Call.of(read_cluster_status), ClusterStatus),
+        (Call.of(read_backup_state), BackupState),
     ]
     events, code = run(board, [step.to_json() for step, _ in steps], dry_run=True)
     assert code == 0, events[-1]
@@ -330,7 +332,7 @@ def test_results_round_trip_to_the_workstation(board, run):
 
 def test_a_board_reports_whether_it_was_bootstrapped(board, run):
     def blank():
-        events, _ = run(board, [ReadClusterStatus().to_json()], dry_run=True)
+        events, _ = run(board, [Call.of(read_cluster_status).to_json()], dry_run=True)
         return next(event["data"]["blank"] for event in events if event["event"] == "done")
 
     assert blank()

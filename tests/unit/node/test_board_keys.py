@@ -82,4 +82,4 @@ def test_a_minion_responds_if_it_is_connected_and_answers_a_ping(monkeypatch, pe
     monkeypatch.setattr(
         board.shell, "run", lambda argv, **_: connections(peers) if argv[0] == "ss" else ShellResult(0, pings)
     )
-    assert keys.WaitForMinions(SITE, list(SITE), 0).on(board).result() == unresponsive
+    assert keys.wait_for_minions(board, SITE, list(SITE), 0) == unresponsive

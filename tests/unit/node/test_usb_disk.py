@@ -15,7 +15,7 @@ from rpiomega.node import api
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.shell import ShellResult
-from rpiomega.node.steps.usb_disk import ListUsbDisks, MountUsbDisk, UsbDisk, parse_disks
+from rpiomega.node.steps.usb_disk import MountUsbDisk, UsbDisk, list_usb_disks, parse_disks
 
 GB = 10**9
 FSTAB = "# /mnt/usb was my old disk\nPARTUUID=01 / ext4 defaults 0 1"
@@ -78,12 +78,12 @@ def test_no_disk_is_guessed(disks, kind):
 
 
 def list_passport(root, blkid_code, **columns):
-    """Run `ListUsbDisks` on a board whose blkid prints nothing."""
+    """Run `list_usb_disks` on a board whose blkid prints nothing."""
     listed = json.dumps({"blockdevices": [passport(**columns)]})
     results = {"lsblk": ShellResult(0, listed), "blkid": ShellResult(blkid_code, "")}
     board = Board(str(root))
     board.shell.run = lambda argv, **_: results[argv[0]]
-    return ListUsbDisks().on(board).result()
+    return list_usb_disks(board)
 
 
 def test_only_a_disk_that_was_read_counts_as_blank(tmp_path):
@@ -100,7 +100,7 @@ def test_only_a_disk_that_was_read_counts_as_blank(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("source", "need", "is_used"),
+    ("source", "requirement", "is_used"),
     [
         (f"{MEDIA}/films", "", True),
         ("/media", "", True),

@@ -9,7 +9,7 @@ import pytest
 from simulated_apps import SimulatedCluster, record_of, version_of
 
 from omega.apps.node import url_probe
-from omega.core import rpc
+from omega.core import job
 from omega.core.errors import Refused
 from omega.core.urls import Answer
 from omega.plans import endpoints
@@ -49,7 +49,7 @@ def test_without_routes_one_port_must_answer():
 def test_a_node_waits_for_all_routes_but_only_for_the_first_port(monkeypatch, ingress, waits_for_all):
     remaining = {"http://fast": itertools.count(1, -1), "http://slow": itertools.count(3, -1)}
     monkeypatch.setattr(url_probe.urls, "request", lambda url, ingress: Answer(next(remaining[url]) == 0))
-    monkeypatch.setattr(rpc, "sleep", lambda seconds: None)
+    monkeypatch.setattr(job, "sleep", lambda seconds: None)
     answers = url_probe.request_all(list(remaining), ingress, 5)
     assert answers == {"http://fast": Answer(True), "http://slow": Answer(waits_for_all)}
 

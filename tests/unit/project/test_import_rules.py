@@ -19,7 +19,7 @@ EXCEPTIONS = {
 RAW_SHELL = {
     # They stream a build, logs or a terminal.
     "actions/build.py",
-    "actions/deploy/cluster.py",
+    "actions/deploy/upload.py",
     "actions/services.py",
     "commands/services.py",
     # They read secrets, which must not become the result of a job.
@@ -115,4 +115,4 @@ def test_only_the_package_remote_sends_shell_text_to_nodes():
     package = ROOT / "bootstrap/rpiomega"
     files = [file for file in package.rglob("*.py") if file.relative_to(package).parts[0] not in ("remote", "node")]
     found = {str(file.relative_to(package)) for file in files if sends_shell(file)}
-    assert found == RAW_SHELL, "use Node.step or Node.call"
+    assert found == RAW_SHELL, "use a step, a listed function or a Salt function"

@@ -3,7 +3,7 @@
 import pytest
 from fake_node import FakeNode
 
-from rpiomega.node.steps.keys import AcceptKeys, ReadFingerprint, ReadKeys, WaitForMinions
+from rpiomega.node.steps.keys import AcceptKeys, read_fingerprint, read_minion_keys, wait_for_minions
 from rpiomega.provision import accept
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
@@ -20,10 +20,10 @@ SITE = """rpiomega:
 def test_a_minion_that_does_not_answer_its_master_is_a_failure(tmp_path, monkeypatch, state):
     """Else `salt '*' state.apply` would leave out its node."""
     answers = {
-        ReadFingerprint: "aa",
-        ReadKeys: lambda node, step: {name: {state: "aa"} for name in step.fingerprints},
+        read_fingerprint: "aa",
+        read_minion_keys: lambda node, given: {name: {state: "aa"} for name in given["fingerprints"]},
         AcceptKeys: [],
-        WaitForMinions: ["pi-2"],
+        wait_for_minions: ["pi-2"],
     }
     monkeypatch.setattr(reach, "connected", lambda *_: None)
     fake = FakeNode(answers).install(monkeypatch)

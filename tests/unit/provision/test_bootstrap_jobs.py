@@ -10,8 +10,8 @@ from fake_node import FakeNode
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.cmdline import Cmdline
-from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind, ServedFile
-from rpiomega.node.steps.machineid import Identity, ReadIdentity
+from rpiomega.node.steps.inventory import Inventory, SaltKind, ServedFile, read_inventory
+from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.network import Network, NetworkResult
@@ -71,8 +71,8 @@ def sent(monkeypatch):
     salt = {"kind": "onedir", "platform": "", "installed": ""}
     node = FakeNode(
         {
-            ReadIdentity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
-            ReadInventory: lambda *_: Inventory(SaltKind(**salt), ["consul.tar"], "old", ""),
+            read_identity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
+            read_inventory: lambda *_: Inventory(SaltKind(**salt), ["consul.tar"], "old", ""),
             Network: NetworkResult("netplan", "eth0", []),
             Clock: 0.0,
             Salt: None,

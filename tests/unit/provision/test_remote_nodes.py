@@ -14,8 +14,9 @@ from site_problems import kinds, on_master, on_workstation
 from omega.core import schema
 from omega.network import address_ranges, wireguard
 from omega.network.wireguard import TunnelPeer
+from rpiomega.node.step import Step
 from rpiomega.node.steps.membership import Membership
-from rpiomega.node.steps.tunnel import ProbeTunnel, RecordPeers, Tunnel, TunnelKey
+from rpiomega.node.steps.tunnel import RecordPeers, Tunnel, TunnelKey, probe_tunnel
 from rpiomega.provision import firewall, tunnel
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
@@ -151,7 +152,7 @@ def test_home_dials_out_and_each_peer_may_use_only_its_own_address():
 @pytest.mark.parametrize("answer", ["", f"{key('w')}\nPostUp = touch /tmp/owned", "x" * 43 + "="])
 def test_a_node_cannot_send_anything_but_a_key(answer):
     with pytest.raises(ValueError, match="expected text"):
-        schema.decode(TunnelKey.result_type(), answer, "key")
+        schema.decode(Step.result_type(TunnelKey), answer, "key")
 
 
 @pytest.fixture
@@ -168,7 +169,7 @@ def set_up(tmp_path, monkeypatch):
             TunnelKey: lambda node, _: key(node.remote.name),
             RecordPeers: lambda _, step: records.update(step.peers) or dict(records),
             Tunnel: lambda node, step: configured.update({node.remote.name: set(sections_of(step.config)[1])}),
-            ProbeTunnel: [],
+            probe_tunnel: [],
         }
         FakeNode(defaults | answers).install(monkeypatch)
         with Session(path, log_dir=tmp_path) as session:
@@ -193,6 +194,6 @@ def test_a_node_that_claims_the_key_of_another_is_not_recorded(set_up):
 
 
 def test_a_blocked_tunnel_fails_the_node_before_its_minion_starts(set_up):
-    done = set_up({ProbeTunnel: lambda _, step: step.addresses})
+    done = set_up({probe_tunnel: lambda _, given: given["addresses"]})
     assert f"{VPS['host']}:{wireguard.PORT}" in done.errors["vps"].hint
     assert done.started == []

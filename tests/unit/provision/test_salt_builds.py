@@ -14,8 +14,8 @@ from rpiomega.errors import NodeError
 from rpiomega.node.salt_pip import Packed
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.formula import Formula
-from rpiomega.node.steps.inventory import Inventory, ReadInventory, SaltKind
-from rpiomega.node.steps.machineid import Identity, ReadIdentity
+from rpiomega.node.steps.inventory import Inventory, SaltKind, read_inventory
+from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import Salt
@@ -67,8 +67,8 @@ def bootstrap(tmp_path, monkeypatch):
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path / "cache"))
     monkeypatch.setattr(upload, "formula_step", lambda *_: Formula("main", ""))
     answers = {
-        ReadIdentity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
-        ReadInventory: lambda node, _: Inventory(SaltKind("pip", node.remote.platform, ""), [], "", ""),
+        read_identity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
+        read_inventory: lambda node, _: Inventory(SaltKind("pip", node.remote.platform, ""), [], "", ""),
         Salt: lambda node, step: node.remote.install(step),
         Clock: 0.0,
         Minion: "cc:dd",

@@ -14,8 +14,9 @@ import pytest
 from omega.core import apt_rules, layout
 from omega.core.polling import until
 from rpiomega.errors import NodeError, Stopped
+from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.clock import Clock
-from rpiomega.node.steps.keys import ReadFingerprint, ReadKeys
+from rpiomega.node.steps.keys import read_fingerprint, read_minion_keys
 from rpiomega.node.steps.sources import Sources
 from rpiomega.remote import agent
 from rpiomega.remote.node import Node
@@ -29,8 +30,8 @@ def test_agent_runs_and_reports_events(sshd, pool):
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
     events = []
-    done = Node(remote, events.append).steps([ReadFingerprint()])
-    assert done[ReadFingerprint].status == "ok"
+    done = Node(remote, events.append).steps([Call.of(read_fingerprint)])
+    assert done[read_fingerprint].status == "ok"
     assert events[0]["python"].startswith("3.")
     assert [event["event"] for event in events][-2:] == ["start", "done"]
 
@@ -43,7 +44,7 @@ def test_login_script_output_is_ignored(sshd, pool, monkeypatch):
     timeout = threading.Timer(20, connections.cancel)
     timeout.start()
     monkeypatch.setattr(agent, "LAUNCHER", "\nprintf '\\033]0;pi\\007'" + agent.LAUNCHER)
-    assert Node(remote).steps([ReadFingerprint()])[ReadFingerprint].status == "ok"
+    assert Node(remote).steps([Call.of(read_fingerprint)])[read_fingerprint].status == "ok"
     timeout.cancel()
 
 
@@ -64,7 +65,7 @@ def test_cancel_before_the_agent_starts(sshd, pool, monkeypatch):
     monkeypatch.setattr(agent, "LAUNCHER", "\nsleep 2" + agent.LAUNCHER)
     threading.Timer(1, connections.cancel).start()
     with pytest.raises(Stopped):
-        Node(remote).steps([ReadFingerprint()])
+        Node(remote).steps([Call.of(read_fingerprint)])
 
 
 def test_a_failing_step_is_an_error_with_step_cause_and_hint(sshd, pool):
@@ -83,7 +84,7 @@ def test_cancel_stops_the_agent_and_leaves_no_file(sshd, pool, earlier_jobs):
     remote = connections.remote([HERE])
     remote.connect(0)
     for _ in range(earlier_jobs):
-        Node(remote).step(ReadFingerprint(), dry_run=True)
+        Node(remote).query(read_fingerprint)
     waiting = threading.Event()
 
     def on_event(event):
@@ -94,7 +95,7 @@ def test_cancel_stops_the_agent_and_leaves_no_file(sshd, pool, earlier_jobs):
 
     def work():
         try:
-            steps = [ReadKeys({"nobody": "aa"}, 60)]
+            steps = [Call.of(read_minion_keys, {"nobody": "aa"}, 60)]
             Node(remote, on_event).steps(steps, dry_run=True)
         except Stopped as error:
             failures.append(error)
@@ -135,11 +136,11 @@ def node(sshd, pool):
 
 
 def test_a_repeated_job_uploads_and_compiles_nothing(node, agent_cache, monkeypatch):
-    node.step(ReadFingerprint(), dry_run=True)
+    node.query(read_fingerprint)
     bytecode = {path: path.stat().st_ino for path in agent_cache.rglob("*.pyc")}
     monkeypatch.setattr(agent, "zipapp", lambda: pytest.fail("the agent was sent again"))
     node.remote.end_master()
-    node.step(ReadFingerprint(), dry_run=True)
+    node.query(read_fingerprint)
     assert any(path.name.startswith("keys.") for path in bytecode)
     assert all(path.stat().st_ino == inode for path, inode in bytecode.items())
     assert not any(path.stat().st_mode & 0o022 for path in [agent_cache, *agent_cache.rglob("*")])
@@ -147,7 +148,7 @@ def test_a_repeated_job_uploads_and_compiles_nothing(node, agent_cache, monkeypa
 
 @pytest.fixture
 def extend_agent(monkeypatch):
-    """Return a function that appends code to the module of `ReadFingerprint`, in the agents that start afterwards."""
+    """Return a function that appends code to the module of `read_fingerprint`, in the agents that start afterwards."""
     sources = agent._sources()
     monkeypatch.setattr(agent, "zipapp", agent.zipapp.__wrapped__)
 
@@ -160,8 +161,8 @@ def extend_agent(monkeypatch):
 
 def test_each_version_of_the_agent_runs_its_own_code_and_old_versions_are_removed(node, agent_cache, extend_agent):
     for version in "abcde":
-        extend_agent(f"ReadFingerprint.result = lambda self: '{version}'")
-        assert node.step(ReadFingerprint(), dry_run=True) == version
+        extend_agent(f"def read_fingerprint(): return '{version}'")
+        assert node.query(read_fingerprint) == version
         node.remote.end_master()
     assert len(list(agent_cache.iterdir())) == 3
 
@@ -170,15 +171,14 @@ def test_each_version_of_the_agent_runs_its_own_code_and_old_versions_are_remove
 TRACED_STEP = """
 import os
 IMPORTER, JOBS = os.getpid(), []
-def result(self):
-    JOBS.append(self)
+def read_fingerprint(board):
+    JOBS.append(board)
     return f"{IMPORTER} {len(JOBS)}"
-ReadFingerprint.result = result
 """
 
 
 def traced_job(node):
-    return tuple(map(int, node.step(ReadFingerprint(), dry_run=True).split()))
+    return tuple(map(int, node.query(read_fingerprint).split()))
 
 
 def test_the_jobs_of_a_command_share_the_agents_imports_but_not_its_state(node, extend_agent):
@@ -205,22 +205,22 @@ def test_a_new_agent_replaces_an_idle_one_that_is_gone(node, agent_cache, extend
 
 def test_a_job_that_loses_its_agent_is_not_repeated(node, extend_agent, tmp_path):
     runs = tmp_path / "runs"
-    extend_agent(f"import os\nReadKeys.result = lambda self: (open('{runs}', 'ab', 0).write(b'x'), os.abort())")
-    node.step(ReadFingerprint(), dry_run=True)
+    extend_agent(f"import os\nsaltkeys.seen_by_master = lambda *_: (open('{runs}', 'ab', 0).write(b'x'), os.abort())")
+    node.query(read_fingerprint)
     with pytest.raises(SshError):
-        node.step(ReadKeys({}, 0), dry_run=True)
+        node.query(read_minion_keys, {"a": ""}, 0)
     assert runs.read_text() == "x"
 
 
 def test_concurrent_first_jobs_share_one_copy_of_the_agent(node, agent_cache):
     with ThreadPoolExecutor() as workers:
-        list(workers.map(lambda _: node.step(ReadFingerprint(), dry_run=True), range(4)))
+        list(workers.map(lambda _: node.query(read_fingerprint), range(4)))
     assert len(list(agent_cache.iterdir())) == 1
 
 
 def test_a_job_runs_although_the_agent_cannot_be_cached(node, agent_cache):
     agent_cache.touch()
-    assert node.steps([ReadFingerprint()], dry_run=True)[ReadFingerprint].status == "ok"
+    assert node.steps([Call.of(read_fingerprint)], dry_run=True)[read_fingerprint].status == "ok"
 
 
 def tools(folder, *names):

@@ -14,8 +14,8 @@ from omega.core.timer import MAX_EXTENSION
 from rpiomega.node import api
 from rpiomega.node.board import Board
 from rpiomega.node.shell import Shell
-from rpiomega.node.steps import call
-from rpiomega.node.steps.cluster import ReadClusterStatus
+from rpiomega.node.steps import salt_call
+from rpiomega.node.steps.cluster import read_cluster_status
 from rpiomega.remote.bulk import Row
 
 CORES = 4
@@ -113,7 +113,7 @@ def test_a_command_on_a_busy_node_outlives_its_timeout(overloaded):
 
 
 def test_a_call_shows_that_salt_has_not_started_yet(tmp_path, monkeypatch):
-    monkeypatch.setattr(call, "REPORT_INTERVAL", 0)
+    monkeypatch.setattr(salt_call, "REPORT_INTERVAL", 0)
     events, told = tmp_path / "events", []
     events.touch()
 
@@ -121,7 +121,7 @@ def test_a_call_shows_that_salt_has_not_started_yet(tmp_path, monkeypatch):
         told.append(event)
         events.write_text('{"event": "serving"}\n{"event": "result", "value": 7}\n')
 
-    step = call.SaltCall(call.SaltRequest("test.ping", {}, False, False, 0, ""), "id").on(
+    step = salt_call.SaltJob(salt_call.SaltRequest("test.ping", {}, False, False, 0, ""), "id").on(
         Board(str(tmp_path), tell=tell)
     )
     monkeypatch.setattr(step, "_runs", lambda folder: False)
@@ -155,10 +155,10 @@ def silent_engine(short_folder, monkeypatch):
 
 
 def test_a_silent_engine_on_an_overloaded_node_is_busy(silent_engine, overloaded):
-    status = ReadClusterStatus().on(silent_engine).result()
+    status = read_cluster_status(silent_engine)
     assert (status.busy, status.swarm.error) == ("Docker", "")
 
 
 def test_a_silent_engine_on_an_idle_node_is_a_fault(silent_engine):
-    status = ReadClusterStatus().on(silent_engine).result()
+    status = read_cluster_status(silent_engine)
     assert not status.busy and status.swarm.error

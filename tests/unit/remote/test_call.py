@@ -11,7 +11,7 @@ from systemd_node import TIMEOUT, SaltNode
 from omega.core import job
 from rpiomega.actions.states import apply_states
 from rpiomega.errors import CallError, NodeError, Stopped
-from rpiomega.node.steps.call import JOBS
+from rpiomega.node.steps.salt_call import JOBS
 from rpiomega.remote.node import Node
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made by root")

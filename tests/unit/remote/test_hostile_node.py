@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node import mark
-from rpiomega.node.steps.keys import ReadFingerprint
+from rpiomega.node.steps.keys import read_fingerprint
 from rpiomega.provision import prepare
 from rpiomega.remote import agent, boundary, known_hosts, ssh
 from rpiomega.remote import node as nodes
@@ -69,7 +69,7 @@ MALFORMED = {
 def test_a_malformed_answer_is_an_error_of_the_node(remote, answers, lines):
     answers(WORKER, *lines)
     with pytest.raises(NodeError) as caught:
-        Node(remote).step(ReadFingerprint(), dry_run=True)
+        Node(remote).query(read_fingerprint)
     assert (caught.value.kind, caught.value.subject) == ("invalid_answer", WORKER)
 
 
@@ -88,7 +88,7 @@ def test_an_endless_answer_is_cut_off(remote, monkeypatch, script, kind):
     if kind == "timeout":
         monkeypatch.setattr(nodes, "QUERY_TIMEOUT", 0.2)
     with pytest.raises(NodeError) as caught:
-        Node(remote).step(ReadFingerprint(), dry_run=True)
+        Node(remote).query(read_fingerprint)
     assert caught.value.kind == kind
 
 

@@ -26,7 +26,7 @@ from rpiomega.errors import BadInput
 from rpiomega.health.status import replication as findings
 from rpiomega.health.status.view import ClusterView
 from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.service_list import ListServices, NodeDetails, ServiceList
+from rpiomega.node.steps.service_list import NodeDetails, ServiceList, list_swarm_services
 from rpiomega.remote import reach
 from rpiomega.site import Site
 
@@ -163,7 +163,7 @@ def test_move_takes_over_only_on_the_standby_of_a_dead_primary(folder, monkeypat
     made, members = [], {name: NodeDetails(node["address"], False, {}) for name, node in NODES.items()}
     monkeypatch.setattr(reach, "connected", lambda pool, site, name, *_: SimpleNamespace(name=name))
     answers = {
-        ListServices: ServiceList({}, members),
+        list_swarm_services: ServiceList({}, members),
         control.read_pool: lambda node, step: reported.get(node.remote.name),
         control.call_replica: lambda node, call: made.append((node.remote.name, call["operation"])),
         control.await_ready: None,

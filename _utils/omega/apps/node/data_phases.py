@@ -16,7 +16,7 @@ from omega.apps.node.checkpoints.model import ASIDE, FAILED, INCOMING, POOL, Che
 from omega.apps.node.journal import ARRIVING, KEEPING, RETURNING, SETTING_ASIDE, ReleaseJournal
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
-from omega.core import files
+from omega.core import files, job
 from omega.core.errors import Failure
 from omega.core.service_data import within
 
@@ -29,7 +29,7 @@ def save(app: App, draft: Checkpoint) -> Checkpoint:
         try:
             replicas.call("", "flush", app.name)
         except replicas.ReplicationError as error:
-            app.report(f"warning: the standby lacks the last writes of {app.name}: {error.message}")
+            job.waiting(f"warning: the standby lacks the last writes of {app.name}: {error.message}")
     return checkpoint
 
 

@@ -12,6 +12,7 @@ import time
 
 from omega.apps.node import departure, journal, release, runtime
 from omega.apps.node.runtime import App
+from omega.core import job
 from omega.core.errors import Cancelled, Failure
 
 POLL_INTERVAL = 2  # seconds
@@ -26,7 +27,7 @@ def attempt(name: str) -> None:
             raise Cancelled
         time.sleep(seconds)
 
-    app = App(name, lambda text: _log(name, text), sleep)
+    app = App(name, sleep)
     # Swarm decides where an app runs: not on a drained node, and nowhere after `rm`.
     is_supervised = any(container["State"] == "running" for container in runtime.supervisors(name))
     if app.is_locked() or app.is_lock_wanted() or departure.is_in_progress(name):
@@ -52,7 +53,8 @@ def _finish(name: str) -> None:
     interval = POLL_INTERVAL
     while journal.phase(name):
         try:
-            attempt(name)
+            with job.called_by(job.Caller(lambda event: _log(name, job.text_of(event)))):
+                attempt(name)
             interval = POLL_INTERVAL
         except (Failure, OSError) as error:
             _log(name, str(error))

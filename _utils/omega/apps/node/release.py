@@ -26,7 +26,7 @@ from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
 from omega.apps.state import FAILING, FINISHED, NOT_STARTED
 from omega.apps.trees import Tree, common
 from omega.apps.version import AppVersion
-from omega.core import events, files
+from omega.core import events, files, job
 from omega.core.errors import Cancelled, Failure
 
 KEPT = "{app} is kept, since no working version could return: see `rpiomega ps`, and deploy a correction if needed"
@@ -222,7 +222,7 @@ def _start(app: App, entry: ReleaseJournal, wait_policy: WaitPolicy) -> Activati
 def _roll_back(entry: ReleaseJournal) -> str:
     """From any phase, return to the previous data, then to its files, then start its version. Describe the outcome."""
     app = App(entry.version.name, sleep=time.sleep)  # a rollback goes on after the caller has disconnected
-    app.report(f"the deployment of {app.name} failed: rolling back")
+    job.waiting(f"the deployment of {app.name} failed: rolling back")
     outcome = "rolled back: the previous version is running"
     try:
         _require_lease(app, entry)
@@ -404,7 +404,7 @@ def _prepare_checkpoint(app: App, writer: str, options: ReleaseOptions, source: 
     reason = UPDATE
     if source:
         reason = RESTORE if source.kind == ASIDE else ROLLBACK
-    app.report(f"saving the data of {app.name}")
+    job.waiting(f"saving the data of {app.name}")
     return store.prepare(app, store.create(app, options.checkpoint, reason, options.trees, writer, options.release))
 
 

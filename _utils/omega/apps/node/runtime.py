@@ -43,7 +43,7 @@ from omega.apps.state import (
     ServiceState,
 )
 from omega.apps.version import AppVersion
-from omega.core import dockerd, files, layout, local_api, mounts, process, rfc3339, rpc, schema, service_data
+from omega.core import dockerd, files, job, layout, local_api, mounts, process, rfc3339, schema, service_data
 from omega.core.errors import ClassifiedFailure, Failure
 from omega.core.polling import NotYet, until
 
@@ -146,13 +146,10 @@ class App:
     """
     An app on this node. All methods may raise AppError.
 
-    :param report: shows the status of a long wait
     :param sleep: replaces time.sleep; may raise to cancel a wait
     """
 
-    def __init__(
-        self, name: str, report: Callable[[str], object] = rpc.report, sleep: Callable[[float], object] = rpc.sleep
-    ) -> None:
+    def __init__(self, name: str, sleep: Callable[[float], object] = job.sleep) -> None:
         self.name = name
         self.folder = naming.folder_of(name)
         self.runtime = f"{layout.APP_RUNTIME}/{name}"
@@ -160,7 +157,6 @@ class App:
         self.error_file = naming.error_file_of(name)
         # The Unix times at which containers were stopped, one on each line. The supervisor's script writes it too.
         self._stops_file = f"{layout.APP_VERSIONS}/{name}/stops"
-        self.report = report
         self.sleep = sleep
 
     def installed(self) -> AppVersion | None:
@@ -173,8 +169,8 @@ class App:
         return containers(f"{APP_LABEL}={self.name}", "com.docker.compose.oneoff=False")
 
     def wait(self, description: str, probe: Callable[[], Any], timeout: float = math.inf) -> Any:
-        """Call `omega.core.polling.until` with this app's `report` and `sleep`."""
-        return until(probe, timeout, description, pause=0.1, sleep=self.sleep, report=self.report)
+        """Call `omega.core.polling.until` with this app's `sleep`."""
+        return until(probe, timeout, description, pause=0.1, sleep=self.sleep)
 
     @contextlib.contextmanager
     def locked(self, name: str = "lock", wait: bool = True) -> Iterator[None]:
@@ -472,10 +468,10 @@ class App:
         if service.get("pull_policy") == "never":
             hint = "`docker load` it there, or remove `pull_policy: never`"
             raise AppError("pull", f"image {name} is not on {socket.gethostname()}", hint)
-        self.report(f"pulling {name}")
+        job.waiting(f"pulling {name}")
         try:
             with self.locked("pulling"):
-                registry.pull(reference, version.logins, service.get("platform", ""), self.report, self.sleep)
+                registry.pull(reference, version.logins, service.get("platform", ""), self.sleep)
         except registry.RegistryError as error:
             failure = error.problem.failure(reference, socket.gethostname())
             raise AppError("pull", f"cannot pull {failure.message}", failure.hint) from None

@@ -17,7 +17,7 @@ from omega.apps.node.readiness import NotReady, Readiness, Symptom
 from omega.apps.node.runtime import App, AppError
 from omega.apps.state import DOWN
 from omega.apps.version import AppVersion, WebPort
-from omega.core import rpc
+from omega.core import job
 from omega.core.errors import Failure
 from omega.core.timer import Timer
 
@@ -66,7 +66,7 @@ class Startup:
         pages: Sequence[WebPort] = (),
     ) -> None:
         self._callers_sleep = app.sleep
-        self._app = App(app.name, app.report, self._sleep)  # so the app is watched while Compose waits for a job too
+        self._app = App(app.name, self._sleep)  # so the app is watched while Compose waits for a job too
         self._version = version
         self._wait_policy = wait_policy
         self._only = only
@@ -149,7 +149,7 @@ class Startup:
         logged = logs.last_lines(self._app.name, list(self._version.services), since)
         lines = [f"{service} | {line}" for service, own in logged.items() for line in own]
         for line in lines:
-            rpc.show_log(line)
+            job.show_log(line)
         pids = [container["State"].get("Pid", 0) for container in readiness.inspect_containers(self._app).values()]
         self._activity.add_sample(activity.usage_of(pids), lines)
 

@@ -15,7 +15,7 @@ from omega.apps.node.checkpoints.model import INCOMING, Checkpoint
 from omega.apps.node.runtime import App, AppError, engine
 from omega.apps.trees import outermost
 from omega.apps.version import AppVersion
-from omega.core import dockerd, files, layout, mounts, process
+from omega.core import dockerd, files, job, layout, mounts, process
 from omega.core.errors import Failure
 from omega.core.polling import until_clear
 from omega.core.service_data import has_content, within
@@ -105,10 +105,10 @@ def set_replication(app: App, mode: str) -> None:
     """Move the app's folder into the pool or out of it, as `AppVersion.replicate` requires. That stops the app."""
     is_in_pool = bool(replicas.live_volume(app.name))
     if mode and not is_in_pool:
-        app.report(f"moving the data of {app.name} into the pool")
+        job.waiting(f"moving the data of {app.name} into the pool")
         replicas.call("", "enable", app.name, mode=mode)
     elif is_in_pool and not mode:
-        app.report(f"moving the data of {app.name} out of the pool")
+        job.waiting(f"moving the data of {app.name} out of the pool")
         replicas.call("", "disable", app.name)
 
 

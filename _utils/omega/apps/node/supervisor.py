@@ -18,7 +18,7 @@ from omega.apps.node.address import claims
 from omega.apps.node.runtime import App, AppError
 from omega.apps.node.sealed import copies
 from omega.apps.version import AppVersion
-from omega.core import dockerd, files, local_api, routes
+from omega.core import dockerd, files, job, local_api, routes
 from omega.core.errors import Failure
 
 POLL_INTERVAL = 3  # seconds, while a disk or a dependency is not ready
@@ -168,7 +168,7 @@ def stop(app: App) -> None:
 def main(action: str, name: str) -> None:
     """Run the `action` ``start`` or ``stop`` for the app `name`."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # ends a running Compose too
-    app = App(name, log)
+    app = App(name)
     if naming.is_sealed(name):
         if action == "start":
             _forward_to_copy(app)
@@ -180,4 +180,5 @@ def main(action: str, name: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    with job.called_by(job.Caller(lambda event: log(job.text_of(event)))):
+        main(*sys.argv[1:])

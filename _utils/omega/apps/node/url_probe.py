@@ -7,7 +7,7 @@ import http.client
 import socket
 from urllib.parse import urlsplit
 
-from omega.core import rpc, urls
+from omega.core import job, urls
 from omega.core.polling import NotYet, TimedOut, until
 from omega.core.urls import Answer
 
@@ -34,7 +34,7 @@ def request_all(targets: list[str], ingress: str, timeout: float) -> dict[str, A
         return True
 
     with contextlib.suppress(TimedOut):
-        until(probe, timeout, "an answer", pause=0.3, sleep=rpc.sleep, report=rpc.report)
+        until(probe, timeout, "an answer", pause=0.3, sleep=job.sleep)
     return answers
 
 

@@ -66,7 +66,7 @@ class Watch:
     def check(self, users: dict[str, Requirement]) -> None:
         """Probe {app: its requirement} once, and take the next steps to recover. Raise Failure or OSError."""
         requirement = max(users.values(), key=lambda requirement: requirement.writable)
-        apps = [App(name, log.info, time.sleep) for name in users]
+        apps = [App(name, time.sleep) for name in users]
         state = requirements.probe(requirement, mount_health.TIMEOUT)
         if requirement.volume and state == ABSENT:
             self._check_unmounted_volume(requirement, apps)

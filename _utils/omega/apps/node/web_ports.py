@@ -12,7 +12,7 @@ from omega.apps.naming import SERVICE_LABEL
 from omega.apps.node import readiness, sockets
 from omega.apps.node.runtime import App, engine
 from omega.apps.version import AppVersion, Forward, WebPort
-from omega.core import rpc, urls
+from omega.core import job, urls
 from omega.core.polling import NotYet, TimedOut, until
 from omega.core.urls import OTHER_PROTOCOL_PORTS
 
@@ -28,7 +28,7 @@ def find(version: AppVersion, targets: list[Forward], timeout: float) -> list[We
     """Return the targets that speak HTTP or HTTPS. Wait up to `timeout` seconds while the app is still starting."""
     search = _Search(version, targets)
     with contextlib.suppress(TimedOut):
-        until(search.probe, timeout, "a port that speaks HTTP", pause=PAUSE, sleep=rpc.sleep, report=rpc.report)
+        until(search.probe, timeout, "a port that speaks HTTP", pause=PAUSE, sleep=job.sleep)
     return search.found
 
 

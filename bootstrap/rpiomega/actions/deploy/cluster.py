@@ -19,7 +19,6 @@ from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.managers import connect, connect_master
 from rpiomega.actions.services import Swarm, read_swarm
 from rpiomega.errors import about_node, on_interrupt
-from rpiomega.node.steps.apps import ChangeApps, QueryApps
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
 from rpiomega.remote.relay import Peer, relay
@@ -83,16 +82,14 @@ class SshTransport(Transport):
 
     def send(self, node: str, request: rpc.Request, read_only: bool) -> Any:
         with about_node(node):
-            if read_only:
-                return self._connect(node).step(QueryApps(request), dry_run=True)
-            return self._connect(node).step(ChangeApps(request))
+            return self._connect(node).send(request, read_only)
 
     def send_all(self, nodes: Collection[str], request: rpc.Request, skip_failed: bool) -> dict[str, Any]:
         answers = {}
 
         def query(row: Row) -> None:
             node = self._session.node(row.name, row, wait=0 if skip_failed else None)
-            answers[row.name] = node.step(QueryApps(request), dry_run=True)
+            answers[row.name] = node.send(request, read_only=True)
 
         bulk = self._session.run(nodes, query, quiet=True)
         if not skip_failed:

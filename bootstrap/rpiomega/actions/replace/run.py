@@ -24,7 +24,7 @@ from rpiomega.backup.archive import live
 from rpiomega.backup.archive.content import CONSUL_MARKER, PKI
 from rpiomega.backup.restore import BackupNotFound
 from rpiomega.errors import BadInput, NodeError, Refused
-from rpiomega.node.steps.eviction import BlockNode, ReadEviction
+from rpiomega.node.steps.eviction import BlockNode, read_eviction
 from rpiomega.node.steps.keys import DeleteKey
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.minion import RestartMinion
@@ -345,7 +345,7 @@ class Replacement:
         session = self.session
         if self.site.nodes[self.name] in self.site.managers:
             return
-        record = session.master().step(ReadEviction(self.name), dry_run=True)
+        record = session.master().query(read_eviction, self.name)
         if not (record and record.exposure and record.exposure.labels):
             return
         states.apply_on_node(session, self.site.master.name, ["consul"])  # registers the node's token

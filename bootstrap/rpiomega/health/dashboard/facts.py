@@ -1,12 +1,11 @@
 """How the cluster's page gets the facts of the nodes, without SSH, Salt or a quorum. salt/dashboard has the units.
 
 For each connection of a manager, systemd runs this module on the node as root. It reads nothing from the connection,
-runs the steps of `rpiomega status`, and writes their results as JSON. They contain no secret.
+runs the calls of `rpiomega status`, and writes their results as JSON. They contain no secret.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import os
 import socket
@@ -23,9 +22,9 @@ from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.site_outline import SiteOutline, read_outline
 from rpiomega.health.status import query
 from rpiomega.node.board import Board
-from rpiomega.node.step import Step
-from rpiomega.node.steps.cluster import ReadClusterStatus
-from rpiomega.node.steps.history import History, ReadHistory
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.cluster import read_cluster_status
+from rpiomega.node.steps.history import History, read_metric_history
 
 PORT = 5494  # dashboard.facts_port in salt/rpiomega/defaults.yaml
 CONNECT_TIMEOUT = 3.0  # seconds
@@ -39,7 +38,9 @@ def take(site: SiteOutline) -> DashboardSnapshot:
         answers = {name: pool.submit(_ask, site, name) for name in site.nodes}
     errors = {name: error for name, answer in answers.items() if isinstance(error := answer.exception(), NodeError)}
     results = {name: answer.result() for name, answer in answers.items() if name not in errors}
-    history = results.get(site.monitoring_node, {}).get(ReadHistory) or errors.get(site.monitoring_node) or History()
+    history = (
+        results.get(site.monitoring_node, {}).get(read_metric_history) or errors.get(site.monitoring_node) or History()
+    )
     cluster = query.compose(site, results, errors)
     return (
         DashboardSnapshot(cluster, history)
@@ -49,25 +50,25 @@ def take(site: SiteOutline) -> DashboardSnapshot:
 
 
 def answer(site: SiteOutline, name: str) -> dict[str, dict[str, Any]]:
-    """Run this node's steps; return step name -> ``{"result": ...}`` or ``{"error": [message, hint]}``."""
+    """Run this node's calls; return function name -> ``{"result": ...}`` or ``{"error": [message, hint]}``."""
 
-    def run(step: Step[Any]) -> dict[str, Any]:
+    def run(call: Call[Any]) -> dict[str, Any]:
         try:
-            result = dataclasses.asdict(step.on(Board()).result())
+            result = call.on(Board()).result()
         except Failure as error:
             return {"error": [error.message, error.hint]}
         return {"result": {key: value for key, value in result.items() if key != "site"}}  # the master's site file
 
-    steps = _steps(site, name)
-    with ThreadPoolExecutor(len(steps)) as pool:
-        return dict(zip([step.step_name for step in steps], pool.map(run, steps)))
+    calls = _calls(site, name)
+    with ThreadPoolExecutor(len(calls)) as pool:
+        return dict(zip([call.step_name for call in calls], pool.map(run, calls)))
 
 
-def _steps(site: SiteOutline, name: str) -> list[Step[Any]]:
-    steps = query.steps(site, name)
+def _calls(site: SiteOutline, name: str) -> list[Call[Any]]:
+    calls = query.calls(site, name)
     if name == site.monitoring_node:
-        steps.append(READ_HISTORY)
-    return steps
+        calls.append(READ_HISTORY)
+    return calls
 
 
 def _ask(site: SiteOutline, name: str) -> query.Results:
@@ -76,18 +77,18 @@ def _ask(site: SiteOutline, name: str) -> query.Results:
     results = query.Results()
     try:
         outcomes = schema.decode(dict[str, dict[str, Any]], json.loads(data), "answer")
-        for step in _steps(site, name):
-            outcome = outcomes[step.step_name]
+        for call in _calls(site, name):
+            outcome = outcomes[call.step_name]
             if "result" in outcome:
-                results[type(step)] = schema.decode(step.result_type(), outcome["result"], step.step_name)
+                results[call.function] = schema.decode(call.result_type(), outcome["result"], call.step_name)
                 continue
-            results[type(step)] = error = NodeError(*schema.decode(list[str], outcome["error"], "error")[:2])
-            if step is not READ_HISTORY:
+            results[call.function] = error = NodeError(*schema.decode(list[str], outcome["error"], "error")[:2])
+            if call is not READ_HISTORY:
                 raise error
     except (ValueError, KeyError, TypeError, RecursionError) as problem:
         cause = f"the node sent an invalid answer: {problem!r:.200}"
         raise Refused("invalid_answer", cause, f"rpiomega apply, then rpiomega status {name}") from None
-    query.refuse_busy(name, results[ReadClusterStatus])
+    query.refuse_busy(name, results[read_cluster_status])
     return results
 
 

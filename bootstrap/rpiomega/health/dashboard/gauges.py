@@ -6,8 +6,9 @@ import itertools
 from dataclasses import dataclass
 
 from rpiomega.health.doctor.power import THROTTLE_CELSIUS
+from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.history import ReadHistory
+from rpiomega.node.steps.history import read_metric_history
 from rpiomega.remote.report import size
 
 HIGH = 0.9  # of a gauge's scale: from here on it is highlighted
@@ -31,7 +32,10 @@ METRICS = {
     "Memory": Metric("100 * (1 - node_memory_MemAvailable_bytes / node_memory_MemTotal_bytes)", "{:.0f} %"),
     "Disk": Metric('100 * (1 - node_filesystem_avail_bytes{mountpoint="/"} / node_filesystem_size_bytes)', "{:.0f} %"),
 }
-READ_HISTORY = ReadHistory({name: metric.query for name, metric in METRICS.items()}, seconds=24 * 3600, points=96)
+POINTS = 96
+READ_HISTORY = Call.of(
+    read_metric_history, {name: metric.query for name, metric in METRICS.items()}, seconds=24 * 3600, points=POINTS
+)
 
 
 @dataclass(frozen=True)
@@ -88,7 +92,7 @@ def _percent_used(free: int | None, total: int | None) -> Gauge:
 
 def plot(values: list[float | None], limit: float) -> Plot | None:
     """Return the plot of a series of `History`, from 0 to `limit` or its maximum; None if it has no values."""
-    values = values[-READ_HISTORY.points :]
+    values = values[-POINTS:]
     known = [value for value in values if value is not None]
     if len(known) < 2:
         return None

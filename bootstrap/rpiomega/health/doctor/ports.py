@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from rpiomega.health.finding import Finding
 from rpiomega.node.doctor.ports import Endpoint
-from rpiomega.node.steps.doctor import BoardFacts, ProbePorts
+from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.site import Site
 
 PURPOSES = {
@@ -73,30 +73,39 @@ def _peers(names: list[str]) -> list[tuple[str, str]]:
     return pairs
 
 
-def plan(site: Site, facts: dict[str, BoardFacts]) -> dict[str, ProbePorts]:
-    """Return each node's step for testing the required connections between the examined nodes."""
-    steps = {}
+@dataclass(frozen=True)
+class PortProbes:
+    """A node's arguments for `probe_ports`."""
+
+    address: str
+    inbound: list[Endpoint]
+    outbound: list[Endpoint]
+
+
+def plan(site: Site, facts: dict[str, BoardFacts]) -> dict[str, PortProbes]:
+    """Return each node's probes for testing the required connections between the examined nodes."""
+    probes = {}
     for name, board in facts.items():
         # A board that is not bootstrapped yet does not have the site file's address.
         configured = site.nodes[name].address
         assigned = [item["address"] for item in board.addresses]
         if assigned:
-            steps[name] = ProbePorts(configured if configured in assigned else assigned[0], [], [])
+            probes[name] = PortProbes(configured if configured in assigned else assigned[0], [], [])
 
     def admits(name: str, other: str) -> bool:
         # The bootstrap opens our firewall to a new board, so until then a probe would report a false error.
         firewall = facts[name].firewall
-        return not firewall.loaded or steps[other].address in firewall.nodes
+        return not firewall.loaded or probes[other].address in firewall.nodes
 
     for connection in required_connections(site):
         pair = (connection.source, connection.target)
-        if all(name in steps for name in pair) and admits(*pair) and admits(*reversed(pair)):
-            target = steps[connection.target]
+        if all(name in probes for name in pair) and admits(*pair) and admits(*reversed(pair)):
+            target = probes[connection.target]
             endpoint = Endpoint(connection.target, target.address, connection.protocol, connection.port)
-            steps[connection.source].outbound.append(endpoint)
+            probes[connection.source].outbound.append(endpoint)
             if endpoint not in target.inbound:
                 target.inbound.append(endpoint)
-    return steps
+    return probes
 
 
 def evaluate(probes: dict[str, dict[Endpoint, str]]) -> Iterator[Finding]:

@@ -12,8 +12,9 @@ from rpiomega.health.doctor.evaluate import evaluate
 from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.backup import BackupState
 from rpiomega.node.doctor.ports import Endpoint
-from rpiomega.node.steps.backup import ReadBackupState
-from rpiomega.node.steps.doctor import BARRIER_TIMEOUT, BoardFacts, Examine
+from rpiomega.node.steps.backup import read_backup_state
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.doctor import BARRIER_TIMEOUT, BoardFacts, examine_board, probe_ports
 from rpiomega.remote import boundary, reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
@@ -44,10 +45,10 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
         remote.connect(session.wait)
         proxy = site.sources.apt_proxy if row.name in site.home_nodes else ""
         is_manager = "manager" in site.nodes[row.name].roles
-        step = Examine(proxy, remote_nodes if is_manager else [], site.wireguard.mtu)
-        facts[row.name] = Node(remote, row.event).step(step, dry_run=True)
+        behind_tunnel = remote_nodes if is_manager else []
+        facts[row.name] = Node(remote, row.event).query(examine_board, proxy, behind_tunnel, site.wireguard.mtu)
         if row.name == site.backup_node:
-            backups[row.name] = Node(remote, row.event).step(ReadBackupState(), dry_run=True)
+            backups[row.name] = Node(remote, row.event).query(read_backup_state)
 
     unreachable = session.run(names, examine, quiet=True, all_at_once=True).errors
     probes, untested = _probe_ports(session, remotes, facts)
@@ -62,11 +63,11 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
 def _probe_ports(
     session: Session, remotes: dict[str, Remote], facts: dict[str, BoardFacts]
 ) -> tuple[dict[str, dict[Endpoint, str]], dict[str, NodeError]]:
-    """Run `ProbePorts` on all examined nodes at once; return the results and the errors, each by node."""
-    steps = ports.plan(session.site, facts)
-    if len(steps) < 2:
+    """Run `probe_ports` on all examined nodes at once; return the results and the errors, each by node."""
+    planned = ports.plan(session.site, facts)
+    if len(planned) < 2:
         return {}, {}
-    barrier = threading.Barrier(len(steps), timeout=BARRIER_TIMEOUT)
+    barrier = threading.Barrier(len(planned), timeout=BARRIER_TIMEOUT)
     probes: dict[str, dict[Endpoint, str]] = {}
 
     def probe(row: Row) -> None:
@@ -76,23 +77,25 @@ def _probe_ports(
                 with contextlib.suppress(threading.BrokenBarrierError):
                     barrier.wait()
 
-        step = steps[row.name]
+        own = planned[row.name]
+        call = Call.of(probe_ports, own.address, own.inbound, own.outbound)
+        call.wait_timeout = 2 * BARRIER_TIMEOUT
         try:
-            results = Node(remotes[row.name], on_event).step(step, dry_run=True)
-            if len(results) != len(step.outbound):
-                raise boundary.invalid(f"{len(results)} results for {len(step.outbound)} ports")
+            results = Node(remotes[row.name], on_event).step(call, dry_run=True)
+            if len(results) != len(own.outbound):
+                raise boundary.invalid(f"{len(results)} results for {len(own.outbound)} ports")
         except NodeError:
             barrier.abort()
             raise
         if barrier.broken:  # the ports of that node would seem blocked
             raise NodeError("the ports were not tested: another node failed or timed out", "run the command again")
-        probes[row.name] = dict(zip(step.outbound, results, strict=True))
+        probes[row.name] = dict(zip(own.outbound, results, strict=True))
 
     def interrupt() -> None:
         session.pool.cancel()
         barrier.abort()
 
-    bulk = session.bulk(steps, quiet=True, all_at_once=True)
+    bulk = session.bulk(planned, quiet=True, all_at_once=True)
     if not bulk.run(probe, interrupt):
         raise Stopped
     return probes, bulk.errors

@@ -6,9 +6,10 @@ from rpiomega import revision
 from rpiomega.cloud import inventory
 from rpiomega.errors import Stopped
 from rpiomega.health.status import query, view
-from rpiomega.node.steps.certificate import ReadCertificate
-from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
-from rpiomega.node.steps.tunnel import ProbeTunnel
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.certificate import read_certificate
+from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
+from rpiomega.node.steps.tunnel import probe_tunnel
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
@@ -40,25 +41,24 @@ def gather(session: Session, patterns: tuple[str, ...] = (), show_progress: bool
     cluster.site_file_differs = bool(served) and not same_settings(
         served, session.site_file.read_text(encoding="utf-8")
     )
-    cluster.certificate = results.get(site.master.name, {}).get(ReadCertificate)
+    cluster.certificate = results.get(site.master.name, {}).get(read_certificate)
     cluster.own_formula = revision.digest()
     return cluster
 
 
 def _ask(site: Site, node: Node, name: str) -> query.Results:
-    steps = query.steps(site, name)
+    calls = query.calls(site, name)
     if site.ingress.domain and name == site.master.name:
-        steps.append(ReadCertificate(site.ingress.domain))
+        calls.append(Call.of(read_certificate, site.ingress.domain))
     try:
-        outcomes = node.steps(steps, dry_run=True)
+        outcomes = node.steps(calls, dry_run=True)
     except SshError as error:
         if error.kind != "python":
             raise
-        return {ReadClusterStatus: ClusterStatus(blank=True)}  # the bootstrap installs Python
-    facts = outcomes[ReadClusterStatus].result
+        return {read_cluster_status: ClusterStatus(blank=True)}  # the bootstrap installs Python
+    facts = outcomes[read_cluster_status].result
     query.refuse_busy(name, facts)
-    results: query.Results = {type(step): outcomes[type(step)].result for step in steps}
+    results: query.Results = {call.function: outcomes[call.function].result for call in calls}
     if site.nodes[name].is_remote and not facts.blank:
-        probe = ProbeTunnel([other.address for other in site.home_nodes.values()])
-        results[ProbeTunnel] = node.step(probe, dry_run=True)
+        results[probe_tunnel] = node.query(probe_tunnel, [other.address for other in site.home_nodes.values()])
     return results

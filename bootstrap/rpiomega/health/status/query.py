@@ -2,29 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from rpiomega.errors import NodeError, Refused
 from rpiomega.health.status import view
-from rpiomega.node.step import Step
-from rpiomega.node.steps.alerts import ReadMonitoringHealth
-from rpiomega.node.steps.backup import ReadBackupState
-from rpiomega.node.steps.cluster import ClusterStatus, ReadClusterStatus
-from rpiomega.node.steps.tunnel import ProbeTunnel
+from rpiomega.node.steps.alerts import read_monitoring_health
+from rpiomega.node.steps.backup import read_backup_state
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
+from rpiomega.node.steps.tunnel import probe_tunnel
 
 if TYPE_CHECKING:
     from rpiomega.health.site_outline import AnySite
 
-Results = dict[type, Any]  # by the class of the step
+Results = dict[Callable[..., Any], Any]  # by function
 
 
-def steps(site: AnySite, name: str) -> list[Step[Any]]:
-    """Return the steps for a node. None of them changes anything."""
-    result: list[Step[Any]] = [ReadClusterStatus(site.ingress.address)]
+def calls(site: AnySite, name: str) -> list[Call[Any]]:
+    """Return the calls for a node. None of them changes anything."""
+    result: list[Call[Any]] = [Call.of(read_cluster_status, site.ingress.address)]
     if site.backup.enabled and name in site.backed_up:
-        result.append(ReadBackupState())
+        result.append(Call.of(read_backup_state))
     if name in (site.monitoring_node, site.monitoring_deputy):
-        result.append(ReadMonitoringHealth(name == site.monitoring_node, bool(site.monitoring.receivers)))
+        result.append(Call.of(read_monitoring_health, name == site.monitoring_node, bool(site.monitoring.receivers)))
     return result
 
 
@@ -38,10 +39,10 @@ def refuse_busy(name: str, facts: ClusterStatus) -> None:
 def compose(site: AnySite, results: dict[str, Results], errors: dict[str, NodeError]) -> view.ClusterView:
     """Return the cluster view for the results and the errors of the nodes."""
 
-    def results_of(step: type[Step[Any]]) -> dict[str, Any]:
-        return {name: by_step[step] for name, by_step in results.items() if step in by_step}
+    def results_of(function: Callable[..., Any]) -> dict[str, Any]:
+        return {name: answers[function] for name, answers in results.items() if function in answers}
 
-    cluster = view.compose(site, results_of(ReadClusterStatus), errors, results_of(ReadBackupState))
-    cluster.tunnel_failures = results_of(ProbeTunnel)
-    cluster.monitoring = results_of(ReadMonitoringHealth)
+    cluster = view.compose(site, results_of(read_cluster_status), errors, results_of(read_backup_state))
+    cluster.tunnel_failures = results_of(probe_tunnel)
+    cluster.monitoring = results_of(read_monitoring_health)
     return cluster

@@ -14,9 +14,9 @@ from omega.core.schema import Name
 from omega.monitoring import prometheus, silence
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.step import Action, Step
 
 UNIT, PROMETHEUS_UNIT = "rpiomega-alertmanager", "rpiomega-prometheus"
+ALERTMANAGER = "http://127.0.0.1:9093"  # monitoring.alertmanager in salt/rpiomega/defaults.yaml
 LOG_HINT = f"on the monitoring node: sudo journalctl -u {UNIT}"
 STARTED = "ActiveEnterTimestampMonotonic"  # a unit's property, in microseconds
 REQUEST_TIMEOUT = 10.0  # seconds
@@ -46,56 +46,35 @@ class MonitoringHealth:
     stale: str = ""
 
 
-@dataclass
-class ReadMonitoringHealth(Step[MonitoringHealth]):
-    """Returns the problems that no alert can report. The fields say which of the two programs should run."""
-
-    step_name = "monitoring_health"
-
-    has_prometheus: bool
-    has_alertmanager: bool
-
-    def result(self) -> MonitoringHealth:
-        units = []
-        if self.has_prometheus:
-            units.append(PROMETHEUS_UNIT)
-        if self.has_alertmanager:
-            units.append(UNIT)
-        states = self.board.units(units, ["ActiveState", STARTED])
-        stopped = [unit for unit in units if states[unit].get("ActiveState") not in ("active", "reloading")]
-        is_recording = self.has_prometheus and PROMETHEUS_UNIT not in stopped
-        return MonitoringHealth(
-            stopped=stopped,
-            errors=_logged_errors(self.board, time.time() - ERROR_WINDOW) if self.has_alertmanager else {},
-            stale=_stale(int(states[PROMETHEUS_UNIT][STARTED]) / 1e6) if is_recording else "",
-        )
+def read_monitoring_health(board: Board, has_prometheus: bool, has_alertmanager: bool) -> MonitoringHealth:
+    """Return the problems that no alert can report. The arguments say which of the two programs should run."""
+    units = []
+    if has_prometheus:
+        units.append(PROMETHEUS_UNIT)
+    if has_alertmanager:
+        units.append(UNIT)
+    states = board.units(units, ["ActiveState", STARTED])
+    stopped = [unit for unit in units if states[unit].get("ActiveState") not in ("active", "reloading")]
+    is_recording = has_prometheus and PROMETHEUS_UNIT not in stopped
+    return MonitoringHealth(
+        stopped=stopped,
+        errors=_logged_errors(board, time.time() - ERROR_WINDOW) if has_alertmanager else {},
+        stale=_stale(int(states[PROMETHEUS_UNIT][STARTED]) / 1e6) if is_recording else "",
+    )
 
 
-@dataclass
-class AwaitSamples(Step[None]):
-    """Fails unless Prometheus records samples, without which no rule can start an alert."""
+def await_samples(board: Board) -> None:
+    """Raise StepError unless Prometheus records samples, without which no rule can start an alert."""
 
-    step_name = "await_samples"
-    locks = False
-    wait_timeout = FIRST_SCRAPE
+    def probe() -> tuple[bool, str]:
+        return not (problem := _sample_problem()[0]), problem
 
-    def result(self) -> None:
-        def probe() -> tuple[bool, str]:
-            return not (problem := _sample_problem()[0]), problem
-
-        self.board.wait("Prometheus to record samples", probe, FIRST_SCRAPE, NO_SAMPLES_HINT)
+    board.wait("Prometheus to record samples", probe, FIRST_SCRAPE, NO_SAMPLES_HINT)
 
 
-@dataclass
-class SilenceAlerts(Action[None]):
-    """Runs `omega.monitoring.silence.command` for some nodes."""
-
-    step_name = "silence_alerts"
-
-    names: list[str]
-
-    def run(self) -> None:
-        self.board.shell.must(["sh", "-c", silence.command(self.names)], "rpiomega apply")
+def silence_alerts(board: Board, names: list[str]) -> None:
+    """Run `omega.monitoring.silence.command` for some nodes."""
+    board.shell.must(["sh", "-c", silence.command(names)], "rpiomega apply")
 
 
 def _stale(started: float) -> str:
@@ -112,73 +91,66 @@ def _sample_problem() -> tuple[str, float]:
         return f"Prometheus does not answer ({error})", START_TIME
 
 
-@dataclass
-class SendTestAlert(Step[list[Name]]):
-    """Returns the names of the receivers once all have accepted the alert. Fails with the response of any other."""
+def deliver_test_alert(board: Board, cluster: str, address: str = ALERTMANAGER) -> list[Name]:
+    """Return the names of the receivers once all have accepted the alert. Fail with the response of any other."""
+    names = [item["name"] for item in _request(address, "/api/v2/receivers").data]
+    receivers = [name for name in names if name != "discard" and not name.endswith("_notices")]
+    before = _counters(address)
+    started = time.time()
+    now = datetime.datetime.now(datetime.timezone.utc)
+    labels = {"alertname": "Test", "cluster": cluster, "since": f"{started:.3f}"}
+    annotations = {"summary": "Test alert", "next": "nothing, your alerts work"}
+    alert = {"labels": labels, "annotations": annotations, "endsAt": (now + LIFETIME).isoformat()}
+    _request(address, "/api/v2/alerts", [alert])
 
-    step_name = "test_alert"
-    locks = False
-    wait_timeout = DELIVERY_TIMEOUT
+    def delivered() -> tuple[bool, str]:
+        # Alertmanager has no API for the result of a notification: only counters, and its log.
+        counts = _counters(address) - before
+        if counts["notification_requests_failed"]:
+            _raise_logged_errors(board, started)
+            return False, "a receiver has failed"
+        finished = counts["notification_requests"]
+        return finished >= max(len(receivers), counts["notifications"]), f"{finished} of {len(receivers)}"
 
-    cluster: str
-    address: str = "http://127.0.0.1:9093"  # monitoring.alertmanager in salt/rpiomega/defaults.yaml
+    try:
+        board.wait("the receivers to accept the alert", delivered, DELIVERY_TIMEOUT, LOG_HINT)
+    finally:
+        # Prevents retries, and a second message when the alert ends.
+        mute = {
+            "matchers": [{"name": name, "value": value, "isRegex": False} for name, value in labels.items()],
+            "startsAt": now.isoformat(),
+            "endsAt": (now + 2 * LIFETIME).isoformat(),
+            "createdBy": "rpiomega",
+            "comment": "The test is over.",
+        }
+        _request(address, "/api/v2/silences", mute)
+    return receivers
 
-    def result(self) -> list[Name]:
-        names = [item["name"] for item in self._request("/api/v2/receivers").data]
-        receivers = [name for name in names if name != "discard" and not name.endswith("_notices")]
-        before = self._counters()
-        started = time.time()
-        now = datetime.datetime.now(datetime.timezone.utc)
-        labels = {"alertname": "Test", "cluster": self.cluster, "since": f"{started:.3f}"}
-        annotations = {"summary": "Test alert", "next": "nothing, your alerts work"}
-        alert = {"labels": labels, "annotations": annotations, "endsAt": (now + LIFETIME).isoformat()}
-        self._request("/api/v2/alerts", [alert])
 
-        def delivered() -> tuple[bool, str]:
-            # Alertmanager has no API for the result of a notification: only counters, and its log.
-            counts = self._counters() - before
-            if counts["notification_requests_failed"]:
-                self._raise_logged_errors(started)
-                return False, "a receiver has failed"
-            finished = counts["notification_requests"]
-            return finished >= max(len(receivers), counts["notifications"]), f"{finished} of {len(receivers)}"
+def _counters(address: str) -> collections.Counter[str]:
+    """Return the numbers of started `notifications`, and of finished and failed `notification_requests`."""
+    counters: collections.Counter[str] = collections.Counter()
+    for name, value in COUNTER.findall(_request(address, "/metrics").text):
+        counters[name] += int(float(value))
+    return counters
 
-        try:
-            self.board.wait("the receivers to accept the alert", delivered, DELIVERY_TIMEOUT, LOG_HINT)
-        finally:
-            # Prevents retries, and a second message when the alert ends.
-            mute = {
-                "matchers": [{"name": name, "value": value, "isRegex": False} for name, value in labels.items()],
-                "startsAt": now.isoformat(),
-                "endsAt": (now + 2 * LIFETIME).isoformat(),
-                "createdBy": "rpiomega",
-                "comment": "The test is over.",
-            }
-            self._request("/api/v2/silences", mute)
-        return receivers
 
-    def _counters(self) -> collections.Counter[str]:
-        """Return the numbers of started `notifications`, and of finished and failed `notification_requests`."""
-        counters: collections.Counter[str] = collections.Counter()
-        for name, value in COUNTER.findall(self._request("/metrics").text):
-            counters[name] += int(float(value))
-        return counters
+def _raise_logged_errors(board: Board, since: float) -> None:
+    """Raise StepError if Alertmanager has logged errors of receivers since a Unix time."""
+    if errors := _logged_errors(board, since):
+        cause = "; ".join(f"{name} did not accept the alert: {text}" for name, text in errors.items())
+        hint = "correct its settings, or its file in the master's /etc/rpiomega/secrets/monitoring"
+        raise StepError(cause, f"{hint}; after an edit of the site file, rpiomega apply")
 
-    def _raise_logged_errors(self, since: float) -> None:
-        """Raise StepError if Alertmanager has logged errors of receivers since a Unix time."""
-        if errors := _logged_errors(self.board, since):
-            cause = "; ".join(f"{name} did not accept the alert: {text}" for name, text in errors.items())
-            hint = "correct its settings, or its file in the master's /etc/rpiomega/secrets/monitoring"
-            raise StepError(cause, f"{hint}; after an edit of the site file, rpiomega apply")
 
-    def _request(self, path: str, body: Any = None) -> local_api.Response:
-        try:
-            response = local_api.request(self.address, "POST" if body else "GET", path, REQUEST_TIMEOUT, body)
-        except ConnectionError as error:
-            raise StepError(f"Alertmanager does not respond: {error}", "rpiomega apply") from None
-        if response.status != 200:
-            raise StepError(f"Alertmanager refused {path}: {response.message}", LOG_HINT)
-        return response
+def _request(address: str, path: str, body: Any = None) -> local_api.Response:
+    try:
+        response = local_api.request(address, "POST" if body else "GET", path, REQUEST_TIMEOUT, body)
+    except ConnectionError as error:
+        raise StepError(f"Alertmanager does not respond: {error}", "rpiomega apply") from None
+    if response.status != 200:
+        raise StepError(f"Alertmanager refused {path}: {response.message}", LOG_HINT)
+    return response
 
 
 def _logged_errors(board: Board, since: float) -> dict[str, str]:

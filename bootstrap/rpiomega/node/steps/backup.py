@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
+from omega.core import job
 from omega.repository.backup_state import JobResult
 from rpiomega.node import backup
 from rpiomega.node.backup import BackupState
@@ -22,7 +23,7 @@ FOLLOW_TIMEOUT = 3 * 86400.0  # the first backup of a large node over a slow lin
 
 @dataclass(frozen=True)
 class BackupStartResult:
-    """`attached`: the run was already in progress; `before`: the previous result's marker, for `BackupFollow`."""
+    """`attached`: the run was already in progress; `before`: the previous result's marker, for `follow_backup`."""
 
     attached: bool
     before: str
@@ -53,14 +54,9 @@ def marker(what: str, state: dict[str, Any]) -> str:
     return str(found.get("id") or found.get("started") or "")
 
 
-@dataclass
-class ReadBackupState(Step[BackupState]):
-    """Returns the node's backup state."""
-
-    step_name = "backup_state"
-
-    def result(self) -> BackupState:
-        return backup.read(self.board)
+def read_backup_state(board: Board) -> BackupState:
+    """Return the node's backup state."""
+    return backup.read(board)
 
 
 @dataclass
@@ -99,55 +95,46 @@ class BackupStart(Step[BackupStartResult]):
         self.board.shell.must(command, f"on the node: systemctl status {unit}")
 
     def verify(self) -> None:
-        """Skip verification: the run may already have finished, and `BackupFollow` reads its result."""
+        """Skip verification: the run may already have finished, and `follow_backup` reads its result."""
 
     def result(self) -> BackupStartResult:
         return self._result
 
 
-@dataclass
-class BackupFollow(Step[BackupFollowResult]):
-    """Follows a run until it has ended. Changes nothing.
+def follow_backup(board: Board, what: str, before: str = "") -> BackupFollowResult:
+    """Follow a run until it has ended. Change nothing.
 
     :param what: ``backup`` or ``drill``
     :param before: `BackupStartResult.before`
     """
+    unit = f"{backup.UNITS[what]}.service"
+    _wait_for_run(board, what, unit)
+    state, problem = backup.document(board, backup.STATE)
+    if problem:
+        raise StepError(problem, "delete that file on the node: the next run writes it again")
+    new = marker(what, state) != before
+    return BackupFollowResult(
+        result=last_result(what, state) if new else None,
+        journal="" if new else backup.journal(board, unit),
+        unit=backup.show(board, unit)[unit],
+    )
 
-    step_name = "backup_follow"
-    wait_timeout = FOLLOW_TIMEOUT
 
-    what: str
-    before: str = ""
+def _wait_for_run(board: Board, what: str, unit: str) -> None:
+    """Wait until the run has ended; send the workstation each change of its progress."""
+    shown: dict[str, Any] = {}
+    unlogged = Board(board.root, cancelled=board.cancelled)  # two polls a second would flood the log
 
-    def result(self) -> BackupFollowResult:
-        what = self.what
-        unit = f"{backup.UNITS[what]}.service"
-        self._wait(unit)
-        state, problem = backup.document(self.board, backup.STATE)
-        if problem:
-            raise StepError(problem, "delete that file on the node: the next run writes it again")
-        new = marker(what, state) != self.before
-        return BackupFollowResult(
-            result=last_result(what, state) if new else None,
-            journal="" if new else backup.journal(self.board, unit),
-            unit=backup.show(self.board, unit)[unit],
-        )
+    def poll() -> tuple[bool, str]:
+        nonlocal shown
+        progress, _ = backup.document(unlogged, backup.PROGRESS)
+        if backup.running(unlogged, backup.show(unlogged, unit), progress) != what:
+            return True, ""
+        now = {key: progress[key] for key in PROGRESS_KEYS if key in progress}
+        now["group"] = ascii(now.get("group", ""))[1:-1]  # a path may have bytes that are no text
+        if now != shown and now.get("what"):
+            shown = now
+            job.progress(step="follow_backup", **now)
+        return False, now["group"] or "no progress yet"
 
-    def _wait(self, unit: str) -> None:
-        """Wait until the run has ended; send the workstation each change of its progress."""
-        shown: dict[str, Any] = {}
-        unlogged = Board(self.board.root, cancelled=self.board.cancelled)  # two polls a second would flood the log
-
-        def poll() -> tuple[bool, str]:
-            nonlocal shown
-            progress, _ = backup.document(unlogged, backup.PROGRESS)
-            if backup.running(unlogged, backup.show(unlogged, unit), progress) != self.what:
-                return True, ""
-            now = {key: progress[key] for key in PROGRESS_KEYS if key in progress}
-            now["group"] = ascii(now.get("group", ""))[1:-1]  # a path may have bytes that are no text
-            if now != shown and now.get("what"):
-                shown = now
-                self.board.tell("progress", step=self.step_name, **now)
-            return False, now["group"] or "no progress yet"
-
-        self.board.wait(f"the end of the {self.what}", poll, FOLLOW_TIMEOUT, f"it continues: see {unit}", 0.5)
+    board.wait(f"the end of the {what}", poll, FOLLOW_TIMEOUT, f"it continues: see {unit}", 0.5)

@@ -4,29 +4,22 @@ from __future__ import annotations
 
 import os
 import secrets
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from omega.core import files
 from omega.repository import backup_disk
 from rpiomega.node.backup_kit import FOLDER
+from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.step import Action, Diff, Step
+from rpiomega.node.step import Diff, Step
 
 
-@dataclass
-class ListDiskRepositories(Step[list[str]]):
-    """Returns the names of a cluster's repositories on the disk. Fails if the disk is not mounted."""
-
-    step_name = "backup_disk"
-
-    disk: str
-    cluster: str
-
-    def result(self) -> list[str]:
-        if problem := backup_disk.mount_problem(self.disk):
-            raise StepError(problem, backup_disk.MOUNT_HINT)
-        folder = backup_disk.folder(self.disk, self.cluster)
-        return sorted(os.listdir(folder)) if os.path.isdir(folder) else []
+def list_disk_repositories(disk: str, cluster: str) -> list[str]:
+    """Return the names of a cluster's repositories on the disk. Raise StepError if the disk is not mounted."""
+    if problem := backup_disk.mount_problem(disk):
+        raise StepError(problem, backup_disk.MOUNT_HINT)
+    folder = backup_disk.folder(disk, cluster)
+    return sorted(os.listdir(folder)) if os.path.isdir(folder) else []
 
 
 @dataclass
@@ -55,30 +48,22 @@ class DeleteRetiredRepositories(Step[int]):
         return total
 
     def _paths(self) -> list[str]:
-        names = ListDiskRepositories(self.disk, self.cluster).result()
+        names = list_disk_repositories(self.disk, self.cluster)
         folder = backup_disk.folder(self.disk, self.cluster)
         retired = [number for number in backup_disk.generations_of(self.node, names) if number < self.current]
         return [f"{folder}/{backup_disk.repository_name(self.node, number)}" for number in retired]
 
 
-@dataclass
-class ReplaceDiskLogins(Action[None]):
-    """On the master: gives nodes new logins. The old ones end when the disk's node applies `backup.server`.
+def replace_disk_logins(board: Board, nodes: list[str], certificates: bool = False) -> None:
+    """On the master: give nodes new logins. The old ones end when the disk's node applies `backup.server`.
 
     :param certificates: also delete the server's CA and certificate, which the master then generates again
     """
-
-    step_name = "backup_disk_logins"
-
-    nodes: list[str] = field(default_factory=list)
-    certificates: bool = False
-
-    def run(self) -> None:
-        folder = self.board.path(f"{FOLDER}/{backup_disk.SECRETS}")
-        for node in self.nodes:
-            path = f"{folder}/logins/{node}"
-            if os.path.exists(path):  # overwritten, because a resumed restore would bring a deleted file back
-                files.write(path, secrets.token_hex(16), 0o600, folder)
-        if self.certificates:
-            for name in ("ca.pem", "ca-key.pem", "server"):
-                files.remove_tree(f"{folder}/{name}")
+    folder = board.path(f"{FOLDER}/{backup_disk.SECRETS}")
+    for node in nodes:
+        path = f"{folder}/logins/{node}"
+        if os.path.exists(path):  # overwritten, because a resumed restore would bring a deleted file back
+            files.write(path, secrets.token_hex(16), 0o600, folder)
+    if certificates:
+        for name in ("ca.pem", "ca-key.pem", "server"):
+            files.remove_tree(f"{folder}/{name}")

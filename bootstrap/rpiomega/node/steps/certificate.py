@@ -4,73 +4,51 @@ from __future__ import annotations
 
 import socket
 import ssl
-from dataclasses import dataclass, field
 from pathlib import Path
 
 from omega.core import layout
 from omega.names import acme
 from omega.names.acme import CertificateRecord
 from omega.names.lego import AcmeSettings, Credentials
-from rpiomega.node.step import Action, Step
+from rpiomega.node.board import Board
 
 HTTPS_PORT = 443
 CONNECT_TIMEOUT = 10  # seconds
 RELOAD_TIMEOUT = 60  # seconds for Traefik to load a new certificate
 
 
-@dataclass
-class RequestCertificate(Action[CertificateRecord]):
-    """Runs `omega.names.acme.ensure`. A step's fields travel on SSH's standard input, and are never logged."""
-
-    step_name = "certificate"
-
-    settings: AcmeSettings
-    credentials: Credentials = field(repr=False)
-
-    def run(self) -> CertificateRecord:
-        return acme.ensure(Path(self.board.path(layout.SECRETS)), self.settings, self.credentials)
+def request_certificate(board: Board, settings: AcmeSettings, credentials: Credentials) -> CertificateRecord:
+    """Run `omega.names.acme.ensure`. The arguments travel on SSH's standard input, and are never logged."""
+    return acme.ensure(Path(board.path(layout.SECRETS)), settings, credentials)
 
 
-@dataclass
-class ReadCertificate(Step[CertificateRecord]):
-    """Returns the record of a domain's certificate."""
-
-    step_name = "certificate"
-
-    domain: str
-
-    def result(self) -> CertificateRecord:
-        return acme.read_record(Path(self.board.path(layout.SECRETS)), self.domain)
+def read_certificate(board: Board, domain: str) -> CertificateRecord:
+    """Return the record of a domain's certificate."""
+    return acme.read_record(Path(board.path(layout.SECRETS)), domain)
 
 
-@dataclass
-class AwaitCertificate(Step[str]):
-    """Waits until `address` serves the master's certificate; returns why the master does not trust it, or ""."""
+def await_certificate(board: Board, domain: str, address: str) -> str:
+    """Wait until `address` serves the master's certificate; return why the master does not trust it, or ""."""
+    hint = "on a manager: sudo docker service logs rpiomega-ingress_traefik"
+    board.wait(f"the certificate at {address}", lambda: _is_served(board, domain, address), RELOAD_TIMEOUT, hint)
+    try:
+        _fetch(domain, address, ssl.create_default_context())
+    except OSError as error:
+        return getattr(error, "verify_message", str(error))
+    return ""
 
-    step_name = "certificate"
 
-    domain: str
-    address: str
+def _is_served(board: Board, domain: str, address: str) -> tuple[bool, str]:
+    chain = acme.certificate_file(Path(board.path(layout.SECRETS)), domain).read_text(encoding="ascii")
+    try:
+        served = _fetch(domain, address, ssl._create_unverified_context())
+    except OSError as error:
+        return False, str(error)
+    return chain.startswith(served), "the ingress serves another certificate"
 
-    def result(self) -> str:
-        hint = "on a manager: sudo docker service logs rpiomega-ingress_traefik"
-        self.board.wait(f"the certificate at {self.address}", self._is_served, RELOAD_TIMEOUT, hint)
-        try:
-            self._fetch(ssl.create_default_context())
-        except OSError as error:
-            return getattr(error, "verify_message", str(error))
-        return ""
 
-    def _is_served(self) -> tuple[bool, str]:
-        chain = acme.certificate_file(Path(self.board.path(layout.SECRETS)), self.domain).read_text(encoding="ascii")
-        try:
-            served = self._fetch(ssl._create_unverified_context())
-        except OSError as error:
-            return False, str(error)
-        return chain.startswith(served), "the ingress serves another certificate"
-
-    def _fetch(self, context: ssl.SSLContext) -> str:
-        """Return the certificate that the ingress presents for a name in the domain, as PEM."""
-        connection = socket.create_connection((self.address, HTTPS_PORT), CONNECT_TIMEOUT)
-        with connection, context.wrap_socket(connection, server_hostname=f"rpiomega-check.{self.domain}") as tls:
-            return ssl.DER_cert_to_PEM_cert(tls.getpeercert(binary_form=True) or b"")
+def _fetch(domain: str, address: str, context: ssl.SSLContext) -> str:
+    """Return the certificate that the ingress presents for a name in the domain, as PEM."""
+    connection = socket.create_connection((address, HTTPS_PORT), CONNECT_TIMEOUT)
+    with connection, context.wrap_socket(connection, server_hostname=f"rpiomega-check.{domain}") as tls:
+        return ssl.DER_cert_to_PEM_cert(tls.getpeercert(binary_form=True) or b"")

@@ -22,7 +22,6 @@ from omega.master.unattended.notices import Notice
 from rpiomega.node import api, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import storage
-from rpiomega.node.step import Step
 from rpiomega.node.steps import services
 from rpiomega.node.steps.services import Service
 from rpiomega.node.usage import Usage
@@ -104,7 +103,7 @@ class ConsulStatus:
 
 @dataclass(frozen=True)
 class ClusterStatus:
-    """The result of `ReadClusterStatus`.
+    """The result of `read_cluster_status`.
 
     :param nodes: the swarm's nodes (managers only)
     :param deployed: the swarm's services by name (managers only)
@@ -154,88 +153,84 @@ class ClusterStatus:
     busy: str = ""
 
 
-@dataclass
-class ReadClusterStatus(Step[ClusterStatus]):
-    """Returns what `rpiomega status` shows of a node. With `ingress`, an address, the leader requests all routes."""
+def read_cluster_status(board: Board, ingress: str = "") -> ClusterStatus:
+    """Return what `rpiomega status` shows of a node. With `ingress`, an address, the leader requests all routes."""
+    info, error = api.docker_info(board)
+    if daemon := api.busy_daemon(board):
+        return ClusterStatus(busy=daemon)
+    swarm = _swarm(info or {}, error)
+    nodes = None
+    deployed = None
+    if swarm.manager:
+        nodes, error = api.docker(board, "/nodes")
+        swarm = dataclasses.replace(swarm, error=swarm.error or error)
+        if nodes:
+            deployed = services.read(board, nodes, _ingress_to_probe(ingress, swarm, nodes))
+    folders = [info["DockerRootDir"]] if (info or {}).get("DockerRootDir") else []
+    version = formula_tree.version(board)
+    name = mark.of_board(board).node
+    consul = _consul(board)
+    return ClusterStatus(
+        blank=not name,
+        swarm=swarm,
+        nodes=[_node(node) for node in nodes or []],
+        deployed=deployed or {},
+        consul=consul if swarm.manager else as_seen_by(name, consul),
+        services=_salt_units(board),
+        b2=_b2(board.path(B2)),
+        saved=saved.state(board),
+        site=formula_tree.served_site(board),
+        formula_version=version,
+        formula_digest=formula_tree.committed_digest(board.path(layout.FORMULA)) if version else "",
+        file_systems=storage.file_systems(board, folders),
+        usage=usage.read(board),
+        **(_volumes(board) if info else {}),
+        **(_apps() if info and board.live else {}),
+        log=events.read(board.path(events.PATH)),
+        update_problems=journal.open_problems() if board.live else [],
+        pool=replicas.read_status() if board.live else None,
+        busy=api.busy_daemon(board),  # after all queries
+    )
 
-    step_name = "cluster_status"
 
-    ingress: str = ""
+def _consul(board: Board) -> ConsulStatus:
+    members, error = api.consul(board, "/v1/agent/members")
+    if error:
+        return ConsulStatus(error=error)
+    leader, error = api.consul(board, "/v1/status/leader")
+    peers, _ = api.consul(board, "/v1/status/peers?stale")
+    record, _ = api.consul(board, RECORD)
+    published, _ = api.consul(board, PUBLISHED)
+    maintained, _ = api.consul(board, MAINTENANCE)
+    return ConsulStatus(
+        error=error,
+        members={
+            member["Name"]: ConsulMember(
+                state=MEMBER.get(member["Status"], "unknown"),
+                server=member["Tags"].get("role") == "consul",
+                address=member["Addr"],
+            )
+            for member in members or []
+        },
+        # With no leader the answer is an empty string, not an error.
+        leader=str(leader or "").rsplit(":", 1)[0],
+        peers=sorted(str(peer).rsplit(":", 1)[0] for peer in peers or []),
+        record=_record(record),
+        published=_published(published),
+        maintenance=maintenance(maintained),
+    )
 
-    def result(self) -> ClusterStatus:
-        info, error = api.docker_info(self.board)
-        if daemon := api.busy_daemon(self.board):
-            return ClusterStatus(busy=daemon)
-        swarm = _swarm(info or {}, error)
-        nodes = None
-        deployed = None
-        if swarm.manager:
-            nodes, error = api.docker(self.board, "/nodes")
-            swarm = dataclasses.replace(swarm, error=swarm.error or error)
-            if nodes:
-                deployed = services.read(self.board, nodes, self._ingress_to_probe(swarm, nodes))
-        folders = [info["DockerRootDir"]] if (info or {}).get("DockerRootDir") else []
-        version = formula_tree.version(self.board)
-        name = mark.of_board(self.board).node
-        consul = self._consul()
-        return ClusterStatus(
-            blank=not name,
-            swarm=swarm,
-            nodes=[_node(node) for node in nodes or []],
-            deployed=deployed or {},
-            consul=consul if swarm.manager else as_seen_by(name, consul),
-            services=self._salt_units(),
-            b2=_b2(self.board.path(B2)),
-            saved=saved.state(self.board),
-            site=formula_tree.served_site(self.board),
-            formula_version=version,
-            formula_digest=formula_tree.committed_digest(self.board.path(layout.FORMULA)) if version else "",
-            file_systems=storage.file_systems(self.board, folders),
-            usage=usage.read(self.board),
-            **(_volumes(self.board) if info else {}),
-            **(_apps() if info and self.board.live else {}),
-            log=events.read(self.board.path(events.PATH)),
-            update_problems=journal.open_problems() if self.board.live else [],
-            pool=replicas.read_status() if self.board.live else None,
-            busy=api.busy_daemon(self.board),  # after all queries
-        )
 
-    def _consul(self) -> ConsulStatus:
-        members, error = api.consul(self.board, "/v1/agent/members")
-        if error:
-            return ConsulStatus(error=error)
-        leader, error = api.consul(self.board, "/v1/status/leader")
-        peers, _ = api.consul(self.board, "/v1/status/peers?stale")
-        record, _ = api.consul(self.board, RECORD)
-        published, _ = api.consul(self.board, PUBLISHED)
-        maintained, _ = api.consul(self.board, MAINTENANCE)
-        return ConsulStatus(
-            error=error,
-            members={
-                member["Name"]: ConsulMember(
-                    state=MEMBER.get(member["Status"], "unknown"),
-                    server=member["Tags"].get("role") == "consul",
-                    address=member["Addr"],
-                )
-                for member in members or []
-            },
-            # With no leader the answer is an empty string, not an error.
-            leader=str(leader or "").rsplit(":", 1)[0],
-            peers=sorted(str(peer).rsplit(":", 1)[0] for peer in peers or []),
-            record=_record(record),
-            published=_published(published),
-            maintenance=maintenance(maintained),
-        )
+def _ingress_to_probe(ingress: str, swarm: SwarmStatus, nodes: list[dict[str, Any]]) -> str:
+    """Return `ingress` on the swarm's leader, otherwise "": one manager's probe is enough."""
+    is_leader = any(node.leader and node.id == swarm.node_id for node in map(_node, nodes))
+    return ingress if is_leader else ""
 
-    def _ingress_to_probe(self, swarm: SwarmStatus, nodes: list[dict[str, Any]]) -> str:
-        """Return `ingress` on the swarm's leader, otherwise "": one manager's probe is enough."""
-        is_leader = any(node.leader and node.id == swarm.node_id for node in map(_node, nodes))
-        return self.ingress if is_leader else ""
 
-    def _salt_units(self) -> dict[str, bool]:
-        """Return whether each unit runs or is starting, which takes Salt minutes on a slow board."""
-        units = self.board.units(["salt-minion", "salt-master"], ["SubState"])
-        return {name: values.get("SubState") in ("start", "running") for name, values in units.items()}
+def _salt_units(board: Board) -> dict[str, bool]:
+    """Return whether each unit runs or is starting, which takes Salt minutes on a slow board."""
+    units = board.units(["salt-minion", "salt-master"], ["SubState"])
+    return {name: values.get("SubState") in ("start", "running") for name, values in units.items()}
 
 
 def as_seen_by(name: str, consul: ConsulStatus) -> ConsulStatus:

@@ -1,4 +1,4 @@
-"""The read-only steps of `rpiomega doctor`: gather a board's facts, and probe the ports of the other nodes."""
+"""The read-only functions of `rpiomega doctor`: gather a board's facts, and probe the ports of the other nodes."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from omega.core.schema import Ipv4Address, Keys, Name
 from omega.swarm import overlay_mtu
 from omega.swarm.overlay_mtu import OversizedNetwork
 from rpiomega.node import api, salt_config
+from rpiomega.node.board import Board
 from rpiomega.node.doctor import firewall, identity, ports, storage, system
 from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
 from rpiomega.node.doctor.system import BootFacts, ClockFacts, PowerFacts
-from rpiomega.node.step import Step
 
 BARRIER_TIMEOUT = 120.0  # seconds to wait for the slowest node
 # The other nodes probe this address.
@@ -26,7 +26,7 @@ AssignedAddress = Annotated[dict[str, Any], Keys({"address": Ipv4Address, "dynam
 
 @dataclass(frozen=True)
 class BoardFacts:
-    """The result of `Examine`. The functions in `rpiomega.node.doctor` describe the values.
+    """The result of `examine_board`. The functions in `rpiomega.node.doctor` describe the values.
 
     :param container: whether the board is a container, which has its host's kernel and clock
     """
@@ -52,82 +52,62 @@ class BoardFacts:
     app_faults: dict[Name, Fault] = field(default_factory=dict)
 
 
-@dataclass
-class Examine(Step[BoardFacts]):
-    """Returns the facts that `rpiomega doctor` evaluates.
+def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_mtu: int) -> BoardFacts:
+    """Return the facts that `rpiomega doctor` evaluates.
 
     :param apt_proxy: the site's apt proxy, or ""
     :param remote_nodes: the names of the site's remote nodes if this node is a manager
     :param tunnel_mtu: the MTU of the tunnel to them, in bytes
     """
-
-    step_name = "examine"
-
-    apt_proxy: str = ""
-    remote_nodes: list[str] = field(default_factory=list)
-    tunnel_mtu: int = 0
-
-    def result(self) -> BoardFacts:
-        board = self.board
-        return BoardFacts(
-            container=board.container(),
-            machine_id=(board.read("/etc/machine-id") or "").strip(),
-            host_keys=identity.host_keys(board),
-            addresses=identity.addresses(board),
-            boot=system.boot(board),
-            memory_mb=system.memory_mb(),
-            power=system.power(board),
-            clock=system.clock(board),
-            file_systems=storage.file_systems(board),
-            latency=storage.write_latency(board),
-            dns_error=system.dns_error(board, self.apt_proxy),
-            vxlan_error=system.vxlan_error(board),
-            has_ipvs=system.has_ipvs(board),
-            firewall=firewall.facts(board),
-            stopped_units=system.stopped_units(board),
-            conflicting_software=system.conflicting_software(board),
-            unsafe_master_settings=salt_config.unsafe_master_settings(board),
-            oversized_networks=self._oversized_networks(),
-            app_faults=requirements.faults() if board.live else {},
-        )
-
-    def _oversized_networks(self) -> list[OversizedNetwork]:
-        services = api.docker(self.board, "/services")[0] if self.remote_nodes else None
-        if services is None:  # `rpiomega status` reports a manager that does not answer
-            return []
-        networks = api.docker(self.board, "/networks")[0] or []
-        return overlay_mtu.oversized(networks, services, self.remote_nodes, self.tunnel_mtu)
+    return BoardFacts(
+        container=board.container(),
+        machine_id=(board.read("/etc/machine-id") or "").strip(),
+        host_keys=identity.host_keys(board),
+        addresses=identity.addresses(board),
+        boot=system.boot(board),
+        memory_mb=system.memory_mb(),
+        power=system.power(board),
+        clock=system.clock(board),
+        file_systems=storage.file_systems(board),
+        latency=storage.write_latency(board),
+        dns_error=system.dns_error(board, apt_proxy),
+        vxlan_error=system.vxlan_error(board),
+        has_ipvs=system.has_ipvs(board),
+        firewall=firewall.facts(board),
+        stopped_units=system.stopped_units(board),
+        conflicting_software=system.conflicting_software(board),
+        unsafe_master_settings=salt_config.unsafe_master_settings(board),
+        oversized_networks=_oversized_networks(board, remote_nodes, tunnel_mtu),
+        app_faults=requirements.faults() if board.live else {},
+    )
 
 
-@dataclass
-class ProbePorts(Step[list[str]]):
-    """Probes other nodes while it answers their probes; returns the result of `ports.probe` for each of `outbound`.
+def _oversized_networks(board: Board, remote_nodes: list[str], tunnel_mtu: int) -> list[OversizedNetwork]:
+    services = api.docker(board, "/services")[0] if remote_nodes else None
+    if services is None:  # `rpiomega status` reports a manager that does not answer
+        return []
+    networks = api.docker(board, "/networks")[0] or []
+    return overlay_mtu.oversized(networks, services, remote_nodes, tunnel_mtu)
 
-    All nodes run this step at the same time. Before and after its probes, each node sends the event `barrier`, which
+
+def probe_ports(board: Board, address: str, inbound: list[Endpoint], outbound: list[Endpoint]) -> list[str]:
+    """Probe other nodes while it answers their probes; return the result of `ports.probe` for each of `outbound`.
+
+    All nodes run this at the same time. Before and after its probes, each node sends the event `barrier`, which
     the workstation acknowledges when all nodes have sent it.
 
     :param address: this node's address
     :param inbound: this node's ports that the other nodes probe
     """
+    with ports.answering(address, inbound), ThreadPoolExecutor(max_workers=64) as pool:
+        _wait_for_other_nodes(board)
+        results = list(pool.map(ports.probe, outbound))
+        _wait_for_other_nodes(board)
+    return results
 
-    step_name = "ports"
-    wait_timeout = 2 * BARRIER_TIMEOUT
 
-    address: str
-    inbound: list[Endpoint]
-    outbound: list[Endpoint]
-
-    def result(self) -> list[str]:
-        with ports.answering(self.address, self.inbound), ThreadPoolExecutor(max_workers=64) as pool:
-            self._wait_for_other_nodes()
-            results = list(pool.map(ports.probe, self.outbound))
-            self._wait_for_other_nodes()
-        return results
-
-    def _wait_for_other_nodes(self) -> None:
-        acknowledged = self.board.acknowledged
-        acknowledged.clear()
-        self.board.tell("barrier")
-        self.board.wait(
-            "the other nodes", lambda: (acknowledged.is_set(), ""), BARRIER_TIMEOUT, "run the command again"
-        )
+def _wait_for_other_nodes(board: Board) -> None:
+    acknowledged = board.acknowledged
+    acknowledged.clear()
+    board.tell("barrier")
+    board.wait("the other nodes", lambda: (acknowledged.is_set(), ""), BARRIER_TIMEOUT, "run the command again")

@@ -7,8 +7,8 @@ from dataclasses import asdict, dataclass, field
 from typing import Optional
 
 from omega.core import layout, schema
+from rpiomega.node.board import Board
 from rpiomega.node.files import File, FileStep
-from rpiomega.node.step import Step
 
 RECORD = "/var/lib/rpiomega/evictions/{}.json"
 
@@ -45,17 +45,10 @@ class EvictionRecord:
     monitor: bool = False
 
 
-@dataclass
-class ReadEviction(Step[Optional[EvictionRecord]]):
-    """Returns the record of a node's last eviction, or None."""
-
-    step_name = "read_eviction"
-
-    name: str
-
-    def result(self) -> Optional[EvictionRecord]:
-        text = self.board.read(RECORD.format(self.name))
-        return schema.decode(EvictionRecord, json.loads(text), RECORD.format(self.name)) if text else None
+def read_eviction(board: Board, name: str) -> Optional[EvictionRecord]:
+    """Return the record of a node's last eviction, or None."""
+    text = board.read(RECORD.format(name))
+    return schema.decode(EvictionRecord, json.loads(text), RECORD.format(name)) if text else None
 
 
 @dataclass

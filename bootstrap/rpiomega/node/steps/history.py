@@ -10,7 +10,6 @@ from typing import Any, Optional
 from omega.core.schema import Name, Timestamp
 from omega.monitoring import prometheus
 from rpiomega.node.errors import StepError
-from rpiomega.node.step import Step
 
 RESOLUTION = 30  # seconds: the scrape interval
 RULE_INTERVAL = 15  # seconds; salt/alerts/files/macros.jinja
@@ -42,41 +41,32 @@ class History:
     alerts: list[PastAlert] = field(default_factory=list)
 
 
-@dataclass
-class ReadHistory(Step[History]):
-    """Returns the last `seconds` of some metrics, or as much as Prometheus has recorded. Fails if it does not respond.
+def read_metric_history(queries: dict[str, str], seconds: int, points: int) -> History:
+    """Return the last `seconds` of some metrics, or as much as Prometheus has recorded. Raise StepError.
 
     :param queries: name -> a PromQL expression whose series have the label ``node``
     :param points: the maximum number of values in each series
     """
-
-    step_name = "history"
-
-    queries: dict[str, str]
-    seconds: int
-    points: int
-
-    def result(self) -> History:
-        now = int(time.time())
-        oldest = _get(f"min(min_over_time(timestamp(up)[{self.seconds}s:1m]))", time=now)
-        recorded = now - float(oldest[0]["value"][1]) if oldest else 0
-        step = max(math.ceil(recorded / self.points / RESOLUTION), 1) * RESOLUTION
-        step = min(step, self.seconds // self.points)
-        count = min(round(recorded / step), self.points)
-        if count < 2:
-            return History()
-        times = range(now - (count - 1) * step, now + 1, step)
-        series = {}
-        for name, expression in self.queries.items():
-            query = f"max by (node) (max_over_time(({expression})[{step}s:{RESOLUTION}s]))"
-            matrix = _get(query, endpoint="query_range", start=times[0], end=now, step=step)
-            series[name] = {entry["metric"].get("node", ""): _values(entry["values"], times) for entry in matrix}
-        fired = _get(f'count_over_time(ALERTS{{alertstate="firing", since=~"[0-9]+"}}[{ALERT_DAYS}d])', time=now)
-        alerts = [
-            PastAlert(labels["alertname"], float(labels["since"]), RULE_INTERVAL * float(samples), labels)
-            for labels, (_, samples) in ((entry["metric"], entry["value"]) for entry in fired)
-        ]
-        return History(count * step, series, alerts)
+    now = int(time.time())
+    oldest = _get(f"min(min_over_time(timestamp(up)[{seconds}s:1m]))", time=now)
+    recorded = now - float(oldest[0]["value"][1]) if oldest else 0
+    step = max(math.ceil(recorded / points / RESOLUTION), 1) * RESOLUTION
+    step = min(step, seconds // points)
+    count = min(round(recorded / step), points)
+    if count < 2:
+        return History()
+    times = range(now - (count - 1) * step, now + 1, step)
+    series = {}
+    for name, expression in queries.items():
+        query = f"max by (node) (max_over_time(({expression})[{step}s:{RESOLUTION}s]))"
+        matrix = _get(query, endpoint="query_range", start=times[0], end=now, step=step)
+        series[name] = {entry["metric"].get("node", ""): _values(entry["values"], times) for entry in matrix}
+    fired = _get(f'count_over_time(ALERTS{{alertstate="firing", since=~"[0-9]+"}}[{ALERT_DAYS}d])', time=now)
+    alerts = [
+        PastAlert(labels["alertname"], float(labels["since"]), RULE_INTERVAL * float(samples), labels)
+        for labels, (_, samples) in ((entry["metric"], entry["value"]) for entry in fired)
+    ]
+    return History(count * step, series, alerts)
 
 
 def _get(expression: str, **parameters: Any) -> list[dict[str, Any]]:

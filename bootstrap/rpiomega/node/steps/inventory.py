@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
+from omega.core import job
 from rpiomega.node import formula_tree, salt_onedir, salt_pip, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.salt_onedir import AptRepository
-from rpiomega.node.step import Step
 
 SERVED = "/srv/rpiomega/served"  # files that the master serves to all nodes
 # Cached checksums of the served files: hashing a large archive on each run would take seconds.
@@ -48,7 +48,7 @@ class SaltKind:
 
 @dataclass(frozen=True)
 class Inventory:
-    """The result of `ReadInventory`.
+    """The result of `read_inventory`.
 
     :param files: the names of the served files that the master lacks
     :param formula: the formula's commit on the master, or ""
@@ -86,47 +86,40 @@ def sum_entry(path: str, sha256: str) -> list[Any]:
     return [sha256, found.st_size, found.st_mtime_ns]
 
 
-@dataclass
-class ReadInventory(Step[Inventory]):
-    """Returns what is installed already.
+def read_inventory(board: Board, salt: SaltSpec, files: list[ServedFile], branch: str = "main") -> Inventory:
+    """Return what is installed already.
 
     :param files: the files that the master should serve
     :param branch: the formula's branch on the master
     """
+    return Inventory(
+        salt=_salt_kind(board, salt),
+        files=missing_files(board, files),
+        formula=formula_tree.commit(board, branch),
+        master_finger=saltkeys.fingerprint(board.read(saltkeys.MASTER_PUB)),
+    )
 
-    step_name = "inventory"
 
-    salt: SaltSpec
-    files: list[ServedFile] = field(default_factory=list)
-    branch: str = "main"
+def _salt_kind(board: Board, spec: SaltSpec) -> SaltKind:
+    package = salt_onedir.installed(board)
+    pip = salt_pip.installed(board)
+    kind = _choose_kind(board, spec.source, package, pip, spec.repository)
+    return SaltKind(kind, salt_pip.platform(board) if kind == "pip" else "", pip.get("key", ""))
 
-    def result(self) -> Inventory:
-        return Inventory(
-            salt=self._salt(self.salt),
-            files=missing_files(self.board, self.files),
-            formula=formula_tree.commit(self.board, self.branch),
-            master_finger=saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)),
-        )
 
-    def _salt(self, spec: SaltSpec) -> SaltKind:
-        package = salt_onedir.installed(self.board)
-        pip = salt_pip.installed(self.board)
-        kind = self._kind(spec.source, package, pip, spec.repository)
-        return SaltKind(kind, salt_pip.platform(self.board) if kind == "pip" else "", pip.get("key", ""))
-
-    def _kind(self, source: str, package: str, pip: dict[str, Any], repository: AptRepository) -> str:
-        if source == "pip" and package:
-            hint = "remove them (`apt-get purge 'salt-*'`) or set salt.source to onedir in the site file"
-            raise StepError(f"Salt {package} is installed from packages, but salt.source is pip", hint)
-        if source != "auto":
-            return source
-        if package or pip:
-            return "onedir" if package else "pip"
-        architecture = self.board.architecture()
-        if architecture not in salt_onedir.ARCHITECTURES:
-            self.notes.append(f"installing Salt with pip: there are no packages for {architecture}")
-            return "pip"
-        problem = salt_onedir.reachable(repository.uri)
-        if problem:
-            self.notes.append(f"installing Salt with pip: its package repository is unreachable ({problem})")
-        return "pip" if problem else "onedir"
+def _choose_kind(board: Board, source: str, package: str, pip: dict[str, Any], repository: AptRepository) -> str:
+    if source == "pip" and package:
+        hint = "remove them (`apt-get purge 'salt-*'`) or set salt.source to onedir in the site file"
+        raise StepError(f"Salt {package} is installed from packages, but salt.source is pip", hint)
+    if source != "auto":
+        return source
+    if package or pip:
+        return "onedir" if package else "pip"
+    architecture = board.architecture()
+    if architecture not in salt_onedir.ARCHITECTURES:
+        job.note(f"installing Salt with pip: there are no packages for {architecture}")
+        return "pip"
+    problem = salt_onedir.reachable(repository.uri)
+    if problem:
+        job.note(f"installing Salt with pip: its package repository is unreachable ({problem})")
+    return "pip" if problem else "onedir"

@@ -1,4 +1,4 @@
-"""The minions' keys and connections. All steps except `ReadFingerprint` run on the master."""
+"""The minions' keys and connections. Everything except `read_fingerprint` runs on the master."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from omega.core import files
 from rpiomega.node import saltkeys, service
+from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.eviction import block_file
@@ -21,40 +22,27 @@ MASTER_UNIT = "salt-master.service"
 SESSION_KEY = "/var/cache/salt/master/sessions/{}"
 
 
-@dataclass
-class ReadFingerprint(Step[str]):
-    """Returns the fingerprint of the minion's key, or "" if it has none."""
-
-    step_name = "fingerprint"
-
-    def result(self) -> str:
-        return saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB))
+def read_fingerprint(board: Board) -> str:
+    """Return the fingerprint of the minion's key, or "" if it has none."""
+    return saltkeys.fingerprint(board.read(saltkeys.MINION_PUB))
 
 
-@dataclass
-class ReadKeys(Step[dict[str, dict[str, str]]]):
-    """Waits until the master has the key of every minion; returns minion -> key state -> fingerprint.
+def read_minion_keys(board: Board, fingerprints: dict[str, str], timeout: float = 0.0) -> dict[str, dict[str, str]]:
+    """Wait until the master has the key of every minion; return minion -> key state -> fingerprint.
 
     :param fingerprints: minion -> fingerprint as read on the minion, which may be empty
     :param timeout: seconds to wait
     """
+    keys: dict[str, dict[str, str]] = {}
 
-    step_name = "keys"
+    def probe() -> tuple[bool, list[str]]:
+        keys.update({name: saltkeys.seen_by_master(board, name) for name in fingerprints})
+        missing = [name for name, own in fingerprints.items() if own and own not in keys[name].values()]
+        return not missing, missing
 
-    fingerprints: dict[str, str]
-    timeout: float = 0.0
-
-    def result(self) -> dict[str, dict[str, str]]:
-        keys: dict[str, dict[str, str]] = {}
-
-        def probe() -> tuple[bool, list[str]]:
-            keys.update({name: saltkeys.seen_by_master(self.board, name) for name in self.fingerprints})
-            missing = [name for name, own in self.fingerprints.items() if own and own not in keys[name].values()]
-            return not missing, missing
-
-        with contextlib.suppress(StepError):  # the workstation reports a timeout for each node
-            self.board.wait("the minions' keys", probe, self.timeout, "")
-        return keys
+    with contextlib.suppress(StepError):  # the workstation reports a timeout for each node
+        board.wait("the minions' keys", probe, timeout, "")
+    return keys
 
 
 @dataclass
@@ -136,29 +124,21 @@ class RotateSessionKey(Step[None]):
         """Do nothing: the key for jobs exists only in the master's memory, so it is new after each start."""
 
 
-@dataclass
-class ReadHostKeys(Step[dict[str, list[str]]]):
-    """Asks minions for their public SSH host keys; returns name -> ["TYPE KEY", ...] for those that respond."""
-
-    step_name = "host_keys"
-
-    names: list[str]
-
-    def result(self) -> dict[str, list[str]]:
-        command = ["salt", "--out=json", "--out-indent=-1", "--list", ",".join(self.names)]  # one line for each minion
-        command += ["ssh.host_keys", "private=False", "certs=False"]
-        host_keys = {}
-        for line in self.board.shell.run(command, timeout=240).output.splitlines():
-            # Salt's warnings are not JSON, and the result of a minion that is down is a sentence.
-            with contextlib.suppress(ValueError, AttributeError):
-                for name, keys in json.loads(line).items():
-                    host_keys[name] = [" ".join(key.split()[:2]) for key in keys.values()]
-        return host_keys
+def read_host_keys(board: Board, names: list[str]) -> dict[str, list[str]]:
+    """Ask minions for their public SSH host keys; return name -> ["TYPE KEY", ...] for those that respond."""
+    command = ["salt", "--out=json", "--out-indent=-1", "--list", ",".join(names)]  # one line for each minion
+    command += ["ssh.host_keys", "private=False", "certs=False"]
+    host_keys = {}
+    for line in board.shell.run(command, timeout=240).output.splitlines():
+        # Salt's warnings are not JSON, and the result of a minion that is down is a sentence.
+        with contextlib.suppress(ValueError, AttributeError):
+            for name, keys in json.loads(line).items():
+                host_keys[name] = [" ".join(key.split()[:2]) for key in keys.values()]
+    return host_keys
 
 
-@dataclass
-class WaitForMinions(Step[list[str]]):
-    """Waits until minions respond to the master; returns the names of those that do not.
+def wait_for_minions(board: Board, addresses: dict[str, str], names: list[str], timeout: float) -> list[str]:
+    """Wait until minions respond to the master; return the names of those that do not.
 
     A minion connects some seconds after its key was accepted or the master restarted. Until then it misses all jobs.
 
@@ -166,35 +146,29 @@ class WaitForMinions(Step[list[str]]):
     :param names: the minions to wait for
     :param timeout: seconds to wait
     """
+    unresponsive = list(names)
 
-    step_name = "minions"
+    def probe() -> tuple[bool, list[str]]:
+        # A ping to a disconnected minion would block until Salt's timeouts expire.
+        unresponsive[:] = _disconnected(board, addresses, names) or _ping_failures(board, names)
+        return not unresponsive, unresponsive
 
-    addresses: dict[str, str]
-    names: list[str]
-    timeout: float
+    with contextlib.suppress(StepError):  # the workstation reports a timeout for each node
+        board.wait("the minions to respond", probe, timeout, "")
+    return unresponsive
 
-    def result(self) -> list[str]:
-        unresponsive = list(self.names)
 
-        def probe() -> tuple[bool, list[str]]:
-            # A ping to a disconnected minion would block until Salt's timeouts expire.
-            unresponsive[:] = self._disconnected() or self._ping_failures()
-            return not unresponsive, unresponsive
+def _disconnected(board: Board, addresses: dict[str, str], names: list[str]) -> list[str]:
+    """Return the minions that certainly have no connection to the master's publisher."""
+    command = ["ss", "-Htn", "state", "established", f"( sport = :{PUBLISH_PORT} )"]
+    lines = board.shell.run(command).output.replace("[::ffff:", "").replace("]", "").splitlines()
+    peers = {line.split()[-1].rpartition(":")[0] for line in lines if line.strip()}
+    if not peers <= set(addresses.values()):
+        return []  # a node with Ethernet and Wi-Fi may connect from its other address
+    return [name for name in names if addresses[name] not in peers]
 
-        with contextlib.suppress(StepError):  # the workstation reports a timeout for each node
-            self.board.wait("the minions to respond", probe, self.timeout, "")
-        return unresponsive
 
-    def _disconnected(self) -> list[str]:
-        """Return the minions that certainly have no connection to the master's publisher."""
-        command = ["ss", "-Htn", "state", "established", f"( sport = :{PUBLISH_PORT} )"]
-        lines = self.board.shell.run(command).output.replace("[::ffff:", "").replace("]", "").splitlines()
-        peers = {line.split()[-1].rpartition(":")[0] for line in lines if line.strip()}
-        if not peers <= set(self.addresses.values()):
-            return []  # a node with Ethernet and Wi-Fi may connect from its other address
-        return [name for name in self.names if self.addresses[name] not in peers]
-
-    def _ping_failures(self) -> list[str]:
-        command = ["salt", "--out=txt", "--timeout=3", "--list", ",".join(self.names), "test.ping"]
-        lines = self.board.shell.run(command, timeout=120).output.splitlines()
-        return [name for name in self.names if f"{name}: True" not in lines]
+def _ping_failures(board: Board, names: list[str]) -> list[str]:
+    command = ["salt", "--out=txt", "--timeout=3", "--list", ",".join(names), "test.ping"]
+    lines = board.shell.run(command, timeout=120).output.splitlines()
+    return [name for name in names if f"{name}: True" not in lines]

@@ -2,18 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from omega.core import layout
-from rpiomega.node.step import Step
+from rpiomega.node.board import Board
 
 
-@dataclass
-class ReadLocalCa(Step[str]):
-    """Returns the CA's certificate as PEM, or "" if the master has not generated it yet."""
-
-    step_name = "ca"
-    locks = False
-
-    def result(self) -> str:
-        return self.board.read(f"{layout.SECRETS}/{layout.LOCAL_CA}/root.pem") or ""
+def read_local_ca(board: Board) -> str:
+    """Return the CA's certificate as PEM, or "" if the master has not generated it yet."""
+    return board.read(f"{layout.SECRETS}/{layout.LOCAL_CA}/root.pem") or ""

@@ -34,15 +34,10 @@ class Identity:
     swarm: bool
 
 
-@dataclass
-class ReadIdentity(Step[Identity]):
-    """Returns the board's machine-id and SSH host keys."""
-
-    step_name = "identity"
-
-    def result(self) -> Identity:
-        machine_id = (self.board.read(MACHINE_ID) or "").strip()
-        return Identity(machine_id, identity.host_keys(self.board), in_swarm(self.board))
+def read_identity(board: Board) -> Identity:
+    """Return the board's machine-id and SSH host keys."""
+    machine_id = (board.read(MACHINE_ID) or "").strip()
+    return Identity(machine_id, identity.host_keys(board), in_swarm(board))
 
 
 def in_swarm(board: Board) -> bool:

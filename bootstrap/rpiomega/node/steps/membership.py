@@ -14,7 +14,6 @@ from rpiomega.node import formula_tree, mark, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity, system
 from rpiomega.node.network import links
-from rpiomega.node.step import Step
 from rpiomega.node.steps.eviction import block_file
 from rpiomega.node.steps.machineid import in_swarm
 
@@ -32,7 +31,7 @@ class Membership:
     its minion has stored; `master_finger`: fingerprint of its own key as a master; `site`: text of the site file that
     it serves as a master; `accepted`: the minions whose keys it has accepted; `architecture`: Debian's name, "" if
     unknown; `ssh`: client address, client port, server address and server port of the workstation's connection, [] if
-    unknown; `source`: the address from which it connects to `ReadMembership.peer`, "" if unknown; `memory_mb`: MiB, 0
+    unknown; `source`: the address from which it connects to the peer, "" if unknown; `memory_mb`: MiB, 0
     if unknown; `formula_version`: the version of rpiomega whose formula it has as a master; `evicted`: the names that
     it blocks as a master; `secrets`: the result of `provided_secrets`.
     """
@@ -66,45 +65,37 @@ def provided_secrets(board: Board) -> list[str]:
     return sorted(usable)
 
 
-@dataclass
-class ReadMembership(Step[Membership]):
-    """Returns the cluster that a board belongs to, and the site that it serves as a master.
+def read_membership(board: Board, peer: str = "") -> Membership:
+    """Return the cluster that a board belongs to, and the site that it serves as a master.
 
     :param peer: the address of another node, or ""
     """
+    found = mark.of_board(board)
+    serves = board.exists(layout.MASTER_CONFIG)
+    folder = board.path(ACCEPTED)
+    return Membership(
+        start=_boot_marker(board),
+        node=found.node,
+        cluster=found.cluster,
+        master=found.master,
+        swarm=in_swarm(board),
+        cached_master=saltkeys.fingerprint(board.read(saltkeys.CACHED_MASTER)),
+        master_finger=saltkeys.fingerprint(board.read(saltkeys.MASTER_PUB)),
+        site=formula_tree.served_site(board),
+        accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
+        formula_version=formula_tree.version(board),
+        evicted=[path.rpartition(layout.EVICTED.format(""))[2] for path in glob.glob(board.path(block_file("*")))],
+        secrets=provided_secrets(board),
+        architecture=board.architecture(),
+        ssh=links.ssh_connection(),
+        source=links.source_address(peer) if peer else "",
+        memory_mb=system.memory_mb(),
+    )
 
-    step_name = "membership"
 
-    peer: str = ""
-
-    def result(self) -> Membership:
-        found = mark.of_board(self.board)
-        serves = self.board.exists(layout.MASTER_CONFIG)
-        folder = self.board.path(ACCEPTED)
-        return Membership(
-            start=self._start(),
-            node=found.node,
-            cluster=found.cluster,
-            master=found.master,
-            swarm=in_swarm(self.board),
-            cached_master=saltkeys.fingerprint(self.board.read(saltkeys.CACHED_MASTER)),
-            master_finger=saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB)),
-            site=formula_tree.served_site(self.board),
-            accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
-            formula_version=formula_tree.version(self.board),
-            evicted=[
-                path.rpartition(layout.EVICTED.format(""))[2] for path in glob.glob(self.board.path(block_file("*")))
-            ],
-            secrets=provided_secrets(self.board),
-            architecture=self.board.architecture(),
-            ssh=links.ssh_connection(),
-            source=links.source_address(self.peer) if self.peer else "",
-            memory_mb=system.memory_mb(),
-        )
-
-    def _start(self) -> list[str]:
-        """Return boot ID, start of process 1, addresses. A container has its host's boot ID; a board has its own."""
-        process = (self.board.read("/proc/1/stat") or "").rpartition(")")[2].split()
-        addresses = sorted(item["address"] for item in identity.addresses(self.board))
-        boot = (self.board.read("/proc/sys/kernel/random/boot_id") or "").strip()
-        return [boot, process[19] if len(process) > 19 else "", *addresses]
+def _boot_marker(board: Board) -> list[str]:
+    """Return boot ID, start of process 1, addresses. A container has its host's boot ID; a board has its own."""
+    process = (board.read("/proc/1/stat") or "").rpartition(")")[2].split()
+    addresses = sorted(item["address"] for item in identity.addresses(board))
+    boot = (board.read("/proc/sys/kernel/random/boot_id") or "").strip()
+    return [boot, process[19] if len(process) > 19 else "", *addresses]

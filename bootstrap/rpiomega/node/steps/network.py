@@ -1,7 +1,7 @@
 """Sets the board's static address. The board rolls back unless the workstation confirms the change.
 
 `Network` validates the settings, probes the address and gateway with ARP, writes the files and arms the rollback. The
-workstation then activates the change and sends `NetworkConfirm` to the new address. `ReadNetworkStatus` reports the
+workstation then activates the change and sends `NetworkConfirm` to the new address. `read_network_status` reports the
 outcome.
 """
 
@@ -58,7 +58,7 @@ class NetworkResult:
 
 @dataclass(frozen=True)
 class NetworkStatus:
-    """The result of `ReadNetworkStatus`.
+    """The result of `read_network_status`.
 
     :param pending: the token of an unconfirmed change, or ""
     :param outcome: `rollback.outcome` of the requested change; {} if it was not rolled back
@@ -340,27 +340,18 @@ class NetworkConfirm(Step[None]):
             raise StepError("the change is still not confirmed", "see this node's log")
 
 
-@dataclass
-class ReadNetworkStatus(Step[NetworkStatus]):
-    """Returns an interface's addresses and the state of an address change.
+def read_network_status(board: Board, token: str = "", interface: str = "", address: str = "") -> NetworkStatus:
+    """Return an interface's addresses and the state of an address change.
 
     :param token: `NetworkResult.pending`, or ""
     :param address: selects the interface if `interface` is empty
     """
-
-    step_name = "network_status"
-
-    token: str = ""
-    interface: str = ""
-    address: str = ""
-
-    def result(self) -> NetworkStatus:
-        change = rollback.pending(self.board)
-        outcome = rollback.outcome(self.board)
-        interface = links.choose(self.board, self.interface, self.address)
-        return NetworkStatus(
-            hostname=os.uname().nodename,
-            addresses=[found.address for found in links.addresses(self.board, interface)],
-            pending=change["token"] if change else "",
-            outcome=outcome if outcome.get("token") == self.token else {},
-        )
+    change = rollback.pending(board)
+    outcome = rollback.outcome(board)
+    interface = links.choose(board, interface, address)
+    return NetworkStatus(
+        hostname=os.uname().nodename,
+        addresses=[found.address for found in links.addresses(board, interface)],
+        pending=change["token"] if change else "",
+        outcome=outcome if outcome.get("token") == token else {},
+    )

@@ -117,22 +117,17 @@ class Remains:
     other: dict[str, str] = field(default_factory=dict)
 
 
-@dataclass
-class ReadRemains(Step[Remains]):
-    """Returns the owner's data, and the other files that a reset keeps."""
-
-    step_name = "remains"
-
-    def result(self) -> Remains:
-        docker_root, containerd_root = _docker_roots(self.board)
-        data = _owner_files(self.board)
-        if _content(self.board, docker_root, DOCKER_CONTENT):
-            volumes = [path.split("/")[-2] for path in self.board.glob(f"{docker_root}/volumes/*/_data")]
-            named = [name for name in volumes if name != consul_agent.VOLUME and not service_data.is_anonymous(name)]
-            data[docker_root] = f"Docker's images, containers and volumes (named volumes: {', '.join(named) or 'none'})"
-        if _content(self.board, containerd_root, CONTAINERD_CONTENT):
-            data[containerd_root] = "containerd's images and container file systems"
-        return Remains(data, _existing(self.board, KEPT))
+def read_remains(board: Board) -> Remains:
+    """Return the owner's data, and the other files that a reset keeps."""
+    docker_root, containerd_root = _docker_roots(board)
+    data = _owner_files(board)
+    if _content(board, docker_root, DOCKER_CONTENT):
+        volumes = [path.split("/")[-2] for path in board.glob(f"{docker_root}/volumes/*/_data")]
+        named = [name for name in volumes if name != consul_agent.VOLUME and not service_data.is_anonymous(name)]
+        data[docker_root] = f"Docker's images, containers and volumes (named volumes: {', '.join(named) or 'none'})"
+    if _content(board, containerd_root, CONTAINERD_CONTENT):
+        data[containerd_root] = "containerd's images and container file systems"
+    return Remains(data, _existing(board, KEPT))
 
 
 @dataclass
@@ -233,7 +228,7 @@ class StageStates(Step[None]):
 
 @dataclass
 class DeleteNodeData(Step[None]):
-    """Deletes the data that `ReadRemains` lists. This is no state, because `file.absent` descends into mounts."""
+    """Deletes the data that `read_remains` lists. This is no state, because `file.absent` descends into mounts."""
 
     step_name = "delete_data"
 

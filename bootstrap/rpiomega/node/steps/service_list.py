@@ -12,8 +12,8 @@ from omega.apps.records.in_progress import DeploymentProgress
 from omega.core import layout, routes
 from omega.core.schema import Name
 from rpiomega.node import api
+from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
-from rpiomega.node.step import Step
 from rpiomega.node.steps import services
 from rpiomega.node.steps.services import Service, Url
 
@@ -48,7 +48,7 @@ class Deployments:
 class ServiceList:
     """The swarm's services by name, its nodes by NodeID, and the names of its overlay networks.
 
-    :param deployments: the result of `ListDeployments`, which saves an SSH job if this manager is the master
+    :param deployments: the result of `list_deployments`, which saves an SSH job if this manager is the master
     :param copy_urls: by the project of each sealed copy that has a route
     """
 
@@ -59,41 +59,32 @@ class ServiceList:
     copy_urls: dict[Name, list[Url]] = field(default_factory=dict)
 
 
-@dataclass
-class ListDeployments(Step[Deployments]):
-    """Returns the `Deployments`. On the master."""
-
-    step_name = "list_deployments"
-
-    def result(self) -> Deployments:
-        return _deployments()
+def list_deployments() -> Deployments:
+    """Return the `Deployments`. On the master."""
+    return _deployments()
 
 
-@dataclass
-class ListServices(Step[ServiceList]):
-    """Returns the services and nodes of the swarm. Fails unless the node is a manager with a leader."""
+def list_swarm_services(board: Board) -> ServiceList:
+    """Return the services and nodes of the swarm. Raise StepError unless the node is a manager with a leader."""
+    deployments = _deployments()  # first, so that an app whose deployment ends now is in either list
+    nodes = _get(board, "/nodes")
+    listed = _get(board, "/services?status=true")
+    entries = [entry for entry in listed if not naming.is_sealed(entry["Spec"]["Name"])]
+    tasks = _get(board, "/tasks")
+    return ServiceList(
+        {naming.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
+        {node["ID"]: NodeDetails.from_api(node) for node in nodes},
+        [network["Name"] for network in _get(board, "/networks") if network["Driver"] == "overlay"],
+        deployments,
+        {entry["Spec"]["Name"]: routes.urls(entry["Spec"]) for entry in listed if entry not in entries},
+    )
 
-    step_name = "list_services"
 
-    def result(self) -> ServiceList:
-        deployments = _deployments()  # first, so that an app whose deployment ends now is in either list
-        nodes = self._get("/nodes")
-        listed = self._get("/services?status=true")
-        entries = [entry for entry in listed if not naming.is_sealed(entry["Spec"]["Name"])]
-        tasks = self._get("/tasks")
-        return ServiceList(
-            {naming.name_of(entry): _service(entry, tasks, nodes) for entry in entries},
-            {node["ID"]: NodeDetails.from_api(node) for node in nodes},
-            [network["Name"] for network in self._get("/networks") if network["Driver"] == "overlay"],
-            deployments,
-            {entry["Spec"]["Name"]: routes.urls(entry["Spec"]) for entry in listed if entry not in entries},
-        )
-
-    def _get(self, path: str) -> list[dict[str, Any]]:
-        response, problem = api.docker(self.board, path, api.ELECTION_TIMEOUT)
-        if problem:
-            raise StepError(problem, "rpiomega status")
-        return response
+def _get(board: Board, path: str) -> list[dict[str, Any]]:
+    response, problem = api.docker(board, path, api.ELECTION_TIMEOUT)
+    if problem:
+        raise StepError(problem, "rpiomega status")
+    return response
 
 
 def _deployments() -> Deployments:

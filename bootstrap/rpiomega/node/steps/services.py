@@ -93,52 +93,40 @@ class ServicesResult:
     hostnames: dict[str, str]
 
 
-@dataclass
-class IsManager(Step[bool]):
-    """Returns whether the node is a swarm manager, with or without a leader. Fails if its engine is unreachable."""
-
-    step_name = "is_manager"
-
-    def result(self) -> bool:
-        info, problem = api.docker_info(self.board)
-        if not info:
-            raise StepError(problem, "see `journalctl -u docker` on the node")
-        return bool((info.get("Swarm") or {}).get("ControlAvailable"))
+def is_swarm_manager(board: Board) -> bool:
+    """Return whether the node is a swarm manager, with or without a leader. Raise StepError without Docker."""
+    info, problem = api.docker_info(board)
+    if not info:
+        raise StepError(problem, "see `journalctl -u docker` on the node")
+    return bool((info.get("Swarm") or {}).get("ControlAvailable"))
 
 
-@dataclass
-class Services(Step[ServicesResult]):
-    """Waits until all services run. Changes nothing; a service that does not run is no error.
+def wait_for_services(board: Board, timeout: float = 0.0) -> ServicesResult:
+    """Wait until all services run. Change nothing; a service that does not run is no error.
 
     :param timeout: seconds to wait
     """
+    last: ServicesResult | None = None
 
-    step_name = "services"
+    def probe() -> tuple[bool, str]:
+        nonlocal last
+        nodes, problem = api.docker(board, "/nodes")
+        found = read(board, nodes) if nodes else None
+        if found is None:
+            return False, problem or "the engine does not list its services"
+        hostnames = {node["ID"]: (node.get("Description") or {}).get("Hostname", "") for node in nodes}
+        last = ServicesResult(found, hostnames)
+        late = {name: entry for name, entry in found.items() if entry.running < entry.desired}
+        # Waiting does not help if no registry has the image.
+        return all(NO_IMAGE in entry.error for entry in late.values()), ", ".join(late)
 
-    timeout: float = 0.0
-
-    def result(self) -> ServicesResult:
-        last: ServicesResult | None = None
-
-        def probe() -> tuple[bool, str]:
-            nonlocal last
-            nodes, problem = api.docker(self.board, "/nodes")
-            found = read(self.board, nodes) if nodes else None
-            if found is None:
-                return False, problem or "the engine does not list its services"
-            hostnames = {node["ID"]: (node.get("Description") or {}).get("Hostname", "") for node in nodes}
-            last = ServicesResult(found, hostnames)
-            late = {name: entry for name, entry in found.items() if entry.running < entry.desired}
-            # Waiting does not help if no registry has the image.
-            return all(NO_IMAGE in entry.error for entry in late.values()), ", ".join(late)
-
-        try:
-            self.board.wait("the services to run", probe, self.timeout, "", 2.0)
-        except StepError as error:
-            if last is None:
-                raise StepError(error.message, "on this node: docker service ls") from None
-        assert last  # a successful poll sets it
-        return last
+    try:
+        board.wait("the services to run", probe, timeout, "", 2.0)
+    except StepError as error:
+        if last is None:
+            raise StepError(error.message, "on this node: docker service ls") from None
+    assert last  # a successful poll sets it
+    return last
 
 
 @dataclass

@@ -14,6 +14,7 @@ from omega.core.schema import Ipv4Address, Matches
 from omega.network import wireguard
 from omega.network.wireguard import TunnelPeer
 from rpiomega.node import apt
+from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import links
@@ -107,29 +108,21 @@ class Tunnel(Step[None]):
         wireguard.configure(self.config)
 
 
-@dataclass
-class ProbeTunnel(Step[list[Ipv4Address]]):
-    """Returns the addresses that a remote node cannot reach through the tunnel.
+def probe_tunnel(board: Board, addresses: list[str], timeout: float = 0.0) -> list[Ipv4Address]:
+    """Return the addresses that a remote node cannot reach through the tunnel.
 
     :param timeout: seconds to wait until all are reachable
     """
+    silent = list(addresses)
 
-    step_name = "tunnel_probe"
+    def probe() -> tuple[bool, list[str]]:
+        with ThreadPoolExecutor() as pool:
+            silent[:] = [address for address, up in zip(silent, list(pool.map(_responds, silent))) if not up]
+        return not silent, silent
 
-    addresses: list[str]
-    timeout: float = 0.0
-
-    def result(self) -> list[str]:
-        silent = list(self.addresses)
-
-        def probe() -> tuple[bool, list[str]]:
-            with ThreadPoolExecutor() as pool:
-                silent[:] = [address for address, up in zip(silent, list(pool.map(_responds, silent))) if not up]
-            return not silent, silent
-
-        with contextlib.suppress(StepError):  # the workstation reports the addresses
-            self.board.wait("the tunnel", probe, self.timeout, "")
-        return silent
+    with contextlib.suppress(StepError):  # the workstation reports the addresses
+        board.wait("the tunnel", probe, timeout, "")
+    return silent
 
 
 def _responds(address: str) -> bool:

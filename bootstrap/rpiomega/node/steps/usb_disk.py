@@ -13,6 +13,7 @@ from omega.core import mounts
 from omega.core.service_data import within
 from omega.repository import backup_disk
 from rpiomega.node import api
+from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File
 from rpiomega.node.step import Diff, Step
@@ -96,53 +97,51 @@ def _blocker(disk: dict[str, Any], mount_points: list[str]) -> str:
     return ""
 
 
-@dataclass
-class ListUsbDisks(Step[list[UsbDisk]]):
-    """Returns the board's disks as `parse_disks` does, with the file systems of those that can be taken."""
+def list_usb_disks(board: Board) -> list[UsbDisk]:
+    """Return the board's disks as `parse_disks` does, with the file systems of those that can be taken."""
+    columns = "NAME,TRAN,SIZE,MODEL,MOUNTPOINT"
+    listed = board.shell.must(["lsblk", "--json", "--bytes", "--paths", "--output", columns], MANUAL_HINT)
+    devices = json.loads(listed.output)["blockdevices"]
+    return [_examine(board, disk) for disk in parse_disks(devices, mounts.fstab(board.path(FSTAB)))]
 
-    step_name = "usb_disks"
 
-    def result(self) -> list[UsbDisk]:
-        columns = "NAME,TRAN,SIZE,MODEL,MOUNTPOINT"
-        listed = self.board.shell.must(["lsblk", "--json", "--bytes", "--paths", "--output", columns], MANUAL_HINT)
-        devices = json.loads(listed.output)["blockdevices"]
-        return [self._examine(disk) for disk in parse_disks(devices, mounts.fstab(self.board.path(FSTAB)))]
+def _examine(board: Board, disk: UsbDisk) -> UsbDisk:
+    if disk.blocker:
+        return disk
+    for point in disk.desktop_mounts:
+        if user := _user_of(board, point):
+            return replace(disk, blocker=f"{user} uses it at {point}")
+    return _probe(board, disk)
 
-    def _examine(self, disk: UsbDisk) -> UsbDisk:
-        if disk.blocker:
-            return disk
-        for point in disk.desktop_mounts:
-            if user := self._user_of(point):
-                return replace(disk, blocker=f"{user} uses it at {point}")
-        return self._probe(disk)
 
-    def _user_of(self, point: str) -> str:
-        """Return an app or container that would lose its files with a mount, or "". umount does not notice them."""
-        for app in requirements.registered_apps():
-            if any(requirement.path == point for requirement in requirements.registered(app)):
-                return f"the app {app}"
-        containers, error = api.docker(self.board, "/containers/json?all=true")
-        if error and self.board.exists(api.DOCKER):
-            raise StepError(f"Docker does not say whether a container uses {point}: {error}", "run the command again")
-        for container in containers or []:
-            for mount in container["Mounts"] or []:
-                source = mount.get("Source") or "/"  # node_exporter and the like mount all of the host
-                if source != "/" and (within(source, point) or within(point, source)):
-                    return f"the container {container['Names'][0].lstrip('/')}"
-        return ""
+def _user_of(board: Board, point: str) -> str:
+    """Return an app or container that would lose its files with a mount, or "". umount does not notice them."""
+    for app in requirements.registered_apps():
+        if any(requirement.path == point for requirement in requirements.registered(app)):
+            return f"the app {app}"
+    containers, error = api.docker(board, "/containers/json?all=true")
+    if error and board.exists(api.DOCKER):
+        raise StepError(f"Docker does not say whether a container uses {point}: {error}", "run the command again")
+    for container in containers or []:
+        for mount in container["Mounts"] or []:
+            source = mount.get("Source") or "/"  # node_exporter and the like mount all of the host
+            if source != "/" and (within(source, point) or within(point, source)):
+                return f"the container {container['Names'][0].lstrip('/')}"
+    return ""
 
-    def _probe(self, disk: UsbDisk) -> UsbDisk:
-        """Read the disk itself. lsblk asks udev, and calls a disk blank that udev has not read yet."""
-        hint = "see `dmesg` on the node, and check the disk's cable and power"
-        try:
-            with open(self.board.path(disk.device), "rb") as device:
-                device.read(_SIGNATURE_BYTES)
-        except OSError as error:
-            raise StepError(f"{disk.device} cannot be read: {error.strerror}", hint) from None
-        probe = self.board.shell.run(["blkid", "--probe", "--output", "export", disk.device])
-        if probe.code not in (0, _NOTHING_FOUND):
-            raise StepError(f"the file system of {disk.device} cannot be identified: {probe.last}", MANUAL_HINT)
-        return replace(disk, file_system=probe.values.get("TYPE", ""), uuid=probe.values.get("UUID", ""))
+
+def _probe(board: Board, disk: UsbDisk) -> UsbDisk:
+    """Read the disk it lsblk asks udev, and calls a disk blank that udev has not read yet."""
+    hint = "see `dmesg` on the node, and check the disk's cable and power"
+    try:
+        with open(board.path(disk.device), "rb") as device:
+            device.read(_SIGNATURE_BYTES)
+    except OSError as error:
+        raise StepError(f"{disk.device} cannot be read: {error.strerror}", hint) from None
+    probe = board.shell.run(["blkid", "--probe", "--output", "export", disk.device])
+    if probe.code not in (0, _NOTHING_FOUND):
+        raise StepError(f"the file system of {disk.device} cannot be identified: {probe.last}", MANUAL_HINT)
+    return replace(disk, file_system=probe.values.get("TYPE", ""), uuid=probe.values.get("UUID", ""))
 
 
 @dataclass

@@ -8,6 +8,7 @@ Without a terminal `docker pull` prints no sizes, so this module reads the Engin
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import http.client
 import json
 import socket
@@ -17,7 +18,7 @@ from concurrent import futures
 from typing import Any
 from urllib.parse import urlencode
 
-from omega.core import dockerd, image_names, local_api
+from omega.core import dockerd, image_names, job, local_api
 
 REPORT_INTERVAL = 5.0  # seconds
 CONNECT_TIMEOUT = 120.0  # seconds
@@ -52,12 +53,11 @@ class _Layers:
         return f"{megabytes:.1f} MB downloaded, {len(self._unpacked)} of {len(self._received)} layers unpacked"
 
 
-def follow(reference: str, messages: Iterable[dict[str, Any]], report: Report) -> str:
+def follow(reference: str, messages: Iterable[dict[str, Any]]) -> str:
     """
-    Read the messages of a pull to their end; return the engine's error, or "".
+    Read the messages of a pull to their end, and report once in REPORT_INTERVAL; return the engine's error, or "".
 
     :param messages: such as those of the Docker SDK's ``api.pull(stream=True, decode=True)``
-    :param report: receives a line with the bytes and layers so far, at most once in REPORT_INTERVAL
     """
     layers = _Layers()
     reported_at = time.monotonic()
@@ -66,14 +66,13 @@ def follow(reference: str, messages: Iterable[dict[str, Any]], report: Report) -
             return str(message["errorDetail"]["message"])
         layers.update(message)
         if time.monotonic() - reported_at >= REPORT_INTERVAL:
-            report(f"pulling {reference.partition('@')[0]}: {layers}")
+            job.waiting(f"pulling {reference.partition('@')[0]}: {layers}")
             reported_at = time.monotonic()
     return ""
 
 
 def pull(
     reference: str,
-    report: Report,
     platform: str = "",
     headers: dict[str, str] | None = None,
     sleep: Callable[[float], object] = time.sleep,
@@ -81,7 +80,6 @@ def pull(
     """
     Pull an image on this node, for as long as it takes; return the error, or "".
 
-    :param report: as for `follow`; called from another thread
     :param platform: such as ``linux/arm64``; by default the node's
     :param headers: ``X-Registry-Auth`` for a private image
     :param sleep: called regularly with 0; may raise to cancel the pull
@@ -95,7 +93,7 @@ def pull(
             connection.request("POST", f"/images/create?{urlencode(query)}", headers=headers or {})
             channel = connection.sock
             channel.settimeout(None)
-            result = reader.submit(_read_response, connection, reference, report)
+            result = reader.submit(contextvars.copy_context().run, _read_response, connection, reference)
             try:
                 while not futures.wait([result], CANCEL_INTERVAL).done:
                     sleep(0)
@@ -107,8 +105,8 @@ def pull(
         return f"Docker does not respond: {error}"
 
 
-def _read_response(connection: http.client.HTTPConnection, reference: str, report: Report) -> str:
+def _read_response(connection: http.client.HTTPConnection, reference: str) -> str:
     response = connection.getresponse()
     if response.status != http.client.OK:
         return str(json.load(response)["message"])
-    return follow(reference, map(json.loads, response), report)
+    return follow(reference, map(json.loads, response))

@@ -51,13 +51,11 @@ def read_manifest(image: str, stored: dict[str, Any]) -> Manifest:
     return Manifest(found["Descriptor"]["digest"], sorted(architectures - {"", "unknown"}))  # unknown: an attestation
 
 
-def pull(
-    image: str, stored: dict[str, Any], platform: str, report: image_pull.Report, sleep: Callable[[float], object]
-) -> None:
+def pull(image: str, stored: dict[str, Any], platform: str, sleep: Callable[[float], object]) -> None:
     """Pull an image, as `image_pull.pull` does. `stored`: as `AppVersion.logins`. Raise RegistryError."""
 
     def request(login: dict[str, Any]) -> None:
-        if error := image_pull.pull(image, report, platform, _header(login), sleep):
+        if error := image_pull.pull(image, platform, _header(login), sleep):
             raise RegistryError(registry_errors.classify(error, image, bool(login)))
 
     _with_logins(image, stored, request)

@@ -23,7 +23,7 @@ from omega.apps.node.sealed.definition import HOST
 from omega.apps.node.startup import Startup, WaitPolicy
 from omega.apps.state import DOWN, FINISHED, ServiceState
 from omega.apps.version import AppVersion
-from omega.core import files, job, layout, netns, units
+from omega.core import files, layout, netns, units
 from omega.core.errors import Failure, Refused
 from omega.core.schema import Name, Timestamp
 
@@ -93,7 +93,7 @@ def keep(name: str, app: str, backup_time: float) -> None:
 @contextlib.contextmanager
 def created(name: str) -> Iterator[App]:
     """Yield a new copy with an empty folder, in place of an earlier one. Then remove it, unless `keep` was called."""
-    copy = App(name, report=job.waiting)
+    copy = App(name)
     with copy.locked():
         remove(copy)
         os.makedirs(f"{layout.SEALED_COPIES}/{name}")
@@ -126,7 +126,7 @@ def start(original: AppVersion, version: AppVersion, timeout: float) -> None:
 
     live = App(original.name)
     pages = readiness.working_pages(live, live.installed() or original, original)
-    copy = App(version.name, job.waiting, sleep)
+    copy = App(version.name, sleep)
     runtime.restore_supervisor_image()
     copy.start(version, [HOST])
     host = readiness.inspect_containers(copy)[version.endpoint(HOST)[0]]
