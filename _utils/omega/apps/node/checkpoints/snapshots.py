@@ -59,7 +59,8 @@ def require_space(repository: Repository, draft: Checkpoint) -> None:
     if all(total < spare for total in totals):
         return
     # The repository may have most of it already.
-    draft = draft if draft.snapshot else _with_parent(repository, draft)
+    if not draft.snapshot:
+        draft = _with_parent(repository, draft)
     events = restic.run(repository, ["backup", "--dry-run", "--no-lock", *_arguments(draft)])
     needed = sum(event.get("data_added_packed", 0) for event in events)
     if needed >= spare:
