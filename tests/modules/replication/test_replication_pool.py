@@ -11,7 +11,7 @@ import pytest
 from omega.apps.node import replicas
 from omega.apps.node.checkpoints import scope, store
 from omega.apps.node.checkpoints.backends import PoolSnapshot
-from omega.apps.node.checkpoints.model import POOL, Checkpoint
+from omega.apps.node.checkpoints.model import POOL, UPDATE
 from omega.apps.node.replicas import ReplicationError
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
@@ -200,13 +200,14 @@ def test_an_import_has_a_last_write_that_changed_neither_size_nor_time(primary, 
 
 def test_a_checkpoint_returns_the_data_and_the_standby_follows(primary, standby, tmp_path, monkeypatch):
     monkeypatch.setattr(layout, "APP_RUNTIME", str(tmp_path))
+    monkeypatch.setattr(layout, "APP_DATA", str(tmp_path / "unmounted"))
     monkeypatch.setattr(scope, "foreign_claims", lambda app: [])
     (tmp_path / "primary").mkdir()
     rows = pathlib.Path(primary.live, "rows")
     rows.write_text("old")
     before = rows.stat()
     backend = PoolSnapshot(App("primary"))
-    checkpoint = backend.save(Checkpoint("primary", "1", POOL, "1", time.time(), [Tree(scope.folder_of("primary"))]))
+    checkpoint = backend.save(store.create(App("primary"), POOL, UPDATE, [Tree(scope.folder_of("primary"))]))
 
     rows.write_text("new")
     os.utime(rows, ns=(before.st_atime_ns, before.st_mtime_ns))
