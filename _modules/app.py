@@ -15,7 +15,7 @@ from dataclasses import asdict
 
 from omega.apps.node import control, inspection, kept, runtime
 from omega.apps.records import in_progress, record_store
-from omega.core import execution, files, job, layout, rpc
+from omega.core import execution, files, layout
 from omega.core import pillar as salt_pillar
 from omega.core.errors import BadInput
 from omega.master import channel
@@ -447,8 +447,7 @@ def _control(function, name, services, **options):
     is_supervised = any(item["State"] == "running" for item in runtime.supervisors(str(name)))
     if function is control.start and not is_supervised:  # a former node keeps its copy after `restore app --node`
         raise BadInput(f"the swarm does not run {name} on this node", "`rpiomega ps` shows its node")
-    request = rpc.Request.of(function, str(name), [str(service) for service in services], **options)
-    rpc.execute(request, job.Caller())
+    function(str(name), [str(service) for service in services], **options)
     return _service_states(_state(name))
 
 

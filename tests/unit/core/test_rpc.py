@@ -19,7 +19,7 @@ from omega.plans.cluster import decode_answer
 
 ROOT = Path(__file__).parents[3]
 LIST = "_utils/omega/core/rpc_functions.py"
-SENDERS = re.compile(r"\b_?(call|query\w*|of|invoke|follow|control)\(")
+SENDERS = re.compile(r"\b_?(call|query\w*|of|invoke|follow)\(")
 
 
 def sent_names(text, module):

@@ -1,1 +1,1 @@
-"""The steps that a job can run on a board. Each file has a step's arguments, logic and result; see `step.Step`."""
+"""The steps, and the listed functions that only the agent runs: one module for each topic."""
