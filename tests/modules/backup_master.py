@@ -23,7 +23,8 @@ from rpiomega.site import load
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 SAVE = """
 import json, os, sys
-from omega.backup import groups, restic, save, settings
+from omega.backup import groups, save, settings
+from omega.repository import restic
 from omega.backup.progress import Progress
 given = json.loads(sys.argv[1])
 root, cluster, node = (given.pop(name) for name in ("root", "cluster", "node"))

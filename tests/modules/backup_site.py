@@ -71,7 +71,7 @@ class Node:
         """Start a backup in a process of its own, which can be killed; return the Popen."""
         self.write_settings()
         code = (
-            "from omega.backup import run, restic, settings; import dataclasses, sys\n"
+            "from omega.backup import run, settings; from omega.repository import restic; import dataclasses, sys\n"
             "dirs = settings.BackupDirs(*sys.argv[1:4])\n"
             "own = restic.node_repository(dirs.settings)\n"
             "repository = dataclasses.replace(own, program=sys.argv[4], cache=sys.argv[5])\n"

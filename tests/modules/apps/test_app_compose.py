@@ -91,7 +91,8 @@ def test_a_slow_first_start_is_not_killed(site, app):
 
 FIND_WEB_PORTS = """
 import sys
-from omega.apps import runtime, version, web_ports
+from omega.apps import version
+from omega.apps.node import runtime, web_ports
 targets = [version.Forward("main", web_ports.ANY_PORT)]
 for found in web_ports.find(runtime.App(sys.argv[1]).installed(), targets, 60):
     print(found.scheme, found.port)
