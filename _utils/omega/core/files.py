@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from omega.core.errors import Failure
 
 TEMPORARY = ".rpiomega"  # suffix of a file that is about to replace another
+DELETED = ".deleted"  # suffix of a tree that is being removed
 BACKUP_SUFFIX = ".before-rpiomega"  # suffix of the copy of an owner's file from before an edit
 State = TypeVar("State", bound=Callable[..., dict[str, Any]])
 
@@ -63,6 +64,16 @@ def remove_tree(path: str | os.PathLike[str]) -> None:
         shutil.rmtree(path)
     else:
         remove(path)
+
+
+def remove_tree_atomically(path: str) -> None:
+    """Like `remove_tree`, but a power cut leaves the rest under the suffix DELETED, where the next call finds it."""
+    mounts.require_none_inside(path)
+    remove_tree(path + DELETED)
+    if os.path.lexists(path):
+        os.rename(path, path + DELETED)
+        sync_folder(os.path.dirname(path))
+        remove_tree(path + DELETED)
 
 
 def discard_tree(path: str | os.PathLike[str]) -> None:

@@ -54,8 +54,7 @@ def start(name: str, services: list[str], timeout: float, restart: bool = False)
     with app.locked():
         version = _require_settled(app)
         selected = _select(app, version, services)
-        if restart:
-            journal.take_over(name)
+        if restart:  # an unfinished release goes on, so a new version that fails is still rolled back
             app.stop(version, selected)
         app.update_data_state(stopped=sorted(set(app.data_state().stopped) - set(selected)))
         requirements.set_idle(name, False)

@@ -17,8 +17,12 @@ from omega.core import files
 
 
 def states() -> dict[str, AppState]:
-    """Return the state of each app of which this node has a version."""
-    return {version.name: state(App(version.name), version) for version in runtime.versions()}
+    """Return the state of each app of which this node has a version, if only in the journal of its arrival."""
+    versions = {version.name: version for version in runtime.versions()}
+    for name in journal.apps():
+        if name not in versions and (entry := journal.read(name)):
+            versions[name] = entry.version
+    return {name: state(App(name), version) for name, version in versions.items()}
 
 
 def state(app: App, version: AppVersion) -> AppState:

@@ -163,7 +163,7 @@ def delete(name: str) -> None:
     with app.locked():
         app.remove(app.installed())
     for folder in _folders(name):
-        files.remove_tree(folder)
+        files.remove_tree_atomically(folder)  # the next deployment would start on half of the data
     with app.locked():
         store.prune(app)
 
@@ -188,7 +188,8 @@ def _folders(name: str) -> list[str]:
     paths = {folder for item in checkpoints if not _is_spared(item) for folder in item.folders.values()}
     if not any(map(_is_spared, checkpoints)):
         paths.add(os.path.realpath(naming.kept_of(name)))
-    return list(filter(os.path.lexists, [naming.folder_of(name), *outermost(paths)]))
+    folders = [naming.folder_of(name), *outermost(paths)]
+    return [folder for folder in folders if os.path.lexists(folder) or os.path.lexists(folder + files.DELETED)]
 
 
 def _is_spared(checkpoint: Checkpoint) -> bool:

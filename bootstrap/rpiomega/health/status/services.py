@@ -28,6 +28,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
         yield from _symptoms(cluster, name, service)
         yield from _unpinned_data(cluster, name, service)
         yield from _former_copies(cluster, name, service)
+    yield from _unsupervised_apps(cluster)
     yield from _supervisor_images(cluster)
     yield from _volume_copies(cluster)
     yield from _not_backed_up(cluster)
@@ -118,6 +119,18 @@ def _former_copies(cluster: ClusterView, name: str, service: Service) -> Iterato
             yield Finding(node, "former-copy", "warning", message, f"rpiomega move {name} --to {holder}")
 
 
+def _unsupervised_apps(cluster: ClusterView) -> Iterator[Finding]:
+    """Yield the apps that an interrupted first deployment or removal has left on a node."""
+    if not cluster.swarm_nodes:  # no manager can list the services
+        return
+    for node, facts in cluster.facts.items():
+        for name, app in facts.apps.items():
+            if name not in cluster.services and not app.is_busy and (app.phase or app.count_running(app.services)):
+                message = f"{name} has no supervisor: its deployment or its removal has not finished"
+                hint = f"in its project's folder: rpiomega deploy; to remove it after that: rpiomega rm {name}"
+                yield Finding(node, "service", "warning", message, hint)
+
+
 def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, str, str]:
     """Return the node, the cause and the hint for a service that lacks tasks. Unavailable data takes precedence."""
     manager = cluster.reporting_manager
@@ -146,6 +159,9 @@ def _diagnose_data(cluster: ClusterView, name: str, service: Service, data: Data
     is_app = bool(service.app_services)
     holder = _holder(cluster, data)
     if holder is None:
+        for node in cluster.facts:
+            if cluster.app_on(node, name).moving_to:  # the label has left one node, and not reached the other
+                return node, "its move has not finished", f"rpiomega move {name} --to {node}"
         return manager, f"no node has its {data}", f"restore it (`rpiomega help restore`), then {apply_hint()}"
     node = holder.name
     if holder.state != "ready" and cluster.may_be_lost(node):

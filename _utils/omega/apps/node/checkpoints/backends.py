@@ -8,7 +8,6 @@ valid, and can be repeated after a power cut. None deletes a file that the check
 from __future__ import annotations
 
 import abc
-import contextlib
 import os
 import re
 import stat
@@ -22,7 +21,7 @@ from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, FAILED, POOL,
 from omega.apps.node.runtime import App
 from omega.apps.node.transfer import rsync
 from omega.apps.trees import Tree
-from omega.core import files, layout, mounts, process, units
+from omega.core import files, layout, process, units
 from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.repository import restic
@@ -157,12 +156,7 @@ class LocalCopy(Backend):
     def delete(self, checkpoint: Checkpoint) -> None:
         for folder in sorted({self._directory(checkpoint), *checkpoint.folders.values()}):
             aside.require_no_link(folder)
-            mounts.require_none_inside(folder)
-            trash = f"{folder}.deleted"  # half of a copy must not pass for a checkpoint
-            files.remove_tree(trash)
-            with contextlib.suppress(FileNotFoundError):
-                os.rename(folder, trash)
-            files.remove_tree(trash)
+            files.remove_tree_atomically(folder)  # half of a copy must not pass for a checkpoint
 
     def _directory(self, checkpoint: Checkpoint) -> str:
         return f"{os.path.realpath(naming.kept_of(self.app.name))}/{checkpoint.id}"
