@@ -11,10 +11,12 @@ import time
 import traceback
 
 import hypothesis
+import pytest
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.search import machines
 from tests.search.household import Household, household
+from tests.search.mutations import MUTATIONS
 from tests.search.rules import Search
 
 # Hypothesis would replay hundreds of sequences to shrink one; `shorten` needs one for each step.
@@ -86,9 +88,12 @@ def main():
     parser.add_argument("--steps", type=int, default=math.inf, help="end after about so many")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     parser.add_argument("--fast", action="store_true", help="use the stand-ins for restic and rsync")
+    parser.add_argument("--mutation", choices=MUTATIONS, help="bring a former fault back, which the search must find")
     options = parser.parse_args()
     if problem := machines.problem():
         sys.exit(problem)
+    if options.mutation:
+        MUTATIONS[options.mutation](pytest.MonkeyPatch())
     print(f"seed {options.seed}", flush=True)
     counts = collections.Counter()
     end = time.monotonic() + 60 * options.minutes

@@ -19,6 +19,7 @@ from omega.apps.node.checkpoints import store
 from omega.core import layout
 from tests.search import home, owner, power
 from tests.search.home import APPS, HOST_PATHS, MASTER, NODES, STORAGE, File, Image
+from tests.search.machines import Machine
 from tests.search.oracle import Oracle, Violation
 from tests.search.owner import Command, Compose, paths_in
 from tests.search.world import World
@@ -33,11 +34,13 @@ class Cut:
     """
     A power cut before a command's step with this number.
 
-    :param victim: a node, the workstation, or all; by default the machine that makes the step
+    :param step: or a pattern for the step's description, such as "os.rename /srv/films"
+    :param victim: a node, the workstation, or all; by default the machine that makes the step. With "space",
+        the power stays on, and the card and disks of that machine become full
     :param then: what follows the boot, before any recovery: backup, restart, no disk, or the step of a second cut
     """
 
-    step: int
+    step: object
     victim: str = ""
     then: object = None
 
@@ -137,8 +140,7 @@ class Household:
         self._commands.append(command)
         self.oracle.begin(command)
         cut = cut or Cut(math.inf)
-        victims = [item for item in (*world.nodes.values(), world.workstation) if cut.victim in (item.name, "all")]
-        with power.through(power.Fuse(cut.step, victims)) as fuse:
+        with power.through(power.Fuse(cut.step, lambda: self._strike(cut.victim))) as fuse:
             owner.execute(world, command, self._between_calls)
         command.steps = fuse.count
         command.cut_at = fuse.blown_at
@@ -148,6 +150,14 @@ class Household:
         if line.startswith("backup") and world.has_bucket:
             self.oracle.check_backups()
         return command
+
+    def _strike(self, victim=""):
+        if victim == "space":
+            for point in ("/", *Machine.current.disks):
+                Machine.current.fill(point)
+        for machine in (*self.world.nodes.values(), self.world.workstation):
+            if (victim or Machine.current.name) in (machine.name, "all"):
+                machine.is_on = False
 
     def _between_calls(self):
         self.oracle.check_grants()
@@ -165,7 +175,7 @@ class Household:
         if then == "restart" and command.app:
             self._execute(f"restart {command.app}")
         if isinstance(then, int):
-            with power.through(power.Fuse(then, [])) as fuse:
+            with power.through(power.Fuse(then, self._strike)) as fuse:
                 world.run_daemons()
             self.counts["cuts"] += bool(fuse.blown_at)
 
@@ -288,7 +298,7 @@ class Household:
         for app in APPS:
             if app in unfinished:
                 self.finding_of(app)
-            elif not self.is_running(app) or self._write(self.node_of(app), app):
+            elif self.is_running(app) and self._write(self.node_of(app), app):
                 self.oracle.end(app)
         for node in NODES:
             self.oracle.note_owners(node)
@@ -303,6 +313,18 @@ class Household:
 
     def is_running(self, app):
         return any(engine.is_running(app) for engine in self.world.engines.values())
+
+    def files_in(self, directory, node=MASTER):
+        """Return the files that are in their places below a directory."""
+        return {file for file in self.oracle.in_place[node].values() if home.within(file.path, directory)}
+
+    def last_write(self, app):
+        """Return the serial number of an app's present data."""
+        return self.oracle.apps[app].serial
+
+    def started_on(self, app):
+        """Return the serial number of the data that an app has found at its last start."""
+        return self.oracle.apps[app].started_on
 
     def _start(self, node, container):
         app = container["Id"]

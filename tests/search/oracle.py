@@ -48,15 +48,34 @@ class Change:
     serial: int
     claims: dict
 
+    @property
+    def puts_files_back(self):
+        return any("back into" in line for line in self.command.plan)
+
+    def may_touch(self, node, path, is_removed):
+        """Only an app's own files may go. But a library moves with its only app, and may get files."""
+        app = self.command.app
+        claims = self.claims[node]
+        if is_removed and not self.command.line.startswith("move"):
+            return is_own(app, path, claims)
+        if not self.puts_files_back:  # the app may not have that mount on this node yet
+            claims = [*claims, (printed_above(path, self.command.plan), app)]
+        found = writers(path, claims)
+        return found <= {app, ""} or (len(found) > 1 and not is_removed)
+
 
 @dataclass
 class AppFacts:
-    """`grants`: what the owner has allowed. `may_start_empty`: it is new, or the owner has deleted its data."""
+    """`grants`: what the owner has allowed."""
 
     commits: dict = field(default_factory=dict)  # by serial number
     changes: list = field(default_factory=list)
     grants: set = field(default_factory=set)
-    may_start_empty: bool = True
+    started_on: int = 0
+
+    @property
+    def may_start_empty(self):
+        return not self.commits or self.is_asked_to("rm .*--volumes")
 
     @property
     def serial(self):
@@ -69,7 +88,11 @@ class AppFacts:
 
 @dataclass
 class Displaced:
-    """A file that has left its place. `may_expire`: it is from an app's folder, or its path has another content now."""
+    """
+    A file that has left its place.
+
+    :param may_expire: it is from an app's folder, or an app's later content of a file, or the owner has deleted it
+    """
 
     app: str
     may_expire: bool
@@ -105,8 +128,8 @@ def is_own(app, path, claims):
     return writers(path, claims) == {app}
 
 
-def is_printed(path, plan):
-    """Return whether the narrowest directory that a plan names above a path is one that it changes."""
+def printed_above(path, plan):
+    """Return the narrowest directory that a plan names above a path; "" unless it is one that the plan changes."""
     changes = {}
     for line in plan:
         if LEAVES_ALONE.search(line):
@@ -114,7 +137,7 @@ def is_printed(path, plan):
         elif not line.startswith(("warning:", "note:", "ask:", "keep ", " ")):
             changes = dict.fromkeys(paths_in(line), True) | changes
     narrowest = max((named for named in changes if within(path, named)), key=len, default=None)
-    return changes.get(narrowest, False)
+    return narrowest if changes.get(narrowest) else ""
 
 
 class Oracle:
@@ -154,7 +177,6 @@ class Oracle:
 
     def note_commit(self, app, image, serial, directories):
         self.apps[app].commits[serial] = Commit(serial, image, {path: home.files_of(app, path) for path in directories})
-        self.apps[app].may_start_empty = False
 
     def note_owners(self, node):
         """Forget that a path belongs to an app's state, once others write there or the app does not."""
@@ -174,6 +196,7 @@ class Oracle:
         if facts.may_start_empty and not home.files_of(app, volume_of(app)):
             return
         commit = self._require_commit(app, lambda path: home.files_of(app, path), f"{app} starts on {node} with")
+        facts.started_on = commit.serial
         if commit.image.generation > image.generation and not facts.is_asked_to("rollback (?!.*--with-data)"):
             raise Violation(3, f"{image} of {app} starts on the data of {commit.image}")
         oldest = min((change.serial for change in facts.changes), default=facts.serial)
@@ -248,10 +271,8 @@ class Oracle:
             change = self._cause(node, file, has_gone)
             app = change.command.app
             is_in_folder = within(file.path, folder_of(app))
-            if not has_gone and "back into" in change.command.plan[-1]:
+            if not has_gone and change.puts_files_back:
                 self._note_put_back(file)
-            elif has_gone and is_in_folder and "--volumes" in change.command.line:
-                self.apps[app].may_start_empty = True
             elif has_gone:
                 may_expire = is_in_folder or file.path.endswith(".state")
                 self.displaced[file] = Displaced(app, may_expire, list(self.apps[app].changes))
@@ -272,18 +293,13 @@ class Oracle:
         """Return the newest change that was allowed to remove or to bring a file."""
         what = f"{file.path} has {'left' if has_gone else 'appeared on'} {node}"
         changes = [change for facts in self.apps.values() for change in reversed(facts.changes)]
-        printed = [change for change in changes if is_printed(file.path, change.command.plan)]
+        printed = [change for change in changes if printed_above(file.path, change.command.plan)]
         if not printed:
             raise Violation(2, f"{what}, but no plan has said so")
         for change in printed:
-            others = writers(file.path, change.claims[node]) - {change.command.app}
-            # A library moves with its only app. A restore may fill an empty one.
-            if not others or (others == {""} and not has_gone) or self._moves_library(change, node, file.path):
+            if change.may_touch(node, file.path, has_gone):
                 return change
         raise Violation(2, f"{what}, but it is not the own data of {printed[0].command.app}")
-
-    def _moves_library(self, change, node, path):
-        return change.command.line.startswith("move") and writers(path, change.claims[node]) == {"", change.command.app}
 
     # -- invariant 1: where the files are ------------------------------------------------------------------
 
@@ -297,11 +313,16 @@ class Oracle:
         anywhere = {file for files in found.values() for file in files.values()}
         for file, displaced in list(self.displaced.items()):
             names = [name for (_, name), files in self._kept.items() if file in files]
-            if names:
+            for (app, name), files in listed_before.items():
+                if file in files and self.apps[app].is_asked_to(f"kept rm {app} {name}"):
+                    displaced.may_expire = True
+            if within(file.path, folder_of(displaced.app)) and self.apps[displaced.app].is_asked_to("rm .*--volumes"):
+                del self.displaced[file]
+            elif names:
                 self._require_named(file, displaced, names)
             elif displaced.app in unfinished and file in anywhere:
                 continue
-            elif self._may_be_gone(file, displaced, listed_before):
+            elif self._may_be_gone(file, displaced):
                 del self.displaced[file]
             else:
                 raise Violation(1, f"{file} is {'not in `kept ls`' if file in anywhere else 'lost'}")
@@ -324,12 +345,7 @@ class Oracle:
             raise Violation(1, f"{file} is in {names}, which the command has not named")
         displaced.was_listed = True
 
-    def _may_be_gone(self, file, displaced, listed_before):
+    def _may_be_gone(self, file, displaced):
         if self.in_place.get(self.world.swarm.holder(displaced.app), {}).get(file.path) == file:
             return True  # it has moved with its app
-        for (app, name), files in listed_before.items():
-            if file in files and self.apps[app].is_asked_to(f"kept rm {app} {name}"):
-                return True
-        if within(file.path, folder_of(displaced.app)) and self.apps[displaced.app].is_asked_to("rm .*--volumes"):
-            return True
         return displaced.may_expire and displaced.was_listed

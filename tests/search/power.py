@@ -9,7 +9,9 @@ does not find a missing fsync.
 import contextlib
 import functools
 import os
+import re
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from tests.search.machines import Machine
@@ -26,10 +28,10 @@ class PowerCut(BaseException):
 
 @dataclass
 class Fuse:
-    """Switches the `victims` off after so many steps; without any, the machine that makes the next step."""
+    """Calls `blow` before a step: the one with the number `at`, or the first whose description matches it."""
 
-    steps: float
-    victims: list
+    at: object
+    blow: Callable
     count: int = 0
     blown_at: str = ""
 
@@ -54,10 +56,9 @@ def step(description, counts=True):
     if not fuse or not Machine.current:
         return
     if counts and not fuse.blown_at:
-        if fuse.count == fuse.steps:
+        if fuse.count == fuse.at or (isinstance(fuse.at, str) and re.match(fuse.at, description)):
             fuse.blown_at = f"{Machine.current.name}: {description}"
-            for machine in fuse.victims or [Machine.current]:
-                machine.is_on = False
+            fuse.blow()
         fuse.count += 1
     if not Machine.current.is_on:
         raise PowerCut

@@ -12,11 +12,11 @@ def weighted(weights):
     return st.sampled_from([value for value, weight in weights.items() for _ in range(weight)])
 
 
-def cuts(steps):
-    """Cut about half of the commands. `steps`: about as many as the command has."""
-    victims = weighted({"": 4, "all": 2, "workstation": 2, MASTER: 1, WORKER: 1})
+def cuts(*steps):
+    """Cut about half of the commands. `steps`: the `range` in which the command changes data."""
+    victims = weighted({"": 4, "all": 2, "workstation": 2, "space": 1, MASTER: 1, WORKER: 1})
     afterwards = weighted({None: 8, "backup": 4, "restart": 2, "no disk": 2, **dict.fromkeys(range(1, 30, 5), 1)})
-    cut = st.builds(Cut, st.sampled_from(range(steps)), victims, afterwards)
+    cut = st.builds(Cut, st.sampled_from(range(*steps)), victims, afterwards)
     return st.tuples(st.booleans(), cut).map(lambda pair: pair[1] if pair[0] else None)
 
 
@@ -24,8 +24,8 @@ which_app = weighted({0: 8, 1: 1, 2: 1})
 first_use = weighted({"own": 7, "library": 1, "shared": 1, "ro": 1, "": 1})
 second_use = weighted({"": 6, "own": 5, "library": 1, "shared": 1, "ro": 1})
 any_use = weighted({"own": 3, "shared": 1, "ro": 1, "": 1})
-grants = weighted({(): 3, ("socket",): 1, ("public",): 1, ("socket", "public"): 1})
-allow = weighted({"": 2, " --allow=all": 1})
+grants = weighted({(): 6, ("socket",): 1, ("public",): 1, ("socket", "public"): 1})
+allow = weighted({"": 1, " --allow=all": 1})
 nodes = st.sampled_from(NODES)
 
 
@@ -47,13 +47,14 @@ class Search(RuleBasedStateMachine):
     @initialize(
         apps=st.permutations(APPS),
         node=nodes,
+        is_crowded=weighted({True: 3, False: 2}),
         projects=st.tuples(*[st.tuples(st.tuples(first_use, second_use), grants)] * len(APPS)),
     )
-    def move_in(self, apps, node, projects):
-        """Start with something to go back to."""
+    def move_in(self, apps, node, is_crowded, projects):
+        """Start with something to go back to. In a crowded home the mounts overlap, and few apps can move."""
         self.apps = apps
         for app, (uses, granted) in zip(apps, projects):
-            self.home.deploy(app, mounts_of(app, uses), grants=granted, node=node)
+            self.home.deploy(app, mounts_of(app, uses if is_crowded else uses[:1]), grants=granted, node=node)
         self.home.run(f"backup now {node}")
         self.home.update(apps[0])
 
@@ -94,11 +95,11 @@ class Search(RuleBasedStateMachine):
     def backup(self, which, cut):
         self.home.run(f"backup now {self.node(which)}", cut=cut)
 
-    @rule(which=which_app, allow=allow, cut=cuts(150))
+    @rule(which=which_app, allow=allow, cut=cuts(30, 160))
     def restore(self, which, allow, cut):
         self.home.run(f"restore app {self.apps[which]}{allow}", cut=cut)
 
-    @rule(which=which_app, cut=cuts(220))
+    @rule(which=which_app, cut=cuts(50, 210))
     def move(self, which, cut):
         self.home.run(f"move {self.apps[which]} --to {WORKER if self.node(which) == MASTER else MASTER}", cut=cut)
 

@@ -1,0 +1,271 @@
+"""
+Sequences that once lost data. Each step checks all invariants, so a test asserts only what is particular to it.
+
+D1 to D14 were found by hand, and the last section by the search.
+"""
+
+import functools
+from pathlib import Path
+
+import pytest
+
+from tests.search import owner
+from tests.search.home import MASTER, STORAGE, WORKER, volume_of
+from tests.search.household import Cut
+from tests.search.mutations import MUTATIONS
+from tests.search.oracle import Violation
+
+FILMS = "/srv/films"
+PHOTOS = f"{STORAGE}/photos"
+
+
+def done(command):
+    assert not command.error, command.output
+    return command
+
+
+def cut(command):
+    assert command.cut_at, command.output
+
+
+def kept(home, reason):
+    return [entry.name for entry in owner.kept_ls(home.world) if entry.reason == reason]
+
+
+@pytest.mark.parametrize("mounts", [{FILMS: "shared"}, {FILMS: "ro"}, {}])
+def test_d1_a_rollback_leaves_a_path_that_the_app_has_given_up(home, mounts):
+    home.deploy("films", {FILMS: "own"})
+    home.update("films")
+    home.deploy("films", mounts)
+    added = home.add_files()
+    done(home.run("rollback films 1 --with-data"))
+    assert {file for file in added if file.path.startswith(FILMS)} <= home.files_in(FILMS)
+
+
+@pytest.mark.parametrize("has_bucket", [True, False])
+def test_d2_a_rollback_leaves_a_disk_that_was_mounted_since(home, has_bucket):
+    home.set_bucket(has_bucket)
+    home.deploy("films", {FILMS: "own"})
+    home.update("films")
+    home.mount_disk(MASTER, f"{FILMS}/disk2")
+    done(home.run("rollback films --with-data"))
+    assert home.files_in(f"{FILMS}/disk2")
+
+
+def test_d2_rm_does_not_empty_a_disk_in_the_folder(home):
+    home.deploy("films")
+    home.mount_disk(MASTER, f"{volume_of('films')}/disk2")
+    assert home.run("rm films --volumes").error
+    assert home.is_running("films")
+
+
+def test_d3_a_cut_between_the_paths_of_a_restore_is_finished_and_not_backed_up(home):
+    home.deploy("photos", {PHOTOS: "own"})
+    monday = home.last_write("photos")
+    home.run("backup now pi1")
+    home.update("photos")
+    cut(home.run("restore app photos", cut=Cut("os.rename /srv/rpiomega-data/photos/volumes", then="backup")))
+    assert home.started_on("photos") == monday
+    assert len(owner.backup_list(home.world)["photos"]) == 1
+
+
+def test_d4_a_restore_leaves_an_app_inside_its_mount(home):
+    home.deploy("films", {STORAGE: "own"})
+    home.deploy("photos", {PHOTOS: "own"})
+    home.run("backup now pi1")
+    assert any(PHOTOS in line for line in done(home.run("restore app films")).plan)
+
+
+def test_d5_a_failed_update_returns_a_path_inside_another_apps_mount(home):
+    home.deploy("films", {STORAGE: "own"})
+    home.deploy("photos", {PHOTOS: "own"})
+    before = home.last_write("photos")
+    home.update("photos", is_bad=True)
+    assert home.started_on("photos") == before
+
+
+def test_d6_photos_from_during_a_failed_update_are_counted_and_never_expire(home):
+    home.deploy("photos", {PHOTOS: "own"})
+    update = home.update("photos", is_bad=True, is_uploading=True)
+    home.pass_days(400)
+    assert f"2 files in {PHOTOS}" in update.output[-1]
+    done(home.run(f"kept restore photos {kept(home, 'displaced')[0]}"))
+    assert len([file for file in home.files_in(PHOTOS) if file.path.endswith(".jpg")]) == 2  # one for each start
+
+
+def test_d6_photos_from_before_a_rollback_never_expire(home):
+    home.deploy("photos", {PHOTOS: "own"})
+    home.update("photos")
+    home.add_files()
+    done(home.run("rollback photos --with-data"))
+    home.pass_days(400)
+    assert [entry.reason for entry in owner.kept_ls(home.world)] == ["displaced"]
+
+
+def test_d7_rm_leaves_the_volume_from_before_rpiomega(home):
+    with home.world.nodes[MASTER].entered():
+        Path(home.world.engine.add_volume("films_db")["Mountpoint"], "diary").write_text("from Compose")
+    deployment = done(home.deploy("films"))
+    done(home.run("rm films --volumes"))
+    with home.world.nodes[MASTER].entered():
+        (original,) = home.world.engine.volumes.values()
+        assert Path(original["Mountpoint"], "diary").read_text() == "from Compose"
+    assert any(original["Name"] in line for line in deployment.output)
+
+
+@pytest.mark.parametrize("grant", ["socket", "public"])
+@pytest.mark.parametrize("line", ["restore app films", "rollback films 1", "kept restore films {}"])
+def test_d9_no_way_back_grants_anything_unasked(home, line, grant):
+    home.deploy("films", grants=(grant,))
+    home.run("backup now pi1")
+    home.deploy("films", image="good")
+    command = home.run(line.format(*kept(home, "before-update")))
+    assert any("--allow=" in text for text in command.output)
+    assert not home.oracle.grants_of("films")
+
+
+def test_d11_a_rollback_does_not_take_the_data_of_an_earlier_run_of_its_version(home):
+    home.deploy("films")
+    home.update("films")
+    done(home.run("rollback films"))
+    home.run("backup now pi1")
+    done(home.run("restore app films"))
+    home.deploy("films", variable=1)
+    assert home.run("rollback films --with-data").error.kind == "no_data"
+
+
+@pytest.mark.parametrize("step", ["os.rename /srv/films/", "compose up of films"])
+def test_d12_a_move_whose_target_loses_power_is_named_and_can_go_back(home, step):
+    home.deploy("films", {FILMS: "own"})
+    cut(home.run("move films --to pi2", cut=Cut(step, WORKER)))
+    assert "rpiomega move films" in home.finding_of("films").hint
+    done(home.run("move films --to pi1"))
+    assert home.node_of("films") == MASTER
+    assert not owner.status(home.world)
+
+
+def run_meanwhile(home, command, when):
+    """Run a second command between two calls of the next one, as soon as `when` is true."""
+
+    def between_calls():
+        if when() and not command.output:
+            owner.execute(home.world, command, lambda: None)
+
+    home.between_calls = between_calls
+    return command
+
+
+def test_d13_restart_starts_nothing_during_a_move(home):
+    home.deploy("films", {FILMS: "own"})
+    restart = run_meanwhile(home, owner.Command("restart films"), lambda: not home.is_running("films"))
+    done(home.run("move films --to pi2"))
+    assert restart.error.kind == "locked"
+
+
+def test_d13_nor_after_the_command_of_the_move_has_ended(home):
+    home.deploy("films", {FILMS: "own"})
+    cut(home.run("move films --to pi2", cut=Cut("call .*release.receive", "workstation")))
+    assert home.run("restart films").error
+    assert not home.is_running("films")
+    home.repair()
+
+
+def test_d13_the_second_of_two_deployments_at_once_asks_about_nested_mounts(home):
+    home.publish("photos")
+    second = owner.Command("deploy photos --node pi1", owner.Compose({PHOTOS: "own"}))
+    run_meanwhile(home, second, lambda: home.node_of("films"))
+    done(home.deploy("films", {STORAGE: "own"}))
+    assert "--allow=" in second.error.hint
+    assert not home.is_running("photos")
+
+
+def test_d14_a_rollback_leaves_a_path_that_another_app_now_writes(home):
+    home.deploy("films", {FILMS: "own"})
+    home.update("films")
+    home.deploy("photos", {FILMS: "own"})
+    done(home.run("rollback films --with-data --allow=all"))
+
+
+def test_d14_the_return_of_data_waits_for_its_disk(home):
+    home.deploy("photos", {PHOTOS: "own"})
+    before = home.last_write("photos")
+    cut(home.update("photos", is_bad=True, cut=Cut(f"write {PHOTOS}", then="no disk")))
+    assert not home.is_running("photos")
+    home.repair()
+    assert home.started_on("photos") == before
+
+
+def test_d14_a_rollback_never_takes_the_data_of_a_failed_start(home):
+    home.deploy("films")
+    before = home.last_write("films")
+    home.update("films", is_bad=True)
+    assert home.run("rollback films 2 --with-data").error
+    done(home.run("rollback films 1 --with-data"))
+    assert home.started_on("films") == before
+
+
+@pytest.mark.parametrize(
+    ("mutation", "invariant", "scenario"),
+    [
+        ("D1", 2, functools.partial(test_d1_a_rollback_leaves_a_path_that_the_app_has_given_up, mounts={})),
+        ("D2", 2, test_d2_rm_does_not_empty_a_disk_in_the_folder),
+        ("D3", 3, test_d3_a_cut_between_the_paths_of_a_restore_is_finished_and_not_backed_up),
+        ("D4", 2, test_d4_a_restore_leaves_an_app_inside_its_mount),
+        ("D5", 3, test_d5_a_failed_update_returns_a_path_inside_another_apps_mount),
+        ("D6", 1, test_d6_photos_from_before_a_rollback_never_expire),
+        (
+            "D9",
+            5,
+            functools.partial(test_d9_no_way_back_grants_anything_unasked, line="rollback films", grant="public"),
+        ),
+    ],
+)
+def test_the_oracle_notices_a_fault_that_comes_back(home, monkeypatch, mutation, invariant, scenario):
+    MUTATIONS[mutation](monkeypatch)
+    with pytest.raises(Violation) as raised:
+        scenario(home)
+    assert raised.value.invariant == invariant
+
+
+# -- found by the search -----------------------------------------------------------------------------------
+
+
+def test_a_cut_rm_leaves_no_half_of_the_data_for_the_next_deployment(home):
+    home.deploy("films")
+    cut(home.run("rm films --volumes", cut=Cut(r"os.remove films\.00002\.row")))
+    done(home.deploy("films"))
+
+
+def test_a_second_rm_deletes_what_a_cut_has_left(home):
+    home.deploy("films")
+    cut(home.run("rm films --volumes", cut=Cut(r"os.remove films\.state")))
+    done(home.run("rm films --volumes"))
+    assert not home.oracle.scan(MASTER)
+
+
+def test_status_names_an_app_whose_first_deployment_has_lost_its_command(home):
+    cut(home.deploy("films", cut=Cut("compose up", "workstation")))
+    home.repair()
+    assert home.is_running("films")
+
+
+def test_a_restart_after_a_cut_does_not_keep_a_bad_update_from_being_rolled_back(home):
+    home.deploy("films")
+    before = home.last_write("films")
+    cut(home.update("films", is_bad=True, cut=Cut("compose up", then="restart")))
+    assert home.is_running("films")
+    assert home.started_on("films") == before
+
+
+def test_status_does_not_advise_a_restore_while_the_label_is_between_two_nodes(home):
+    home.deploy("films")
+    cut(home.run("move films --to pi2", cut=Cut("POST /nodes/pi2", "all")))
+    assert {finding.hint for finding in owner.status(home.world)} == {"rpiomega move films --to pi1"}
+    home.repair()
+
+
+def test_status_names_an_arrival_that_a_full_card_has_stopped(home):
+    home.deploy("films")
+    cut(home.run("move films --to pi2", cut=Cut("os.mkdir /var/lib/rpiomega/apps/films", "space")))
+    assert home.finding_of("films").node == WORKER
+    home.repair()
