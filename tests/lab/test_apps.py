@@ -97,6 +97,8 @@ def project(cluster, tmp_path):
     yield create
     for name in reversed(names):
         cluster.rpiomega("rm", name, "--volumes", "--yes")
+    for item in commands.parsed(cluster.rpiomega("kept", "ls", "--json")):  # `rm` spares the copies of host paths
+        cluster.must("kept", "rm", item["app"], f"{item['node']}:{item['name']}", "--yes")
 
 
 def findings(cluster, check="service", field="message"):
@@ -231,7 +233,7 @@ def test_a_first_version_gets_its_name_although_a_side_service_fails(cluster, pr
         """
     app = project("beszel").write(compose, www__page="key", **{".env": "KEY=missing"})
     done = app.deploy()
-    assert (done.returncode, "https://beszel.local" in done.stdout) == (1, True)
+    assert (done.returncode, "https://beszel.local" in done.stdout) == (1, True), done.stdout + done.stderr
     assert app.get("beszel", "/page") == "key"
     assert "https://beszel.local" in app.write(**{".env": "KEY=infinity"}).must_deploy()
     clients = re.findall(r"([\d.]+) - - .*GET /page", cluster.must("logs", "beszel"))

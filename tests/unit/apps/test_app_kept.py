@@ -14,7 +14,7 @@ from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, DISPLACED, FA
 from omega.apps.node.release import ReleaseOptions
 from omega.apps.ownership import LIBRARY
 from omega.apps.trees import Tree
-from omega.core import files
+from omega.core import files, layout
 from omega.core.errors import Failure
 
 
@@ -197,6 +197,18 @@ def test_what_is_kept_on_an_absent_disk_stays_listed(node, photos):
     photos.rename(node.root / "unplugged")
     store.expire()
     assert kept_of(DISPLACED)
+
+
+def test_kept_data_follows_the_apps_folders_to_another_disk(node, photos, monkeypatch):
+    update("old", [photos])
+    checkpoint = update("new", [photos]).checkpoint
+    photo = write(photos / "a.jpg")
+    store.displace(node.app, {str(photos): [str(photo)]})
+    monkeypatch.setattr(layout, "APP_DATA", str(Path(layout.APP_DATA).rename(node.root / "ssd")))
+    store.expire()
+    assert copy_in(kept_of(DISPLACED)[0], photo).exists()
+    with pytest.raises(Failure):
+        proposals.for_checkpoint(version_of("old", [photos]), checkpoint)
 
 
 def test_renames_overwrite_nothing_and_follow_no_link(tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import glob
 import os
 import re
@@ -10,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Optional
 
-from omega.apps import ownership
+from omega.apps import naming, ownership
 from omega.apps.node import journal, runtime
 from omega.apps.node.checkpoints import aside, libraries, scope, store
 from omega.apps.node.checkpoints.model import CONTENTS, FAILOVER, Checkpoint, Reason
@@ -79,6 +80,8 @@ def delete(name: str, checkpoint_id: str) -> None:
     app = App(name)
     with app.locked():
         store.delete(app, _find_unused(app, checkpoint_id))
+        with contextlib.suppress(OSError):  # there are others
+            os.rmdir(naming.kept_of(name))
 
 
 def count_returnable(name: str, checkpoint_id: str) -> dict[str, int]:

@@ -9,9 +9,10 @@ from omega.apps.node import inspection, replicas, requirements
 from omega.apps.node.checkpoints import backends, libraries, scope, store
 from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, POOL, Proposal
 from omega.apps.node.runtime import App
-from omega.apps.trees import Tree
+from omega.apps.trees import Tree, covered
 from omega.apps.version import AppVersion
 from omega.core import mounts
+from omega.core.errors import Failure
 from omega.core.service_data import within
 
 DNS_PORT = 53
@@ -32,6 +33,10 @@ def for_checkpoint(new: AppVersion, checkpoint_id: str) -> Proposal:
     app = App(new.name)
     source = store.find(app, checkpoint_id)
     old = app.installed() or new
+    if not covered(scope.folder_of(app.name), source.trees):
+        raise Failure(
+            f"{source.name} is from before the app's folder was relocated", f"rpiomega restore app {app.name}"
+        )
     available = [tree.without(mounts.known("1")) for tree in source.trees]
     proposal = scope.for_replacement(old, new, available, fills_gaps=source.kind == ASIDE)
     store.require(app, replace(source, trees=proposal.trees))

@@ -292,7 +292,8 @@ def _is_in_the_way(checkpoint: Checkpoint) -> bool:
 def delete(app: App, checkpoint: Checkpoint) -> None:
     """Delete a checkpoint or a draft."""
     if checkpoint.kind == ASIDE:
-        _require_disks(app, checkpoint)
+        on_disks = [tree for tree in checkpoint.trees if _is_on_other_disk(checkpoint.folders[tree.path])]
+        _require_disks(app, replace(checkpoint, trees=on_disks))
         if checkpoint.version and len(set(checkpoint.folders.values())) > 1:  # a power cut may leave one of them
             write(replace(checkpoint, version=""))
     _backend(app, checkpoint).delete(checkpoint)
@@ -317,8 +318,21 @@ def _read(name: str) -> list[Checkpoint]:
     found = []
     for path in glob.glob(f"{naming.kept_of(name)}/*.json"):
         with contextlib.suppress(ValueError):  # damaged, or just deleted
-            found.append(schema.decode(Checkpoint, json.loads(files.read(path) or ""), path))
+            found.append(_relocated(schema.decode(Checkpoint, json.loads(files.read(path) or ""), path)))
     return sorted(found, key=lambda checkpoint: int(checkpoint.id))
+
+
+def _relocated(checkpoint: Checkpoint) -> Checkpoint:
+    """The owner may have copied all apps' folders to a disk since, for the site's `app_data`."""
+    if not checkpoint.folders:
+        return checkpoint
+    here = f"{os.path.realpath(naming.kept_of(checkpoint.app))}/{checkpoint.id}"
+    folders = {root: folder if _is_on_other_disk(folder) else here for root, folder in checkpoint.folders.items()}
+    return replace(checkpoint, folders=folders, location=" and ".join(sorted(set(folders.values()))))
+
+
+def _is_on_other_disk(folder: str) -> bool:
+    return os.path.basename(os.path.dirname(folder)) == naming.KEPT_ON_DISK
 
 
 def _next_id(app: App) -> str:
