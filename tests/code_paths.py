@@ -78,6 +78,8 @@ LONG_FILES = {
     "lab/test_apps.py": [
         "salt/apps",
         "_utils/omega/apps/mounts.py",
+        "_utils/omega/apps/node/data_phases.py",
+        "_utils/omega/apps/node/departure.py",
         "_utils/omega/apps/node/requirements.py",
         "_utils/omega/apps/node/startup.py",
         "_utils/omega/apps/node/supervisor.py",
@@ -162,6 +164,7 @@ LONG_FILES = {
     "lab/test_unattended_updates.py": [
         "salt/updates",
         "_utils/omega/apps/node/checkpoints",
+        "_utils/omega/apps/node/data_phases.py",
         "_utils/omega/apps/node/recovery.py",
         "_utils/omega/apps/node/release.py",
         "_utils/omega/master/unattended",

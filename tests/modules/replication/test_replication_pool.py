@@ -10,7 +10,6 @@ import pytest
 
 from omega.apps.node import replicas
 from omega.apps.node.checkpoints import scope, store
-from omega.apps.node.checkpoints.backends import PoolSnapshot
 from omega.apps.node.checkpoints.model import POOL, UPDATE
 from omega.apps.node.replicas import ReplicationError
 from omega.apps.node.runtime import App
@@ -206,15 +205,15 @@ def test_a_checkpoint_returns_the_data_and_the_standby_follows(primary, standby,
     rows = pathlib.Path(primary.live, "rows")
     rows.write_text("old")
     before = rows.stat()
-    backend = PoolSnapshot(App("primary"))
-    checkpoint = backend.save(store.create(App("primary"), POOL, UPDATE, [Tree(scope.folder_of("primary"))]))
+    app = App("primary")
+    checkpoint = store.save(app, store.create(app, POOL, UPDATE, [Tree(scope.folder_of("primary"))]))
 
     rows.write_text("new")
     os.utime(rows, ns=(before.st_atime_ns, before.st_mtime_ns))
     rows.with_name("converted").touch()
     copy(primary, standby)
-    store.rewind(App("primary"), checkpoint, 0.0)
-    backend.delete(checkpoint)
+    store.rewind(app, checkpoint, 0.0)
+    store.delete(app, checkpoint)
     copy(primary, standby)
 
     for folder in (primary.live, standby.path(standby.newest)):
