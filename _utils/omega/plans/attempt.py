@@ -83,6 +83,10 @@ def add_data(plan: Plan, release: Release, proposal: Proposal, with_backup: bool
     plan.notes += proposal.notes()
     if release.replaces_data:
         plan.notes += [f"warning: {path} stays as it is: {reason}" for path, reason in proposal.lacking.items()]
+    if release.source and proposal.lacking:  # `restore app` has no source yet, and asks with its own option
+        statement = f"the app would mix the earlier data with its present {', '.join(proposal.lacking)}"
+        hint = f"answer at a terminal; or use a backup: rpiomega restore app {release.app}"
+        plan.operations.append(Question("partial_checkpoint", statement, hint))
 
 
 def describe_fate(release: Release, since: float) -> str:

@@ -82,6 +82,10 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
         if app.fault or app.phase in journal.MIXED:
             yield Finding(node.name, "service", "error", f"{name}: {app.problem}", app.hint)
             continue
+        if app.phase in (journal.SAVING, journal.RESUMING) and not app.is_busy:  # its containers may still run
+            message = f"{name}: the rollback of its last change has not finished"
+            hint = f"{node.name} keeps trying: see `journalctl -u rpiomega-releases` there"
+            yield Finding(node.name, "service", "warning", message, hint)
         for key in service.app_services:
             state = app.services.get(key, ServiceState(RUNNING))
             if state.state in FAILING:
