@@ -21,7 +21,7 @@ from tests.search.rules import Search
 
 # Hypothesis would replay hundreds of sequences to shrink one; `shorten` needs one for each step.
 SETTINGS = hypothesis.settings(
-    max_examples=9,  # of one batch; a larger one begins with many trivial sequences
+    max_examples=1,  # for each seed: further sequences would be near copies of the first
     stateful_step_count=25,
     phases=[hypothesis.Phase.generate],
     database=None,
@@ -43,14 +43,13 @@ def search(seed, is_real, counts, is_finished):
         nonlocal latest
         if latest and (latest.failure or is_finished()):
             raise Finished
-        counts["sequences"] += 1
         latest = Household(is_real, counts)
         return Search(latest)
 
     # Flaky: Hypothesis has wanted to replay the failure.
     with contextlib.suppress(Finished, hypothesis.errors.Flaky):
-        for batch in itertools.count():
-            run_state_machine_as_test(hypothesis.seed(f"{seed}.{batch}")(begin), settings=SETTINGS)
+        for number in itertools.count():
+            run_state_machine_as_test(hypothesis.seed(f"{seed}.{number}")(begin), settings=SETTINGS)
     assert latest.failure or is_finished(), "a sequence is not repeatable"
     return latest if latest.failure else None
 

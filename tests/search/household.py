@@ -290,6 +290,8 @@ class Household:
         world.boot()
         for _ in range(3):
             world.run_daemons()
+        if self.failure:
+            raise self.failure
         world.pass_time(600)
         self._is_uploading = False
         unfinished = list(filter(self.problem_of, APPS))
@@ -330,11 +332,12 @@ class Household:
         app = container["Id"]
         image = Image.parse(container["ImageID"])
         with power.through(None):
-            self.oracle.check_grants()
-            self.oracle.check_changes(node)
-            self.oracle.note_owners(node)
-            self.oracle.check_start(node, app, image)
-            self._write(node, app)
+            try:
+                self.oracle.check_start(node, app, image)
+            except Violation as violation:  # not through the product, where a later error could replace it
+                self.failure = self.failure or violation
+            if not self._write(node, app) and not home.files_of(app, home.volume_of(app)):
+                self.oracle.note_empty_run(app)
             if self._is_uploading:
                 self._add_files(node)
         return not image.is_bad

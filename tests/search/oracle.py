@@ -1,7 +1,7 @@
 """
 Checks invariants 1, 2, 3 and 5, from the files on the nodes and from what the commands have printed.
 
-It imports none of the product's decisions: `owner` is a second implementation of whose a path is.
+It imports none of the product's decisions: `writers` is a second implementation of whose a path is.
 """
 
 import glob
@@ -42,11 +42,13 @@ class Change:
 
     :param serial: of the app's last commit
     :param claims: {node: the result of `read_claims`}
+    :param deletes: the files of the entry that `kept rm` names
     """
 
     command: owner.Command
     serial: int
     claims: dict
+    deletes: set = field(default_factory=set)
 
     @property
     def puts_files_back(self):
@@ -91,7 +93,7 @@ class Displaced:
     """
     A file that has left its place.
 
-    :param may_expire: it is from an app's folder, or an app's later content of a file, or the owner has deleted it
+    :param may_expire: it is from an app's folder, or an app's later content of a file
     """
 
     app: str
@@ -148,7 +150,6 @@ class Oracle:
         self.apps = {app: AppFacts() for app in APPS}
         self.in_place = {node: {} for node in NODES}  # {node: {path: File}}
         self.displaced = {}  # {File: Displaced}
-        self._kept = {}  # {(app, name in `kept ls`): its files}
         self._checked_backups = set()
 
     def begin(self, command):
@@ -157,6 +158,9 @@ class Oracle:
         facts = self.apps[command.app]
         claims = {node: read_claims(machine) for node, machine in self.world.nodes.items()}
         facts.changes.append(Change(command, facts.serial, claims))
+        if command.line.startswith("kept rm"):
+            kept = self._read_kept({node: self.scan(node) for node in NODES})
+            facts.changes[-1].deletes = kept.get(tuple(command.line.split()[2:]), set())
         if "--allow=all" in command.line:
             facts.grants |= set(command.compose.grants if command.compose else ("socket", "public"))
 
@@ -178,6 +182,10 @@ class Oracle:
     def note_commit(self, app, image, serial, directories):
         self.apps[app].commits[serial] = Commit(serial, image, {path: home.files_of(app, path) for path in directories})
 
+    def note_empty_run(self, app):
+        """Note that a new app runs, but has no space for its first write."""
+        self.apps[app].commits[0] = Commit(0, home.Image(0), {volume_of(app): set()})
+
     def note_owners(self, node):
         """Forget that a path belongs to an app's state, once others write there or the app does not."""
         claims = read_claims(self.world.nodes[node])
@@ -190,6 +198,9 @@ class Oracle:
     # -- invariant 3: what a version starts on, and what a backup saves ------------------------------------
 
     def check_start(self, node, app, image):
+        self.check_grants()
+        self.check_changes(node)
+        self.note_owners(node)
         facts = self.apps[app]
         if any(engine.is_running(app) for engine in self.world.engines.values()):
             raise Violation(3, f"{app} starts on {node}, and runs on the other node")
@@ -204,6 +215,8 @@ class Oracle:
             raise Violation(3, f"{app} starts on {node} with write {commit.serial} in place of {oldest}, unasked")
 
     def check_backups(self):
+        for node in NODES:
+            self.note_owners(node)
         for app, listed in owner.backup_list(self.world).items():
             for backup in listed:
                 if (app, *backup.snapshots) not in self._checked_backups:
@@ -308,15 +321,11 @@ class Oracle:
         found = {node: self.check_changes(node) for node in NODES}
         if not self.displaced:
             return
-        listed_before = self._kept
-        self._kept = self._read_kept(found)
+        kept = self._read_kept(found)
         anywhere = {file for files in found.values() for file in files.values()}
         for file, displaced in list(self.displaced.items()):
-            names = [name for (_, name), files in self._kept.items() if file in files]
-            for (app, name), files in listed_before.items():
-                if file in files and self.apps[app].is_asked_to(f"kept rm {app} {name}"):
-                    displaced.may_expire = True
-            if within(file.path, folder_of(displaced.app)) and self.apps[displaced.app].is_asked_to("rm .*--volumes"):
+            names = [name for (_, name), files in kept.items() if file in files]
+            if self._is_deleted(file, displaced.app):
                 del self.displaced[file]
             elif names:
                 self._require_named(file, displaced, names)
@@ -327,7 +336,15 @@ class Oracle:
             else:
                 raise Violation(1, f"{file} is {'not in `kept ls`' if file in anywhere else 'lost'}")
 
+    def _is_deleted(self, file, app):
+        """Return whether the owner has confirmed the deletion of a file."""
+        if within(file.path, folder_of(app)) and self.apps[app].is_asked_to("rm .*--volumes"):
+            return True
+        changes = [change for facts in self.apps.values() for change in facts.changes]
+        return any(file in change.deletes and change.command.plan for change in changes)
+
     def _read_kept(self, found):
+        """Return {(app, name in `kept ls`): its files}. `found`: {node: its `scan`}."""
         kept = {}
         for entry in owner.kept_ls(self.world):
             files = kept.setdefault((entry.app, entry.name), set())

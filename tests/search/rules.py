@@ -1,5 +1,6 @@
 """The state machine. Most steps of a sequence are about one app, so that they build on each other."""
 
+from hypothesis import assume
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
@@ -24,8 +25,8 @@ which_app = weighted({0: 8, 1: 1, 2: 1})
 first_use = weighted({"own": 7, "library": 1, "shared": 1, "ro": 1, "": 1})
 second_use = weighted({"": 6, "own": 5, "library": 1, "shared": 1, "ro": 1})
 any_use = weighted({"own": 3, "shared": 1, "ro": 1, "": 1})
-grants = weighted({(): 6, ("socket",): 1, ("public",): 1, ("socket", "public"): 1})
-allow = weighted({"": 1, " --allow=all": 1})
+grants = weighted({(): 4, ("socket",): 1, ("public",): 2, ("socket", "public"): 1})
+allow = weighted({"": 2, " --allow=all": 1})
 nodes = st.sampled_from(NODES)
 
 
@@ -45,13 +46,16 @@ class Search(RuleBasedStateMachine):
         return self.home.node_of(self.apps[which]) or MASTER
 
     @initialize(
+        is_simplest=weighted({True: 1, False: 9}),
         apps=st.permutations(APPS),
         node=nodes,
         is_crowded=weighted({True: 3, False: 2}),
         projects=st.tuples(*[st.tuples(st.tuples(first_use, second_use), grants)] * len(APPS)),
     )
-    def move_in(self, apps, node, is_crowded, projects):
+    def move_in(self, is_simplest, apps, node, is_crowded, projects):
         """Start with something to go back to. In a crowded home the mounts overlap, and few apps can move."""
+        assume(not is_simplest)  # Hypothesis begins with the first value of every choice
+        self.home.counts["sequences"] += 1
         self.apps = apps
         for app, (uses, granted) in zip(apps, projects):
             self.home.deploy(app, mounts_of(app, uses if is_crowded else uses[:1]), grants=granted, node=node)
@@ -88,8 +92,11 @@ class Search(RuleBasedStateMachine):
 
     def _roll_back(self, app, back, needs_data, options, cut):
         versions = owner.history(self.home.world, app)
-        numbers = [item.number for item in versions if (item.data_time if needs_data else not item.is_current)] or [1]
-        self.home.run(f"rollback {app} {numbers[-1 - back % len(numbers)]}{options}", cut=cut)
+        numbers = [item.number for item in versions if (item.data_time if needs_data else not item.is_current)]
+        if numbers:
+            self.home.run(f"rollback {app} {numbers[-1 - back % len(numbers)]}{options}", cut=cut)
+        else:
+            self.home.update(app)
 
     @rule(which=which_app, cut=cuts(50))
     def backup(self, which, cut):
@@ -110,9 +117,10 @@ class Search(RuleBasedStateMachine):
     @rule(which=which_app, line=weighted({"restart {}": 2, "rm {}": 1, "rm {} --volumes": 1}), cut=cuts(30))
     def restart_or_remove(self, which, line, cut):
         app = self.apps[which]
+        node = self.node(which)
         self.home.run(line.format(app), cut=cut)
-        if line.startswith("rm") and not which:  # or else the rest of the sequence would be refused
-            self.home.deploy(app, self.home.projects[app].mounts)
+        if line.startswith("rm"):  # or else its other commands would be refused
+            self.home.deploy(app, self.home.projects[app].mounts, node=node)
 
     @rule(days=weighted({0: 3, 1: 1, 15: 2}))
     def live(self, days):

@@ -269,3 +269,19 @@ def test_status_names_an_arrival_that_a_full_card_has_stopped(home):
     cut(home.run("move films --to pi2", cut=Cut("os.mkdir /var/lib/rpiomega/apps/films", "space")))
     assert home.finding_of("films").node == WORKER
     home.repair()
+
+
+def test_status_names_a_rollback_that_is_stuck_while_the_app_runs(home):
+    home.deploy("films")
+    cut(home.deploy("films", variable=1, cut=Cut("os.rename /var/lib/rpiomega/releases", "space")))
+    assert home.is_running("films")
+    assert home.finding_of("films")
+    home.repair()
+
+
+def test_a_checkpoint_that_lacks_an_own_path_is_not_restored_unasked(home):
+    home.deploy("films", {FILMS: "own"})
+    home.deploy("films", image="good")  # its checkpoint has only what both versions own
+    home.deploy("films", {FILMS: "own"})
+    assert home.run("rollback films 1 --with-data").error.kind == "partial_checkpoint"
+    assert home.kept("restore", "films", -1).error.kind == "partial_checkpoint"
