@@ -3,11 +3,13 @@
 import json
 import os
 import pwd
+import runpy
 import shutil
 import stat
 import tempfile
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import backup_repository
 import backup_site
@@ -16,10 +18,12 @@ from backup_repository import restore_fails
 from docker.types import Mount
 
 from omega.apps.node import journal, runtime
+from omega.apps.records.placement_history import AppBackup
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion, keep_in_folder
 from omega.backup import history, releases
-from omega.core import files, layout
+from omega.core import files, layout, rpc
+from omega.plans import backups
 from omega.repository import catalog
 from omega.restore import app_data, fetch
 from omega.restore.common import RestoreOptions
@@ -213,3 +217,27 @@ def test_a_run_saves_nothing_of_an_app_whose_data_is_arriving(shop, monkeypatch)
     journal.ReleaseJournal("", shop.version, shop.version, 0).enter(journal.ARRIVING)
     assert not shop.node.run()["ok"]
     assert [catalog.group_of(snapshot) for snapshot in shop.node.snapshots()] == ["files"]
+
+
+def test_a_plan_reads_transfers_and_stages_a_backup_through_the_salt_functions(shop, tmp_path, monkeypatch):
+    shop.back_up()
+    new = backup_site.Node(tmp_path / "new", None).init()
+    repositories = {"a": shop.node.repository, "b": new.repository}
+    apps = Mock(version=lambda app: shop.version, earlier_versions=lambda app: {})
+    apps.repository = lambda name, target: repositories[name]
+    monkeypatch.setattr("omega.backup.app_catalog.AppCatalog", lambda: apps)
+    monkeypatch.setattr("omega.repository.restic.node_repository", lambda: new.repository)
+    monkeypatch.setattr("omega.backup.settings.load", lambda: shop.node.settings)
+    monkeypatch.setattr("omega.backup.settings.BackupDirs", lambda: new.dirs)
+    module = runpy.run_path(str(backup_site.ROOT / "_modules/backup_restore.py"), {"__opts__": {"id": "b"}})
+
+    def call_salt(node, function, arguments, **options):
+        return rpc.to_json(module[function.removeprefix("backup_restore.")](**rpc.to_json(arguments)))
+
+    cluster = Mock(call_salt=call_salt)
+    backup = AppBackup("a", "a", "disk", 1.0, [snapshot["id"] for snapshot in shop.snapshots], 1, [])
+    contents = backups.read_contents(cluster, "shop", backup)
+    assert contents.version == shop.version.id
+    ids = backups.provide(cluster, "shop", backup, "b")
+    backups.stage(cluster, "b", shop.version, ids, contents.trees[1:], {str(shop.media): str(shop.place(shop.media))})
+    assert shop.staged() == {"media/film"}
