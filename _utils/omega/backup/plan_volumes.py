@@ -125,7 +125,8 @@ def _is_service_data(bind: Volume, users: tuple[Container, ...], facts: BackupFa
         return False
     in_use = any(item.status in ("running", "paused") for item in users)
     disk_absent = bind.name in draft.binds and draft.binds[bind.name] not in facts.mounts
-    return kind != "missing" or in_use or disk_absent
+    awaits_disk = bool(users and facts.unmounted(bind.path)[0])  # also if no backup has seen that disk yet
+    return kind != "missing" or in_use or disk_absent or awaits_disk
 
 
 def _skip_non_local(volume: Volume, users: tuple[Container, ...], facts: BackupFacts) -> SkippedItem | None:
@@ -160,7 +161,8 @@ def _volume_problem(volume: Volume, mode: str, facts: BackupFacts, draft: PlanDr
         return f"its disk is not mounted at {disk}", hint
     if mode == "dump":
         return None
-    if info.kind == "missing":
+    above, below = facts.unmounted(path)
+    if info.kind == "missing" and not above:
         hint = "restart its container" if is_bind(volume.name) else f"see `docker volume inspect {volume.name}`"
         return f"its directory {path} is missing", hint
     if info.problem:
@@ -168,7 +170,6 @@ def _volume_problem(volume: Volume, mode: str, facts: BackupFacts, draft: PlanDr
     if info.real:
         hint = f"move the data back, or use {info.real} as a bind mount"
         return f"its directory {path} is a symlink, so restic would save only the link", hint
-    above, below = facts.unmounted(path)
     point = above or next(iter(below), "")
     return (f"{point} is in /etc/fstab but is not mounted", mount_hint(point)) if point else None
 

@@ -12,7 +12,7 @@ from omega.apps import naming
 from omega.apps.node import replicas
 from omega.apps.node.checkpoints import scope, store
 from omega.apps.node.checkpoints.model import INCOMING, Checkpoint
-from omega.apps.node.runtime import App, AppError, engine
+from omega.apps.node.runtime import App, AppError, absent_disk, engine
 from omega.apps.trees import outermost
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files, job, layout, mounts, process
@@ -96,6 +96,8 @@ def create_directories(app: App, version: AppVersion) -> None:
     for path in version.paths():
         if os.path.lexists(path) or path in version.files:
             continue
+        if disk := absent_disk(path, version.disks.get(path, "")):  # a recovery after a boot has had no preflight
+            raise Failure(f"the disk at {disk} is not mounted", f"connect it, then: sudo mount --mkdir {disk}")
         leaves_folder = within(path, app.folder) and not app.contains(path)
         if not leaves_folder:
             os.makedirs(path)
