@@ -145,10 +145,10 @@ class Household:
         command.steps = fuse.count
         command.cut_at = fuse.blown_at
         self._count(command)
+        if line.startswith("backup") and world.has_bucket:
+            self.oracle.check_backups(has_failed=bool(command.error or any(command.output)))
         if command.cut_at:
             self._after_cut(command, cut.then)
-        if line.startswith("backup") and world.has_bucket:
-            self.oracle.check_backups()
         return command
 
     def _strike(self, victim=""):

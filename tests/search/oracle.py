@@ -214,30 +214,33 @@ class Oracle:
         if commit.serial < oldest and not facts.is_asked_to(REWINDS):
             raise Violation(3, f"{app} starts on {node} with write {commit.serial} in place of {oldest}, unasked")
 
-    def check_backups(self):
+    def check_backups(self, has_failed):
+        """Check the new backups. A run that says that it has failed may lack whole paths: see `check_start`."""
         for node in NODES:
             self.note_owners(node)
         for app, listed in owner.backup_list(self.world).items():
             for backup in listed:
                 if (app, *backup.snapshots) not in self._checked_backups:
                     self._checked_backups.add((app, *backup.snapshots))
-                    self._check_backup(app, backup)
+                    self._check_backup(app, backup, has_failed)
 
-    def _check_backup(self, app, backup):
+    def _check_backup(self, app, backup, has_failed):
         saved = {file for snapshot in backup.snapshots for file in self._snapshot(backup.node, snapshot)}
 
         def files_of(directory):
             return {file for file in saved if file.path.startswith(f"{directory}/{app}.")}
 
-        if not backup.missing and not self.apps[app].may_start_empty:
-            self._require_commit(app, files_of, f"the backup of {app} has")
+        if not self.apps[app].may_start_empty:
+            self._require_commit(app, files_of, f"the backup of {app} has", may_lack_paths=has_failed)
 
-    def _require_commit(self, app, files_of, subject):
+    def _require_commit(self, app, files_of, subject, may_lack_paths=False):
         serial = max((file.serial for file in files_of(volume_of(app))), default=0)
         commit = self.apps[app].commits.get(serial)
         if not commit:
             raise Violation(3, f"{subject} an empty or damaged volume")
         for path, files in commit.files.items():
+            if may_lack_paths and not files_of(path):
+                continue
             if difference := files_of(path) ^ files:
                 raise Violation(3, f"{subject} a mixture: write {serial}, but for {sorted(difference)}")
         return commit

@@ -106,8 +106,11 @@ class Search(RuleBasedStateMachine):
     def restore(self, which, allow, cut):
         self.home.run(f"restore app {self.apps[which]}{allow}", cut=cut)
 
-    @rule(which=which_app, cut=cuts(50, 210))
-    def move(self, which, cut):
+    @rule(which=which_app, clears_the_way=st.booleans(), cut=cuts(50, 210))
+    def move(self, which, clears_the_way, cut):
+        for app in self.apps:
+            if clears_the_way and HOST_PATHS[app][1] in self.home.projects[app].mounts:
+                self.home.deploy(app, mounts_of(app, ["own"]))
         self.home.run(f"move {self.apps[which]} --to {WORKER if self.node(which) == MASTER else MASTER}", cut=cut)
 
     @rule(which=which_app, action=weighted({"restore": 3, "rm": 1}), index=st.sampled_from(range(-4, 0)), cut=cuts(100))

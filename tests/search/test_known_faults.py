@@ -285,3 +285,26 @@ def test_a_checkpoint_that_lacks_an_own_path_is_not_restored_unasked(home):
     home.deploy("films", {FILMS: "own"})
     assert home.run("rollback films 1 --with-data").error.kind == "partial_checkpoint"
     assert home.kept("restore", "films", -1).error.kind == "partial_checkpoint"
+
+
+def test_a_recovery_creates_no_directory_in_place_of_an_absent_disk(home):
+    home.deploy("photos", {PHOTOS: "library"})
+    cut(home.update("photos", cut=Cut("compose stop", then="no disk")))
+    home.add_files()  # the disk would hide them
+    home.repair()
+
+
+def test_a_backup_from_while_the_disk_was_absent_is_not_restored_unasked(home):
+    home.deploy("photos", {PHOTOS: "own"})
+    home.run("backup now pi1")
+    home.boot_without(MASTER, STORAGE)
+    home.run("backup now pi1")
+    home.run("backup now pi1")
+    home.repair()
+    assert home.run("restore app photos").error.kind == "incomplete_backup"
+
+
+def test_the_first_backup_of_an_app_fails_without_its_disk(home):
+    home.deploy("photos", {PHOTOS: "own"})
+    home.boot_without(MASTER, STORAGE)
+    assert STORAGE in home.run("backup now pi1").output[0]
