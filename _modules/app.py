@@ -315,7 +315,7 @@ def restore(
     """
 
     def prepare(cluster):
-        options = restore_plan.RestoreOptions(
+        options = restore_plan.AppRestoreOptions(
             timeout,
             at=catalog.parse_time(at) or 0.0,
             node=_node(cluster, node) if node else "",
@@ -488,7 +488,7 @@ def _run(name, prepare, timeout, force, test):
 
 
 def _job(test, force=False, site=None):
-    """Return a context manager for a `SaltJob` on this master."""
+    """Return a context manager for a `PlanRunner` on this master."""
     site = site or _site()
     master_name = site_nodes.master(site)
     if master_name != __opts__["id"]:
@@ -507,7 +507,7 @@ def _job(test, force=False, site=None):
         master=master_name,
         only_backup_disk=(site_nodes.backup_node(site), backup["disk"]) if has_only_disk else None,
     )
-    return contextlib.closing(master.SaltJob(facts, minions.UpgradeMinions(), bool(test), force is True))
+    return contextlib.closing(master.PlanRunner(facts, minions.UpgradeMinions(), bool(test), force is True))
 
 
 def _report(outcome):

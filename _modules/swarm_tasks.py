@@ -115,7 +115,7 @@ def rebalance(all=False, timeout=600, test=False):
     :param timeout: seconds for each task that moves
     :param test: only return the plan
     :return: dict: result (True; None if `test` finds tasks to move), comment, moves ({service: number of tasks}),
-        stays ({unbalanced service: why it is not moved})
+        skipped ({unbalanced service: why it is not moved})
     :raises CommandExecutionError: a service does not start on another node; the engine or Consul is unreachable;
         another call is moving tasks
 

@@ -157,7 +157,7 @@ def _prepare(cluster, verb, app, argument, options):
         request = RollbackRequest(TIMEOUT, argument, options.with_data, allow=options.allow)
         return plan_rollback(gather_rollback(cluster, app, request), request)
     if verb == "restore app":
-        wanted = restore.RestoreOptions(TIMEOUT, options.at, options.node, vars(options)["from"], options.allow)
+        wanted = restore.AppRestoreOptions(TIMEOUT, options.at, options.node, vars(options)["from"], options.allow)
         return restore.prepare(cluster, app, wanted)
     if verb == "move":
         return move.prepare(cluster, app, options.to, TIMEOUT)

@@ -40,7 +40,7 @@ class Minions(Protocol):
 
 
 @dataclass
-class Outcome:
+class AppOutcome:
     """
     The result for one app.
 
@@ -54,7 +54,7 @@ class Outcome:
     comment: list[str] = field(default_factory=list)
 
 
-class SaltJob:
+class PlanRunner:
     """A Salt function on the master that runs plans. `force` confirms them. Call `close` at the end."""
 
     def __init__(self, site: SiteFacts, minions: Minions, test: bool, force: bool = False) -> None:
@@ -66,7 +66,7 @@ class SaltJob:
         """End the nodes' jobs."""
         self._transport.close()
 
-    def run(self, app: str, timeout: float, prepare: Callable[[Cluster], Plan]) -> Outcome:
+    def run(self, app: str, timeout: float, prepare: Callable[[Cluster], Plan]) -> AppOutcome:
         """
         Prepare and execute a plan under an app's lock.
 
@@ -75,7 +75,7 @@ class SaltJob:
         """
         with self.cluster.lock(app, timeout):
             plan = prepare(self.cluster)
-            outcome = Outcome(True, plan.phrases())
+            outcome = AppOutcome(True, plan.phrases())
             try:
                 if not self.cluster.execute(plan) and not plan.is_empty:
                     outcome.result = None
@@ -87,7 +87,7 @@ class SaltJob:
         outcome.comment = self._user.take_messages()
         return outcome
 
-    def update(self, names: Sequence[str], options: UpdateOptions) -> dict[str, Outcome]:
+    def update(self, names: Sequence[str], options: UpdateOptions) -> dict[str, AppOutcome]:
         """Update these apps, or all, one after the other. Raise BadInput for a name that is no app."""
         apps = [name for name, record in self.cluster.read_records().items() if record.version]
         for name in names:
@@ -96,14 +96,14 @@ class SaltJob:
                 raise BadInput(f"there is no app {name}", hint)
         return {name: self._update(name, options) for name in names or apps}
 
-    def _update(self, app: str, options: UpdateOptions) -> Outcome:
+    def _update(self, app: str, options: UpdateOptions) -> AppOutcome:
         def prepare(cluster: Cluster) -> Plan:
             return plan_update(gather_app(cluster, app, read_app_record(cluster, app), options), options)
 
         try:
             return self.run(app, options.timeout, prepare)
         except Failure as error:
-            return Outcome(False, comment=[*self._user.take_messages(), str(error)])
+            return AppOutcome(False, comment=[*self._user.take_messages(), str(error)])
 
 
 class TlsTransport(Transport):
@@ -191,7 +191,7 @@ class SaltUser(User):
             self._messages.append(text)
 
     def show_plan(self, plan: Plan) -> None:
-        """Do nothing: each `Outcome` has its plan."""
+        """Do nothing: each `AppOutcome` has its plan."""
 
     def confirm(self, plan: Plan) -> bool:
         if not self._force:

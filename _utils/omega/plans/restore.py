@@ -29,7 +29,7 @@ from omega.plans.operations import AssignNode, Release
 
 
 @dataclass(frozen=True)
-class RestoreOptions:
+class AppRestoreOptions:
     """
     The options of `rpiomega restore app`.
 
@@ -73,7 +73,7 @@ class RestoreFacts:
     lost_node: str = ""
 
 
-def prepare(cluster: Cluster, app: str, options: RestoreOptions) -> Plan:
+def prepare(cluster: Cluster, app: str, options: AppRestoreOptions) -> Plan:
     """
     Gather the facts, pull the images, and return the plan of a restore. The caller holds the app's lock.
 
@@ -93,7 +93,7 @@ def prepare(cluster: Cluster, app: str, options: RestoreOptions) -> Plan:
     return plan_restore(facts, options)
 
 
-def _choose_backup(cluster: Cluster, app: str, node: str, options: RestoreOptions) -> AppBackup:
+def _choose_backup(cluster: Cluster, app: str, node: str, options: AppRestoreOptions) -> AppBackup:
     if not options.at:
         staged = [item.created for item in cluster.query(node, store.read_all, app) if item.reason == INCOMING]
         if any(staged):
@@ -102,7 +102,7 @@ def _choose_backup(cluster: Cluster, app: str, node: str, options: RestoreOption
     return backups.find(cluster, app, options.at, options.source)
 
 
-def gather(cluster: Cluster, current: DeploymentRecord, backup: AppBackup, options: RestoreOptions) -> RestoreFacts:
+def gather(cluster: Cluster, current: DeploymentRecord, backup: AppBackup, options: AppRestoreOptions) -> RestoreFacts:
     """Return the facts for the restore of a backup on the node of a record, and pull the images. Raise Failure."""
     app = current.app_version.name
     node = current.node
@@ -181,7 +181,7 @@ def _on_new_node(cluster: Cluster, record: DeploymentRecord, node: str) -> Deplo
     return replace(record, node=node, version=replace(version, disks=report.disks))
 
 
-def plan_restore(facts: RestoreFacts, options: RestoreOptions) -> Plan:
+def plan_restore(facts: RestoreFacts, options: AppRestoreOptions) -> Plan:
     """Return the plan of a restore."""
     current = facts.current
     target = facts.admission.record

@@ -38,7 +38,7 @@ def plan_rebalance(view: SwarmView, all_services: bool = False) -> tuple[dict[st
     """
     loads = view.loads()
     moves = {}
-    stays = {}
+    skipped = {}
     for service in view.sorted_services():
         before = {node_id: load.tasks[service.id] for node_id, load in loads.items()}
         count = 0
@@ -47,12 +47,12 @@ def plan_rebalance(view: SwarmView, all_services: bool = False) -> tuple[dict[st
         if not count:
             continue
         if reason := _exclusion(service, all_services):
-            stays[service.name] = reason
+            skipped[service.name] = reason
             for node_id, load in loads.items():  # revert the simulated moves
                 load.add(service, before[node_id] - load.tasks[service.id])
         else:
             moves[service.name] = count
-    return moves, stays
+    return moves, skipped
 
 
 def _simulate_move(service: ServiceView, view: SwarmView, loads: dict[str, NodeLoad]) -> bool:
@@ -105,16 +105,16 @@ class Rebalance:
         if not local.control or local.leaderless:
             raise SwarmError("not_manager", f"{self.store.node}: {describe(local)}", "run this on a manager")
         if test:
-            moves, stays = plan_rebalance(read_view(self.engine), self.all_services)
-            return _result(None if moves else True, moves, stays, "would move")
+            moves, skipped = plan_rebalance(read_view(self.engine), self.all_services)
+            return _result(None if moves else True, moves, skipped, "would move")
         moved: collections.Counter[str] = collections.Counter()
         with maintenance.tasks_lock(self.store) as lock:
             self._clean_up(lock)
             while True:
                 view = retried(lambda: read_view(self.engine), self.engine)
-                moves, stays = plan_rebalance(view, self.all_services)
+                moves, skipped = plan_rebalance(view, self.all_services)
                 if not moves:
-                    return _result(True, dict(moved), stays, "moved")
+                    return _result(True, dict(moved), skipped, "moved")
                 name = next(iter(moves))
                 service = next(service for service in view.services.values() if service.name == name)
                 if moved[name] > len(service.desired_tasks):
@@ -187,7 +187,7 @@ def _with_replicas(spec: dict[str, Any], replicas: int) -> dict[str, Any]:
     return {**spec, "Mode": {"Replicated": {"Replicas": replicas}}}
 
 
-def _result(result: bool | None, moves: dict[str, int], stays: dict[str, str], verb: str) -> dict[str, Any]:
+def _result(result: bool | None, moves: dict[str, int], skipped: dict[str, str], verb: str) -> dict[str, Any]:
     tasks = ", ".join(f"{count} of {name}" for name, count in moves.items())
     comment = f"{verb} tasks: {tasks}" if moves else "no tasks to move"
-    return {"result": result, "moves": moves, "stays": stays, "comment": comment}
+    return {"result": result, "moves": moves, "skipped": skipped, "comment": comment}

@@ -27,5 +27,5 @@ def rebalance(session: Session, all_services: bool, timeout: int) -> None:
         options.print_json(result)
         return
     session.say(*str(result["comment"]).splitlines())
-    for service, reason in result["stays"].items():
+    for service, reason in result["skipped"].items():
         session.say(f"  not moved: {service}: {reason}")

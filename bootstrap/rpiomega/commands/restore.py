@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from omega.plans.restore import RestoreOptions
+from omega.plans.restore import AppRestoreOptions
 from rpiomega.actions import app_files
 from rpiomega.actions import restore as action
 from rpiomega.actions.deploy.restore import data_of_other_nodes, restore_app, select_file_backup
@@ -46,7 +46,7 @@ def app(session: Session, name: str, **given: Any) -> None:
     downloaded. Its current data is kept (`rpiomega kept ls`), and returns if the restored version fails. A library,
     such as a folder of photos, is restored only if it is empty.
     """
-    restore_app(session, name, RestoreOptions(**given))
+    restore_app(session, name, AppRestoreOptions(**given))
 
 
 @restore.command()

@@ -33,7 +33,7 @@ def test_no_request_fails_in_drain_undrain_and_rebalance(swarm):
         assert swarm.minion.call("swarm.rebalance") == {
             "result": True,
             "moves": {},
-            "stays": {},
+            "skipped": {},
             "comment": "no tasks to move",
         }
         assert max(swarm.spread("web").values()) - min(swarm.spread("web").values()) < 2

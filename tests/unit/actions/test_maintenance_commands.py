@@ -25,7 +25,7 @@ rpiomega:
 DRAINED = {"comment": "w is in maintenance", "moves": ["web"], "waits": {"db": "its data"}, "pauses": {}, "late": {}}
 
 
-REBALANCED = {"moves": {}, "stays": {}, "comment": ""}
+REBALANCED = {"moves": {}, "skipped": {}, "comment": ""}
 
 
 @pytest.fixture

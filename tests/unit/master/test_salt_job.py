@@ -13,7 +13,7 @@ from omega.apps.records import in_progress, record_store
 from omega.core import execution, job, layout
 from omega.core.errors import Failure, Refused
 from omega.master import channel
-from omega.master.cluster import SaltJob
+from omega.master.cluster import PlanRunner
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
 
@@ -45,7 +45,7 @@ def call_salt(function, arguments, local):
 
 @pytest.fixture
 def new_job(tmp_path, monkeypatch):
-    """Returns a `SaltJob` on m, which is also the manager."""
+    """Returns a `PlanRunner` on m, which is also the manager."""
 
     def accept(node):
         ours, theirs = socket.socketpair()
@@ -62,7 +62,7 @@ def new_job(tmp_path, monkeypatch):
     minions = SimpleNamespace(start=lambda node, function: None)
     with contextlib.ExitStack() as stack:
         yield lambda test=False, force=False: stack.enter_context(
-            contextlib.closing(SaltJob(site, minions, test, force))
+            contextlib.closing(PlanRunner(site, minions, test, force))
         )
 
 

@@ -37,7 +37,7 @@ from omega.plans.deploy import DeployFacts, describe_changes, plan_deploy, with_
 from omega.plans.facts import read_running_state, reconcile, resolve_images, with_declared_volumes
 from omega.plans.gate import admit, restored_record
 from omega.plans.remove import RemovalFacts, plan_removal
-from omega.plans.restore import RestoreOptions, prepare
+from omega.plans.restore import AppRestoreOptions, prepare
 from omega.plans.update import UpdateOptions, gather_app, gather_stack, plan_update
 
 NEW_RECORD = record_of(version_of(NEW), route="store")
@@ -448,7 +448,7 @@ def updated():
 
 
 def restore(cluster, **options):
-    plan = prepare(cluster, APP, RestoreOptions(TIMEOUT, **options))
+    plan = prepare(cluster, APP, AppRestoreOptions(TIMEOUT, **options))
     assert plan.needs_confirmation
     plan.run(cluster)
 
@@ -491,7 +491,7 @@ def test_the_current_version_can_start_on_a_backup_whose_image_is_gone():
 def test_a_dry_run_of_a_restore_names_its_paths_and_changes_nothing():
     cluster = updated()
     cluster.dry_run = True
-    assert f"replace {FOLDER}, {PHOTOS} " in str(prepare(cluster, APP, RestoreOptions(TIMEOUT)).phrases())
+    assert f"replace {FOLDER}, {PHOTOS} " in str(prepare(cluster, APP, AppRestoreOptions(TIMEOUT)).phrases())
     assert not {"release_settle", "images_pull", "store_open_incoming"} & {call.function for call in cluster.calls}
 
 

@@ -14,7 +14,7 @@ from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import AppBackup
 from omega.core.errors import Refused
 from omega.plans import backups
-from omega.plans.restore import RestoreOptions, prepare
+from omega.plans.restore import AppRestoreOptions, prepare
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy import restore as action
 
@@ -37,7 +37,7 @@ def lost(**fields):
 
 
 def restore(cluster, node="b"):
-    prepare(cluster, APP, RestoreOptions(TIMEOUT, node=node)).run(cluster)
+    prepare(cluster, APP, AppRestoreOptions(TIMEOUT, node=node)).run(cluster)
 
 
 def assert_restored(cluster):

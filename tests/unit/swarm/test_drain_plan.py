@@ -198,8 +198,8 @@ def test_single_instance_services_are_rebalanced_only_on_request():
     cluster = view(
         [node("a"), node("b")], service("s", "a", "a", order="stop-first"), service("v", *"aa", template=volume())
     )
-    moves, stays = rebalance.plan_rebalance(cluster)
-    assert (moves, sorted(stays)) == ({}, ["s", "v"])
+    moves, skipped = rebalance.plan_rebalance(cluster)
+    assert (moves, sorted(skipped)) == ({}, ["s", "v"])
     assert rebalance.plan_rebalance(cluster, all_services=True)[0] == {"s": 1}
 
 

@@ -14,7 +14,7 @@ from omega.apps.records.record_store import DeploymentRecord
 from omega.core import events
 from omega.core.errors import Failure, Refused
 from omega.master import channel
-from omega.master.cluster import Outcome
+from omega.master.cluster import AppOutcome
 from omega.master.unattended import journal, notices, policy
 from omega.master.unattended.journal import Delay, OpenUpdate
 from omega.master.unattended.notices import Notice
@@ -61,7 +61,7 @@ class UnattendedRun:
         self._upgrade_lock = upgrade_lock
         self._journal = journal.read()
 
-    def run(self, apps: list[str]) -> dict[str, Outcome]:
+    def run(self, apps: list[str]) -> dict[str, AppOutcome]:
         """
         Update those of the apps that are due, one after the other.
 
@@ -72,7 +72,8 @@ class UnattendedRun:
         self._journal.keep_only(apps)
         self._report()
         if not self._is_in_window():
-            return {app: Outcome(True, comment=[f"waits for updates.window, {self._settings.window}"]) for app in apps}
+            comment = f"waits for updates.window, {self._settings.window}"
+            return {app: AppOutcome(True, comment=[comment]) for app in apps}
 
         outcomes = {}
         for app in apps:
@@ -88,18 +89,18 @@ class UnattendedRun:
 
     # -- one app -------------------------------------------------------------------------------------------
 
-    def _visit(self, app: str) -> Outcome:
+    def _visit(self, app: str) -> AppOutcome:
         try:
             with self._cluster.lock(app, LOCK_TIMEOUT):
                 record = self._cluster.read_record(app)
                 if not record or not record.auto_update:  # the owner was faster
-                    return Outcome(True)
+                    return AppOutcome(True)
                 self._journal.track(app, record.images)
                 return self._consider(app, record)
         except Failure as error:  # a node, a registry or the app is unavailable, and nothing was changed
             return self._wait(app, str(error))
 
-    def _consider(self, app: str, record: DeploymentRecord) -> Outcome:
+    def _consider(self, app: str, record: DeploymentRecord) -> AppOutcome:
         options = UpdateOptions(record.timeout, origin=history.AUTOMATIC)
         # The observations need the true digests. `_candidates` leaves out those that the owner has rolled back.
         facts = find_update(self._cluster, app, record, replace(options, retry=True))
@@ -108,11 +109,11 @@ class UnattendedRun:
             return self._skip(facts, next(iter(facts.unavailable)))
         if facts.is_stopped or not facts.newer:
             del self._journal.delays[app]
-            return Outcome(True, comment=["you have stopped a service" if facts.is_stopped else "up to date"])
+            return AppOutcome(True, comment=["you have stopped a service" if facts.is_stopped else "up to date"])
 
         decision = policy.choose(candidates, self._journal.failed.get(app, []), self._settings.min_age)
         if decision.has_failed:
-            return Outcome(True, comment=[decision.reason])
+            return AppOutcome(True, comment=[decision.reason])
         if not decision.candidate:
             return self._wait(app, decision.reason)
         facts = replace(facts, pins=decision.candidate.pins)
@@ -159,7 +160,7 @@ class UnattendedRun:
         urls.request(cluster, record.node)
         urls.require_answers()
 
-    def _update(self, facts: UpdateFacts, options: UpdateOptions) -> Outcome:
+    def _update(self, facts: UpdateFacts, options: UpdateOptions) -> AppOutcome:
         self._require_ready(facts.record)
         try:
             facts = prepare_update(self._cluster, facts, options)
@@ -171,12 +172,12 @@ class UnattendedRun:
         if plan.questions:
             return self._skip(facts, Failure("; ".join(question.statement for question in plan.questions)))
         if self._cluster.dry_run:
-            return Outcome(None, plan.phrases(), plan.notes)
+            return AppOutcome(None, plan.phrases(), plan.notes)
         with self._upgrade_lock():
             self._require_ready(facts.record)  # a pull can take an hour
             return self._execute(facts, plan)
 
-    def _execute(self, facts: UpdateFacts, plan: Plan) -> Outcome:
+    def _execute(self, facts: UpdateFacts, plan: Plan) -> AppOutcome:
         update = OpenUpdate(facts.name, _new_images(facts), ", ".join(facts.changes))
         phrases = plan.phrases()
         journal.write(replace(self._journal, attempt=update))
@@ -190,9 +191,9 @@ class UnattendedRun:
                 self._record_failure(update, cause)
             else:  # the node goes on alone
                 self._journal.attempt = update
-            return Outcome(False, phrases, [*plan.notes, cause])
+            return AppOutcome(False, phrases, [*plan.notes, cause])
         self._record_success(update)
-        return Outcome(True, phrases, plan.notes)
+        return AppOutcome(True, phrases, plan.notes)
 
     # -- an interrupted update -----------------------------------------------------------------------------
 
@@ -255,7 +256,7 @@ class UnattendedRun:
         hint = f"wait for a newer image, or try this one again: rpiomega update {app}"
         self._notify(app, f"The update of {app} failed", f"{update.changes}: {cause}", hint, "error")
 
-    def _skip(self, facts: UpdateFacts, error: Failure) -> Outcome:
+    def _skip(self, facts: UpdateFacts, error: Failure) -> AppOutcome:
         """Tell the owner once what keeps these images out. Nothing was changed, so the next run tries again."""
         app = facts.name
         delay = self._delay(app)
@@ -264,7 +265,7 @@ class UnattendedRun:
             self._notify(app, f"The update of {app} was skipped", str(error), f"rpiomega update {app}")
         return replace(self._wait(app, str(error)), result=False)
 
-    def _wait(self, app: str, reason: str) -> Outcome:
+    def _wait(self, app: str, reason: str) -> AppOutcome:
         """Count a day on which an app was held back. Dates are only compared, since the clock may jump."""
         delay = self._delay(app)
         today = time.strftime("%Y-%m-%d")
@@ -273,7 +274,7 @@ class UnattendedRun:
             delay.days += 1
             if policy.is_reminder_due(delay.days, self._settings.min_age):
                 self._notify(app, f"{app} has not been updated for {delay.days} days", reason, f"rpiomega update {app}")
-        return Outcome(True, comment=[f"waits: {reason}"])
+        return AppOutcome(True, comment=[f"waits: {reason}"])
 
     def _delay(self, app: str) -> Delay:
         return self._journal.delays.setdefault(app, Delay())

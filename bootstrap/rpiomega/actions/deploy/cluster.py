@@ -30,7 +30,7 @@ class SshCluster(Cluster):
     """The cluster of a session. It shares its readings of the swarm and the records with `ps`, `logs` and `config`."""
 
     def __init__(self, session: Session) -> None:
-        super().__init__(site_facts(session.site), SshTransport(session), Terminal(session), session.dry_run)
+        super().__init__(site_facts(session.site), SshTransport(session), TerminalUser(session), session.dry_run)
         self.session = session
 
     @cached_property
@@ -136,7 +136,7 @@ class SshTransport(Transport):
             held.require_held()
 
 
-class Terminal(User):
+class TerminalUser(User):
     """The user of a session. The base class documents the methods."""
 
     def __init__(self, session: Session) -> None:

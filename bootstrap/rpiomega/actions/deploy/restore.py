@@ -14,7 +14,7 @@ from omega.core import layout, rfc3339
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, within
 from omega.plans import backups
-from omega.plans.restore import RestoreOptions, gather, plan_restore, prepare
+from omega.plans.restore import AppRestoreOptions, gather, plan_restore, prepare
 from rpiomega.actions.app_files import DeployedApp
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
@@ -22,7 +22,7 @@ from rpiomega.backup.restore import RestoreRequest
 from rpiomega.remote.session import Session
 
 
-def restore_app(session: Session, name: str, options: RestoreOptions) -> None:
+def restore_app(session: Session, name: str, options: AppRestoreOptions) -> None:
     """Restore an app after a confirmation. Raise as `omega.plans.restore.prepare`, or NodeError if it has failed."""
     records.require_own(session, name)
     session.require_confirmable()
@@ -110,7 +110,7 @@ def _restore_if_missing(cluster: SshCluster, record: DeploymentRecord, backup: A
         return f"the restore of {record.node} has brought older data"
     if backup.missing:
         return f"it lacks {', '.join(backup.missing)}"
-    options = RestoreOptions(record.timeout)
+    options = AppRestoreOptions(record.timeout)
     try:
         with cluster.lock(name, record.timeout):
             plan = plan_restore(gather(cluster, record, backup, options), options)

@@ -216,8 +216,8 @@ def _last_error(tasks: list[dict[str, Any]]) -> tuple[str, float]:
 
 def _tasks_on_last_node(tasks: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the tasks since the service last changed its node."""
-    stays = [list(group) for _, group in itertools.groupby(tasks, lambda task: task.get("NodeID"))]
-    return stays[-1] if stays else []
+    by_node = [list(group) for _, group in itertools.groupby(tasks, lambda task: task.get("NodeID"))]
+    return by_node[-1] if by_node else []
 
 
 def _published_ports(entry: dict[str, Any]) -> list[Port]:
