@@ -78,6 +78,7 @@ COMMANDS = {
     f"backup now {HOSTILE}": TEXT + TYPES,
     f"backup drill {HOSTILE}": TEXT,
     "backup status": ALL,
+    f"backup acknowledge {HOSTILE}": TEXT + TYPES,
     f"backup list {HOSTILE}": EACH_KIND,
     f"backup delete {HOSTILE} --dry-run": TEXT,
     "backup kit --out {tmp}/kit.txt": ROLES,

@@ -274,7 +274,7 @@ def test_a_megabyte_response_is_evaluated_quickly(filler, end):
     done = subprocess.run(
         [sys.executable, "-c", code], input=answer, cwd=root, capture_output=True, check=False, timeout=30
     )
-    assert b"KeyFileError" in done.stderr
+    assert b"SigningKeyError" in done.stderr
 
 
 @pytest.mark.parametrize("headers", [b"Comment:\n", b"X-Made-By: a\nHash: SHA256\n", b"Version: 1 \t\n"])
