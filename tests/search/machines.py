@@ -84,6 +84,12 @@ class Machine:
             print(DEVICE, point, "ext4 nofail 0 2", file=fstab)
         self.disks[point] = True
 
+    def bind(self, directory, point):
+        """Create a directory, and show it at a second path too."""
+        with self.entered():
+            os.makedirs(directory)
+            _mount(directory, point, flags=_BIND)
+
     def connect(self, point, is_connected):
         """Move a disk between its mount point and the shelf."""
         if self.disks[point] == is_connected:

@@ -76,6 +76,16 @@ def test_d4_a_restore_leaves_an_app_inside_its_mount(home):
     assert any(PHOTOS in line for line in done(home.run("restore app films")).plan)
 
 
+@pytest.mark.parametrize("line", ["restore app films", "rollback films --with-data"])
+def test_d4_nor_one_that_reaches_its_directory_through_a_bind_mount(home, line):
+    home.world.nodes[MASTER].bind(f"{FILMS}/photos", "/mnt/photos")
+    home.deploy("films", {FILMS: "own"})
+    home.deploy("photos", {"/mnt/photos": "own"})
+    home.run("backup now pi1")
+    home.update("films")
+    assert any(f"{FILMS}/photos" in line for line in done(home.run(line)).plan)
+
+
 def test_d5_a_failed_update_returns_a_path_inside_another_apps_mount(home):
     home.deploy("films", {STORAGE: "own"})
     home.deploy("photos", {PHOTOS: "own"})

@@ -93,6 +93,34 @@ def pool_aliases(directories: Collection[str]) -> set[str]:
     return found
 
 
+def all_paths(directories: Iterable[str]) -> dict[str, set[str]]:
+    """Return {directory: each path of the node that shows all of it}, through bind mounts and mergerfs pools."""
+    mounted = table("1")
+    pools = [mount.point for mount in mounted.values() if mount.kind == "fuse.mergerfs" and mount.root == "/"]
+    pairs = [(branch, pool) for pool in pools for branch in _branches(pool)]
+    pairs += [(pool, branch) for branch, pool in pairs]
+    found = {}
+    for directory in directories:
+        bound = _bound_paths(directory, mounted)
+        pooled = [_moved(path, old, new) for path in bound for old, new in pairs if within(path, old)]
+        found[directory] = bound.union(*(_bound_paths(path, mounted) for path in pooled))
+    return found
+
+
+def _bound_paths(directory: str, mounted: dict[str, MountedFileSystem]) -> set[str]:
+    found = {directory}
+    own = mounted.get(mount_point(directory, mounted))
+    if not own:
+        return found
+    on_disk = _moved(directory, own.point, own.root)
+    for mount in mounted.values():
+        if mount != own and mount.device == own.device and within(on_disk, mount.root):
+            path = _moved(on_disk, mount.root, mount.point)
+            if mount_point(path, mounted) == mount.point:  # no other disk covers it there
+                found.add(path)
+    return found
+
+
 def _branches(pool: str) -> list[str]:
     """The mount table abbreviates them (mergerfs(1), "Runtime config")."""
     try:

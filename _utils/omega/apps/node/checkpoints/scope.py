@@ -150,8 +150,10 @@ def foreign_claims(app: str) -> list[Claim]:
         claims.append(Claim(path, "", LIBRARY, "it belongs to the cluster"))
     hanging = requirements.hanging_shares()
     resolved = [replace(claim, path=app_mounts.real_path(claim.path, hanging)) for claim in claims]
+    all_paths = mounts.all_paths({claim.path for claim in resolved})
+    everywhere = [replace(claim, path=path) for claim in resolved for path in sorted(all_paths[claim.path])]
     # A file manager that sees an app's folder must not take its protection away.
-    return [claim for claim in resolved if claim.path != folder_of(app)]
+    return [claim for claim in everywhere if claim.path != folder_of(app)]
 
 
 def _of_containers() -> Iterator[Claim]:
