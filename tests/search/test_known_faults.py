@@ -103,6 +103,17 @@ def test_d6_photos_from_during_a_failed_update_are_counted_and_never_expire(home
     assert len([file for file in home.files_in(PHOTOS) if file.path.endswith(".jpg")]) == 2  # one for each start
 
 
+def test_d6_nor_do_the_files_that_a_failed_version_has_accepted_into_a_volume(home):
+    home.deploy("photos")
+    before = home.files_in(volume_of("photos"))
+    home.update("photos", is_bad=True)
+    home.pass_days(400)
+    (entry,) = owner.kept_ls(home.world)
+    accepted = {file for place, file in home.oracle.scan(MASTER).items() if place.startswith(entry.path)}
+    assert accepted
+    assert not accepted & before
+
+
 def test_d6_photos_from_before_a_rollback_never_expire(home):
     home.deploy("photos", {PHOTOS: "own"})
     home.update("photos")

@@ -79,7 +79,10 @@ def return_data(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> str:
     if is_renamed:
         store.bring_back(app, checkpoint)
     else:
-        store.rewind(app, checkpoint, entry.release)
+        # Its new files may be documents that it has accepted, but on a full card the earlier data needs their space.
+        changed = _changed_files(store.current_trees(app, checkpoint), checkpoint)
+        is_full = any(_is_full_folder(app, root, paths) for root, paths in changed.items())
+        store.rewind(app, checkpoint, entry.release, keeps_folder=not is_full)
     return warning
 
 
@@ -106,10 +109,14 @@ def _copy_failed(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> str
             cause = str(error)
         replace(entry, unsaved=cause).enter(KEEPING)
     # Renaming the files that it has changed needs no space. But the app needs some in its folder.
-    changed = {tree.path: backends.changed_files(tree, checkpoint.created) for tree in trees}
+    changed = _changed_files(trees, checkpoint)
     given_up = [root for root, paths in changed.items() if _is_full_folder(app, root, paths)]
     store.displace(app, {root: paths for root, paths in changed.items() if root not in given_up}, entry.release)
     return f"what the failed version wrote to {', '.join(given_up)} could not be kept: {cause}" if given_up else ""
+
+
+def _changed_files(trees: list[Tree], checkpoint: Checkpoint) -> dict[str, list[str]]:
+    return {tree.path: backends.changed_files(tree, checkpoint.created) for tree in trees}
 
 
 def _is_full_folder(app: App, root: str, changed: list[str]) -> bool:
