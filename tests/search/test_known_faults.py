@@ -1,7 +1,7 @@
 """
 Sequences that once lost data. Each step checks all invariants, so a test asserts only what is particular to it.
 
-D1 to D14 were found by hand, and the last section by the search.
+D1 to D14 were found by hand, and the last sections by a trial and by the search.
 """
 
 import functools
@@ -246,6 +246,37 @@ def test_the_oracle_notices_a_fault_that_comes_back(home, monkeypatch, mutation,
     with pytest.raises(Violation) as raised:
         scenario(home)
     assert raised.value.invariant == invariant
+
+
+# -- found by an owner's trial -----------------------------------------------------------------------------
+
+
+def test_rm_says_that_a_neighbour_will_rewind_the_path_that_it_keeps(home):
+    home.deploy("films", {STORAGE: "own"})
+    home.deploy("photos", {PHOTOS: "own"})
+    assert [line for line in done(home.run("rm photos")).plan if PHOTOS in line and "films" in line]
+
+
+def test_a_library_is_still_one_after_rm_and_a_new_deployment(home):
+    home.deploy("films", {FILMS: "library"})
+    home.run("backup now pi1")
+    done(home.run("rm films"))
+    done(home.deploy("films", {FILMS: "own"}))  # the answer, if it were asked again
+    added = {file for file in home.add_files() if file.path.startswith(FILMS)}
+    done(home.run("restore app films"))
+    assert added <= home.files_in(FILMS)
+
+
+def test_the_undo_of_a_restore_names_the_files_that_it_has_not_returned(home):
+    home.deploy("films", {STORAGE: "own"})
+    home.deploy("photos", {PHOTOS: "own"})
+    home.run("backup now pi1")
+    done(home.run("rm photos --volumes"))
+    done(home.run("restore app films"))
+    home.deploy("photos", {PHOTOS: "shared"})
+    undo = done(home.run(f"kept restore films {kept(home, 'before-restore')[0]}"))
+    (rest,) = kept(home, "displaced")
+    assert any(rest in line for line in undo.output)
 
 
 # -- found by the search -----------------------------------------------------------------------------------

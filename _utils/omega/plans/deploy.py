@@ -91,13 +91,20 @@ def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
     return replace(facts, proposal=cluster.query(facts.record.node, proposals.for_update, facts.record.app_version))
 
 
+def read_removed(cluster: Cluster, node: str, app: str, report: NodeReport) -> DeploymentRecord | None:
+    """Return the record of the version that wrote the data which `rm` has kept on a node, if there is any."""
+    if not report.has_data:
+        return None
+    return cluster.read_earlier_record(app, cluster.query(node, storage.last_writer, app))
+
+
 def with_removed(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
     """Return the facts with the version that wrote the data which `rm` has kept. Its tags may have moved since."""
-    if facts.previous or not facts.report.has_data:
+    if facts.previous:
         return facts
     version = facts.record.app_version
     node = facts.record.node
-    removed = cluster.read_earlier_record(version.name, cluster.query(node, storage.last_writer, version.name))
+    removed = read_removed(cluster, node, version.name, facts.report)
     if not removed:
         return facts
     replaced = images.successors(removed.services, version.services)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from omega.apps import naming
+from omega.apps import naming, ownership
 from omega.apps.node import placement, release, storage
+from omega.apps.version import AppVersion
 from omega.core import units
 from omega.core.errors import Failure
-from omega.core.service_data import VOLUME, Data
+from omega.core.service_data import DISPOSABLE, VOLUME, Data, within
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
 
@@ -25,6 +26,8 @@ class RemovalFacts:
     :param mounts: {a place with its data, such as "volume shop_db": the nodes that have it}
     :param data: {node: its result of `storage.find`}
     :param copies: {node: its result of `storage.find_kept`}
+    :param version: of an app that is deployed
+    :param neighbours: the other apps on its node
     """
 
     name: str
@@ -34,6 +37,8 @@ class RemovalFacts:
     mounts: Mapping[str, list[str]] = field(default_factory=dict)
     data: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     copies: Mapping[str, list[str]] = field(default_factory=dict)
+    version: AppVersion | None = None
+    neighbours: list[AppVersion] = field(default_factory=list)
 
 
 def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
@@ -45,6 +50,8 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
     """
     name = facts.name
     plan = Plan(interrupt_hint="Run the same command again to finish the removal.")
+    if facts.version:
+        plan.notes += _warnings(facts.version, facts.neighbours, with_data)
     if facts.is_deployed:
         plan.operations.append(RemoveServices(name, facts.resources, timeout))
 
@@ -66,6 +73,18 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
             kept.setdefault(copy, []).append(node)
     plan.follow_up.append(ReportRemoval(name, kept, with_data))
     return plan
+
+
+def _warnings(version: AppVersion, neighbours: list[AppVersion], with_data: bool) -> Iterator[str]:
+    """Yield the libraries that go with the app's folder, and the host paths that lose their protection."""
+    remaining = ownership.all_claims(neighbours)
+    for claim in ownership.claims_of(version):
+        heir = ownership.owner_of(claim.path, remaining)
+        if within(claim.path, naming.folder_of(version.name)):
+            if with_data and claim.use == ownership.LIBRARY:
+                yield f"warning: the library {claim.path} is in the app's folder, and is DELETED with it"
+        elif heir.use == ownership.OWN and claim.use != DISPOSABLE:
+            yield f"warning: {claim.path} becomes the own data of {heir.app}, whose rollbacks and restores rewind it"
 
 
 @dataclass

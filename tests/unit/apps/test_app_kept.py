@@ -71,6 +71,21 @@ def test_the_new_files_of_a_rewind_are_counted_never_expire_and_can_be_put_back(
     assert (photos / "album").stat().st_uid == 1000
 
 
+@pytest.mark.parametrize("is_link", [False, True])
+def test_a_file_or_link_in_place_of_a_directory_keeps_only_its_files_from_returning(node, photos, is_link):
+    photos.mkdir()
+    update("old", [photos])
+    checkpoint = update("new", [photos]).checkpoint
+    added = [write(photos / name) for name in ("a.jpg", "letters/2024/draft", "z.jpg")]
+    release.roll_back(version_of("old", [photos]), [], 0, checkpoint)
+    if is_link:
+        (photos / "letters").symlink_to(node.root)
+    else:
+        write(photos / "letters")
+    assert kept.put_back("shop", kept_of(DISPLACED)[0].id) == 1
+    assert [path.exists() for path in added] == [True, False, True]
+
+
 def test_a_rollback_also_keeps_the_new_files_in_the_apps_folder_for_good(node):
     update("old")
     checkpoint = update("new").checkpoint

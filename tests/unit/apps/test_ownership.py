@@ -65,7 +65,9 @@ def test_common_trees_cover_what_both_lists_cover(before, after):
     [
         ("Photos", [], True),
         ("urlaub", ["2019/a.JPG", "2019/b.heic", "Thumbs.db"], True),
-        ("photos", ["a.jpg", "b.jpg", "index.sqlite"], False),
+        ("archive", ["a.jpg", "b.jpg", "digikam4.db"], True),
+        ("photos", ["a.jpg", "index.sqlite"], False),
+        ("config", ["poster.jpg", "cover.jpg", "index.sqlite"], False),
         ("media", ["pg/PG_VERSION"], False),
         ("config", ["logo.png", "settings.json"], False),
         ("data", [], False),

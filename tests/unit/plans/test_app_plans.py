@@ -633,6 +633,13 @@ def test_a_removal_with_data_announces_all_that_it_deletes_and_keeps():
     assert Call("m", "storage_delete") not in cluster.calls
 
 
+@pytest.mark.parametrize("with_data", [False, True])
+def test_a_removal_with_data_names_a_library_in_the_apps_folder(with_data):
+    library = f"{FOLDER}/photos"
+    facts = RemovalFacts(APP, is_deployed=True, version=version_of(NEW, [bind(library)], uses={library: LIBRARY}))
+    assert (library in str(plan_removal(facts, with_data, TIMEOUT).notes)) == with_data
+
+
 def test_an_app_whose_data_is_lost_is_removed_from_its_node_too():
     cluster = deployed()
     cluster.nodes["a"].data.clear()

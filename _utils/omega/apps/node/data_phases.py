@@ -52,7 +52,7 @@ def exchange(app: App, entry: ReleaseJournal) -> None:
         store.set_aside(app, entry.checkpoint)
     if entry.source:
         entry.enter(ARRIVING)
-        store.bring_back(app, entry.source)
+        store.bring_back(app, entry.source, entry.release)
 
 
 def remove_emptied(checkpoint: Checkpoint) -> None:
@@ -77,7 +77,7 @@ def return_data(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> str:
             warning = _copy_failed(app, entry, checkpoint)
         entry.enter(RETURNING)
     if is_renamed:
-        store.bring_back(app, checkpoint)
+        store.bring_back(app, checkpoint, entry.release)
     else:
         # Its new files may be documents that it has accepted, but on a full card the earlier data needs their space.
         changed = _changed_files(store.current_trees(app, checkpoint), checkpoint)

@@ -105,8 +105,8 @@ def put_back(name: str, checkpoint_id: str) -> int:
         if store.is_empty(checkpoint):
             store.delete(app, checkpoint)
             return 0
-        counts = {root: len(list(Tree(checkpoint.place_of(root)).files())) for root in checkpoint.folders}
-        store.write(replace(checkpoint, counts={root: count for root, count in counts.items() if count}))
+        counts = store.count_files(checkpoint)
+        store.write(replace(checkpoint, counts=counts))
         return sum(counts.values())
 
 
@@ -132,7 +132,15 @@ def _returnable(checkpoint: Checkpoint, tree: Tree) -> list[str]:
     place = replace(tree, path=checkpoint.place_of(tree.path))
     aside.require_no_link(place.path)
     paths = [tree.path + path.removeprefix(place.path) for path, _ in place.files()]
-    return [path for path in paths if not os.path.lexists(path) and not libraries.is_part_of_database(path, tree.path)]
+    return [path for path in paths if _is_free(path) and not libraries.is_part_of_database(path, tree.path)]
+
+
+def _is_free(path: str) -> bool:
+    """Return whether nothing is at a path, and neither a file nor a link is on the way to it."""
+    nearest = path
+    while not os.path.lexists(nearest):
+        nearest = os.path.dirname(nearest)
+    return nearest != path and os.path.isdir(nearest) and os.path.realpath(nearest) == nearest
 
 
 def _find_unused(app: App, checkpoint_id: str) -> Checkpoint:

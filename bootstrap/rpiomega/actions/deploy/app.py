@@ -24,6 +24,7 @@ from omega.plans.deploy import (
     best_node,
     candidate_nodes,
     plan_deploy,
+    read_removed,
     with_proposal,
     with_removed,
     with_uses,
@@ -133,7 +134,8 @@ class AppDeployment:
             return
         cluster.say(*self._notes(node, report))
         if not report.problems:
-            self.version = with_uses(cluster, node, self.version, self.old)
+            earlier = self.previous or read_removed(cluster, node, self.version.name, report)
+            self.version = with_uses(cluster, node, self.version, earlier.version if earlier else None)
 
         phase = "building its images" if self.builds.users else "pulling its images"
         progress = DeploymentProgress(node, list(self.version.services), phase, record.created)

@@ -147,6 +147,8 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
     mounts = {f"folder {naming.folder_of(name)}": [holder or record.node]}
     for path in record.version.host_data():
         mounts[f"host path {path}"] = [holder or record.node]
+    others = [other for app, other in cluster.read_records().items() if app != name and other.node == record.node]
+    facts = replace(facts, version=record.version, neighbours=[other.version for other in others if other.version])
     return replace(facts, is_deployed=True, resources=[f"app {name}"], mounts=mounts)
 
 

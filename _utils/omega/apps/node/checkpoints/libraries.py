@@ -21,6 +21,7 @@ _LIBRARY_NAME = re.compile(
     r"|pictures|podcasts|recordings|series|shared?|shows|torrents|tv(shows)?|uploads?|videos?",
     re.IGNORECASE,
 )
+_STATE_NAME = re.compile(r"(app|meta)?data|cache|config|database|db|storage", re.IGNORECASE)
 _MEDIA_FILE = re.compile(
     r".*\.(arw|avi|cb[rz]|cr[23]|dng|epub|flac|heic|jpe?g|m4[abv]|mkv|mov|mp[34]|nef|ogg|opus|pdf|png|webm)",
     re.IGNORECASE,
@@ -44,14 +45,20 @@ def _seems_library(version: AppVersion, path: str) -> bool:
         return True
     inner = [claim.path for claim in (*others, *ownership.claims_of(version))]
     names = _sample(Tree(real).without(inner))
-    if any(map(_is_database_name, names)):
-        return False
-    if 2 * len(list(filter(_MEDIA_FILE.fullmatch, names))) > len(names):
+    is_mostly_media = 2 * len(list(filter(_MEDIA_FILE.fullmatch, names))) > len(names)
+    has_library_name = _is_named(_LIBRARY_NAME, version, path)
+    if any(map(_is_database_name, names)):  # the catalogue of a photo program, or an app's database with its posters
+        return is_mostly_media and (has_library_name or not _is_named(_STATE_NAME, version, path))
+    if is_mostly_media:
         return True
     shares = [item.path for item in requirements.mounts_of(version) if item.kind == requirements.SHARE]
     if real in mounts.known("1") or any(within(real, share) for share in shares):
         return True
-    return any(_LIBRARY_NAME.fullmatch(os.path.basename(name)) for name in _telling_paths(version, path))
+    return has_library_name
+
+
+def _is_named(pattern: re.Pattern[str], version: AppVersion, path: str) -> bool:
+    return any(pattern.fullmatch(os.path.basename(name)) for name in _telling_paths(version, path))
 
 
 def _telling_paths(version: AppVersion, path: str) -> list[str]:

@@ -204,8 +204,12 @@ def rewind(app: App, checkpoint: Checkpoint, release: float, keeps_folder: bool 
     os.sync()
 
 
-def bring_back(app: App, checkpoint: Checkpoint) -> None:
-    """Rename a checkpoint of the kind ASIDE into its emptied trees, durably. It can be repeated."""
+def bring_back(app: App, checkpoint: Checkpoint, release: float) -> None:
+    """
+    Rename a checkpoint of the kind ASIDE into its emptied trees, durably. It can be repeated.
+
+    What it has beyond those trees, such as a library, becomes DISPLACED files of this `release`.
+    """
     trees = current_trees(app, checkpoint)
     stored = [item for item in read_all(app.name) if item.id == checkpoint.id]
     for item in stored:
@@ -216,6 +220,15 @@ def bring_back(app: App, checkpoint: Checkpoint) -> None:
     for item in stored:
         if item.reason == INCOMING or is_empty(item):
             delete(app, item)
+        else:
+            write(replace(item, version="", reason=DISPLACED, release=release, counts=count_files(item)))
+
+
+def count_files(checkpoint: Checkpoint) -> dict[str, int]:
+    """Return the present `Checkpoint.counts` of the kind ASIDE."""
+    places = {root: checkpoint.place_of(root) for root in checkpoint.folders}
+    counts = {root: sum(1 for _ in Tree(place).without(places.values()).files()) for root, place in places.items()}
+    return {root: count for root, count in counts.items() if count}
 
 
 def current_trees(app: App, checkpoint: Checkpoint) -> list[Tree]:
