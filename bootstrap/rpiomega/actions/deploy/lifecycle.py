@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from omega.apps import naming
 from omega.apps.node import storage
+from omega.apps.version import AppVersion
 from omega.core.errors import Failure
 from omega.plans import move as move_plan
 from omega.plans.move_replica import plan_replica_move
@@ -147,9 +148,13 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
     mounts = {f"folder {naming.folder_of(name)}": [holder or record.node]}
     for path in record.version.host_data():
         mounts[f"host path {path}"] = [holder or record.node]
-    others = [other for app, other in cluster.read_records().items() if app != name and other.node == record.node]
-    facts = replace(facts, version=record.version, neighbours=[other.version for other in others if other.version])
+    facts = replace(facts, version=record.version, neighbours=_other_apps(cluster, name, record.node))
     return replace(facts, is_deployed=True, resources=[f"app {name}"], mounts=mounts)
+
+
+def _other_apps(cluster: SshCluster, app: str, node: str) -> list[AppVersion]:
+    others = [record for name, record in cluster.read_records().items() if name != app and record.node == node]
+    return [record.version for record in others if record.version]
 
 
 def start_without_quorum(session: Session, app: str, timeout: int) -> None:
