@@ -64,18 +64,23 @@ def device_number(point: str) -> str:
 
 def aliases(directory: str) -> set[str]:
     """Return a directory, and each path where a bind mount or a second mount of its disk shows it or a part of it."""
-    mounted = table()
     found = {directory}
-    own = mounted.get(mount_point(directory, mounted))
-    if not own:
-        return found
-    on_disk = _moved(directory, own.point, own.root)
-    for mount in mounted.values():
-        if mount.device == own.device and within(on_disk, mount.root):
+    on_disk, same_disk = _locate(directory, table())
+    for mount in same_disk:
+        if within(on_disk, mount.root):
             found.add(_moved(on_disk, mount.root, mount.point))
-        elif mount.device == own.device and within(mount.root, on_disk):
+        elif within(mount.root, on_disk):
             found.add(mount.point)
     return found
+
+
+def _locate(directory: str, mounted: dict[str, MountedFileSystem]) -> tuple[str, list[MountedFileSystem]]:
+    """Return a directory's path within its file system, and all mounts of that file system."""
+    own = mounted.get(mount_point(directory, mounted))
+    if not own:
+        return directory, []
+    same_disk = [mount for mount in mounted.values() if mount.device == own.device]
+    return _moved(directory, own.point, own.root), same_disk
 
 
 def pool_aliases(directories: Collection[str]) -> set[str]:
@@ -109,12 +114,9 @@ def all_paths(directories: Iterable[str]) -> dict[str, set[str]]:
 
 def _bound_paths(directory: str, mounted: dict[str, MountedFileSystem]) -> set[str]:
     found = {directory}
-    own = mounted.get(mount_point(directory, mounted))
-    if not own:
-        return found
-    on_disk = _moved(directory, own.point, own.root)
-    for mount in mounted.values():
-        if mount != own and mount.device == own.device and within(on_disk, mount.root):
+    on_disk, same_disk = _locate(directory, mounted)
+    for mount in same_disk:
+        if within(on_disk, mount.root):
             path = _moved(on_disk, mount.root, mount.point)
             if mount_point(path, mounted) == mount.point:  # no other disk covers it there
                 found.add(path)

@@ -79,12 +79,12 @@ def _warnings(version: AppVersion, neighbours: list[AppVersion], with_data: bool
     """Yield the libraries that go with the app's folder, and the host paths that lose their protection."""
     remaining = ownership.all_claims(neighbours)
     for claim in ownership.claims_of(version):
-        heir = ownership.owner_of(claim.path, remaining)
+        owner = ownership.owner_of(claim.path, remaining)
         if within(claim.path, naming.folder_of(version.name)):
             if with_data and claim.use == ownership.LIBRARY:
                 yield f"warning: the library {claim.path} is in the app's folder, and is DELETED with it"
-        elif heir.use == ownership.OWN and claim.use != DISPOSABLE:
-            yield f"warning: {claim.path} becomes the own data of {heir.app}, whose rollbacks and restores rewind it"
+        elif owner.use == ownership.OWN and claim.use != DISPOSABLE:
+            yield f"warning: {claim.path} becomes the own data of {owner.app}, whose rollbacks and restores rewind it"
 
 
 @dataclass
