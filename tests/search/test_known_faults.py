@@ -360,3 +360,10 @@ def test_the_first_backup_of_an_app_fails_without_its_disk(home):
     home.deploy("photos", {PHOTOS: "own"})
     home.boot_without(MASTER, STORAGE)
     assert STORAGE in home.run("backup now pi1").output[0]
+
+
+def test_a_restore_replaces_the_own_data_of_the_nodes_version_also_if_the_master_has_recorded_another(home):
+    home.deploy("photos", {PHOTOS: "own", FILMS: "own"}, grants=("socket",), node=WORKER)
+    cut(home.deploy("photos", {PHOTOS: "ro", FILMS: "own"}, variable=1, cut=Cut("answer .*record_store.save$")))
+    home.run("backup now pi2")
+    assert any(PHOTOS in line and "replaces" in line for line in done(home.run("restore app photos --allow=all")).plan)

@@ -325,3 +325,12 @@ def test_a_disk_that_an_app_can_write_does_not_become_the_backup_disk(node):
     assert refusal["result"] is False
     assert "shop" in refusal["comment"]
     assert Path(layout.BACKUP_FOLDER).read_text() == f"{node.root}/other/rpiomega-home\n"
+
+
+def test_the_masters_version_does_not_start_on_a_checkpoint_of_another_that_the_node_had(node):
+    update("old")
+    update("new")  # the master has not learned of this one
+    checkpoint = update("newest").checkpoint
+    with pytest.raises(Failure):
+        release.roll_back(version_of("old"), [], 0, checkpoint)
+    assert node.app.installed() == version_of("newest")

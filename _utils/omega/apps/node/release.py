@@ -270,6 +270,8 @@ def roll_back(previous: AppVersion, stopped: list[str], timeout: float, checkpoi
         entry = ReleaseJournal(RESUMING, previous, app.installed() or previous, timeout, stopped=stopped)
         if checkpoint:
             saved = store.find(app, checkpoint)
+            if saved.version != previous.id:  # an interrupted release has left the master's record behind
+                raise _other_writer(app)
             store.require(app, saved)
             with app.locked(BACKUP_LOCK):
                 entry = replace(entry, checkpoint=saved, release=saved.release).enter(KEEPING)
@@ -385,7 +387,7 @@ def _require_source(app: App, version: AppVersion, options: ReleaseOptions) -> C
     """Return the checkpoint on which a version starts, limited to the trees of the plan."""
     checkpoint = store.find(app, options.source)
     if checkpoint.reason != INCOMING and checkpoint.version != version.id:
-        raise Failure(f"another version has written that data of {app.name}", f"see `rpiomega history {app.name}`")
+        raise _other_writer(app)
     for tree in options.trees:
         is_staged = checkpoint.reason != INCOMING or os.path.lexists(checkpoint.place_of(tree.path))
         if not is_staged or tree not in common([tree], checkpoint.trees):
@@ -393,6 +395,10 @@ def _require_source(app: App, version: AppVersion, options: ReleaseOptions) -> C
     source = replace(checkpoint, trees=options.trees)
     store.require(app, source)
     return source
+
+
+def _other_writer(app: App) -> Failure:
+    return Failure(f"another version has written that data of {app.name}", f"see `rpiomega history {app.name}`")
 
 
 def _prepare_checkpoint(app: App, writer: str, options: ReleaseOptions, source: Checkpoint | None) -> Checkpoint | None:

@@ -43,12 +43,18 @@ def for_checkpoint(new: AppVersion, checkpoint_id: str) -> Proposal:
     return _by_renaming(proposal, new) if source.kind == ASIDE else _with_place(proposal, old, new)
 
 
-def for_backup(current: AppVersion, new: AppVersion, contents: list[Tree]) -> Proposal:
-    """Return the proposal for a version that starts on a backup. `contents`: as in `plans.backups.BackupContents`."""
+def for_backup(recorded: AppVersion, new: AppVersion, contents: list[Tree]) -> Proposal:
+    """
+    Return the proposal for a version that starts on a backup.
+
+    :param recorded: the master's version, for a node that has none. After an interrupted release they may differ
+    :param contents: as in `plans.backups.BackupContents`
+    """
     if unusable := requirements.unusable_mount(new):
         raise unusable
+    old = App(new.name).installed() or recorded
     available = [scope.resolve(tree) for tree in contents]
-    return _by_renaming(scope.for_replacement(current, new, available, fills_gaps=True), new)
+    return _by_renaming(scope.for_replacement(old, new, available, fills_gaps=True), new)
 
 
 def for_departure(name: str) -> Proposal:
