@@ -378,7 +378,7 @@ def kept_delete(name, snapshot, force=False, test=False):
     """
     Delete kept data, as `rpiomega kept rm` does. Run it on the master.
 
-    :param name: the app
+    :param name: the app; for an entry of no app, its node
     :param snapshot: a name from `kept_list`
     :param force: must be True
     :param test: only return the plan

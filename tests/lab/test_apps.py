@@ -382,6 +382,26 @@ def test_a_node_finishes_a_restore_after_a_power_cut_between_two_paths(cluster, 
     assert words(app) == ["second"] * 2
 
 
+def test_a_restore_rewinds_neither_a_library_nor_a_neighbour_and_keeps_what_it_replaces(cluster, project):
+    films = project("films").write(
+        "services: {a: {<<: *idle, volumes: ['/srv/home:/home', '/srv/pictures:/pictures'],"
+        " labels: {rpiomega.data: 'own:/home, library:/pictures'}}}"
+    )
+    books = project("books").write("services: {a: {<<: *idle, volumes: ['/srv/home/shelf:/shelf']}}")
+    films.must_deploy()
+    books.must_deploy()
+    paths = "/srv/home/word /srv/home/shelf/word /srv/pictures/word /home/word"
+    cluster.on(NODE, f"echo first | tee {paths}")
+    cluster.must("backup", "now", NODE)
+    cluster.on(NODE, f"echo second | tee {paths}")
+
+    cluster.must("restore", "app", "films", "--yes")
+    cluster.must("restore", "file", f"{NODE}:/home/word", "--yes")
+    assert cluster.on(NODE, f"cat {paths}").split() == ["first", "second", "second", "first"]
+    kept = {item["app"]: item["path"] for item in json.loads(cluster.must("kept", "ls", "--json"))}
+    assert cluster.on(NODE, f"cat {kept['films']}/srv/home/word {kept[NODE]}").split() == ["second"] * 2
+
+
 def test_an_app_stays_on_its_source_after_a_power_cut_at_either_end_of_a_move(cluster, two_paths):
     app = two_paths
     move = f"move cut --to {OTHER}"

@@ -60,6 +60,7 @@ class SimulatedNode:
             "APP_REQUIREMENTS",
             "APP_FAULTS",
             "POOL",
+            "REPLACED",
         ):
             (root / name).mkdir()
             monkeypatch.setattr(layout, name, str(root / name))

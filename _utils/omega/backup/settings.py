@@ -33,6 +33,11 @@ class BackupDirs:
         return os.path.join(self.run, "lock")
 
     @property
+    def replaced(self) -> str:
+        """Path of `layout.REPLACED`."""
+        return f"{self.state}-replaced"
+
+    @property
     def pause_journal(self) -> str:
         """Path of the journal of paused containers."""
         return os.path.join(self.run, "quiesced.json")

@@ -34,6 +34,7 @@ FUNCTIONS = (
     "omega.apps.node.inspection.states",
     "omega.apps.node.kept.count_returnable",
     "omega.apps.node.kept.delete",
+    "omega.apps.node.kept.delete_replaced",
     "omega.apps.node.kept.put_back",
     "omega.apps.node.kept.read_all",
     "omega.apps.node.logs.last_lines",

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from omega.apps.node import control, kept
 from omega.apps.node.checkpoints import proposals
-from omega.apps.node.checkpoints.model import INCOMING
+from omega.apps.node.checkpoints.model import FAILOVER, INCOMING, REPLACED
 from omega.apps.node.kept import KeptData
 from omega.apps.node.replicas import Replicas, ReplicaState, primaries
 from omega.apps.records import history
@@ -39,7 +39,9 @@ def list_kept(cluster: Cluster, app: str = "") -> list[KeptData]:
         if cause or node not in answers:
             cause = cause or "it does not respond"
             cluster.warn(f"warning: {node} may have other writes, so keep its card and try again: {cause}")
-        found += [replace(item, node=node) for item in answers.get(node, []) if has_pool or item.checkpoint]
+        for item in answers.get(node, []):
+            if has_pool or item.reason != FAILOVER:
+                found.append(replace(item, app=node if item.reason == REPLACED else item.app, node=node))
     return sorted((item for item in found if app in ("", item.app)), key=lambda item: (item.app, item.time))
 
 
@@ -79,7 +81,10 @@ def prepare_restore(cluster: Cluster, app: str, name: str, timeout: int, allow: 
     item = find(cluster, app, name)
     if item.reason == INCOMING:
         raise Refused("no_data", f"{name} may be incomplete", "run that restore or move again")
-    if not item.checkpoint:
+    if item.reason == REPLACED:
+        hint = f"stop whatever uses the present data, then copy what you need from {item.path} on {item.node}"
+        raise Refused("no_data", f"{name} belongs to no app, so only you know what must stop for it", hint)
+    if item.reason == FAILOVER:
         return _plan_promotion(cluster, item, timeout, allow)
     if not item.version:
         return _plan_put_back(cluster, item)
@@ -210,8 +215,10 @@ class DeleteKept(Operation):
 
     def run(self, cluster: Cluster) -> None:
         item = self.item
-        if item.checkpoint:
-            cluster.call(item.node, kept.delete, item.app, item.checkpoint)
-        else:
+        if item.reason == REPLACED:
+            cluster.call(item.node, kept.delete_replaced, item.name)
+        elif item.reason == FAILOVER:
             cluster.call(item.node, control.call_replica, item.app, "delete_kept", {"name": item.name})
+        else:
+            cluster.call(item.node, kept.delete, item.app, item.checkpoint)
         cluster.say(f"deleted {item.path} on {item.node}")

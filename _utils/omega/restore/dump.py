@@ -65,7 +65,7 @@ def restore_command(manifest: dict[str, Any], container: Container | None) -> st
 def safety_dump_path(dirs: BackupDirs, name: str) -> str:
     """Return an unused path for the dump of the current database, taken before volume `name` is restored."""
     file = f"{service_data.slug(name)}.before-restore-{catalog.file_timestamp(time.time())}"
-    return files.free_name(os.path.join(dirs.state, "kept", file), ".dump")
+    return files.free_name(os.path.join(dirs.replaced, file), ".dump")
 
 
 @contextlib.contextmanager

@@ -104,7 +104,7 @@ def restore_file(
                 preserved = preserved + reserved
             if not to:
                 notes += ssh_keys.merge(target, restored_path)
-            _move_into_place(restored_path, report, preserved, notes)
+            _move_into_place(restored_path, report, preserved, notes, dirs)
         finally:
             files.remove_tree(staging)
         if not to:
@@ -179,11 +179,14 @@ def _require_replaceable(access: file_access.MountAccess) -> None:
         raise RestoreError("in_use", "a running program has it open", hint, access.path)
 
 
-def _move_into_place(restored_path: str, report: RestoreReport, preserved: list[str], notes: list[str]) -> None:
+def _move_into_place(
+    restored_path: str, report: RestoreReport, preserved: list[str], notes: list[str], dirs: BackupDirs
+) -> None:
     """Replace the report's target, except the paths `preserved`. Report the `notes`, unless nothing differs."""
     target = report.target
     if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
         # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
+        swap.register(report.kept, dirs)
         swap.apply_renames(swap.plan_renames(restored_path, target, report.kept, preserved))
         if not os.path.lexists(report.kept):
             report.kept = ""
@@ -192,6 +195,8 @@ def _move_into_place(restored_path: str, report: RestoreReport, preserved: list[
         report.kept = ""
         report.actions = [f"skip {target}: matches the backup"]
     else:
+        if report.kept:
+            swap.register(report.kept, dirs)
         swap.into_place(restored_path, target, report.kept or None)
         report.actions += notes
 

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from omega.apps.naming import KEPT_ON_DISK
 from omega.backup.groups import KEPT, STAGING
+from omega.backup.settings import BackupDirs
 from omega.core import files, mounts
 from omega.repository.errors import RestoreError
 
@@ -47,6 +48,15 @@ def kept_path(target: str, timestamp: str) -> str:
     """Return an unused path for the previous version of `target`: next to it, or inside a mount point."""
     prefix = f"{target}/" if is_mount_point(target) else target
     return files.free_name(f"{prefix}{KEPT}{timestamp}")
+
+
+def register(kept: str, dirs: BackupDirs) -> None:
+    """Have `rpiomega kept ls` list a `kept_path` once it exists. Call this before anything is renamed to it."""
+    kept = os.path.join(os.path.realpath(os.path.dirname(kept)), os.path.basename(kept))
+    os.makedirs(dirs.replaced, 0o700, exist_ok=True)
+    name = KEPT.lstrip(".") + kept.rpartition(KEPT)[2]
+    os.symlink(kept, files.free_name(os.path.join(dirs.replaced, name)))
+    files.sync_folder(dirs.replaced)
 
 
 def refuse_mounts(target: str) -> None:

@@ -423,6 +423,8 @@ def _install(
             os.rmdir(data)  # Docker has just created it
         except OSError:
             kept = swap.kept_path(data, catalog.file_timestamp(time.time()))
+    if kept:
+        swap.register(kept, dirs)
     entry: dict[str, Any] = {
         "volume": name,
         "data": data,

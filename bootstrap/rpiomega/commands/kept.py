@@ -25,6 +25,8 @@ def kept() -> None:
 def list_kept(session: Session, app: str) -> None:
     """List the data that apps no longer have.
 
+    A node's file or a stack's volume that a restore has replaced is listed under the name of its node.
+
     KEPT is the time at which its node set it aside. Without a time in EXPIRES, it stays until you delete it.
     """
     found = action.list_kept(session, app)

@@ -94,6 +94,25 @@ def test_a_rollback_also_keeps_the_new_files_in_the_apps_folder_for_good(node):
     assert copy_in(kept_of(DISPLACED)[0], upload).exists()
 
 
+@pytest.mark.parametrize("is_full", [False, True])
+def test_a_failed_versions_new_file_is_only_in_its_copy_if_the_card_is_full(node, monkeypatch, is_full):
+    update("old")
+    checkpoint = update("new").checkpoint
+    upload = write(node.folder / "volumes/db/upload.jpg")
+    save = store.save
+
+    def save_and_fill(app, draft):
+        saved = save(app, draft)
+        monkeypatch.setattr(files, "free_bytes", lambda path: 0 if is_full else 10**12)
+        return saved
+
+    monkeypatch.setattr(store, "save", save_and_fill)
+    release.roll_back(version_of("old"), [], 0, checkpoint)
+    assert not upload.exists()
+    assert copy_in(kept_of(FAILED)[0], upload).exists()
+    assert [copy_in(item, upload).exists() for item in kept_of(DISPLACED)] == ([] if is_full else [True])
+
+
 def test_changed_files_are_set_aside_if_a_failed_version_cannot_be_copied(node, photos, monkeypatch):
     letter = write(photos / "letter", "draft")
     update("old", [photos])

@@ -4,6 +4,7 @@ import pytest
 from simulated_apps import ADDRESSES, APP, NEW, OLD, TIMEOUT, SimulatedCluster, record_of, version_of
 
 from omega.apps.node import saved_routes
+from omega.apps.node.checkpoints.model import REPLACED
 from omega.apps.node.kept import KeptData
 from omega.apps.node.replicas import AUTO, PoolState, Replicas, ReplicaState
 from omega.core.errors import BadInput, Refused
@@ -80,6 +81,18 @@ def test_an_ambiguous_name_deletes_nothing():
     with pytest.raises(BadInput):
         kept.prepare_deletion(cluster, APP, "kept-1")
     assert kept.prepare_deletion(cluster, APP, "b:kept-1").operations[0].item.node == "b"
+
+
+def test_a_replaced_file_is_listed_and_deleted_under_the_name_of_its_node():
+    cluster = cluster_with_snapshot("")
+    replaced = KeptData("", "before-restore-1", 1.0, "/home/pi.before-restore-1", REPLACED)
+    cluster.kept_read_all = lambda node: [replaced] if node.name == "b" else []
+    deleted = []
+    cluster.kept_delete_replaced = lambda node, name: deleted.append((node.name, name))
+    with pytest.raises(Refused):
+        kept.prepare_restore(cluster, "b", replaced.name, TIMEOUT)
+    kept.prepare_deletion(cluster, "b", replaced.name).run(cluster)
+    assert deleted == [("b", replaced.name)]
 
 
 @pytest.mark.parametrize(("nodes", "kind"), [("", "no_node"), ("bm", "not_alone"), ("m", "no_copy")])

@@ -8,11 +8,15 @@ from types import SimpleNamespace
 import docker
 import pytest
 
+from omega.apps.node import kept
+from omega.apps.node.checkpoints.model import REPLACED
 from omega.backup import quiesce
 from omega.backup.facts import Container
 from omega.backup.settings import BackupDirs
+from omega.core import files, layout
+from omega.core.errors import Failure
 from omega.docker.engine import EngineError
-from omega.restore import fetch
+from omega.restore import fetch, swap
 from omega.restore import file as restore_file
 from omega.restore import volume as restore_volume
 from omega.restore.common import RestoreOptions
@@ -39,6 +43,17 @@ def home(tmp_path, monkeypatch):
     return home
 
 
+@pytest.fixture
+def dirs(tmp_path, monkeypatch):
+    dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
+    monkeypatch.setattr(layout, "REPLACED", dirs.replaced)
+    return dirs
+
+
+def replaced():
+    return [item for item in kept.read_all() if item.reason == REPLACED]
+
+
 def change_text(home):
     (home / "below/notes").write_text("as it is today!")  # as long as the other
 
@@ -57,15 +72,37 @@ def add_file(home):
 
 
 @pytest.mark.parametrize("change", [None, change_text, change_mode, change_link, add_file])
-def test_only_differing_files_are_kept(home, tmp_path, change):
+def test_only_differing_files_are_kept(home, tmp_path, dirs, change):
     if change:
         change(home)
-    dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
     report = restore_file.restore_file(None, str(home), RestoreOptions(), dirs=dirs)
-    kept = [path.name for path in tmp_path.iterdir() if ".before-restore-" in path.name]
-    assert bool(kept) == bool(report.kept) == bool(change)
+    copies = [str(path) for path in tmp_path.glob("*.before-restore-*")]
+    assert copies == [item.path for item in replaced()] == ([report.kept] if change else [])
     assert (home / "below/notes").read_text() == "as it was saved"
     assert report.actions[0].startswith("skip") == (not change)
+
+
+def test_kept_deletes_only_the_replaced_copy_that_it_is_given(home, dirs):
+    copies = []
+    for change in (change_text, add_file):
+        change(home)
+        copies.append(restore_file.restore_file(None, str(home), RestoreOptions(), dirs=dirs).kept)
+    names = {item.path: item.name for item in replaced()}
+    kept.delete_replaced(names[copies[0]])
+    assert [item.path for item in replaced()] == copies[1:]
+    assert [os.path.exists(path) for path in (*copies, home / "below/notes")] == [False, True, True]
+
+
+def test_kept_does_not_follow_a_link_that_has_replaced_the_parent_of_a_copy(tmp_path, dirs):
+    (tmp_path / "shared").mkdir()
+    copy = swap.kept_path(str(tmp_path / "shared/notes"), "1")
+    swap.register(copy, dirs)
+    files.write(copy, "text")
+    (tmp_path / "shared").rename(tmp_path / "private")
+    (tmp_path / "shared").symlink_to("private")
+    with pytest.raises(Failure):
+        kept.delete_replaced(replaced()[0].name)
+    assert os.path.exists(copy)
 
 
 def test_a_missing_volume_is_detected_with_an_older_swarm_leader():

@@ -1,4 +1,4 @@
-"""A node's part of `rpiomega kept`: the checkpoints of all apps, and the snapshots that failovers have left."""
+"""A node's part of `rpiomega kept`: the apps' checkpoints, failovers' snapshots, and what other restores replaced."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from typing import Optional
 from omega.apps import naming, ownership
 from omega.apps.node import journal, runtime
 from omega.apps.node.checkpoints import aside, libraries, scope, store
-from omega.apps.node.checkpoints.model import CONTENTS, FAILOVER, Checkpoint, Reason
+from omega.apps.node.checkpoints.model import CONTENTS, FAILOVER, REPLACED, Checkpoint, Reason
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
-from omega.core import layout
+from omega.core import files, layout
 from omega.core.errors import Failure
 from omega.core.schema import Name, Timestamp
 
@@ -29,9 +29,10 @@ class KeptData:
     """
     A line of `rpiomega kept ls`. The fields are those of `Checkpoint`.
 
+    :param app: for REPLACED, which is no app's data: the name of the node; "" in that node's own answer
     :param time: the Unix time at which it was set aside
     :param path: where the owner finds the files
-    :param checkpoint: its ID; "" for a failover's snapshot, which the replication daemon restores and deletes
+    :param checkpoint: its ID; "" for REPLACED, and for a failover's snapshot, which the replication daemon manages
     :param node: "" in a node's own answer
     """
 
@@ -48,9 +49,9 @@ class KeptData:
 
 
 def read_all() -> list[KeptData]:
-    """Return what this node keeps of all apps, also of removed ones."""
+    """Return what this node keeps, also of removed apps."""
     checkpoints = [checkpoint for app in store.apps() for checkpoint in store.read_all(app)]
-    return [*map(_of_checkpoint, checkpoints), *_of_failovers()]
+    return [*map(_of_checkpoint, checkpoints), *_of_failovers(), *_of_other_restores()]
 
 
 def _of_checkpoint(item: Checkpoint) -> KeptData:
@@ -73,6 +74,23 @@ def _of_failovers() -> Iterator[KeptData]:
         dated = re.match(r"kept-\d{8}-\d{6}", name)
         kept_at = time.mktime(time.strptime(dated[0], NAME_FORMAT)) if dated else os.path.getmtime(path)
         yield KeptData(app, name, kept_at, path, version=runtime.read_data_state(path).version)
+
+
+def _of_other_restores() -> Iterator[KeptData]:
+    for entry in glob.glob(f"{layout.REPLACED}/*"):
+        path = os.readlink(entry) if os.path.islink(entry) else entry
+        if os.path.lexists(path):  # the owner may have deleted it, or its disk is absent
+            yield KeptData("", os.path.basename(entry), os.lstat(entry).st_mtime, path, REPLACED, CONTENTS[REPLACED])
+
+
+def delete_replaced(name: str) -> None:
+    """Delete what a restore outside an app has replaced. Raise Failure if it is gone, or a link leads elsewhere."""
+    paths = {item.name: item.path for item in _of_other_restores()}
+    if name not in paths:
+        raise Failure(f"this node no longer has {name}", "rpiomega kept ls")
+    aside.require_no_link(os.path.dirname(paths[name]))
+    files.remove_tree(paths[name])
+    files.remove(f"{layout.REPLACED}/{name}")
 
 
 def delete(name: str, checkpoint_id: str) -> None:

@@ -36,6 +36,7 @@ DATA = {
     f"{layout.SECRETS}/b2": "B2 application keys",
     layout.CONSUL_SNAPSHOTS: "Consul snapshots",
     "/var/lib/rpiomega/prometheus": "the history of the metrics",
+    layout.REPLACED: "databases that a restore has replaced, and links to replaced files",
     "/root/rpiomega-before-restore-*": "files that a restore has replaced",
 }
 # The directories that the daemons create in their roots. A root may be a disk that has other files, too.

@@ -33,6 +33,7 @@ MOVED = "moved"
 DISPLACED = "displaced"
 INCOMING = "incoming"
 FAILOVER = "failover"
+REPLACED = "replaced"
 CONTENTS = {
     UPDATE: "the data from before an update",
     ROLLBACK: "the data from before a rollback",
@@ -42,6 +43,7 @@ CONTENTS = {
     DISPLACED: "files that earlier data has displaced",
     INCOMING: "the copy for an unfinished restore or move",
     FAILOVER: "writes that a failover or a restore has left behind",
+    REPLACED: "a file or a stack's data from before a restore",
 }
 Reason = Annotated[str, Matches("|".join(CONTENTS))]
 
