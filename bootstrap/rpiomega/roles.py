@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 
-class SiteNode(Protocol):
+class NodeWithRoles(Protocol):
     """What `Roles` reads of a node."""
 
     @property
@@ -22,7 +22,7 @@ class SiteNode(Protocol):
     def cloud(self) -> object: ...
 
 
-NodeT = TypeVar("NodeT", bound=SiteNode)
+NodeT = TypeVar("NodeT", bound=NodeWithRoles)
 
 
 class Roles(Generic[NodeT]):

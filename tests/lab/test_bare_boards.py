@@ -16,7 +16,7 @@ from rpiomega.errors import NodeError
 from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.locale import Locale
 from rpiomega.node.steps.machineid import read_identity
-from rpiomega.node.steps.sources import Sources
+from rpiomega.node.steps.sources import ConfigureSources
 from rpiomega.node.steps.sshd import Sshd
 from rpiomega.node.steps.timezone import Timezone
 from rpiomega.provision import prepare
@@ -280,7 +280,7 @@ def test_hardening_that_breaks_key_login_is_rolled_back(lab, connected):
 def test_time_zone_and_locale_are_effective(lab, connected):
     node = connected("rpiomega-2")
     steps = [
-        Sources(load(lab.site_file).sources.apt_proxy),
+        ConfigureSources(load(lab.site_file).sources.apt_proxy),
         Timezone("Europe/Berlin"),
         Locale("en_GB.UTF-8"),
     ]

@@ -26,8 +26,7 @@ from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase
 from rpiomega.remote.session import Session
-from rpiomega.site import Node as SiteNode
-from rpiomega.site import Site
+from rpiomega.site import Site, SiteNode
 from rpiomega.site.document import TOP, Document, settings
 
 QUORUM_HINT = "`rpiomega status` shows both quorums"

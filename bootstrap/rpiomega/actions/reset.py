@@ -29,7 +29,7 @@ from rpiomega.node.steps.reset import (
     StageStates,
     read_remains,
 )
-from rpiomega.node.steps.sources import Sources
+from rpiomega.node.steps.sources import ConfigureSources
 from rpiomega.provision import preflight
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
@@ -212,7 +212,7 @@ class Reset:
     def _remove_salt(self, row: Row) -> None:
         # Without arguments, Sources removes the site's proxy, package index and certificate authorities. This is the
         # board's last job: another would leave a cached agent behind.
-        outcomes = self.session.node(row.name, row).steps([Sources(), RemoveSalt(), Call.of(read_remains)])
+        outcomes = self.session.node(row.name, row).steps([ConfigureSources(), RemoveSalt(), Call.of(read_remains)])
         self._remains[row.name] = outcomes[read_remains].result
 
     def _list_remains(self) -> None:

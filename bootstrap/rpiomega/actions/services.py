@@ -67,7 +67,7 @@ _RESET = "\x1b[0m"
 
 
 @dataclass(frozen=True)
-class Swarm:
+class SwarmOverview:
     """The services by name and the nodes by NodeID, as `manager` lists them.
 
     :param new_apps: see `read_swarm_with_new_apps`
@@ -147,14 +147,14 @@ class Swarm:
         return full[matches[0]]
 
 
-def read_swarm(session: Session) -> Swarm:
+def read_swarm(session: Session) -> SwarmOverview:
     """Query the first available manager, in one SSH job. Raise Refused (``no_manager``)."""
     session.require_swarm()
     _, manager, listed = query_manager(session, Call.of(list_swarm_services))
-    return Swarm(session.site, manager.remote, listed.services, listed.nodes, listed.overlays)
+    return SwarmOverview(session.site, manager.remote, listed.services, listed.nodes, listed.overlays)
 
 
-def read_swarm_with_new_apps(session: Session) -> Swarm:
+def read_swarm_with_new_apps(session: Session) -> SwarmOverview:
     """Like `read_swarm`, with a supervisor without tasks for each app whose first deployment is running.
 
     Only the master says which apps these are, and on which nodes, so a worker can neither invent nor claim an app.
@@ -172,7 +172,7 @@ def read_swarm_with_new_apps(session: Session) -> Swarm:
     for app, progress in new_apps.items():
         supervisor = Service(running=0, desired=1, stack=app, app_services=progress.services)
         services[app] = ServiceDetails(supervisor, tasks=[], tty=False)
-    return Swarm(
+    return SwarmOverview(
         session.site,
         manager.remote,
         services,
@@ -184,7 +184,9 @@ def read_swarm_with_new_apps(session: Session) -> Swarm:
     )
 
 
-def rows(session: Session, swarm: Swarm, name: str | None = None, with_system: bool = False) -> list[dict[str, Any]]:
+def rows(
+    session: Session, swarm: SwarmOverview, name: str | None = None, with_system: bool = False
+) -> list[dict[str, Any]]:
     """Return a dict for each app, then for each service of a stack; docs/reference/commands.md describes the keys.
 
     :param name: an app, a stack or a service; default: all of the owner's
@@ -222,7 +224,7 @@ def rows(session: Session, swarm: Swarm, name: str | None = None, with_system: b
     return app_rows + [_row(swarm, each) for each in sorted(names) if each not in apps]
 
 
-def _select(swarm: Swarm, name: str | None, with_system: bool) -> list[str]:
+def _select(swarm: SwarmOverview, name: str | None, with_system: bool) -> list[str]:
     """Return the keys in `Swarm.services` that `rows` lists."""
     stacks = {key: service.state.stack for key, service in swarm.services.items()}
     if name:
@@ -231,7 +233,7 @@ def _select(swarm: Swarm, name: str | None, with_system: bool) -> list[str]:
     return [key for key, stack in stacks.items() if with_system or stack != INGRESS_STACK]
 
 
-def _row(swarm: Swarm, name: str) -> dict[str, Any]:
+def _row(swarm: SwarmOverview, name: str) -> dict[str, Any]:
     service = swarm.services[name]
     now = time.time()
     state = service.state
@@ -254,7 +256,7 @@ def _row(swarm: Swarm, name: str) -> dict[str, Any]:
     }
 
 
-def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | None) -> dict[str, Any]:
+def _app_row(swarm: SwarmOverview, name: str, node: str, on_node: dict[str, AppState] | None) -> dict[str, Any]:
     """Return the row of an app. `on_node`: the apps of its node; None if that does not respond."""
     app = (on_node or {}).get(name, AppState())
     supervisor = swarm.apps[name]
@@ -286,7 +288,7 @@ def _app_row(swarm: Swarm, name: str, node: str, on_node: dict[str, AppState] | 
     }
 
 
-def _published_ports(swarm: Swarm, service: ServiceDetails) -> Iterator[str]:
+def _published_ports(swarm: SwarmOverview, service: ServiceDetails) -> Iterator[str]:
     """Yield ADDRESS:PORT for each node that runs a task; for a port of the routing mesh, for one node at home."""
     site = swarm.site
     running = [site.nodes[name] for name in swarm.node_names(service.state.nodes) if name in site.nodes]
@@ -298,7 +300,7 @@ def _published_ports(swarm: Swarm, service: ServiceDetails) -> Iterator[str]:
             yield f"{node.host if node.is_remote else node.address}:{port.number}{suffix}"
 
 
-def _data_location(swarm: Swarm, service: Service, data: Data) -> dict[str, Any]:
+def _data_location(swarm: SwarmOverview, service: Service, data: Data) -> dict[str, Any]:
     """Return where a mount's data is: on the node with its label, or if it is not pinned, where the tasks run."""
     node_ids = service.nodes
     missing = False
@@ -367,7 +369,7 @@ def _wait_for_container(session: Session, app: str, service: str) -> None:
     until(has_started, math.inf, f"{app} to start", pause=NEW_APP_POLL_INTERVAL, report=session.warn)
 
 
-def _app_logs(session: Session, swarm: Swarm, project: str, service: str, options: Sequence[str]) -> _LogSource:
+def _app_logs(session: Session, swarm: SwarmOverview, project: str, service: str, options: Sequence[str]) -> _LogSource:
     app = project.removeprefix(naming.TRY_PREFIX)
     remote = session.node(swarm.node_of(app) or swarm.placement.app_node(app)).remote
     # Without a Compose file, which the node gets only at the end of a deployment.
@@ -377,7 +379,7 @@ def _app_logs(session: Session, swarm: Swarm, project: str, service: str, option
     return _LogSource(app, remote, command, [remote.name])
 
 
-def _task_logs(swarm: Swarm, name: str, service: ServiceDetails, options: Sequence[str]) -> _LogSource:
+def _task_logs(swarm: SwarmOverview, name: str, service: ServiceDetails, options: Sequence[str]) -> _LogSource:
     node_ids = {task.node_id for task in service.tasks}
     down = [node_id for node_id in node_ids if node_id in swarm.nodes and swarm.nodes[node_id].down]
     command = ["docker", "service", "logs", *options]
@@ -386,7 +388,7 @@ def _task_logs(swarm: Swarm, name: str, service: ServiceDetails, options: Sequen
     return _LogSource(name, swarm.manager, [*command, name], swarm.node_names(node_ids), swarm.node_names(down))
 
 
-def _read_logs(session: Session, swarm: Swarm, source: _LogSource, follow: bool) -> Iterator[bytes]:
+def _read_logs(session: Session, swarm: SwarmOverview, source: _LogSource, follow: bool) -> Iterator[bytes]:
     remote = source.remote
     incomplete = f"the logs of {source.name} are incomplete"
     timeout = LOG_TIMEOUT_NODE_DOWN if source.down else LOG_TIMEOUT
@@ -435,7 +437,7 @@ def log_text(line: bytes, colours: bool) -> str:
     return "".join(parts[::2])
 
 
-def choose_task(swarm: Swarm, name: str, node: str | None = None) -> tuple[str, Task]:
+def choose_task(swarm: SwarmOverview, name: str, node: str | None = None) -> tuple[str, Task]:
     """Return a running task of a service, and its node. Nodes at home come first, and of those the managers.
 
     :param node: consider only this node
@@ -456,7 +458,7 @@ def choose_task(swarm: Swarm, name: str, node: str | None = None) -> tuple[str, 
     return min(candidates, key=lambda pair: (nodes[pair[0]].is_remote, "manager" not in nodes[pair[0]].roles, pair[0]))
 
 
-def _require_service(swarm: Swarm, name: str, service: str) -> None:
+def _require_service(swarm: SwarmOverview, name: str, service: str) -> None:
     """Raise BadInput unless `name` is an app or a stack that has this service."""
     if name in swarm.apps:
         services = swarm.apps[name].app_services
@@ -559,7 +561,9 @@ def control(session: Session, action: str, name: str, services: Sequence[str], t
 
 
 @contextlib.contextmanager
-def _locked_app(session: Session, swarm: Swarm, app: str, timeout: float, shared: bool = False) -> Iterator[str]:
+def _locked_app(
+    session: Session, swarm: SwarmOverview, app: str, timeout: float, shared: bool = False
+) -> Iterator[str]:
     """Call `lock.hold_unless_master_down`, and yield the app's node."""
     with lock.hold_unless_master_down(session, app, timeout, shared) as is_locked:
         if is_locked:  # the command before may have moved or removed the app
@@ -567,7 +571,7 @@ def _locked_app(session: Session, swarm: Swarm, app: str, timeout: float, shared
         yield swarm.placement.app_node(app)
 
 
-def _app_service(swarm: Swarm, app: str, service: str) -> str:
+def _app_service(swarm: SwarmOverview, app: str, service: str) -> str:
     """Return a service of an app; for "" the only one. Raise BadInput if there is no such service."""
     services = swarm.apps[app].app_services
     if service not in services and (service or len(services) > 1):

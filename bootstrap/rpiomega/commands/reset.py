@@ -8,7 +8,7 @@ from pydantic import ValidationError
 from rpiomega.actions import reset as reset_action
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
-from rpiomega.site import Node, Site
+from rpiomega.site import Site, SiteNode
 
 
 @options.command()
@@ -41,7 +41,7 @@ def _with_node(site: Site, nodes: tuple[str, ...], at: str) -> Site:
     if not nodes or nodes[0] in site.nodes:
         raise click.UsageError("--at is for a node that is not in the site file: rpiomega reset NODE --at ADDRESS")
     try:
-        node = Node(name=nodes[0], address=at)
+        node = SiteNode(name=nodes[0], address=at)
     except ValidationError as error:
         cause, _, allowed = str(error.errors()[0]["ctx"]["error"]).partition("|")
         raise click.UsageError(f"{nodes[0]} at {at}: {cause}; {allowed}") from None

@@ -58,7 +58,7 @@ def installed(board: Board) -> dict[str, Any]:
 
 @dataclass
 class Pip:
-    """Installs the virtual environment. `rpiomega.node.steps.salt.Salt` describes the arguments."""
+    """Installs the virtual environment. `rpiomega.node.steps.salt.InstallSalt` describes the arguments."""
 
     board: Board
     version: str

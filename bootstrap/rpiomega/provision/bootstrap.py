@@ -20,8 +20,8 @@ from rpiomega.node.steps.inventory import Inventory, SaltKind, read_inventory
 from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
-from rpiomega.node.steps.salt import Salt
-from rpiomega.node.steps.sources import Sources
+from rpiomega.node.steps.salt import InstallSalt
+from rpiomega.node.steps.sources import ConfigureSources
 from rpiomega.node.steps.veth import UnmanageVeth
 from rpiomega.provision import firewall, keys, prepare, salt_builds, static_address, upload
 from rpiomega.provision.preflight import Preflight, warn_about_memory, warn_about_pool
@@ -32,8 +32,7 @@ from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node, Outcomes
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote
-from rpiomega.site import Node as SiteNode
-from rpiomega.site import locks
+from rpiomega.site import SiteNode, locks
 
 SALT_INCOMING = "/opt/rpiomega/incoming"
 # Seconds to wait for the master's key: the master may have to build Salt first.
@@ -211,7 +210,7 @@ class Bootstrap:
             Call.of(read_identity),
             # Both must precede any step that may install a package.
             Clock(),
-            Sources(proxy, index, upload.ca_bundle(self.session)),
+            ConfigureSources(proxy, index, upload.ca_bundle(self.session)),
             *prepare.steps(site),
             inventory,
         ]
@@ -223,13 +222,13 @@ class Bootstrap:
         """Return the steps that install Salt."""
         if present.kind == "onedir":
             spec = upload.salt_spec(self.site)
-            step = Salt("onedir", spec.version, is_master, spec.repository, lock=locks.read("onedir"))
+            step = InstallSalt("onedir", spec.version, is_master, spec.repository, lock=locks.read("onedir"))
         else:
             step = self._salt_with_pip(remote, row, present, is_master)
         self.builders.finished(row.name)
         return [step]
 
-    def _salt_with_pip(self, remote: Remote, row: Row, present: SaltKind, is_master: bool) -> Salt:
+    def _salt_with_pip(self, remote: Remote, row: Row, present: SaltKind, is_master: bool) -> InstallSalt:
         """Return the step that installs Salt with pip, after uploading a trusted build or building for other nodes."""
         building = salt_builds.build_step(self.site, present, is_master)
         step = replace(building, lock="", build_lock="")  # large, and needed only for a build
@@ -247,7 +246,7 @@ class Bootstrap:
         if row.name not in self.builders.names:
             return building
         row.start("salt (building)")
-        if packed := self._run_steps(remote, row, [replace(building, pack=True)])[Salt].result:
+        if packed := self._run_steps(remote, row, [replace(building, pack=True)])[InstallSalt].result:
             self.builders.cache.put(row.name, step.key, packed.sha256, lambda path: remote.take(packed.path, path))
         return step
 

@@ -13,8 +13,7 @@ from rpiomega.remote import reach
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool
-from rpiomega.site import Node as SiteNode
-from rpiomega.site import Site
+from rpiomega.site import Site, SiteNode
 
 RESPONSE_TIMEOUT = 300.0  # seconds; these nodes are up, and a slow board needs minutes to start its minion after a boot
 NO_RESPONSE = f"the minion did not respond to the master within {RESPONSE_TIMEOUT:.0f} s"

@@ -18,8 +18,7 @@ from rpiomega.node.steps.timezone import Timezone
 from rpiomega.remote import boundary, known_hosts, reach
 from rpiomega.remote.node import Node, Outcome
 from rpiomega.remote.ssh import COMMAND_TIMEOUT, MAX_LOGIN_BYTES, Pool, Remote, SshError
-from rpiomega.site import Node as SiteNode
-from rpiomega.site import Site
+from rpiomega.site import Site, SiteNode
 
 # Seconds to wait for the identity of each node that is not part of the run: it may be off.
 OTHERS_TIMEOUT = 15.0

@@ -12,7 +12,7 @@ from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.network import read_network_status
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError
-from rpiomega.site import Node as SiteNode
+from rpiomega.site import SiteNode
 
 TIMEOUT = 600.0  # seconds; a slow board needs two minutes each to stop its services and to boot
 PAUSE = 1.0

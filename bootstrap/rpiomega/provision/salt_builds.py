@@ -21,7 +21,7 @@ from omega.core import files
 from rpiomega import paths
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.inventory import SaltKind
-from rpiomega.node.steps.salt import Salt
+from rpiomega.node.steps.salt import InstallSalt
 from rpiomega.site import Site, locks
 
 # Change this when the same lock files would result in a different build.
@@ -37,7 +37,7 @@ class Build:
     sha256: str
 
 
-def build_step(site: Site, present: SaltKind, is_master: bool) -> Salt:
+def build_step(site: Site, present: SaltKind, is_master: bool) -> InstallSalt:
     """Return the step that builds Salt with pip. Its `key` names the build: release, platform and lock files.
 
     :raises NodeError: the site's version of Salt has no lock file, or the node reported an invalid platform
@@ -52,7 +52,7 @@ def build_step(site: Site, present: SaltKind, is_master: bool) -> Salt:
     build_lock = locks.read("build")
     digest = hashlib.sha256(f"{REVISION}\n{lock}{build_lock}".encode()).hexdigest()
     key = f"salt{release}-{present.platform}-{digest[:12]}"
-    return Salt("pip", version, is_master, key=key, lock=lock, build_lock=build_lock)
+    return InstallSalt("pip", version, is_master, key=key, lock=lock, build_lock=build_lock)
 
 
 class SaltBuildCache:

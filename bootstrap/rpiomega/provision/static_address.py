@@ -19,12 +19,11 @@ from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.network.stack import WifiSettings
 from rpiomega.node.network.wifi import derive_psk
 from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.network import Network, NetworkConfirm, NetworkResult, read_network_status
+from rpiomega.node.steps.network import ConfigureNetwork, NetworkConfirm, NetworkResult, read_network_status
 from rpiomega.remote import known_hosts
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError
-from rpiomega.site import Node as SiteNode
-from rpiomega.site import Site
+from rpiomega.site import Site, SiteNode
 
 SECRET = "RPIOMEGA_WIFI_SECRET"
 # Seconds of the board's timeout that are reserved for the confirmation itself.
@@ -34,10 +33,10 @@ ROLLBACK_TIMEOUT = 90.0
 Event = Callable[[dict[str, Any]], None]
 
 
-def step(site: Site, node: SiteNode, base: Path) -> Network:
-    """Return a node's `Network` step; `base` is the site file's directory. Raise NodeError for a bad Wi-Fi secret."""
+def step(site: Site, node: SiteNode, base: Path) -> ConfigureNetwork:
+    """Return a node's step; `base` is the site file's directory. Raise NodeError for a bad Wi-Fi secret."""
     network = site.network
-    return Network(
+    return ConfigureNetwork(
         address=node.address,
         prefix=network.prefix,
         gateway=network.gateway or "",
@@ -48,8 +47,8 @@ def step(site: Site, node: SiteNode, base: Path) -> Network:
     )
 
 
-def configure(remote: Remote, on_event: Event, job: Network, dry_run: bool = False) -> tuple[Remote, str]:
-    """Run the `Network` step, then activate the change and confirm it at the new address.
+def configure(remote: Remote, on_event: Event, job: ConfigureNetwork, dry_run: bool = False) -> tuple[Remote, str]:
+    """Run the `ConfigureNetwork` step, then activate the change and confirm it at the new address.
 
     :return: the connection to use from now on, and a summary for the user ("" if nothing changed)
     :raises NodeError: if the change was refused or rolled back, or the board is unreachable
@@ -89,7 +88,7 @@ def _activate(remote: Remote, address: str, command: str, deadline: float) -> Re
 
 
 def _await_rollback(
-    remote: Remote, job: Network, data: NetworkResult, error: NodeError, deadline: float, on_event: Event
+    remote: Remote, job: ConfigureNetwork, data: NetworkResult, error: NodeError, deadline: float, on_event: Event
 ) -> NodeError:
     """Wait for the board at its old address; return an error that says whether it rolled back."""
     address = job.address

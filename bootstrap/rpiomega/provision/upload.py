@@ -17,7 +17,7 @@ from rpiomega.node.salt_onedir import AptRepository
 from rpiomega.node.step import Step
 from rpiomega.node.steps.backup_secrets import RecoveryPhrase
 from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, Formula
+from rpiomega.node.steps.formula import CA_BUNDLE, WIFI_SECRET, InstallFormula
 from rpiomega.node.steps.inventory import Inventory, SaltSpec, ServedFile, read_inventory
 from rpiomega.node.steps.master import Master
 from rpiomega.provision import formula, static_address
@@ -103,7 +103,7 @@ def _backup_copies(session: Session) -> dict[str, str]:
     return {key: text for key, text in texts.items() if text}
 
 
-def formula_step(session: Session, remote: Remote, row: Row, inventory: Inventory) -> Formula:
+def formula_step(session: Session, remote: Remote, row: Row, inventory: Inventory) -> InstallFormula:
     """Upload the large files that the master lacks, unless this is a dry run; return the step that installs everything.
 
     :param inventory: the result of `inventory_call` on the master
@@ -118,7 +118,7 @@ def formula_step(session: Session, remote: Remote, row: Row, inventory: Inventor
         files.append(file)
     text = session.site_file.read_text(encoding="utf-8")
     signers = list(source.signers) if source.remote else []
-    step = Formula(source.branch, text, source.remote, signers, files=files, named=_backup_copies(session))
+    step = InstallFormula(source.branch, text, source.remote, signers, files=files, named=_backup_copies(session))
     if source.remote:
         return step
     own = formula.find()

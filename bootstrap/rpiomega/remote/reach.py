@@ -18,7 +18,7 @@ from rpiomega.node import mark as marks
 from rpiomega.remote import known_hosts, ssh_config
 from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.remote.ssh_errors import SshError
-from rpiomega.site import Node, Site
+from rpiomega.site import Site, SiteNode
 
 # Prints the boot identity, with a prefix that sets it apart from login script output, and then the mark. Uses only
 # commands that every machine has.
@@ -57,7 +57,7 @@ def parse_machine(text: str) -> Machine:
 
 
 def board(
-    pool: Pool, site: Site, node: Node, log: Callable[[str], None] = lambda line: None, any_mark: bool = False
+    pool: Pool, site: Site, node: SiteNode, log: Callable[[str], None] = lambda line: None, any_mark: bool = False
 ) -> BoardConnection:
     """Return the connection to a node of a site, not connected yet.
 
@@ -97,7 +97,7 @@ class BoardConnection(Remote):
     """An SSH connection to a node. `machine` identifies the machine once it is connected."""
 
     site: Site = None  # type: ignore[assignment]
-    node: Node = None  # type: ignore[assignment]
+    node: SiteNode = None  # type: ignore[assignment]
     any_mark: bool = False
     machine: Machine | None = None
 

@@ -2,6 +2,6 @@
 
 from rpiomega.site.errors import Problem, SiteError
 from rpiomega.site.load import load
-from rpiomega.site.schema import Node, Site
+from rpiomega.site.schema import Site, SiteNode
 
-__all__ = ["Node", "Problem", "Site", "SiteError", "load"]
+__all__ = ["Problem", "Site", "SiteError", "SiteNode", "load"]

@@ -30,7 +30,7 @@ class Keep(Section):
     monthly: int = Field(6, ge=0, le=120, description="Number of months with one snapshot each.")
 
 
-class Drill(Section):
+class DrillSchedule(Section):
     """Restore tests: the newest snapshots are restored to a scratch directory and verified."""
 
     every: Literal["weekly", "monthly", "off"] = Field("weekly", description='Schedule; `"off"`: only on demand.')
@@ -96,7 +96,7 @@ class Backup(Section):
         36, ge=26, le=8760, description="Hours without a new snapshot after which a backup is overdue."
     )
     upload: int = Field(0, ge=0, le=10_000_000, description="Upload limit to the bucket in KiB/s; 0: unlimited.")
-    drill: Drill = Drill()
+    drill: DrillSchedule = DrillSchedule()
     ping: Url = Field(
         "",
         description="Health check URL, requested after each backup (`/start` before, `/fail` on failure); empty: none.",

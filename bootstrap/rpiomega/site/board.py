@@ -35,7 +35,7 @@ class NodeDocker(Section):
     data_root: Folder = Field("", description="See `docker.data_root`; empty: the site's value.")
 
 
-class Node(Section):
+class SiteNode(Section):
     """
     One board or remote machine. Its key is the host name, the Salt minion ID, and the node name in Consul and Swarm.
     """

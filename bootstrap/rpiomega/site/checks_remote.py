@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from omega.network import wireguard
 from rpiomega.site.errors import Problem
 from rpiomega.site.remote import Cloud
-from rpiomega.site.schema import Node, Site
+from rpiomega.site.schema import Site, SiteNode
 
 LOCATION_KEYS = {"aws": "region", "gcp": "zone"}
 MAX_GCP_LIFETIME = 120 * 86400  # seconds; cloud.google.com/compute/docs/instances/limit-vm-runtime
@@ -40,7 +40,7 @@ def problems(site: Site, in_use: Mapping[ipaddress.IPv4Network, str]) -> Iterato
             yield Problem((key, "enabled"), "conflict", cause, "remove this key, or the remote nodes")
 
 
-def _node(node: Node) -> Iterator[Problem]:
+def _node(node: SiteNode) -> Iterator[Problem]:
     key = ("nodes", node.name)
     if role := next((role for role in node.roles if role != "worker"), ""):
         cause = f"a remote node cannot be a {role}: the cluster must not depend on your Internet connection"

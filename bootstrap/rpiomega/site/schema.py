@@ -14,7 +14,7 @@ from omega.monitoring import silence
 from omega.network import address_ranges
 from rpiomega.roles import Roles
 from rpiomega.site.backup import Backup
-from rpiomega.site.board import Network, Node, System, Users
+from rpiomega.site.board import Network, SiteNode, System, Users
 from rpiomega.site.firewall import Firewall
 from rpiomega.site.ingress import Ingress
 from rpiomega.site.maintenance import Cache, JournalSection, Replication, Time, Updates, Upgrades
@@ -23,14 +23,14 @@ from rpiomega.site.remote import Cloud, Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
 from rpiomega.site.values import Name, Section
 
-__all__ = ["Consul", "Node", "Site"]
+__all__ = ["Consul", "Site", "SiteNode"]
 
 
-class Site(Section, Roles[Node]):
+class Site(Section, Roles[SiteNode]):
     """The settings under the top-level key of the site file."""
 
     cluster: Name = Field(description="Cluster name.")
-    nodes: dict[str, Node] = Field(min_length=1, description="One entry per board.")
+    nodes: dict[str, SiteNode] = Field(min_length=1, description="One entry per board.")
     network: Network = Network()
     firewall: Firewall = Firewall()
     wireguard: Wireguard = Wireguard()
@@ -53,7 +53,7 @@ class Site(Section, Roles[Node]):
     upgrades: Upgrades = Upgrades()
     time: Time = Time()
     journal: JournalSection = JournalSection()
-    _entries: dict[str, Node] = PrivateAttr({})
+    _entries: dict[str, SiteNode] = PrivateAttr({})
 
     def with_instances(self, hosts: Mapping[str, str]) -> Site:
         """Return the site with only those cloud nodes in `nodes` that have an instance.
@@ -71,7 +71,7 @@ class Site(Section, Roles[Node]):
         return site
 
     @property
-    def all_nodes(self) -> dict[str, Node]:
+    def all_nodes(self) -> dict[str, SiteNode]:
         """Return all entries of the file: `nodes`, and the cloud nodes that have no instance."""
         return self._entries | self.nodes
 

@@ -51,7 +51,7 @@ def bootstrap(srv, person, tmp_path, monkeypatch):
         commit = person.git("rev-parse", "HEAD")
         site = (person.clone / "pillar/site.sls").read_text()
         brought = {} if "remote" in arguments else {"commit": commit, "bundle": str(bundle)}
-        made = step.Formula(**{"branch": "main", "site": site, **brought, **arguments}).on(Board())
+        made = step.InstallFormula(**{"branch": "main", "site": site, **brought, **arguments}).on(Board())
         if made.check():
             made.apply()
         assert not made.check()

@@ -17,7 +17,7 @@ from rpiomega.actions import apply, states
 from rpiomega.actions.deploy import records
 from rpiomega.commands import cli
 from rpiomega.errors import CallError, NodeError, NodesFailed, Refused
-from rpiomega.node.steps.formula import Formula
+from rpiomega.node.steps.formula import InstallFormula
 from rpiomega.node.steps.hostname import Hostname
 from rpiomega.node.steps.inventory import Inventory, SaltKind, read_inventory
 from rpiomega.node.steps.keys import wait_for_minions
@@ -161,7 +161,7 @@ def test_an_edit_that_needs_a_bootstrap_is_not_sent(cluster, edit, names):
     cluster.edit(**edit)
     with pytest.raises(Refused) as caught:
         cluster.apply(*names)
-    assert (caught.value.kind, cluster.steps(Formula)) == ("needs_bootstrap", [])
+    assert (caught.value.kind, cluster.steps(InstallFormula)) == ("needs_bootstrap", [])
     assert caught.value.hint.startswith("rpiomega up")
 
 
@@ -170,7 +170,7 @@ def test_a_site_file_that_drops_a_member_is_not_sent(cluster):
     with pytest.raises(NodeError) as caught:
         cluster.apply()
     assert "rpiomega remove pi3" in caught.value.hint
-    assert cluster.steps(Formula) == []
+    assert cluster.steps(InstallFormula) == []
 
 
 def test_a_dry_run_predicts_the_edited_site_and_names_what_it_omits(cluster, capsys):
@@ -259,10 +259,10 @@ def test_a_newer_formula_is_replaced_only_on_request(cluster):
     with cluster.session() as session, pytest.raises(NodesFailed) as failed:
         apply.up(session, list(NODES), reboot=True)
     assert {error.kind for error in (refused.value, *failed.value.errors.values())} == {"downgrade"}
-    assert not cluster.steps((Hostname, Formula))
+    assert not cluster.steps((Hostname, InstallFormula))
     with cluster.session() as session:
         apply.apply(session, list(NODES), downgrade=True)
-    assert cluster.steps(Formula)
+    assert cluster.steps(InstallFormula)
 
 
 def test_up_contacts_no_board_if_the_formula_cannot_be_packed(cluster, monkeypatch):

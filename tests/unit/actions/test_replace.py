@@ -24,7 +24,7 @@ from rpiomega.node.steps.minion import RestartMinion
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
-from rpiomega.site import Node, Site
+from rpiomega.site import Site, SiteNode
 
 NOW = 1_700_000_000
 NODES = {
@@ -172,7 +172,7 @@ def test_a_new_board_is_looked_at_and_then_known_in_place_of_the_dead_one(machin
     """With real SSH servers: the dead board's host key is known for both of the node's places."""
     made = site()
     made = made.model_copy(
-        update={"nodes": {"w": Node(name="w", host="127.0.0.57", address="127.0.0.58")} | {"m": made.nodes["m"]}}
+        update={"nodes": {"w": SiteNode(name="w", host="127.0.0.57", address="127.0.0.58")} | {"m": made.nodes["m"]}}
     )
     new, dead = machines("new", "127.0.0.57"), machines("dead", "127.0.0.59")
     key, known = (dead.folder / "host.pub").read_text(), tmp_path / "known"
@@ -193,7 +193,7 @@ def test_a_new_board_is_looked_at_and_then_known_in_place_of_the_dead_one(machin
 
 
 def test_where_no_board_answers_the_next_step_is_to_find_it(pool, sshd, tmp_path):
-    made = site().model_copy(update={"nodes": {"w": Node(name="w", address="127.0.0.57")}})
+    made = site().model_copy(update={"nodes": {"w": SiteNode(name="w", address="127.0.0.57")}})
     with pytest.raises(SshError, match="--host ADDRESS"):
         board.probe(session_of(made, pool(sshd.settings())), "w")
 

@@ -23,7 +23,7 @@ from rpiomega.node.steps.alerts import MonitoringHealth
 from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
 from rpiomega.remote.ssh import SshError
 from rpiomega.site.backup import Backup
-from rpiomega.site.schema import Node, Site
+from rpiomega.site.schema import Site, SiteNode
 
 NAMES = ("m", "a", "b", "w")
 ADDRESS = {name: f"192.168.1.{at}" for at, name in enumerate(NAMES, 10)}
@@ -778,7 +778,7 @@ SILENT = SshError("unreachable", "203.0.113.1 does not answer", "")
     ids=["tunnel", "node", "internet", "ended"],
 )
 def test_b16_a_dead_link_is_told_from_a_dead_node(site, facts, ssh_error, inventory, expected):
-    worker = Node.model_validate({"name": "w", "address": ADDRESS["w"], "cloud": CLOUD})
+    worker = SiteNode.model_validate({"name": "w", "address": ADDRESS["w"], "cloud": CLOUD})
     site = site.model_copy(update={"nodes": site.nodes | {"w": worker}})
     site = site.with_instances({"w": INSTANCE.address} if inventory != CloudInventory() else {})
     for name in "mab":
@@ -793,7 +793,7 @@ def test_b16_a_dead_link_is_told_from_a_dead_node(site, facts, ssh_error, invent
 
 
 def test_a_service_that_waits_for_a_remote_node_is_not_blamed_on_the_leader(site, facts):
-    absent = Node.model_validate({"name": "c1", "cloud": CLOUD})
+    absent = SiteNode.model_validate({"name": "c1", "cloud": CLOUD})
     site = site.model_copy(update={"nodes": site.nodes | {"c1": absent}}).with_instances({})
     facts["a"]["deployed"] = {"app_worker": {"running": 0, "desired": 2, "needs_remote": True}}
     assert list(evaluate_facts(site, facts)[1]) == [("c1", "service")]

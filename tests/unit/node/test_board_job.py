@@ -33,8 +33,8 @@ from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.membership import Membership, read_membership
 from rpiomega.node.steps.minion import Minion
-from rpiomega.node.steps.network import Network
-from rpiomega.node.steps.sources import Sources
+from rpiomega.node.steps.network import ConfigureNetwork
+from rpiomega.node.steps.sources import ConfigureSources
 from rpiomega.remote import agent
 
 PI_CMDLINE = "console=tty1 root=PARTUUID=deadbeef-02 rootwait\n"
@@ -52,7 +52,7 @@ STEPS = [
     {"step": "hostname.Hostname", "args": {"name": "pi1", "nodes": {"pi1": "10.0.0.1", "pi2": "10.0.0.2"}}},
     {"step": "cmdline.Cmdline", "args": {}},
     {
-        "step": "sources.Sources",
+        "step": "sources.ConfigureSources",
         "args": {"apt_proxy": "http://user:hush@cache:3142", "pip_index": "http://cache:5000/simple/"},
     },
 ]
@@ -162,14 +162,14 @@ def test_a_source_removed_from_the_site_file_is_removed_from_the_board(board, ru
     proxy, pip = board / "etc/apt/apt.conf.d/80rpiomega-proxy", board / "etc/xdg/pip/pip.conf"
     assert "trusted-host = cache" in pip.read_text()
     assert proxy.exists()
-    run(board, [{"step": "sources.Sources", "args": {"apt_proxy": "", "pip_index": ""}}])
+    run(board, [{"step": "sources.ConfigureSources", "args": {"apt_proxy": "", "pip_index": ""}}])
     assert not proxy.exists()
     assert not pip.exists()
 
 
 def test_ca_certificates_missing_from_the_bundle_are_detected(board):
     pem = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----"
-    step = Sources(ca=f"the site's\n{pem}\n").on(Board(str(board)))
+    step = ConfigureSources(ca=f"the site's\n{pem}\n").on(Board(str(board)))
     step.apply()
     bundle = board / "etc/ssl/certs/ca-certificates.crt"
     bundle.parent.mkdir(parents=True)
@@ -183,7 +183,7 @@ def test_an_unmanaged_pip_configuration_is_kept(board, run):
     path = board / "etc/xdg/pip/pip.conf"
     path.parent.mkdir(parents=True)
     path.write_text("[global]\nno-color = 1\n", encoding="utf-8")
-    events, _ = run(board, [{"step": "sources.Sources", "args": {"apt_proxy": "", "pip_index": ""}}])
+    events, _ = run(board, [{"step": "sources.ConfigureSources", "args": {"apt_proxy": "", "pip_index": ""}}])
     assert outcomes(events) == {"sources": "ok"}
 
 
@@ -258,7 +258,7 @@ def test_a_disconnect_ends_the_job_between_steps(board, tmp_path):
         (Call.of(read_minion_keys, {}, "60").to_json(), "timeout: expected float"),
         ({"step": "call.Call", "args": {"request": {"function": "os.abort", "arguments": {}}}}, "not listed"),
         (
-            {"step": "network.Network", "args": {"address": "10.0.0.1", "prefix": 24, "wifi": {"ssid": "a"}}},
+            {"step": "network.ConfigureNetwork", "args": {"address": "10.0.0.1", "prefix": 24, "wifi": {"ssid": "a"}}},
             "wifi: missing: psk",
         ),
     ],
@@ -276,7 +276,7 @@ def test_requests_round_trip_to_the_board():
     wifi = WifiSettings("home", "ab" * 32, "GB")
     steps = [
         Clock(),
-        Network("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi),
+        ConfigureNetwork("10.0.0.1", 24, dns=["10.0.0.2"], wifi=wifi),
         Call.of(read_inventory, SaltSpec("3008", "auto", repository), [ServedFile("a", "b", 1)]),
         Call.of(probe_ports, "10.0.0.1", [], [Endpoint("pi2", "10.0.0.2", "tcp", 22)]),
     ]

@@ -249,7 +249,7 @@ def test_a_minion_that_gets_another_address_is_restarted_by_the_bootstrap(tmp_pa
     if settled:
         (tmp_path / minion.CONF[1:]).parent.mkdir(parents=True)
         (tmp_path / minion.CONF[1:]).touch()
-    step = network.Network(WIRED.address, 24).on(board)
+    step = network.ConfigureNetwork(WIRED.address, 24).on(board)
     step.config, step._result = WIRED, network.NetworkResult("", "", before)
     step._reconnect_minion()
     assert (tmp_path / service.PENDING.format(minion.UNIT)[1:]).exists() == restarts

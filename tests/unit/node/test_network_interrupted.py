@@ -55,7 +55,7 @@ def _bootstrap(monkeypatch):
     """Run the step `network` again; return whether it arms a new change."""
     armed = []
     monkeypatch.setattr(rollback, "arm", lambda *change: armed.append(change))
-    step = network.Network(WIRED.address, 24).on(Board())
+    step = network.ConfigureNetwork(WIRED.address, 24).on(Board())
     step.config, step.stack, step._result = WIRED, None, network.NetworkResult("", "", [WIRED.address])
     step._files, step.check = list, Diff
     step.apply()
@@ -111,7 +111,7 @@ def test_a_change_without_default_route_or_with_a_lease_stays_armed(unfinished, 
 
 @pytest.mark.parametrize("address", ["192.168.1.10", "192.168.1.57"])
 def test_a_prefix_that_the_dhcp_server_does_not_give_is_refused(tmp_path, monkeypatch, address):
-    step = network.Network(WIRED.address, 24).on(Board(str(tmp_path)))
+    step = network.ConfigureNetwork(WIRED.address, 24).on(Board(str(tmp_path)))
     step.config, step.stack = WIRED, SimpleNamespace(name="networkd", files=lambda config: [])
     step._prepare = lambda: None
     step._probe = lambda config, **options: {WIRED.gateway: "00:00:00:00:00:01"}

@@ -14,8 +14,8 @@ from rpiomega.node.steps.inventory import Inventory, SaltKind, ServedFile, read_
 from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
-from rpiomega.node.steps.network import Network, NetworkResult
-from rpiomega.node.steps.salt import Salt
+from rpiomega.node.steps.network import ConfigureNetwork, NetworkResult
+from rpiomega.node.steps.salt import InstallSalt
 from rpiomega.node.steps.sshd import Sshd
 from rpiomega.provision import formula, prepare, static_address, upload
 from rpiomega.provision.bootstrap import SALT_INCOMING, Bootstrap, Options
@@ -73,9 +73,9 @@ def sent(monkeypatch):
         {
             read_identity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
             read_inventory: lambda *_: Inventory(SaltKind(**salt), ["consul.tar"], "old", ""),
-            Network: NetworkResult("netplan", "eth0", []),
+            ConfigureNetwork: NetworkResult("netplan", "eth0", []),
             Clock: 0.0,
-            Salt: None,
+            InstallSalt: None,
             Minion: "cc:dd",
             Master: FINGER,
         }

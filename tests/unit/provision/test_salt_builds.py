@@ -13,12 +13,12 @@ from rich.console import Console
 from rpiomega.errors import NodeError
 from rpiomega.node.salt_pip import Packed
 from rpiomega.node.steps.clock import Clock
-from rpiomega.node.steps.formula import Formula
+from rpiomega.node.steps.formula import InstallFormula
 from rpiomega.node.steps.inventory import Inventory, SaltKind, read_inventory
 from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import Minion
-from rpiomega.node.steps.salt import Salt
+from rpiomega.node.steps.salt import InstallSalt
 from rpiomega.provision import upload
 from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.provision.salt_builds import SaltBuildCache
@@ -65,11 +65,11 @@ class Board:
 def bootstrap(tmp_path, monkeypatch):
     """Return a function that bootstraps blank boards, and returns node -> the builder of its Salt, or its error."""
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path / "cache"))
-    monkeypatch.setattr(upload, "formula_step", lambda *_: Formula("main", ""))
+    monkeypatch.setattr(upload, "formula_step", lambda *_: InstallFormula("main", ""))
     answers = {
         read_identity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
         read_inventory: lambda node, _: Inventory(SaltKind("pip", node.remote.platform, ""), [], "", ""),
-        Salt: lambda node, step: node.remote.install(step),
+        InstallSalt: lambda node, step: node.remote.install(step),
         Clock: 0.0,
         Minion: "cc:dd",
         Master: "aa:bb",

@@ -17,7 +17,7 @@ from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.clock import Clock
 from rpiomega.node.steps.keys import read_fingerprint, read_minion_keys
-from rpiomega.node.steps.sources import Sources
+from rpiomega.node.steps.sources import ConfigureSources
 from rpiomega.remote import agent
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Settings, SshError
@@ -73,7 +73,7 @@ def test_a_failing_step_is_an_error_with_step_cause_and_hint(sshd, pool):
     remote = pool(sshd.settings()).remote([HERE])
     remote.connect(0)
     with pytest.raises(NodeError) as caught:
-        Node(remote).steps([Sources(ca="no certificate")], dry_run=True)
+        Node(remote).steps([ConfigureSources(ca="no certificate")], dry_run=True)
     assert (caught.value.step, caught.value.hint) == ("sources", "give a PEM file")
 
 

@@ -18,7 +18,7 @@ from rpiomega.provision.keys import Key, fail_unusable
 from rpiomega.remote import bulk as bulks
 from rpiomega.remote import report, terminal
 from rpiomega.remote.bulk import Bulk
-from rpiomega.site import Node
+from rpiomega.site import SiteNode
 
 DONE = {"event": "done", "step": "hostname", "status": "changed", "seconds": 0, "diff": [], "notes": []}
 
@@ -154,7 +154,7 @@ def test_a_key_that_cannot_be_accepted_is_its_nodes_failure_with_cause_and_hint(
     with open(os.devnull, "w", encoding="utf-8") as nowhere:
         bulk = Bulk(["a"], tmp_path, 1, Console(file=nowhere))
         bulk.run(lambda row: None, lambda: None)
-        fail_unusable(bulk, [Key("a", "aa", seen)], Node(name="m", address="192.168.1.10"), 15)
+        fail_unusable(bulk, [Key("a", "aa", seen)], SiteNode(name="m", address="192.168.1.10"), 15)
     assert bool(bulk.failed()) is bool(kind)
     said = bulk.rows["a"].error
     assert (said.kind == kind and hint in said.hint) if kind else said is None

@@ -6,12 +6,12 @@ import time
 import pytest
 
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node.steps.network import Network, NetworkResult
+from rpiomega.node.steps.network import ConfigureNetwork, NetworkResult
 from rpiomega.provision import static_address
 from rpiomega.provision.reboot import identity, wait_back
 
 HERE = "127.0.0.1"
-MOVE = Network(address="192.0.2.7", prefix=24, gateway="192.0.2.1")
+MOVE = ConfigureNetwork(address="192.0.2.7", prefix=24, gateway="192.0.2.1")
 PENDING = NetworkResult("netplan", "lo", [], pending="0123")
 ERROR = NodeError("no route", "check")
 

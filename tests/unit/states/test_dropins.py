@@ -15,7 +15,7 @@ from rpiomega.node.salt_onedir import AptRepository
 from rpiomega.node.step import Diff
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.minion import CONF, Minion
-from rpiomega.node.steps.sources import Sources
+from rpiomega.node.steps.sources import ConfigureSources
 
 FINGER = ":".join(["ab"] * 32)
 MINION = {"id": "pi1", "master": "192.168.1.10", "master_finger": FINGER, "kind": "onedir"}
@@ -189,7 +189,7 @@ def lost(board, path):
 def test_a_proxy_that_overrides_the_sites_is_reported(board, path):
     put(board, path, 'Acquire { http { Proxy "http://old:3142"; }; };\n')
     put(board, "/etc/apt/apt.conf.d/99proxy.bak", 'Acquire::http::Proxy "http://unread:1";\n')
-    step = Sources(apt_proxy="http://cache:3142").on(board)
+    step = ConfigureSources(apt_proxy="http://cache:3142").on(board)
     assert step.check()
     step.apply()
     with pytest.raises(StepError) as refused:

@@ -17,7 +17,7 @@ from omega.plans.transport import SaltCall, Transport, User
 from rpiomega.actions.deploy import lock, records
 from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.managers import connect, connect_master
-from rpiomega.actions.services import Swarm, read_swarm
+from rpiomega.actions.services import SwarmOverview, read_swarm
 from rpiomega.errors import about_node, on_interrupt
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
@@ -34,7 +34,7 @@ class SshCluster(Cluster):
         self.session = session
 
     @cached_property
-    def swarm(self) -> Swarm:
+    def swarm(self) -> SwarmOverview:
         """The services and nodes when the command first asked. They include the placement, which saves a query."""
         return read_swarm(self.session)
 

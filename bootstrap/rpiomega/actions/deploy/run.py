@@ -18,7 +18,7 @@ from rpiomega.actions.deploy import app, lock, pins, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
-from rpiomega.actions.services import Swarm
+from rpiomega.actions.services import SwarmOverview
 from rpiomega.apps import address, compose, ingress, names, permissions, stack
 from rpiomega.apps.app import Conversion
 from rpiomega.apps.app import convert as convert_app
@@ -131,7 +131,9 @@ def _forced_builds(project: Project, request: DeployRequest, previous: Deploymen
     return [name for name, service in project.services.items() if name in built and not always_pulls(service)]
 
 
-def _may_replace(session: Session, swarm: Swarm, name: str, source: str, previous: DeploymentRecord | None) -> bool:
+def _may_replace(
+    session: Session, swarm: SwarmOverview, name: str, source: str, previous: DeploymentRecord | None
+) -> bool:
     """Ask before a project replaces another one of the same name."""
     if previous and previous.source != source:
         origin = f"from {previous.source}"
@@ -144,7 +146,7 @@ def _may_replace(session: Session, swarm: Swarm, name: str, source: str, previou
     return session.yes or session.confirm(cause, hint) or session.dry_run
 
 
-def _taken_names(swarm: Swarm, name: str) -> dict[str, str]:
+def _taken_names(swarm: SwarmOverview, name: str) -> dict[str, str]:
     """Return {host name without .local: its owner} of all names but those of the deployment `name`."""
     site = swarm.site
     taken = {}
@@ -158,7 +160,7 @@ def _taken_names(swarm: Swarm, name: str) -> dict[str, str]:
 
 
 def _choose_kind(
-    session: Session, project: Project, swarm: Swarm, previous: DeploymentRecord | None, chosen: str
+    session: Session, project: Project, swarm: SwarmOverview, previous: DeploymentRecord | None, chosen: str
 ) -> str:
     name = project.name
     features = compose.swarm_features(project, {*swarm.overlays} - {routes.NETWORK})
@@ -184,7 +186,7 @@ def _choose_kind(
     return kind
 
 
-def _current_kind(name: str, swarm: Swarm, previous: DeploymentRecord | None) -> str:
+def _current_kind(name: str, swarm: SwarmOverview, previous: DeploymentRecord | None) -> str:
     if swarm.placement.holder(name) or (previous and previous.version):
         return APP
     if previous or name in swarm.stacks:
@@ -193,7 +195,7 @@ def _current_kind(name: str, swarm: Swarm, previous: DeploymentRecord | None) ->
 
 
 def _plan_name(
-    swarm: Swarm, project: Project, kind: str, request: DeployRequest, previous: DeploymentRecord | None
+    swarm: SwarmOverview, project: Project, kind: str, request: DeployRequest, previous: DeploymentRecord | None
 ) -> names.NamePlan:
     site = swarm.site
     option = names.NameOption.parse(_ingress_option(request, previous))

@@ -15,7 +15,7 @@ from rpiomega.provision import preflight
 from rpiomega.remote import known_hosts, reach, ssh_config, sudo
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Pool, Remote, SshError, shell
-from rpiomega.site import Node, Site
+from rpiomega.site import Site, SiteNode
 
 # Exists on the new board until the replacement is complete, so that the next run can tell it from a working node.
 MARKER = "/etc/rpiomega/replacing.json"
@@ -43,7 +43,7 @@ def with_host(site: Site, name: str, host: str) -> Site:
     if not host:
         return site
     try:
-        node = Node.model_validate(site.nodes[name].model_dump() | {"host": host})
+        node = SiteNode.model_validate(site.nodes[name].model_dump() | {"host": host})
     except ValueError:
         raise BadInput(f"--host: {host!r} is neither an address nor a hostname") from None
     return site.model_copy(update={"nodes": site.nodes | {name: node}})

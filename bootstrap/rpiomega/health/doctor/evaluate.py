@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from rpiomega.health.doctor import network, power, storage, system
 from rpiomega.health.finding import Finding
 from rpiomega.node.steps.doctor import BoardFacts
-from rpiomega.site import Node, Site
+from rpiomega.site import Site, SiteNode
 
 
 def evaluate(site: Site, facts: dict[str, BoardFacts]) -> Iterator[Finding]:
@@ -17,7 +17,7 @@ def evaluate(site: Site, facts: dict[str, BoardFacts]) -> Iterator[Finding]:
         yield from _clones(name, facts)
 
 
-def _node(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
+def _node(node: SiteNode, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     name = node.name
     yield from system.memory_cgroup(name, facts)
     yield from system.userland(name, facts.boot)

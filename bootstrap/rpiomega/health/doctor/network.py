@@ -9,10 +9,10 @@ from omega.network import wireguard
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.steps.doctor import BoardFacts
-from rpiomega.site import Node, Site, checks
+from rpiomega.site import Site, SiteNode, checks
 
 
-def address(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
+def address(node: SiteNode, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     """Check that the board has the site file's address, and that the address is static."""
     own = [item for item in facts.addresses if (item["device"] == wireguard.INTERFACE) == node.is_remote]
     name = node.name
@@ -26,7 +26,7 @@ def address(node: Node, facts: BoardFacts, site: Site) -> Iterator[Finding]:
         yield Finding(name, "address", "warning", f"{node.address} comes from DHCP and may change", hint)
 
 
-def swarm_pool(node: Node, site: Site) -> Iterator[Finding]:
+def swarm_pool(node: SiteNode, site: Site) -> Iterator[Finding]:
     """Check that a node's address is outside the swarm's address pool."""
     overlapping = [pool for pool in checks.address_pools(site) if ipaddress.ip_address(node.address) in pool]
     if overlapping:
@@ -76,7 +76,7 @@ def kernel(node: str, facts: BoardFacts) -> Iterator[Finding]:
         yield Finding(node, "ipvs", "note" if facts.container else "warning", message, hint)
 
 
-def overlay_mtu(node: Node, facts: BoardFacts) -> Iterator[Finding]:
+def overlay_mtu(node: SiteNode, facts: BoardFacts) -> Iterator[Finding]:
     """Check that the overlay networks fit the tunnel. A worker's report is ignored, because hints contain commands."""
     if "manager" in node.roles:
         for network in facts.oversized_networks:

@@ -8,7 +8,7 @@ from rpiomega.health.finding import Finding
 from rpiomega.node import salt_config
 from rpiomega.node.doctor.system import BootFacts
 from rpiomega.node.steps.doctor import BoardFacts
-from rpiomega.site import Node, Site
+from rpiomega.site import Site, SiteNode
 
 CLOCK_OFFSET_WARNING, CLOCK_OFFSET_ERROR = 5.0, 60.0  # seconds
 # A board reports less than its nominal size, about 900 MB for 1 GB, so the limits lie between the sizes that are sold.
@@ -41,7 +41,7 @@ def userland(node: str, facts: BootFacts) -> Iterator[Finding]:
         yield Finding(node, "userland", "note", f"32-bit board ({facts.machine}): {impact}", hint)
 
 
-def memory(node: Node, total_mb: int, site: Site) -> Iterator[Finding]:
+def memory(node: SiteNode, total_mb: int, site: Site) -> Iterator[Finding]:
     """Check that a board has enough memory for its roles. The usage is that in docs/explanation/studies.md."""
     is_master = node.name == site.master.name
     if total_mb < MANAGER_MEMORY_MB and (is_master or "manager" in node.roles):

@@ -14,7 +14,7 @@ from rpiomega.errors import NodeError
 from rpiomega.remote import boundary
 from rpiomega.remote.ssh import Remote
 from rpiomega.remote.ssh_config import environment, known_as, overrides, path_value, value
-from rpiomega.site import Node
+from rpiomega.site import SiteNode
 
 FOLDER = Path(__file__).parent / "suite"
 TIMEOUT = 3600.0  # seconds; a last resort, because SSH's keepalives detect a dead node
@@ -84,7 +84,7 @@ def listed(only: str = "") -> list[Check]:
     return rows
 
 
-def over_ssh(site_file: Path, node: Node, remote: Remote, only: str = "") -> list[Check]:
+def over_ssh(site_file: Path, node: SiteNode, remote: Remote, only: str = "") -> list[Check]:
     """Run the checks on one node over the open connection of `remote`, and return their results.
 
     :param only: an expression for pytest's -k; empty: all checks

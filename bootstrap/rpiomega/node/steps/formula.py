@@ -25,7 +25,7 @@ LOG = "see this node's log"
 
 
 @dataclass
-class Formula(Step[None]):
+class InstallFormula(Step[None]):
     """Installs the formula's checkout, the site file and the files for all nodes.
 
     :param site: the site file's text

@@ -1,8 +1,8 @@
 """Sets the board's static address. The board rolls back unless the workstation confirms the change.
 
-`Network` validates the settings, probes the address and gateway with ARP, writes the files and arms the rollback. The
-workstation then activates the change and sends `NetworkConfirm` to the new address. `read_network_status` reports the
-outcome.
+`ConfigureNetwork` validates the settings, probes the address and gateway with ARP, writes the files and arms the
+rollback. The workstation then activates the change and sends `NetworkConfirm` to the new address.
+`read_network_status` reports the outcome.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ SETTLE_TIMEOUT = 8.0  # seconds until the old lease is gone and the new route ex
 
 @dataclass(frozen=True)
 class NetworkResult:
-    """The result of `Network`. The last four fields are set only if a change awaits confirmation.
+    """The result of `ConfigureNetwork`. The last four fields are set only if a change awaits confirmation.
 
     :param stack: the network stack that configures `interface`, such as networkmanager
     :param before: the interface's addresses before the change
@@ -106,7 +106,7 @@ def leftover_lease_error(interface: str, leased: list[links.Address]) -> StepErr
 
 
 @dataclass
-class Network(Step[NetworkResult]):
+class ConfigureNetwork(Step[NetworkResult]):
     """Writes the static address and arms the rollback, without activating the change.
 
     :param gateway: default: the current gateway

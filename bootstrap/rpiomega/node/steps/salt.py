@@ -15,7 +15,7 @@ from rpiomega.node.steps.minion import UNIT as MINION
 
 
 @dataclass
-class Salt(Step[Optional[Packed]]):
+class InstallSalt(Step[Optional[Packed]]):
     """Installs Salt; returns the packed build if `pack` is set and Salt was built.
 
     :param kind: ``onedir`` or ``pip``

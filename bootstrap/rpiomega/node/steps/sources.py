@@ -24,7 +24,7 @@ _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re
 
 
 @dataclass
-class Sources(Step[None]):
+class ConfigureSources(Step[None]):
     """Configures the site's package sources. Each argument may be empty.
 
     :param apt_proxy: URL of the package cache
