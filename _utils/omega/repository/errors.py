@@ -186,6 +186,8 @@ class RetryLimit:
         # A retry does not help, and containers may be paused meanwhile.
         if "Insufficient Storage" in reason:
             return ResticError(kind, "the backup disk is full")
+        if kind == "no_space":  # for restic's cache
+            return ResticError(kind, reason, _HINTS[kind])
         if kind == "busy" and lock_refused(line):
             return ResticError(kind, "the backup disk cannot be written")
         if now - since < (self.refused if kind in ("denied", "capped", "clock") else self.other):

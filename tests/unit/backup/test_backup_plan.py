@@ -383,6 +383,12 @@ def test_a_full_or_read_only_disk_is_not_retried(response, kind):
     assert RetryLimit().exceeded(line, 0).kind == kind
 
 
+def test_a_full_card_that_has_no_room_for_the_cache_is_not_retried():
+    cause = "Copy: write /var/cache/rpiomega/restic/5639/snapshots/62/tmp-3158384401: no space left on device"
+    line = f"Load(<snapshot/62dabc56c1>, 0, 0) returned error, retrying after 1.104943819s: {cause}"
+    assert RetryLimit().exceeded(line, 0).kind == "no_space"
+
+
 # -- the manifest's sample ----------------------------------------------------------------------------------
 
 
