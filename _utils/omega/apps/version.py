@@ -69,6 +69,8 @@ class AppVersion:
     :param rejected: the digests that the owner has rolled back, which are not installed again unasked
     :param address: follows the app, see `omega.apps.node.address`; or "". Like `replicate`, it is not part of the `id`
     :param uses: {mounted path: ``own`` or ``library``}, as the owner has said; see `omega.apps.ownership`
+    :param renumbered: {a former address of the cluster that a port or a built image names: the present one}. The node
+        applies it as it starts the app, so the `id` stays, by which backups and checkpoints refer to the version
     """
 
     compose: dict[str, Any] = field(repr=False)
@@ -81,6 +83,7 @@ class AppVersion:
     rejected: list[str] = field(default_factory=list)
     address: str = ""
     uses: dict[str, str] = field(default_factory=dict)
+    renumbered: dict[str, str] = field(default_factory=dict)
 
     @property
     def name(self) -> str:
@@ -265,14 +268,49 @@ class AppVersion:
         contents = [file.digest for file in sent if file.policy != ONCE]
         service["labels"][DEFINITION_LABEL] = digest([service, contents])
 
+    def in_network(self, address: str, changes: Mapping[str, str]) -> AppVersion:
+        """
+        Return this version after the cluster's addresses have changed. A second call changes nothing more.
+
+        :param address: the app's new `address`
+        :param changes: {former address: new address}
+        """
+        named = set()
+        for service in self.services.values():
+            named |= {port.get("host_ip", "") for port in service.get("ports", [])}
+            if image_names.is_built(service["image"]):
+                named.add(service["image"].partition(":")[0])
+        renumbered = {}
+        for original in named:
+            present = self.renumbered.get(original, original)
+            present = changes.get(present) or changes.get(original) or present
+            if present != original:
+                renumbered[original] = present
+        version = replace(self, address=address, renumbered=renumbered, logins=dict(self.logins))
+        for image in filter(image_names.is_built, self.images):
+            if login := version.logins.pop(image_names.login_key(self.located(image)), None):
+                version.logins[image_names.login_key(version.located(image))] = login
+        return version
+
+    def located(self, image: str) -> str:
+        """Return the name under which a node pulls and runs an image: a built one has the master's present address."""
+        if not image_names.is_built(image):
+            return image
+        address, _, rest = image.partition(":")
+        return f"{self.renumbered.get(address, address)}:{rest}"
+
     def with_bound_ports(self) -> AppVersion:
-        """Return a version that publishes its ports at its `address`, except those that name another one."""
-        if not self.address:
+        """Return a version with `renumbered` applied, whose ports are at its `address` unless they name another one."""
+        if not self.address and not self.renumbered:
             return self
         version = replace(self, compose=copy.deepcopy(self.compose))
         for service in version.services.values():
+            if "image" in service:  # see `without_settings`
+                service["image"] = self.located(service["image"])
             for port in service.get("ports", []):
-                if port.get("host_ip", "") in ("", "0.0.0.0", self.address):
+                if port.get("host_ip") in self.renumbered:
+                    port["host_ip"] = self.renumbered[port["host_ip"]]
+                if self.address and port.get("host_ip", "") in ("", "0.0.0.0", self.address):
                     port["host_ip"] = self.address
                     if str(port.get("published", "")) in ("", "0"):  # each node would choose another one
                         port["published"] = str(port["target"])
@@ -281,7 +319,8 @@ class AppVersion:
     def with_placement_of(self, current: AppVersion) -> AppVersion:
         """Return this version with what a rollback keeps: the disks, the replication, the address and the libraries."""
         uses = self.uses | current.uses
-        return replace(self, disks=current.disks, replicate=current.replicate, address=current.address, uses=uses)
+        version = replace(self, disks=current.disks, replicate=current.replicate, address=current.address, uses=uses)
+        return replace(version, renumbered=self.renumbered | current.renumbered)
 
     def without_settings(self) -> AppVersion:
         """Return what `omega.apps.node.preflight` needs. A node that is only a candidate must not see the passwords."""

@@ -85,26 +85,26 @@ def earlier_record(
 
 def restored_record(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
     """Return an earlier record for the app's current node. Release it only through `admit`."""
-    earlier = _with_address_of(earlier, current)
+    address = current.app_version.address  # another app may have the earlier one now
+    earlier = with_address(earlier, address, current.permissions.get(ADDRESS_PERMISSION + address, ""))
     version = earlier.app_version.with_placement_of(current.app_version)
     record = replace(earlier, node=current.node, version=version.rejecting(_rejected(version, current.app_version)))
     return replace(record, auto_update=current.auto_update, update_key=current.update_key)
 
 
-def _with_address_of(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
-    """Give a record the label and the permission of the current address. Another app may have the earlier one now."""
-    address = current.app_version.address
-    if earlier.app_version.address == address:
-        return earlier
-    stack = copy.deepcopy(earlier.compose)
+def with_address(record: DeploymentRecord, address: str, effect: str) -> DeploymentRecord:
+    """Give an app's record the label and the permission of another address, or of none. `effect`: the permission's."""
+    if record.app_version.address == address:
+        return record
+    stack = copy.deepcopy(record.compose)
     labels = stack["services"][naming.SUPERVISOR]["deploy"]["labels"]
     labels.pop(naming.ADDRESS_LABEL, None)
-    allowed = dict(earlier.permissions)
-    allowed.pop(ADDRESS_PERMISSION + earlier.app_version.address, None)
+    allowed = dict(record.permissions)
+    allowed.pop(ADDRESS_PERMISSION + record.app_version.address, None)
     if address:
         labels[naming.ADDRESS_LABEL] = address
-        allowed[ADDRESS_PERMISSION + address] = current.permissions[ADDRESS_PERMISSION + address]
-    return replace(earlier, compose=stack, permissions=allowed)
+        allowed[ADDRESS_PERMISSION + address] = effect
+    return replace(record, compose=stack, permissions=allowed)
 
 
 def _rejected(earlier: AppVersion, current: AppVersion) -> set[str]:

@@ -170,7 +170,9 @@ def _store_host_keys(session: Session, master: Remote) -> None:
         # A worker's invalid answer must not keep the other nodes' keys from being stored.
         keys = [key for key in host_keys.get(name, []) if known_hosts.PUBLIC_KEY.fullmatch(key)]
         if keys:
-            known_hosts.replace(reach.board(session.pool, site, node), keys[: known_hosts.MAX_HOST_KEYS])
+            board = reach.board(session.pool, site, node)
+            known_hosts.replace(board, keys[: known_hosts.MAX_HOST_KEYS])
+            known_hosts.add_name(board, known_hosts.node_name(site.cluster, name))
         else:
             session.warn(f"warning: {name} did not report its host key; an unknown key is trusted at the first login")
 

@@ -7,9 +7,10 @@ import time
 import click
 
 from rpiomega.actions import apply as action
-from rpiomega.actions import states
+from rpiomega.actions import renumber, states
 from rpiomega.cloud import inventory
 from rpiomega.commands import options
+from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
 
 
@@ -34,17 +35,35 @@ def apply(session: Session, nodes: tuple[str, ...], downgrade: bool) -> None:
 @options.nodes
 @options.connection()
 @click.option("--reboot", is_flag=True, help="Reboot the boards that need it, and wait for them.")
+@click.option(
+    "--app-address",
+    "app_addresses",
+    multiple=True,
+    metavar="APP=ADDRESS",
+    help="In a new network: the address of an app that has its own. Default: it keeps its last number.",
+)
+@options.yes
 @options.pass_session
-def up(session: Session, nodes: tuple[str, ...], reboot: bool) -> None:
+def up(session: Session, nodes: tuple[str, ...], reboot: bool, app_addresses: tuple[str, ...]) -> None:
     """Set up new boards: bootstrap, accept and apply.
 
     Works on all nodes, or on those named; the master and the managers, which admit new nodes, are updated too. Run the
     command again to resume after an interruption.
+
+    If the site file gives a node another address, the whole cluster follows after a confirmation: see `rpiomega help
+    new-router`.
     """
     started = time.monotonic()
     inventory.refresh(session)
+    names = session.select(nodes)
+    renumbering = renumber.Renumbering(session, renumber.parse_app_addresses(app_addresses))
+    if renumbering.is_needed():
+        renumbering.run(reboot)
+        return
+    if app_addresses:
+        raise BadInput("--app-address is for a change of the nodes' addresses", "rpiomega deploy --address ADDRESS")
     # A new board has over a hundred changes, which would hide the warnings. The logs list them.
-    states.print_result(session, action.up(session, session.select(nodes), reboot), started, changes=False)
+    states.print_result(session, action.up(session, names, reboot), started, changes=False)
     if not nodes:
         _print_next_step(session)
 

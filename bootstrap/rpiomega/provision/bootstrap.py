@@ -28,6 +28,7 @@ from rpiomega.provision.preflight import Preflight, warn_about_memory, warn_abou
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Builders, SaltBuildCache
 from rpiomega.provision.tunnel import TunnelSetup
+from rpiomega.remote import known_hosts
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node, Outcomes
 from rpiomega.remote.session import Session
@@ -136,6 +137,8 @@ class Bootstrap:
             row.notes.remove(f"reboot needed {reasons}")
             row.notes.append(f"rebooted {reasons}")
             Node(remote, row.event).step(Cmdline(), dry_run=True)  # adds a note if the flags have had no effect
+        if not self.session.dry_run and not node.is_remote:
+            known_hosts.add_name(remote, known_hosts.node_name(self.site.cluster, node.name))
         row.advance(4, STAGES)
         inventory = outcomes[read_inventory].result
         if is_master:

@@ -194,6 +194,8 @@ def refusals(
             refuse(name, cause, hint, site_wide=name == site.master.name)
         for cause, hint in firewall.conflicts(site, name, data):
             refuse(name, cause, hint, site_wide=name == site.master.name)
+    for name, cause in _new_addresses(site, found):
+        refuse(name, cause, "rpiomega up")
     return conflicts
 
 
@@ -208,6 +210,27 @@ def _eviction(site: Site, name: str) -> tuple[str, str]:
     if name in site.cloud_nodes:
         hint = f"`rpiomega remove {name} --compromised` deletes its instance, and frees the name"
     return f"{name} was evicted as compromised, and the machine may still be the same", hint
+
+
+def former_addresses(site: Site, master: Membership) -> dict[str, str]:
+    """Return node -> its address in the master's site file, for the nodes at home that the master has accepted."""
+    served = settings(master.site)
+    nodes = served.get("nodes")
+    if served.get("cluster") != site.cluster or not isinstance(nodes, dict):
+        return {}
+    entries = {name: nodes.get(name) for name in site.home_nodes if name in master.accepted}
+    return {name: entry["address"] for name, entry in entries.items() if isinstance(entry, dict) and "address" in entry}
+
+
+def _new_addresses(site: Site, found: dict[str, Membership]) -> Iterator[tuple[str, str]]:
+    """Yield (node, cause) for each member of the swarm whose address would change without `actions.renumber`."""
+    master = found.get(site.master.name)
+    if not master or master.is_renumbering:
+        return
+    for name, former in former_addresses(site, master).items():
+        address = site.nodes[name].address
+        if name in found and found[name].swarm and address != former:
+            yield name, f"the swarm knows {name} at {former}, but the site file gives it {address}"
 
 
 def _unchanged_nodes(site: Site, master: Membership | None) -> set[str]:

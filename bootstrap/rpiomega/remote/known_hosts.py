@@ -60,10 +60,19 @@ def add_address(remote: Remote, address: str) -> None:
 
     The caller must have verified that the board has this address.
     """
+    add_name(remote, ssh_config.known_as(remote.effective(address)))
+
+
+def node_name(cluster: str, node: str) -> str:
+    """Return the name under which a node's host key is stored, besides its addresses, which may change."""
+    return f"{node}.{cluster}.rpiomega"
+
+
+def add_name(remote: Remote, name: str) -> None:
+    """Store a board's host key under `name` as well, replacing any previous key."""
     config = remote.effective()
     alias = ssh_config.known_as(config)
     paths = remote.files(config)
-    name = ssh_config.known_as(remote.effective(address))
     if alias == name or not paths:
         return
     own = keys(alias, paths)

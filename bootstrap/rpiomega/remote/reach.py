@@ -66,7 +66,12 @@ def board(
     """
     found = BoardConnection(pool, node.destinations, log, site=site, node=node, any_mark=any_mark)
     pool.add(found)
-    found.inherit_host_settings()
+    if located := pool.located.get(node.name):
+        found.destinations = [located.at]
+        found.alias = located.alias
+        found.via = located.via
+    else:
+        found.inherit_host_settings()
     return found
 
 
@@ -132,7 +137,7 @@ class BoardConnection(Remote):
         """
         host = self.node.host
         address = self.node.address
-        if not host or host == address or self.node.is_remote:
+        if not host or host == address or self.node.is_remote or self.alias:
             return self._first(self.destinations, timeout, errors)
         if self._same_key(host, address):
             # The node has moved. Its former address may be free or belong to another machine, so errors there mislead.

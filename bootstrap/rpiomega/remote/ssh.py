@@ -63,6 +63,7 @@ class Pool:
         self.stop = threading.Event()
         self.known_hosts_lock = threading.Lock()
         self.idle: dict[str, subprocess.Popen[bytes]] = {}  # by control path; see `Remote.set_aside`
+        self.located: dict[str, Remote] = {}  # by node, until it has its address; see `rpiomega.remote.locate`
         self._remotes: list[Remote] = []
         self._owners: dict[tuple[str, ...], dict[str, list[str]]] = {}
         self._warn = warn
@@ -217,7 +218,7 @@ class Remote:
             line += ["-p", str(settings.port)]
         line += ["-l", settings.user]
         if destination != at:
-            line += ["-o", f"HostName={at}"]
+            line += ["-o", f"HostName={at.replace('%', '%%')}"]  # a link-local address has a zone
         return line, destination
 
     def _owner(self, at: str) -> dict[str, list[str]]:

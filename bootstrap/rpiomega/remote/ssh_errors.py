@@ -60,7 +60,8 @@ _CAUSES = [
         r"timed out|No route to host|Network is unreachable|Host is down",
         "unreachable",
         "{at} does not answer",
-        "check power, cable or Wi-Fi, and that the site file has the board's current address",
+        "check power, cable or Wi-Fi, and the board's address in the site file; after a change of router, see "
+        "`rpiomega help new-router`",
     ),
     (
         r"kex_exchange_identification: .*(?:closed|reset)",

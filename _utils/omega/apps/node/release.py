@@ -362,6 +362,16 @@ def store_logins(name: str, logins: dict[str, Any]) -> None:
             _write_version(replace(version, logins=logins))
 
 
+def renumber(name: str, address: str, changes: dict[str, str]) -> None:
+    """Apply `AppVersion.in_network` to an app, if this node has it. Its containers follow at its next start."""
+    app = App(name)
+    if not app.installed():
+        return
+    with app.locked():
+        if version := app.installed():
+            _write_version(version.in_network(address, changes))
+
+
 def uninstall(name: str) -> None:
     """Remove an app's containers, networks and version from this node. Its data is a plain folder afterwards."""
     app = App(name)

@@ -461,7 +461,7 @@ class App:
 
     def pull(self, version: AppVersion, service: dict[str, Any]) -> str:
         """Pull the image of a service unless this node has it, and return its ID."""
-        reference = service["image"]
+        reference = version.located(service["image"])
         if found := image(reference):
             return str(found["Id"])
         name = reference.partition("@")[0]

@@ -45,6 +45,11 @@ def all_interfaces() -> list[str]:
     return sorted(name for _, name in socket.if_nameindex())
 
 
+def is_physical(interface: str) -> bool:
+    """Return whether an interface can be the board's uplink, judging by its name."""
+    return not interface.startswith(_VIRTUAL)
+
+
 def drivers(board: Board) -> dict[str, str]:
     """Return interface -> name of its kernel driver; "" for a virtual interface, which has no device."""
     found = {}
@@ -104,7 +109,7 @@ def choose(board: Board, named: str, target: str) -> str:
     Raise StepError if the interface does not exist or the choice is ambiguous.
     """
     every = all_interfaces()
-    names = [name for name in every if not name.startswith(_VIRTUAL)]
+    names = [name for name in every if is_physical(name)]
     if named:
         if named not in every:
             raise StepError(f"interface {named} does not exist", f"set `interface` to one of {', '.join(names)}")

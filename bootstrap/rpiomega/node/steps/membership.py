@@ -14,6 +14,7 @@ from rpiomega.node import formula_tree, mark, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity, system
 from rpiomega.node.network import links
+from rpiomega.node.steps import renumbering
 from rpiomega.node.steps.eviction import block_file
 from rpiomega.node.steps.machineid import in_swarm
 
@@ -33,7 +34,8 @@ class Membership:
     unknown; `ssh`: client address, client port, server address and server port of the workstation's connection, [] if
     unknown; `source`: the address from which it connects to the peer, "" if unknown; `memory_mb`: MiB, 0
     if unknown; `formula_version`: the version of rpiomega whose formula it has as a master; `evicted`: the names that
-    it blocks as a master; `secrets`: the result of `provided_secrets`.
+    it blocks as a master; `secrets`: the result of `provided_secrets`; `is_renumbering`: as a master, whether
+    `rpiomega up` has begun to change the nodes' addresses, and has not finished.
     """
 
     start: list[str]
@@ -52,6 +54,7 @@ class Membership:
     formula_version: formula_tree.Version = ""
     evicted: list[str] = field(default_factory=list)
     secrets: list[str] = field(default_factory=list)
+    is_renumbering: bool = False
 
 
 def provided_secrets(board: Board) -> list[str]:
@@ -86,6 +89,7 @@ def read_membership(board: Board, peer: str = "") -> Membership:
         formula_version=formula_tree.version(board),
         evicted=[path.rpartition(layout.EVICTED.format(""))[2] for path in glob.glob(board.path(block_file("*")))],
         secrets=provided_secrets(board),
+        is_renumbering=board.exists(renumbering.MARKER),
         architecture=board.architecture(),
         ssh=links.ssh_connection(),
         source=links.source_address(peer) if peer else "",
