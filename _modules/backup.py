@@ -22,8 +22,6 @@ from omega.repository.errors import disk_errors
 __virtualname__ = "backup"
 __func_alias__ = {"list_": "list"}
 
-_MANAGEMENT_TOKEN = f"{layout.SECRETS}/consul/management.token"
-
 
 def __virtual__():
     return __virtualname__
@@ -44,7 +42,7 @@ def _load_config():
 
 
 def _consul_snapshot(folder):
-    token = __opts__.get("backup.consul_token_file") or _MANAGEMENT_TOKEN
+    token = __opts__.get("backup.consul_token_file") or layout.CONSUL_MANAGEMENT_TOKEN
     result = __salt__["consul.snapshot_rotate"](path=folder, keep=1, token_file=token)
     if not result.get("res"):
         raise Failure(f"cannot take a Consul snapshot: {result.get('message')}", "see `consul members`")

@@ -40,7 +40,7 @@ def __virtual__():
     return "swarm"
 
 
-def initialized(name, timeouts=None, min_free_mb=500, default_addr_pool=None):
+def initialized(name, timeouts=None, min_free_mb=500, default_addr_pool=None, cert_expiry=None):
     """
     Ensure that the cluster has exactly one swarm, and publish its first worker token.
 
@@ -52,6 +52,7 @@ def initialized(name, timeouts=None, min_free_mb=500, default_addr_pool=None):
     :param timeouts: as for `swarm.member`
     :param min_free_mb: MiB that must be free in the engine's data directory
     :param default_addr_pool: list of subnets for overlay networks; it cannot be changed later
+    :param cert_expiry: lifetime of the node certificates of a new swarm, as for `swarm.cluster`
     :return: state return; on the winner, changes has `swarm`
 
     .. code-block:: yaml
@@ -62,7 +63,9 @@ def initialized(name, timeouts=None, min_free_mb=500, default_addr_pool=None):
             - timeouts: {bootstrap: 600}
     """
     pool = tuple(default_addr_pool or ())
-    return _converge(name, timeouts, goal=plan.swarm_initialized, address_pool=pool, min_free_mb=min_free_mb)
+    return _converge(
+        name, timeouts, goal=plan.swarm_initialized, address_pool=pool, cert_expiry=cert_expiry, min_free_mb=min_free_mb
+    )
 
 
 def joined(name, timeouts=None, min_free_mb=500):
@@ -90,9 +93,7 @@ def joined(name, timeouts=None, min_free_mb=500):
     return _converge(name, timeouts, goal=plan.node_joined, min_free_mb=min_free_mb)
 
 
-def member(
-    name, role=None, address=None, timeouts=None, default_addr_pool=None, min_free_mb=500, readdress=False, rejoin=False
-):
+def member(name, role=None, address=None, timeouts=None, default_addr_pool=None, min_free_mb=500, readdress=False):
     """
     Ensure that this node is a healthy member of the cluster's swarm, in its role.
 
@@ -125,8 +126,6 @@ def member(
     :param min_free_mb: MiB that must be free in the engine's data directory before this node joins or is promoted
     :param readdress: let a node whose address has changed leave and rejoin with a new NodeID. A manager is demoted
         first, and only while all other managers are reachable
-    :param rejoin: let a node whose certificate has expired leave and rejoin with a new NodeID. A manager does so only
-        while the other managers have a quorum
     :return: state return; changes can have swarm, published, role, promoted and others, each {old, new} or a list of
         node names
 
@@ -148,7 +147,6 @@ def member(
         address=address,
         address_pool=tuple(default_addr_pool or ()),
         readdress=readdress,
-        rejoin=rejoin,
         min_free_mb=min_free_mb,
     )
 

@@ -101,7 +101,7 @@ site:
     spec:
       task_history: null
       dispatcher_heartbeat: null
-      cert_expiry: null
+      cert_expiry: 3650d
     labels: merge
   ingress:
     address: ''

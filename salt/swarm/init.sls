@@ -11,6 +11,7 @@ swarm.initialized:
     - timeouts: {{ swarm.timeouts | json }}
     - min_free_mb: {{ swarm.min_free_mb }}
     - default_addr_pool: {{ swarm.default_addr_pool | json }}
+    - cert_expiry: {{ swarm.spec.cert_expiry | json }}
     - require:
       - consul_agent: consul.ready
 

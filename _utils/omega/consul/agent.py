@@ -24,6 +24,9 @@ CHECK_TTL = "30s"
 # (developer.hashicorp.com/consul/commands/force-leave). A home network, or the only server, may be down for longer.
 # `rpiomega remove` stops the attempts for a node that is gone.
 RECONNECT_TIMEOUT = "8760h"
+# By default, a server that was off for a week refuses to start, even the only one (hashicorp/consul#20110). The setting
+# exists since 1.15.3 (hashicorp/consul#17357).
+SERVER_REJOIN_AGE_MAX = "175200h"  # 20 years
 LATEST = (1, 99)  # assumed for an image whose tag is not a version
 
 
@@ -47,7 +50,7 @@ def build(
     :param raft_multiplier: scales Raft's timeouts; 5 is Consul's default
     :param checked_units: the systemd units that get a TTL check
     """
-    version = (versions.from_tag(image) or LATEST)[:2]
+    version = versions.from_tag(image) or LATEST
     servers = nodes.consul_servers(site)
     server = name in servers
     address = nodes.address(site, name)
@@ -81,6 +84,8 @@ def build(
         # A failed server stays a peer until the operator removes it.
         config["autopilot"] = {"cleanup_dead_servers": False, "min_quorum": len(servers)}
         config["performance"] = {"raft_multiplier": raft_multiplier}
+        if version >= (1, 15, 3):
+            config["server_rejoin_age_max"] = SERVER_REJOIN_AGE_MAX
     return config
 
 

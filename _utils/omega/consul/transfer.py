@@ -7,9 +7,9 @@ import json
 import os
 
 from omega.consul.client import Client
-from omega.core import files
+from omega.core import files, layout
 
-FILE = "exported-keys.json"  # in the master's Consul secrets, from the export until the import
+FILE = os.path.basename(layout.CONSUL_EXPORT)  # in the master's Consul secrets, from the export until the import
 
 
 def export_keys(client: Client, folder: str) -> None:

@@ -16,7 +16,7 @@ from omega.core import clock
 
 CA_DAYS = 3650
 NODE_DAYS = 1825
-RENEW_DAYS = 365
+RENEW_DAYS = 1095  # only an apply renews a certificate, which must then outlast a board's years in a drawer
 # Boards without a real-time clock may be a little behind the master that signs.
 BACKDATE = datetime.timedelta(days=1)
 

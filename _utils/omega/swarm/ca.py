@@ -79,6 +79,12 @@ def wait(engine: Engine, timeout: float) -> str:
     return until(reconnecting(finished, engine), timeout, failure=late)
 
 
+def with_new_ca(spec: dict[str, Any]) -> dict[str, Any]:
+    """Return the swarm's spec with the request for a rotation, which gives every node a new certificate."""
+    config = spec.get("CAConfig") or {}
+    return {**spec, "CAConfig": {**config, "ForceRotate": (config.get("ForceRotate") or 0) + 1}}
+
+
 def rotate_ca(engine: Engine, store: SwarmStore, timeout: float = 600) -> tuple[str, str]:
     """
     Rotate the CA, wait for every node, and publish the new worker token, which contains the CA's digest.
@@ -93,13 +99,9 @@ def rotate_ca(engine: Engine, store: SwarmStore, timeout: float = 600) -> tuple[
     cluster_id = tokens.recorded_cluster_id(engine, store)
     before = fingerprint(root_of(engine.cluster()))
 
-    def increment_counter(spec: dict[str, Any]) -> dict[str, Any]:
-        config = spec.get("CAConfig") or {}
-        return {**spec, "CAConfig": {**config, "ForceRotate": (config.get("ForceRotate") or 0) + 1}}
-
     with store.hold_rotation() as lock:
         lock.check()
-        engine.update_swarm(increment_counter, what="rotating the CA")
+        engine.update_swarm(with_new_ca, what="rotating the CA")
     wait(engine, timeout)
     tokens.publish(engine, store, cluster_id)
     return before, fingerprint(root_of(engine.cluster()))

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from omega.core import rfc3339
+from omega.core import layout, rfc3339
 from omega.repository.backup_disk import DiskLocation
 from rpiomega.actions import master_archive
 from rpiomega.actions.apply import accept_phase, bootstrap_phase
@@ -15,7 +15,7 @@ from rpiomega.actions.backup_access import OLD_MASTER_NOTE, KeyRevocation
 from rpiomega.actions.recovery import Recovery
 from rpiomega.backup.account import AdminKey
 from rpiomega.backup.archive import live
-from rpiomega.backup.archive.content import CONSUL_MARKER, MINION_KEYS, MasterArchive
+from rpiomega.backup.archive.content import MINION_KEYS, MasterArchive
 from rpiomega.backup.archive.encrypted import EncryptedArchive
 from rpiomega.backup.repositories import Repositories, open_repositories
 from rpiomega.errors import BadInput, Refused
@@ -118,7 +118,7 @@ def files_for_new_boards(archive: MasterArchive) -> list[MasterFile]:
     # The prefix includes minions_pre, minions_denied and minions_rejected.
     keys = {item.path for item in archive.files if item.path.startswith(MINION_KEYS) and item.kind != "folder"}
     keys.discard(f"{MINION_KEYS}/{archive.site.master.name}")  # the archive has the key of the master's own minion
-    return [item for item in archive.files if item.path not in keys and item.path != CONSUL_MARKER]
+    return [item for item in archive.files if item.path not in keys and item.path != layout.CONSUL_MARKER]
 
 
 def phases(

@@ -17,10 +17,12 @@ class SwarmTimeouts(Section):
 
 
 class SwarmSpec(Section):
-    """Swarm-wide settings. Omitted settings are unmanaged."""
+    """Swarm-wide settings. Settings without a value are unmanaged."""
 
     task_history: int | None = Field(
         None, ge=-1, le=10000, description="Finished tasks to retain per service slot; -1: all."
     )
     dispatcher_heartbeat: Duration | None = Field(None, description="Interval of the nodes' heartbeats.")
-    cert_expiry: Duration | None = Field(None, description="Validity of node certificates; at least one hour.")
+    cert_expiry: Duration | None = Field(
+        "3650d", description="Validity of node certificates; at least one hour. A node may be off for a fifth of it."
+    )

@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
+from omega.core import layout
 from rpiomega.actions.replace import board, run
 from rpiomega.actions.replace.run import Replacement, ReplaceRequest
 from rpiomega.backup import phrase
@@ -55,12 +56,12 @@ def test_a_new_master_starts_consul_again_only_if_no_other_server_is_left(monkey
     for number in range(1, 3):
         roles = ["manager"] if number < managers else ["worker"]
         nodes[f"n{number}"] = {"name": f"n{number}", "address": f"192.168.1.2{number}", "roles": roles}
-    files = [MasterFile(path, "file") for path in (content.CONSUL_MARKER, content.PRIVATE_KEY)]
+    files = [MasterFile(path, "file") for path in (layout.CONSUL_MARKER, content.PRIVATE_KEY)]
     brought = []
     monkeypatch.setattr(live, "write", lambda _node, files, resume: brought.extend(files) or len(files))
     monkeypatch.setattr(reach, "connected", lambda *_: None)
     Replacement(session_of(site(nodes=nodes)), ReplaceRequest("m"), files)._restore_secrets()
-    assert (content.CONSUL_MARKER in [item.path for item in brought]) == marked
+    assert (layout.CONSUL_MARKER in [item.path for item in brought]) == marked
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from omega.consul.client import ConsulError
-from omega.swarm import tokens
+from omega.swarm import ca, settings, tokens
 from omega.swarm.api import MANAGER, WORKER, SwarmError
 from omega.swarm.member import plan
 from omega.swarm.record import INITIALIZING, READY, VACANT, SwarmRecord
@@ -29,6 +29,7 @@ def bootstrap(run: MemberRun, facts: MemberFacts, _step: MemberStep) -> None:
             record = run.store.write_record(lock, INITIALIZING, before=record)
             lock.check()
             _init(run, lock, record)
+            _set_certificate_lifetime(run)
             _finish(run, lock, record, "initialised")
     except ConsulError as error:
         if error.kind != "timeout" or run.timed_out("wait_bootstrap", run.timeouts.bootstrap):
@@ -50,6 +51,21 @@ def _init(run: MemberRun, lock: Lock, record: SwarmRecord) -> None:
             raise SwarmError("conflict", str(error)) from None  # an earlier request has succeeded
         run.store.write_record(lock, VACANT, before=record)
         raise
+
+
+def _set_certificate_lifetime(run: MemberRun) -> None:
+    """
+    Give a new swarm the site's `cert_expiry`, before any node joins.
+
+    The first manager's certificate lasts 90 days, whatever `swarm init` is told (measured on 20.10). Only a rotation of
+    the CA replaces it early.
+    """
+    if not run.spec.cert_expiry:
+        return
+    wait_for_leader(run.engine, run.timeouts.join, "swarm init", StepFailed)
+    desired = {"cert_expiry": run.spec.cert_expiry}
+    run.engine.update_swarm(lambda spec: ca.with_new_ca(settings.merged(spec, desired)))
+    ca.wait(run.engine, run.timeouts.join)
 
 
 def _finish(run: MemberRun, lock: Lock, record: SwarmRecord | None, how: str) -> None:

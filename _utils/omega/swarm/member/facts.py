@@ -30,8 +30,8 @@ class MemberSpec:
     managers: dict[str, str]  # {name: address}
     availability: str = ""  # sent with `swarm init` or the join; "" means active
     address_pool: tuple[str, ...] = ()  # subnets for overlay networks, for `swarm init`
+    cert_expiry: str | None = None  # lifetime of a new swarm's node certificates; None: Docker's default
     readdress: bool = False  # a node whose address has changed may leave and join again
-    rejoin: bool = False  # a node whose certificate has expired may leave and join again
     min_free_mb: int = 0  # MiB that must be free before the node joins or is promoted
 
     @property
@@ -55,7 +55,6 @@ class MemberFacts:
     address: str  # desired advertise address, with or without a port
     managers: tuple[str, ...] = ()  # names of the nodes with role manager, in the site's order
     readdress: bool = False  # a node whose address has changed may leave and join again
-    rejoin: bool = False  # a node whose certificate has expired may leave and join again
 
     # Local engine, clock and network interfaces.
     local: LocalNode = field(default_factory=LocalNode)  # the engine's swarm state
@@ -98,7 +97,6 @@ class MemberFacts:
             address=spec.address,
             managers=tuple(spec.managers),
             readdress=spec.readdress,
-            rejoin=spec.rejoin,
             local=local,
             record=snapshot.record,
             holder=snapshot.holder,

@@ -70,7 +70,7 @@ def _add_repair_facts(run: MemberRun, facts: MemberFacts) -> MemberFacts:
         facts = replace(facts, source_address=_source_address(run.spec))
     if local.leaderless:
         managers = [peer for peer in local.managers if check.split(peer)[0] != local.address]
-    elif repair_plan.certificate_invalid(facts) or repair_plan.not_listed(facts):
+    elif repair_plan.not_listed(facts):
         managers = addresses(facts, run.spec) if facts.record else []
     else:
         return facts

@@ -68,7 +68,7 @@ def predict(run: MemberRun) -> tuple[bool | None, str, dict[str, Any]]:
 def _facts_for_prediction(run: MemberRun) -> MemberFacts:
     """Return the facts that the preceding state predicted, or else gather them, waiting out restarts and elections."""
     if run.shared.predicted:
-        return replace(run.shared.predicted, readdress=run.spec.readdress, rejoin=run.spec.rejoin)
+        return replace(run.shared.predicted, readdress=run.spec.readdress)
     retries = Retries(run.engine, run.spec.node)
     while True:
         began = time.monotonic()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from omega.swarm.api import SwarmError
 from omega.swarm.member import plan, waiting
@@ -13,19 +13,10 @@ from omega.swarm.member.roles import step_down
 from omega.swarm.waits import LOCK_ATTEMPT_TIMEOUT, StepFailed
 
 if TYPE_CHECKING:
-    from datetime import datetime
-
     from omega.swarm.member.facts import MemberFacts, MemberStep
     from omega.swarm.member.run import MemberRun
 
 NEW_MEMBERSHIP = "of a new membership"
-
-
-def rejoin(run: MemberRun, facts: MemberFacts, _step: MemberStep) -> None:
-    """Leave the swarm because the node certificate has expired; the next step rejoins."""
-    _leave(run, facts)
-    expired = cast("datetime", facts.local.expires).strftime("%Y-%m-%d %H:%M:%S UTC")
-    run.changes["certificate"] = {"old": f"expired at {expired}", "new": NEW_MEMBERSHIP}
 
 
 def reenter(run: MemberRun, facts: MemberFacts, _step: MemberStep) -> None:

@@ -8,8 +8,7 @@ Engine behaviour (measured on 20.10 unless a source is given):
   them, and as unreachable, because they dial the old address. Another manager must therefore demote it.
 - A manager whose address changes without a restart does not learn of its demotion, because its agent talks to its own
   leaderless manager. It learns of it after an engine restart.
-- With an expired certificate the engine stays in the state "error", and its own message advises to leave and rejoin
-  (moby#42660).
+- With an expired certificate the engine stays in the state "error" (moby#42660), as it does with a damaged Raft log.
 """
 
 from __future__ import annotations
@@ -92,7 +91,6 @@ def expired(facts: MemberFacts) -> MemberStep:
     """Return the step for a node whose certificate is expired or not valid yet."""
     # `certificate_invalid` has checked that none of the three is None.
     now, begins, expires = cast("tuple[datetime, ...]", (facts.now, facts.local.begins, facts.local.expires))
-    local = facts.local
     clock = f"this node's clock says {_time(now)}"
     if now < begins:
         return MemberStep(
@@ -101,43 +99,7 @@ def expired(facts: MemberFacts) -> MemberStep:
             "behind; set it (`timedatectl`), run again",
         )
     text = f"the node certificate of {facts.node} expired at {_time(expires)}, {clock}"
-    if not facts.rejoin:
-        return MemberStep(
-            "refuse",
-            f"{text}: if the clock is correct, let the node leave and rejoin the swarm: "
-            f"`sudo salt {facts.node} state.single swarm.member name=swarm rejoin=True` "
-            "(`rpiomega help troubleshooting`)",
-        )
-    return _rejoin_refusal(facts, text) or MemberStep("rejoin", f"leave and rejoin swarm {local.cluster_id}: {text}")
-
-
-def _rejoin_refusal(facts: MemberFacts, text: str) -> MemberStep | None:
-    why = _rejoin_problem(facts)
-    return MemberStep("refuse", f"{text}: {why}") if why else None
-
-
-def _rejoin_problem(facts: MemberFacts) -> str:
-    local = facts.local
-    record = facts.record
-    if record is None or record.state != READY or facts.token_cluster != record.cluster_id:
-        return "the node cannot rejoin, because Consul has no swarm record or no worker token"
-    if record.cluster_id != local.cluster_id:
-        return f"the node cannot rejoin: it was in swarm {local.cluster_id}, the cluster's swarm is {record.cluster_id}"
-    closed = [problem for problem in (facts.reachability or {}).values() if problem]
-    others = len(facts.reachability or {})
-    if others == len(closed):
-        why = (
-            "; ".join(closed)
-            or "it is the only manager: see `rpiomega help troubleshooting certificate-of-the-only-manager`"
-        )
-        return f"the node does not leave, because no other manager is reachable ({why})"
-    reachable = others - len(closed)
-    if local.certified == MANAGER and not quorum.has_quorum(reachable, others + 1):
-        return (
-            f"the node does not leave, because the remaining {reachable} of {others + 1} managers are no quorum "
-            f"({'; '.join(closed) or 'a swarm of two managers needs both'}); see `rpiomega help troubleshooting`"
-        )
-    return ""
+    return MemberStep("refuse", f"{text}: if the clock is correct, run `rpiomega rebuild`")
 
 
 def _time(moment: datetime) -> str:
@@ -178,7 +140,28 @@ def removed(facts: MemberFacts) -> MemberStep:
             f"{text}, and its engine still has a manager's state: run `docker swarm leave --force` there (it deletes "
             "that node's copy of the swarm, the other managers keep theirs), then apply again",
         )
-    return _rejoin_refusal(facts, text) or MemberStep("reenter", f"leave and rejoin swarm {local.cluster_id}: {text}")
+    if problem := _rejoin_problem(facts):
+        return MemberStep("refuse", f"{text}: {problem}")
+    return MemberStep("reenter", f"leave and rejoin swarm {local.cluster_id}: {text}")
+
+
+def _rejoin_problem(facts: MemberFacts) -> str:
+    local = facts.local
+    record = facts.record
+    if record is None or record.state != READY or facts.token_cluster != record.cluster_id:
+        return "the node cannot rejoin, because Consul has no swarm record or no worker token"
+    closed = [problem for problem in (facts.reachability or {}).values() if problem]
+    others = len(facts.reachability or {})
+    if others == len(closed):
+        why = "; ".join(closed) or "it is the only manager: run `rpiomega rebuild`"
+        return f"the node does not leave, because no other manager is reachable ({why})"
+    reachable = others - len(closed)
+    if local.certified == MANAGER and not quorum.has_quorum(reachable, others + 1):
+        return (
+            f"the node does not leave, because the remaining {reachable} of {others + 1} managers are no quorum "
+            f"({'; '.join(closed) or 'a swarm of two managers needs both'}); see `rpiomega help troubleshooting`"
+        )
+    return ""
 
 
 # -- hostname and address -----------------------------------------------------------------------------------

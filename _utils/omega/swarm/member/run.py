@@ -76,7 +76,7 @@ def member_spec(
     """
     Return the desired membership of `node` from the pillar. Arguments that are given override the pillar.
 
-    :param options: address_pool, readdress, rejoin and min_free_mb, as in MemberSpec
+    :param options: address_pool, cert_expiry, readdress and min_free_mb, as in MemberSpec
     :raises SwarmError: "refused", naming the missing pillar key
     """
     entry = site_nodes.nodes(site).get(node) or {}

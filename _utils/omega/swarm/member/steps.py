@@ -140,7 +140,6 @@ STEPS: dict[str, ActionHandler | WaitHandler] = {
     "restart": ActionHandler(
         repair.restart, outcome.restarted, lambda facts, step: _changed("engine", facts.local.error, "restarted")
     ),
-    "rejoin": ActionHandler(repair.rejoin, outcome.left, lambda facts, step: _changed("certificate", "expired", NEW)),
     "reenter": ActionHandler(
         repair.reenter, outcome.left, lambda facts, step: _changed("NodeID", facts.local.node_id, NEW)
     ),

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from omega.core import layout
 from omega.core.polling import until
 from omega.core.service_data import within
 from omega.repository.backup_disk import DiskLocation
@@ -21,7 +22,7 @@ from rpiomega.actions.replace import board
 from rpiomega.actions.run_lock import run_lock
 from rpiomega.backup.account import AdminKey
 from rpiomega.backup.archive import live
-from rpiomega.backup.archive.content import CONSUL_MARKER, PKI
+from rpiomega.backup.archive.content import PKI
 from rpiomega.backup.restore import BackupNotFound
 from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.eviction import BlockNode, read_eviction
@@ -272,7 +273,7 @@ class Replacement:
         if self.eviction:  # Salt generates new keys, and the minions' keys are verified again
             files = [item for item in files if not within(item.path, PKI)]
         if self._is_only_consul_server():  # with the marker it would wait for other servers
-            files = [item for item in files if item.path != CONSUL_MARKER]
+            files = [item for item in files if item.path != layout.CONSUL_MARKER]
             if not self.site.backup.enabled:
                 self.recovery.lost.append("Consul starts without its data: the site has no backups")
         written = live.write(self.session.master(), files, resume=True)

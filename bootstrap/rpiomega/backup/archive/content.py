@@ -31,9 +31,6 @@ MINION_KEYS = f"{SALT}/pki/master/minions"
 BUCKET_FILE = f"{layout.SECRETS}/backup/bucket.json"
 CONSUL_CA = f"{layout.SECRETS}/consul/ca.pem"
 CONSUL_FIRST_CA = f"{layout.SECRETS}/consul/ca-first.pem"  # exists once the certificate has been renewed
-CONSUL_MARKER = (
-    f"{layout.SECRETS}/consul/bootstrapped"  # makes the master wait for a Consul cluster instead of creating it
-)
 
 MANIFEST = "/rpiomega-master.json"
 VERSION = 1

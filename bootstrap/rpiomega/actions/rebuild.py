@@ -1,0 +1,242 @@
+"""`rpiomega rebuild`: builds the swarm and Consul anew on the running boards.
+
+The states create both from the site file, and the services from the master's records. Only the place of each app's
+data is in neither: `rebuild_plan` derives it from the cards. Nothing is read from an earlier run, so the same command
+repeats an interrupted one from the start.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from omega.apps import naming
+from omega.apps.node import placement
+from omega.apps.node.placement import Placement
+from omega.apps.records import record_store
+from omega.core import layout, quorum
+from omega.swarm.clock import TOLERANCE
+from rpiomega.actions import rebuild_plan, states
+from rpiomega.actions.apply import Apply
+from rpiomega.actions.deploy import records
+from rpiomega.actions.rebuild_plan import RebuildPlan, Survey
+from rpiomega.actions.recovery import Recovery
+from rpiomega.actions.run_lock import run_lock
+from rpiomega.errors import BadInput, NodeError
+from rpiomega.node.steps import rebuild as on_node
+from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.rebuild import RebuildFacts
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh_errors import SshError
+from rpiomega.site import Site
+
+# They admit the nodes at the addresses of the site file.
+NETWORK_STATES = ["docker", "firewall", "wireguard"]
+
+
+def rebuild(session: Session, choices: Mapping[str, str], without: Collection[str]) -> Rebuild | None:
+    """Rebuild the cluster after a confirmation. The arguments are those of `Rebuild`.
+
+    :return: the finished run; None after a dry run, or if the user declined
+    :raises Failure: see `Rebuild.check` and `rpiomega.actions.apply.apply`
+    """
+    session.print_steps = False
+    run = Rebuild(session, choices, without)
+    check_site, send, _highstate = Apply(session, run.names).phases()
+    phases = [
+        Phase("Find the apps' data", run.check, read_only=True),
+        check_site,
+        send,
+        NodePhase("Check that the nodes reach the Salt master", run.names, run.check_salt),
+        *run.teardown_phases(),
+        *run.build_phases(),
+    ]
+    with run_lock(session, "rebuild"):
+        return run if run_phases(session, phases, confirm=True) else None
+
+
+class Rebuild:
+    """One rebuild: call `check`, then run `teardown_phases` and `build_phases`.
+
+    :param choices: {app: the node with its current data}, where `check` cannot tell
+    :param without: the nodes that are off or lost
+    :ivar results: node -> the result of its highstate, which may contain failures
+    :raises BadInput: too many nodes are left out
+    """
+
+    def __init__(self, session: Session, choices: Mapping[str, str] | None = None, without: Collection[str] = ()):
+        require_majority(session.site, without)
+        self.session = session
+        self.choices = choices or {}
+        self.without = without
+        self.names = [name for name in session.select() if name not in without]
+        self.results: dict[str, states.StateRun] = {}
+        self._recovery = Recovery(session, "")
+        self._survey = Survey(session.site, {}, {})
+        self._plan = RebuildPlan()
+        self._losses: list[str] = []
+
+    def check(self) -> None:
+        """Find each app's data, and print it with what will not return. Changes nothing, and needs only SSH.
+
+        :raises NodesFailed: a node is unreachable, or could not join a swarm
+        :raises Refused, BadInput: see `rebuild_plan.plan`
+        """
+        survey = self._gather()
+        self._survey = replace(survey, old_swarm=rebuild_plan.read_old_swarm(survey))
+        self._plan = rebuild_plan.plan(self._survey, self.choices)
+        self._losses = rebuild_plan.losses(self._survey)
+
+        say = self.session.say
+        say("Docker restarts on each node. No app's data is changed, and the old state is kept.")
+        for app, node in self._plan.nodes.items():
+            say(f"{app} returns on {node}")
+        if self._losses:
+            say("Made by hand, and lost unless a state of yours creates it:", *(f"  {line}" for line in self._losses))
+        if not self._survey.old_swarm:
+            say("The old swarm cannot be read: it may have more labels, networks and secrets that were made by hand.")
+        say("Tokens and services that you have added to Consul by hand are lost.")
+        for line in [*rebuild_plan.empty_volumes(self._survey), *self._left_out()]:
+            self.session.warn(f"warning: {line}")
+
+    def check_salt(self, row: Row) -> None:
+        """Raise NodeError unless a node gets its pillar from the master, as `build_phases` require."""
+        states.apply_states(self.session.node(row.name, row), [states.SYNC_MODULES])
+
+    def teardown_phases(self) -> list[AnyPhase]:
+        """Return the phases that end the old swarm and Consul. They need only SSH, and restart the apps."""
+        master = self.session.site.master.name
+        return [
+            NodePhase("Save your keys from Consul", [master], self._export_keys),
+            NodePhase("Set the state of the swarm and of Consul aside", self.names, self._set_aside),
+            Phase("Choose the data of each app", self._choose_data),
+        ]
+
+    def build_phases(self) -> list[AnyPhase]:
+        """Return the phases that create the new ones. The master must serve the site file with the new addresses."""
+        site = self.session.site
+        # Alone, because the other agents would cache the rejection of their tokens.
+        phases: list[AnyPhase] = [NodePhase("Create Consul", [site.master.name], self._create_consul)]
+        if site.swarm.enabled:
+            phases.append(NodePhase("Create the swarm", self.names, self._create_swarm))
+            phases.append(Phase("Label the nodes that have the apps' data", self._set_labels))
+        phases.append(Phase("Apply the states", self._apply))
+        if site.swarm.enabled:
+            phases.append(Phase("Wait for the services", self._wait_for_services))
+        return phases
+
+    def problems(self) -> list[str]:
+        """Return a line for each service that has not returned, with the next step."""
+        return self._recovery.unbuilt_lines() + self._recovery.down
+
+    def reminders(self) -> list[str]:
+        """Return the lines that repeat what the owner has left to do."""
+        return [*(f"not recreated, unless by a state of yours: {line}" for line in self._losses), *self._left_out()]
+
+    def _left_out(self) -> list[str]:
+        site = self.session.site
+        lines = []
+        for name in self.without:
+            if name in site.consul_servers or site.nodes[name] in site.managers:
+                cause = f"never start {name} from its old card, whose Consul could overwrite the new one"
+                lines.append(f"{cause}; next: {site.replace_command(name)}")
+            else:
+                hint = f"if it returns: rpiomega rebuild; if it is lost: {site.replace_command(name)}"
+                lines.append(f"{name} is not in the new swarm; {hint}")
+        return lines
+
+    def _gather(self) -> Survey:
+        session = self.session
+        facts = {}
+
+        def read(row: Row) -> None:
+            try:
+                node = session.node(row.name, row)
+            except SshError as error:
+                if error.transient and row.name != session.site.master.name:
+                    error.hint = f"switch it on; if it is lost, add --without {row.name}"
+                raise
+            facts[row.name] = node.query(on_node.read_rebuild_facts)
+            require_able_to_join(session.site, row.name, facts[row.name], time.time())
+
+        session.run(self.names, read, quiet=True).check()
+        return Survey(session.site, records.read(session), facts)
+
+    def _export_keys(self, row: Row) -> None:
+        if not self.session.node(row.name, row).invoke(on_node.export_consul_keys):
+            row.notes.append("Consul cannot be read, so any keys of your own stay in its old state")
+
+    def _set_aside(self, row: Row) -> None:
+        node = self.session.node(row.name, row)
+        kept = node.step(replace(Call.of(on_node.set_state_aside), wait_timeout=2 * on_node.DOCKER_TIMEOUT))
+        row.notes.append(f"the old state is in {kept}")
+        apps = [app for app, name in self._plan.nodes.items() if name == row.name and not self._plan.is_replicated(app)]
+        if apps and self.session.site.nodes[row.name].availability != "drain":
+            row.notes += node.invoke(on_node.start_apps, apps)
+
+    def _choose_data(self) -> None:
+        """Decide again: until Consul had stopped, an app could fail over."""
+        self._survey = replace(self._gather(), old_swarm=self._survey.old_swarm)
+        self._plan = rebuild_plan.plan(self._survey, self.choices)
+        master = self.session.master()
+        for app, node in self.choices.items():
+            master.invoke(record_store.save, layout.SECRETS, app, replace(self._survey.deployments[app], node=node))
+        master.invoke(on_node.allow_new_consul, self._plan.replica_records)
+
+    def _create_consul(self, row: Row) -> None:
+        states.apply_states(self.session.node(row.name, row), [*NETWORK_STATES, "consul"])
+
+    def _create_swarm(self, row: Row) -> None:
+        """Without the deployments, which would have to guess the nodes of the apps."""
+        deployments = [{"id": f"swarm.stack.{name}"} for name in self._survey.deployments]
+        states.apply_states(self.session.node(row.name, row), [*NETWORK_STATES, "swarm"], exclude=deployments)
+
+    def _set_labels(self) -> None:
+        site = self.session.site
+        manager = self.session.node(self._manager())
+        swarm = Placement({node.name: node.address for node in site.nodes.values()}, manager.query(placement.read))
+        node_ids = {swarm.node_name(node_id): node_id for node_id in swarm.swarm.nodes}
+        for app, name in self._plan.nodes.items():
+            if name not in self.names or site.nodes[name].is_remote:  # a remote node's apps are pinned by its name
+                continue
+            if name not in node_ids:
+                raise NodeError(f"{name}, which has the data of {app}, has not joined the swarm", "rpiomega status")
+            manager.invoke(placement.move_label, naming.label_of(app), node_ids[name])
+
+    def _apply(self) -> None:
+        """A failure is only reported. Its cure is `rpiomega apply`: another rebuild would undo the owner's repair."""
+        self.results = states.apply_highstate(self.session, self.names)
+        for run in self.results.values():
+            self._recovery.record_unbuilt(run)
+
+    def _wait_for_services(self) -> None:
+        if not states.failed_nodes(self.results):
+            self._recovery.wait_for_services(self._manager).run()
+
+    def _manager(self) -> str:
+        return next(iter(self._survey.managers))
+
+
+def require_majority(site: Site, without: Collection[str]) -> None:
+    """Raise BadInput unless the master and most managers take part. Only these know each app's newest data."""
+    if site.master.name in without:
+        raise BadInput("a rebuild needs the master", f"if it is lost: {site.replace_command(site.master.name)}")
+    present = [node for node in site.managers if node.name not in without]
+    if site.managers and not quorum.has_quorum(len(present), len(site.managers)):
+        cause = f"a rebuild needs {quorum.majority(len(site.managers))} of the {len(site.managers)} managers"
+        raise BadInput(cause, "see `rpiomega help troubleshooting quorum-lost`")
+
+
+def require_able_to_join(site: Site, name: str, facts: RebuildFacts, now: float) -> None:
+    """Raise NodeError if the state `swarm` would refuse a node. `now`: the workstation's Unix time."""
+    if not site.swarm.enabled:
+        return
+    if abs(facts.now - now) > TOLERANCE.total_seconds():
+        cause = f"its clock differs from the workstation's by {facts.now - now:+.0f} s, which invalidates certificates"
+        raise NodeError(cause, f"rpiomega bootstrap {name} (sets the clock), then rpiomega apply")
+    if facts.free_mb < site.swarm.min_free_mb:
+        cause = f"Docker has {facts.free_mb} MB free, and a node needs {site.swarm.min_free_mb} MB to join a swarm"
+        raise NodeError(cause, "delete files, or lower swarm.min_free_mb in the site file")

@@ -1,0 +1,46 @@
+"""`rpiomega rebuild`."""
+
+from __future__ import annotations
+
+import time
+
+import click
+
+from rpiomega.actions import rebuild as action
+from rpiomega.actions import states
+from rpiomega.cloud import inventory
+from rpiomega.commands import options
+from rpiomega.errors import BadInput, ChecksFailed
+from rpiomega.remote.session import Session
+
+
+@options.command()
+@options.connection()
+@options.dry_run
+@options.yes
+@click.option("--data", multiple=True, metavar="APP=NODE", help="Use this node's copy, if several nodes have one.")
+@click.option("--without", multiple=True, metavar="NODE", help="Leave out a node that is lost.")
+@options.pass_session
+def rebuild(session: Session, data: tuple[str, ...], without: tuple[str, ...]) -> None:
+    """Build the swarm and Consul anew on the running boards.
+
+    Cures an expired certificate or a damaged Raft log. It needs no backup, and changes no app's data. Before it asks,
+    it lists what was made by hand and will not return. Run the command again after an interruption.
+    """
+    started = time.monotonic()
+    choices = {}
+    for choice in data:
+        app, _, node = choice.partition("=")
+        if not node:
+            raise BadInput(f"--data {choice} names no node", "write --data APP=NODE")
+        choices[app] = session.select_one(node)
+    inventory.refresh(session)
+    run = action.rebuild(session, choices, session.select(without) if without else [])
+    if not run:
+        return
+    session.say(*run.reminders(), *run.problems())
+    if states.failed_nodes(run.results):
+        session.say(f"The swarm and Consul are rebuilt. Fix the following, then: rpiomega apply{session.site_option}")
+    states.print_result(session, run.results, started, changes=False)
+    if run.problems():
+        raise ChecksFailed

@@ -1,0 +1,227 @@
+"""A node's part of `rpiomega rebuild`. All of it works without Salt, and with a Docker that does not start."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import os
+import shutil
+import time
+from dataclasses import asdict, dataclass, field
+from typing import Any, Optional
+
+from omega.apps.node import replicas, runtime, supervisor
+from omega.apps.node.placement import NodeDetails
+from omega.core import consul_agent, dockerd, files, layout, local_api, routes, service_data
+from omega.core.errors import Failure
+from omega.core.schema import Name
+from omega.replication import memory, records
+from omega.replication.protocol import Record
+from omega.replication.transfer import TransferState
+from rpiomega.node import api
+from rpiomega.node.board import Board
+
+KEPT = "swarm.kept-"  # with a time: the folder of the old state, in Docker's data root
+DOCKER_TIMEOUT = 600.0  # seconds; Docker stops and starts its containers with it
+OWN_KEYS = "rpiomega/"  # omega.consul.policies.PREFIX
+DOCKER_HINT = "see `journalctl -u docker` on the node"
+
+
+@dataclass(frozen=True)
+class SwarmObject:
+    """A service, secret, config, network or node label. `stack`: the name of its stack, if it has one."""
+
+    kind: Name
+    name: str
+    stack: str = ""
+
+
+@dataclass(frozen=True)
+class RebuildFacts:
+    """The result of `read_rebuild_facts`.
+
+    :param now: the node's clock, as a Unix time
+    :param free_mb: MiB in Docker's data root
+    :param folders: the apps whose folder on this node has content
+    :param volumes: the names of its Docker volumes
+    :param records: the newest record of each replicated app that it remembers
+    :param live_epochs: {replicated app: the epoch of its writable data on this node}
+    :param objects: those of the swarm if `nodes` is known; otherwise those that this node's tasks have used
+    :param nodes: the swarm's nodes by NodeID; None unless this is a manager with a leader
+    """
+
+    now: float = 0.0
+    free_mb: int = 0
+    folders: list[str] = field(default_factory=list)
+    volumes: list[str] = field(default_factory=list)
+    records: dict[Name, Record] = field(default_factory=dict)
+    live_epochs: dict[Name, int] = field(default_factory=dict)
+    objects: list[SwarmObject] = field(default_factory=list)
+    nodes: Optional[dict[Name, NodeDetails]] = None
+
+
+def read_rebuild_facts(board: Board) -> RebuildFacts:
+    """Return which data this node has, and what it knows of the old swarm."""
+    root = _data_root(board)
+    nodes, _ = api.docker(board, "/nodes")
+    folders = [path for path in board.glob(f"{layout.APP_DATA}/*/") if service_data.has_content(board.path(path))]
+    remembered = [os.path.basename(path) for path in board.glob(f"{layout.REPLICA_RECORDS}/*")]
+    return RebuildFacts(
+        now=time.time(),
+        free_mb=files.free_bytes(board.path(root)) >> 20,
+        folders=[os.path.basename(path.rstrip("/")) for path in folders],
+        volumes=[path.split("/")[-2] for path in board.glob(f"{root}/volumes/*/_data")],
+        records={app: memory.Memory(app).record for app in remembered},
+        live_epochs={app: int(replicas.live_volume(app).rpartition("-")[2]) for app in replicas.primaries()},
+        objects=_swarm_objects(board, nodes) if nodes else _objects_of_tasks(board),
+        nodes={node["ID"]: NodeDetails.from_api(node) for node in nodes} if nodes else None,
+    )
+
+
+def _data_root(board: Board) -> str:
+    settings = json.loads(board.read(layout.DOCKER_CONFIG) or "{}")
+    return str(settings.get("data-root") or layout.DEFAULT_DOCKER_ROOT)
+
+
+def _swarm_objects(board: Board, nodes: list[dict[str, Any]]) -> list[SwarmObject]:
+    found = []
+    for kind in ("service", "secret", "config"):
+        for item in api.docker(board, f"/{kind}s")[0] or []:
+            found.append(SwarmObject(kind, item["Spec"]["Name"], _stack_of(item["Spec"])))
+    for network in api.docker(board, "/networks")[0] or []:
+        is_own = network["Name"] == routes.APPS_NETWORK or network["Name"].startswith(routes.STACK_NETWORK_PREFIX)
+        if network["Scope"] == "swarm" and not (network["Ingress"] or is_own):
+            found.append(SwarmObject("network", network["Name"], _stack_of(network)))
+    for node in nodes:
+        labels = node["Spec"].get("Labels") or {}
+        of_site_file = labels.get("rpiomega.given", "").split()  # omega.swarm.nodes.labels.GIVEN
+        hostname = (node.get("Description") or {}).get("Hostname") or node["ID"]
+        for key, value in labels.items():
+            if not (key.startswith("rpiomega.") or key in of_site_file):
+                found.append(SwarmObject("label", f"{key}={value} of {hostname}"))
+    return found
+
+
+def _objects_of_tasks(board: Board) -> list[SwarmObject]:
+    found = []
+    for container in _task_containers(board):
+        stack = _stack_of(container["Config"])
+        found.append(SwarmObject("service", container["Config"]["Labels"][dockerd.SERVICE_NAME], stack))
+        for kind in ("Secret", "Config"):
+            for reference in container.get(f"{kind}References") or []:
+                name = reference[f"{kind}Name"]
+                # `docker stack deploy` prefixes the names of those that it creates.
+                found.append(SwarmObject(kind.lower(), name, stack if name.startswith(f"{stack}_") else ""))
+    return list(dict.fromkeys(found))
+
+
+def _stack_of(spec: dict[str, Any]) -> str:
+    return str((spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""))
+
+
+def _task_containers(board: Board) -> list[dict[str, Any]]:
+    """Return the containers of the swarm's tasks, as dockerd saves them (moby, container/container.go: toDisk)."""
+    found = []
+    for path in board.glob(f"{_data_root(board)}/containers/*/config.v2.json"):
+        with contextlib.suppress(ValueError):  # the same power cut may have damaged it
+            container = json.loads(board.read(path) or "")
+            if container.get("Managed"):
+                found.append(container)
+    return found
+
+
+def export_consul_keys(board: Board) -> bool:
+    """On the master: save the owner's keys for the new Consul. Return False if the old one cannot be read."""
+    token = (board.read(layout.CONSUL_MANAGEMENT_TOKEN) or "").strip()
+    try:
+        response = local_api.request(board.path(consul_agent.SOCKET), "GET", "/v1/kv/?recurse&stale", 60, token=token)
+    except ConnectionError:
+        return False
+    if response.status not in (200, 404):
+        return False
+    _add_to_export(board, [item for item in response.data or [] if not item["Key"].startswith(OWN_KEYS)])
+    return True
+
+
+def set_state_aside(board: Board) -> str:
+    """Take this node out of the swarm and of Consul, and return the folder that keeps their state.
+
+    Docker restarts. Consul's agent and the replication daemon stay off until the states are applied.
+    """
+    root = _data_root(board)
+    kept = files.free_name(f"{root}/{KEPT}{time.strftime('%Y%m%dT%H%M%S')}", exists=board.exists)
+    os.mkdir(board.path(kept), 0o700)
+    tasks = _task_containers(board)
+    files.write(board.path(f"{kept}/tasks.json"), json.dumps(tasks, indent=2), 0o600)
+
+    try:
+        _systemctl(board, "stop", "docker.socket", "docker.service")
+        _move(board, f"{root}/swarm", f"{kept}/swarm")
+    finally:
+        board.shell.run(["systemctl", "reset-failed", "docker.socket", "docker.service"], finish=True)
+        _systemctl(board, "start", "docker.service")
+
+    # Before its data is moved: Docker would restart the agent, which would fetch the old state from another server.
+    for container in [consul_agent.CONTAINER, *(task["ID"] for task in tasks)]:
+        runtime.engine("DELETE", f"/containers/{container}?force=true")
+    consul_data = f"{root}/volumes/{consul_agent.VOLUME}/_data"
+    _move(board, consul_data, f"{kept}/consul")
+    runtime.engine("DELETE", f"/volumes/{consul_agent.VOLUME}")
+
+    _suspend_replication(board)
+    os.sync()
+    return kept
+
+
+def _systemctl(board: Board, *arguments: str) -> None:
+    board.shell.must(["systemctl", *arguments], DOCKER_HINT, timeout=DOCKER_TIMEOUT, finish=True)
+
+
+def _move(board: Board, source: str, target: str) -> None:
+    if board.exists(source):
+        shutil.move(board.path(source), board.path(target))
+
+
+def _suspend_replication(board: Board) -> None:
+    """The managers return at different times. As after a boot, no standby may take over before its next copy."""
+    if not board.exists(replicas.SETTINGS):
+        return
+    _systemctl(board, "stop", "rpiomega-replication.service")
+    for app in memory.apps():
+        TransferState(app).complete_at = None
+
+
+def start_apps(names: list[str]) -> list[str]:
+    """Start apps without their supervisors, which take them over later. Return why some have not started."""
+    problems = []
+    for name in names:
+        try:
+            supervisor.start_once(runtime.App(name))
+        except Failure as error:
+            problems.append(f"{name} has not started yet: {error.message}")
+    return problems
+
+
+def allow_new_consul(board: Board, replica_records: dict[str, Record]) -> None:
+    """On the master: let the next apply create a Consul cluster that begins with these records of replicated apps.
+
+    The state `consul_acl.cluster_tokens` imports them before any manager has a token. So no manager that has missed a
+    failover can write back its own record, and run the app on older data.
+    """
+    items = []
+    for app, record in replica_records.items():
+        value = base64.b64encode(json.dumps(asdict(record)).encode()).decode()
+        items.append({"Key": records.PREFIX + app, "Value": value, "Flags": 0})
+    _add_to_export(board, items)
+    files.remove(board.path(layout.CONSUL_MARKER))
+    os.sync()
+
+
+def _add_to_export(board: Board, items: list[dict[str, Any]]) -> None:
+    """Add to the export of `omega.consul.transfer`. Of an earlier one, which was never imported, keep the owner's."""
+    earlier = json.loads(board.read(layout.CONSUL_EXPORT) or "[]")
+    by_key = {item["Key"]: item for item in earlier if not item["Key"].startswith(OWN_KEYS)}
+    by_key.update({item["Key"]: item for item in items})
+    path = board.path(layout.CONSUL_EXPORT)
+    files.write(path, json.dumps(list(by_key.values())), 0o600, os.path.dirname(path))

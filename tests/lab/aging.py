@@ -1,0 +1,47 @@
+"""What the years do to a node: its swarm certificate expires, and a block of a Raft log is overwritten.
+
+Each function takes a `lab_cluster.Cluster` and a node, and leaves Docker stopped there: reboot it.
+"""
+
+import datetime
+import re
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+
+SWARM = "/var/lib/docker/swarm"
+CONSUL = "/var/lib/docker/volumes/rpiomega-consul/_data"
+STOP_DOCKER = "systemctl stop docker.socket docker"
+
+
+def expire_swarm_certificate(cluster, node):
+    """Give the node's certificate past dates. Virtual Pis share this machine's clock, so they cannot age.
+
+    Only the Raft log has the CA's key, so the node's own key signs. Docker checks the dates before the signature.
+    """
+    cluster.on(node, STOP_DOCKER)
+    path = f"{SWARM}/certificates/swarm-node"
+    key_pem = re.sub(r"(?m)^(kek-version|raft-dek.*?): .*\n+", "", cluster.on(node, f"cat {path}.key"))
+    key = serialization.load_pem_private_key(key_pem.encode(), None)
+    old = x509.load_pem_x509_certificate(cluster.on(node, f"cat {path}.crt").encode())
+    end = datetime.datetime.now(datetime.UTC) - datetime.timedelta(days=275)
+    builder = x509.CertificateBuilder(old.issuer, old.subject, old.public_key(), old.serial_number)
+    builder = builder.not_valid_before(end - datetime.timedelta(days=90)).not_valid_after(end)
+    pem = builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+    cluster.on(node, f"cat >{path}.crt <<'PEM'\n{pem}PEM")
+
+
+def damage_swarm_log(cluster, node):
+    """Overwrite the second block of the newest file of the swarm's Raft log."""
+    cluster.on(node, STOP_DOCKER)
+    _overwrite(cluster, node, f"$(ls {SWARM}/raft/wal-v3-encrypted/*.wal | tail -n 1)", first=1, blocks=1)
+
+
+def damage_consul_log(cluster, node):
+    """Overwrite the two blocks from which BoltDB finds the rest of Consul's Raft log."""
+    cluster.on(node, STOP_DOCKER)
+    _overwrite(cluster, node, f"$(find {CONSUL}/raft -name raft.db -o -name wal-meta.db)", first=0, blocks=2)
+
+
+def _overwrite(cluster, node, file, first, blocks):
+    cluster.on(node, f"dd if=/dev/urandom of={file} bs=4096 seek={first} count={blocks} conv=notrunc,nocreat,fsync")
