@@ -8,8 +8,9 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
-from omega.apps.node import release
+from omega.apps.node import control, release
 from omega.apps.records.record_store import ADDRESS_PERMISSION, DeploymentRecord
+from omega.core.errors import Failure
 from omega.plans import gate
 from omega.plans.cluster import Cluster
 
@@ -44,6 +45,14 @@ def store(cluster: Cluster, record: DeploymentRecord, address: str, changes: Map
     for node in nodes:
         cluster.call(node, release.renumber, version.name, address, _with_own(changes, version.address, address))
     cluster.save_record(version.name, new)
+
+
+def update_standby(cluster: Cluster, app: str) -> None:
+    """Copy a replicated app now: a standby would start the version of its last copy. A failure is only a warning."""
+    try:
+        cluster.call(cluster.placement.app_node(app), control.call_replica, app, "copy", {})
+    except Failure as error:
+        cluster.warn(f"warning: until its next copy, a failover returns {app} to its former addresses: {error}")
 
 
 def _with_own(changes: Mapping[str, str], former: str, address: str) -> dict[str, str]:

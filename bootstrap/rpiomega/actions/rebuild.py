@@ -79,13 +79,14 @@ class Rebuild:
         self._plan = RebuildPlan()
         self._losses: list[str] = []
 
-    def check(self) -> None:
+    def check(self, with_clocks: bool = True) -> None:
         """Find each app's data, and print it with what will not return. Changes nothing, and needs only SSH.
 
+        :param with_clocks: False if a bootstrap will set the clocks first
         :raises NodesFailed: a node is unreachable, or could not join a swarm
         :raises Refused, BadInput: see `rebuild_plan.plan`
         """
-        survey = self._gather()
+        survey = self._gather(with_clocks)
         self._survey = replace(survey, old_swarm=rebuild_plan.read_old_swarm(survey))
         self._plan = rebuild_plan.plan(self._survey, self.choices)
         self._losses = rebuild_plan.losses(self._survey)
@@ -148,7 +149,7 @@ class Rebuild:
                 lines.append(f"{name} is not in the new swarm; {hint}")
         return lines
 
-    def _gather(self) -> Survey:
+    def _gather(self, with_clocks: bool = True) -> Survey:
         session = self.session
         facts = {}
 
@@ -160,7 +161,8 @@ class Rebuild:
                     error.hint = f"switch it on; if it is lost, add --without {row.name}"
                 raise
             facts[row.name] = node.query(on_node.read_rebuild_facts)
-            require_able_to_join(session.site, row.name, facts[row.name], time.time())
+            now = time.time() if with_clocks else facts[row.name].now
+            require_able_to_join(session.site, row.name, facts[row.name], now)
 
         session.run(self.names, read, quiet=True).check()
         return Survey(session.site, records.read(session), facts)

@@ -16,9 +16,11 @@ from dataclasses import replace
 from omega.apps.records.record_store import DeploymentRecord
 from omega.plans import renumber as plan
 from rpiomega import revision
-from rpiomega.actions import apply
+from rpiomega.actions import apply, states
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
+from rpiomega.actions.rebuild import Rebuild
+from rpiomega.actions.run_lock import run_lock
 from rpiomega.apps import address as app_address
 from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.network import links
@@ -110,31 +112,35 @@ class Renumbering:
         """Former address -> new address, of all nodes at home."""
         return {former: self.site.nodes[name].address for name, former in self._former.items()}
 
-    def run(self, reboot: bool) -> None:
-        """Check, ask, and move the cluster. `reboot`: as in `apply.up`.
+    def run(self, choices: Mapping[str, str], reboot: bool) -> Rebuild | None:
+        """Check, ask, and move the cluster. `choices`: as for `Rebuild`; `reboot`: as for `apply.up`.
 
-        :raises Refused: ``cannot_follow``, before any change; or as `apply.up`
+        :return: the finished rebuild, whose states may have failed; None if the user declined
+        :raises Refused: ``cannot_follow``, before any change; or as `apply.up` and `Rebuild.check`
         :raises NodesFailed: a board cannot be found, or cannot take its address; or a later phase has failed
         """
-        self.session.say("The site file gives nodes other addresses, so the whole cluster has to follow.")
-        if run_phases(self.session, self._phases(reboot), confirm=True):
-            self.session.say(*self._next_steps())
-
-    def _phases(self, reboot: bool) -> list[AnyPhase]:
         session = self.session
+        session.print_steps = False
+        session.say("The site file gives nodes other addresses, so the whole cluster has to follow.")
         names = session.select()
-        boards = list(self.site.home_nodes)
-        return [
+        rebuild = Rebuild(session, choices)
+        phases: list[AnyPhase] = [
             NodePhase("Find the boards, and check their new addresses", names, self._examine, read_only=True),
             Phase("Check that the cluster can follow", self._check, read_only=True),
+            # A board that was switched off has a stale clock, and no way to a time server yet.
+            Phase("Find the apps' data", lambda: rebuild.check(with_clocks=False), read_only=True),
             Phase("Record the change on the master", lambda: self._mark(is_unfinished=True)),
-            NodePhase("Set the new addresses", boards, self._set_address),
+            NodePhase("Set the new addresses", list(self.site.home_nodes), self._set_address),
             Phase("Give the apps their new addresses", self._renumber_apps),
             apply.bootstrap_phase(session, names, reboot=reboot),
             apply.accept_phase(session, names),
-            # REBUILD
-            Phase("Record that the change is complete", lambda: self._mark(is_unfinished=False)),
+            NodePhase("Update the firewall, and what the apps need", names, self._prepare_node),
+            *rebuild.teardown_phases(),
+            *rebuild.build_phases(),
+            Phase("Record that the change is complete", self._finish),
         ]
+        with run_lock(session, "rebuild"):
+            return rebuild if run_phases(session, phases, confirm=True) else None
 
     # -- before any change ---------------------------------------------------------------------------------
 
@@ -288,7 +294,22 @@ class Renumbering:
                 if record and record.version:
                     plan.store(cluster, record, self._address_of(app), self._changes)
 
-    def _next_steps(self) -> Iterator[str]:
+    def _prepare_node(self, row: Row) -> None:
+        """The rebuild starts the apps before it applies the highstate."""
+        names = ["packages.proxy", "firewall"]
+        if self.site.swarm.enabled:
+            names += ["registry", "apps"]
+        states.apply_states(self.session.node(row.name, row), names)
+
+    def _finish(self) -> None:
+        cluster = SshCluster(self.session)
+        for app, record in records.read(self.session).items():
+            if record.version and record.version.replicate:
+                plan.update_standby(cluster, app)
+        self._mark(is_unfinished=False)
+
+    def next_steps(self) -> Iterator[str]:
+        """Yield what the owner has left to do after `run`, outside the cluster."""
         site = self.site
         yield "The cluster has its new addresses."
         if site.ingress.domain:

@@ -9,7 +9,7 @@ import click
 from rpiomega.actions import apply as action
 from rpiomega.actions import renumber, states
 from rpiomega.cloud import inventory
-from rpiomega.commands import options
+from rpiomega.commands import options, rebuild
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
 
@@ -42,9 +42,12 @@ def apply(session: Session, nodes: tuple[str, ...], downgrade: bool) -> None:
     metavar="APP=ADDRESS",
     help="In a new network: the address of an app that has its own. Default: it keeps its last number.",
 )
+@click.option("--data", multiple=True, metavar="APP=NODE", help="In a new network: as for `rpiomega rebuild`.")
 @options.yes
 @options.pass_session
-def up(session: Session, nodes: tuple[str, ...], reboot: bool, app_addresses: tuple[str, ...]) -> None:
+def up(
+    session: Session, nodes: tuple[str, ...], reboot: bool, app_addresses: tuple[str, ...], data: tuple[str, ...]
+) -> None:
     """Set up new boards: bootstrap, accept and apply.
 
     Works on all nodes, or on those named; the master and the managers, which admit new nodes, are updated too. Run the
@@ -58,10 +61,12 @@ def up(session: Session, nodes: tuple[str, ...], reboot: bool, app_addresses: tu
     names = session.select(nodes)
     renumbering = renumber.Renumbering(session, renumber.parse_app_addresses(app_addresses))
     if renumbering.is_needed():
-        renumbering.run(reboot)
+        if run := renumbering.run(rebuild.parse_data(session, data), reboot):
+            rebuild.print_result(session, run, started)
+            session.say(*renumbering.next_steps())
         return
-    if app_addresses:
-        raise BadInput("--app-address is for a change of the nodes' addresses", "rpiomega deploy --address ADDRESS")
+    if app_addresses or data:
+        raise BadInput("--app-address and --data are only for a change of the nodes' addresses", "omit them")
     # A new board has over a hundred changes, which would hide the warnings. The logs list them.
     states.print_result(session, action.up(session, names, reboot), started, changes=False)
     if not nodes:

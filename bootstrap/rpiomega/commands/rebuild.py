@@ -28,16 +28,26 @@ def rebuild(session: Session, data: tuple[str, ...], without: tuple[str, ...]) -
     it lists what was made by hand and will not return. Run the command again after an interruption.
     """
     started = time.monotonic()
+    choices = parse_data(session, data)
+    inventory.refresh(session)
+    run = action.rebuild(session, choices, session.select(without) if without else [])
+    if run:
+        print_result(session, run, started)
+
+
+def parse_data(session: Session, data: tuple[str, ...]) -> dict[str, str]:
+    """Return app -> node for the values of --data. Raise BadInput."""
     choices = {}
     for choice in data:
         app, _, node = choice.partition("=")
         if not node:
             raise BadInput(f"--data {choice} names no node", "write --data APP=NODE")
         choices[app] = session.select_one(node)
-    inventory.refresh(session)
-    run = action.rebuild(session, choices, session.select(without) if without else [])
-    if not run:
-        return
+    return choices
+
+
+def print_result(session: Session, run: action.Rebuild, started: float) -> None:
+    """Print the outcome of a rebuild that began at the monotonic time `started`. Raise ChecksFailed."""
     session.say(*run.reminders(), *run.problems())
     if states.failed_nodes(run.results):
         session.say(f"The swarm and Consul are rebuilt. Fix the following, then: rpiomega apply{session.site_option}")

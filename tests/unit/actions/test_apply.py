@@ -17,6 +17,7 @@ from rpiomega.actions import apply, states
 from rpiomega.actions.deploy import records
 from rpiomega.commands import cli
 from rpiomega.errors import CallError, NodeError, NodesFailed, Refused
+from rpiomega.node.mark import Mark
 from rpiomega.node.steps.formula import InstallFormula
 from rpiomega.node.steps.hostname import Hostname
 from rpiomega.node.steps.inventory import Inventory, SaltKind, read_inventory
@@ -62,9 +63,11 @@ class Cluster:
         }
         self.node = FakeNode(answers).install(monkeypatch)
         monkeypatch.setattr(formula, "find", lambda: SimpleNamespace(commit=COMMIT, dirty=False))
-        monkeypatch.setattr(
-            reach, "board", lambda pool, site, node, *_, **__: SimpleNamespace(name=node.name, connect=lambda wait: "")
-        )
+        monkeypatch.setattr(reach, "board", self._board)
+
+    def _board(self, _pool, _site, node, *_, **__):
+        machine = reach.Machine("", Mark(node.name, "home"))
+        return SimpleNamespace(name=node.name, connect=lambda wait: "", machine=machine)
 
     def _membership(self, node, _step):
         name = node.remote.name
