@@ -311,6 +311,10 @@ def running(name, image, config_dir, volume, timeout=300):
     except docker_engine.EngineError as error:
         return containers.no_engine(name, error, {name: "create"}, test)
 
+    # The later states would wait for a leader until their timeouts.
+    if problem := diagnose.damaged_state(name):
+        return {"name": name, "result": False, "changes": {}, "comment": problem}
+
     def with_lock(restart):
         try:
             client = _client()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from omega.core import damage
 from omega.docker import containers
 from omega.docker import engine as docker_engine
 
@@ -60,7 +61,20 @@ def most_relevant_line(lines: list[str], exited: bool) -> str:
     return next(marked, lines[-1] if exited and lines else "")[:MAX_LINE_LENGTH]
 
 
+def damaged_state(name: str) -> str:
+    """Return a message with a hint if the agent in the container `name` keeps exiting for its Raft data; else ""."""
+    try:
+        container = containers.container(docker_engine.connect(), name)
+        if container is None or container.status == "running":
+            return ""
+        with docker_engine.api_errors(f"cannot read the log of container {name}"):
+            cause = damage.of_consul(container.logs(tail=LOG_TAIL).decode(errors="replace"))
+    except docker_engine.EngineError:
+        return ""
+    return f"Consul cannot use its state: {cause}; run `{damage.HINT}`" if cause else ""
+
+
 def explain(error: ConsulError, name: str) -> str:
     """Return the message of `error`, followed by the `last_error` of the container `name` if it is transient."""
-    detail = last_error(name) if error.transient else ""
+    detail = (damaged_state(name) or last_error(name)) if error.transient else ""
     return f"{error}; {detail}" if detail else str(error)

@@ -49,4 +49,5 @@ RETENTION_RECORD = f"{BACKUP_STATE}/forget.json"  # the result of the last reten
 DOCKER_CONFIG = "/etc/docker/daemon.json"
 DOCKER_RECORD = "/var/lib/rpiomega/docker.json"  # which settings of DOCKER_CONFIG are rpiomega's
 DEFAULT_DOCKER_ROOT = "/var/lib/docker"
+KEPT_STATE = "swarm.kept-"  # in Docker's data root, with a time: what `rpiomega rebuild` has set aside
 DEFAULT_CONTAINERD_ROOT = "/var/lib/containerd"

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import containerd, dockerd, quorum
+from omega.core import containerd, damage, dockerd, quorum
 from omega.core.errors import ClassifiedFailure
 from omega.docker import engine_compatibility
 
@@ -135,10 +135,10 @@ def describe(local: LocalNode) -> str:
             "`docker swarm update --autolock=false`"
         )
     if local.state == "error":
-        return (
-            f"the engine reports its swarm state as broken: {local.error or 'no cause given'}; see "
-            "`journalctl -u docker`; to discard this node's membership, run `docker swarm leave` on it"
-        )
+        hint = f"see `journalctl -u docker`; if nothing else helps, run `{damage.HINT}`"
+        if damage.of_swarm(local.error):
+            hint = f"run `{damage.HINT}`"
+        return f"the engine reports its swarm state as broken: {local.error or 'no cause given'}; {hint}"
     if local.state == "pending":
         where = ", ".join(local.managers) or "no manager known"
         return f"the engine is still trying to join a swarm ({where})"

@@ -83,6 +83,8 @@ def _hint(run: MemberRun, facts: MemberFacts, tried: str) -> str:
         return f"apply the state on {run.spec.other_names} to publish the current token, then run again"
     if repair_plan.is_clock_error(tried):
         return f"the time on {facts.node} is {facts.now:%Y-%m-%d %H:%M:%S} UTC: set it (`timedatectl`) and run again"
+    if not addresses(facts, run.spec):
+        return "the only manager has lost the swarm's state: run `rpiomega rebuild`"
     return "check that a manager is running and that 2377/tcp, 7946/tcp+udp and 4789/udp are open between the nodes"
 
 

@@ -23,6 +23,7 @@ def _node(node: SiteNode, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     yield from system.userland(name, facts.boot)
     yield from system.memory(node, facts.memory_mb, site)
     yield from system.clock(name, facts)
+    yield from storage.damaged_state(name, facts.damage)
     yield from system.software(name, facts)
     yield from system.master_settings(name, facts)
     yield from storage.file_systems(name, facts.file_systems)

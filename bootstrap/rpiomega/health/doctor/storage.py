@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from omega.core import damage
 from rpiomega.health.finding import Finding
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
 
@@ -58,3 +59,9 @@ def latency(node: str, writes: WriteLatency) -> Iterator[Finding]:
         )
         hint = "use a class A2 SD card or a USB SSD; `sudo iotop -o` shows what is writing"
         yield Finding(node, "latency", "error" if median > MEDIAN_WRITE_ERROR else "warning", message, hint)
+
+
+def damaged_state(node: str, messages: dict[str, str]) -> Iterator[Finding]:
+    """Report the result of `rpiomega.node.doctor.damage.find`."""
+    for component, message in messages.items():
+        yield Finding(node, "damaged", "error", f"{component} cannot use its state: {message}", damage.HINT)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from omega.core import damage
 from rpiomega.health.finding import Finding
 from rpiomega.node import salt_config
 from rpiomega.node.doctor.system import BootFacts
@@ -75,6 +76,8 @@ def software(node: str, facts: BoardFacts) -> Iterator[Finding]:
     """Check that Docker and the minion run if they are installed, and that no other orchestrator is installed."""
     for unit, state in facts.stopped_units.items():
         hint = f"on {node}: sudo systemctl start {unit}; if that fails: sudo journalctl -u {unit} -n 30"
+        if unit == "docker" and facts.damage:
+            hint = damage.HINT
         yield Finding(node, unit, "error", f"{unit}.service is {state}", hint)
     for program in facts.conflicting_software:
         message = f"{program} is installed, and competes for ports, iptables rules and containers"

@@ -7,6 +7,7 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
+from omega.core import damage
 from omega.core.quorum import majority
 from rpiomega import __version__, revision
 from rpiomega.health.doctor import backup, backup_targets, storage
@@ -56,13 +57,25 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
 
 
 def _with_feasible_hint(cluster: ClusterView, finding: Finding) -> Finding:
-    """Replace a hint that cannot work while the master or most managers are off, as after a power cut."""
+    """Replace a hint that cannot work while the master or most managers are off, or their state is unusable."""
     if finding.check in NEED_QUORUM and (hint := _switch_on_hint(cluster)):
         return replace(finding, hint=hint)
+    if finding.check in NEED_QUORUM and _needs_rebuild(cluster):
+        return replace(finding, hint=damage.HINT)
     master = cluster.site.master.name
     if master in cluster.switched_off and finding.node != master and apply_hint() in finding.hint:
         return replace(finding, hint=f"switch the master {master} on; if this remains: {finding.hint}")
     return finding
+
+
+def _needs_rebuild(cluster: ClusterView) -> bool:
+    """Return whether a manager or the master cannot use its state, or all managers have lost the recorded swarm."""
+    managers = [cluster.facts.get(node.name, ClusterStatus()) for node in cluster.site.managers]
+    master = cluster.facts.get(cluster.site.master.name, ClusterStatus())
+    if any(facts.damage for facts in [master, *managers]):
+        return True
+    have_left = all(facts.swarm.state == "inactive" for facts in managers)
+    return have_left and cluster.record.get("state") == "ready" and not cluster.swarm_leader
 
 
 def _switch_on_hint(cluster: ClusterView) -> str:
@@ -96,6 +109,7 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     if facts.blank:
         return
     yield from _salt_services(cluster, name)
+    yield from storage.damaged_state(name, facts.damage)
     if _awaits_first_apply(facts):
         return
     yield from _swarm_membership(cluster, name)
@@ -277,7 +291,7 @@ def _quorum(node: str, component: str, quorum: Quorum, leader: str, impact: str)
         hint = f"bring {quorum.needed - quorum.up} of them back (check power and network), then rpiomega doctor"
         yield Finding(node, check, "error", f"{component} has lost its quorum ({voters}): {impact}", hint)
     elif not leader:
-        hint = "wait a minute for the election, then rpiomega status; if there is still no leader: rpiomega doctor"
+        hint = f"wait a minute for the election; if there is still no leader: rpiomega doctor, or else {damage.HINT}"
         yield Finding(node, check, "error", f"{component} has no leader ({voters}): {impact}", hint)
     elif quorum.total >= 3 and quorum.failure_tolerance == 0:
         message = f"the cluster does not survive the loss of another manager ({voters})"

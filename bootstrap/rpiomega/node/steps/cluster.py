@@ -21,7 +21,7 @@ from omega.master.unattended import journal
 from omega.master.unattended.notices import Notice
 from rpiomega.node import api, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import storage
+from rpiomega.node.doctor import damage, storage
 from rpiomega.node.steps import services
 from rpiomega.node.steps.services import Service
 from rpiomega.node.usage import Usage
@@ -123,6 +123,7 @@ class ClusterStatus:
     :param memory: app, stack or single service -> the bytes that its containers use on this node
     :param log: see `omega.core.events`
     :param update_problems: of the unattended updates (the master only)
+    :param damage: see `rpiomega.node.doctor.damage`
     :param busy: "Docker" or "Consul" if it has not responded because the node is overloaded; the rest is then
         incomplete
     """
@@ -150,6 +151,7 @@ class ClusterStatus:
     memory: dict[str, int] = field(default_factory=dict)
     log: list[events.Event] = field(default_factory=list)
     update_problems: list[Notice] = field(default_factory=list)
+    damage: dict[Name, str] = field(default_factory=dict)
     busy: str = ""
 
 
@@ -189,6 +191,7 @@ def read_cluster_status(board: Board, ingress: str = "") -> ClusterStatus:
         log=events.read(board.path(events.PATH)),
         update_problems=journal.open_problems() if board.live else [],
         pool=replicas.read_status() if board.live else None,
+        damage=damage.find(board, info, consul.error),
         busy=api.busy_daemon(board),  # after all queries
     )
 

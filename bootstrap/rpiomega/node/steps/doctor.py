@@ -13,7 +13,7 @@ from omega.swarm import overlay_mtu
 from omega.swarm.overlay_mtu import OversizedNetwork
 from rpiomega.node import api, salt_config
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import firewall, identity, ports, storage, system
+from rpiomega.node.doctor import damage, firewall, identity, ports, storage, system
 from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
@@ -50,6 +50,7 @@ class BoardFacts:
     unsafe_master_settings: list[str]
     oversized_networks: list[OversizedNetwork] = field(default_factory=list)
     app_faults: dict[Name, Fault] = field(default_factory=dict)
+    damage: dict[Name, str] = field(default_factory=dict)
 
 
 def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_mtu: int) -> BoardFacts:
@@ -79,6 +80,7 @@ def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_
         unsafe_master_settings=salt_config.unsafe_master_settings(board),
         oversized_networks=_oversized_networks(board, remote_nodes, tunnel_mtu),
         app_faults=requirements.faults() if board.live else {},
+        damage=damage.find(board, api.docker_info(board)[0], api.consul(board, "/v1/status/leader")[1]),
     )
 
 

@@ -22,7 +22,6 @@ from omega.replication.transfer import TransferState
 from rpiomega.node import api
 from rpiomega.node.board import Board
 
-KEPT = "swarm.kept-"  # with a time: the folder of the old state, in Docker's data root
 DOCKER_TIMEOUT = 600.0  # seconds; Docker stops and starts its containers with it
 OWN_KEYS = "rpiomega/"  # omega.consul.policies.PREFIX
 DOCKER_HINT = "see `journalctl -u docker` on the node"
@@ -150,7 +149,7 @@ def set_state_aside(board: Board) -> str:
     Docker restarts. Consul's agent and the replication daemon stay off until the states are applied.
     """
     root = _data_root(board)
-    kept = files.free_name(f"{root}/{KEPT}{time.strftime('%Y%m%dT%H%M%S')}", exists=board.exists)
+    kept = files.free_name(f"{root}/{layout.KEPT_STATE}{time.strftime('%Y%m%dT%H%M%S')}", exists=board.exists)
     os.mkdir(board.path(kept), 0o700)
     tasks = _task_containers(board)
     files.write(board.path(f"{kept}/tasks.json"), json.dumps(tasks, indent=2), 0o600)
