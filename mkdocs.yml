@@ -35,6 +35,7 @@ nav:
   - How-to guides:
       - how-to/boards.md
       - how-to/network.md
+      - how-to/new-router.md
       - how-to/firewall.md
       - how-to/address.md
       - how-to/dns-dhcp.md

@@ -93,7 +93,7 @@ def joined(name, timeouts=None, min_free_mb=500):
     return _converge(name, timeouts, goal=plan.node_joined, min_free_mb=min_free_mb)
 
 
-def member(name, role=None, address=None, timeouts=None, default_addr_pool=None, min_free_mb=500, readdress=False):
+def member(name, role=None, address=None, timeouts=None, default_addr_pool=None, min_free_mb=500):
     """
     Ensure that this node is a healthy member of the cluster's swarm, in its role.
 
@@ -120,12 +120,9 @@ def member(name, role=None, address=None, timeouts=None, default_addr_pool=None,
         - election (25): for Consul to elect a leader
         - clock (90): for time synchronisation before an init or a join. The node then continues, unless timestamps in
           Consul prove that its clock is behind
-        - notice (20): for the engine of a demoted manager to notice the demotion, before it is restarted
 
     :param default_addr_pool: as for `swarm.initialized`
     :param min_free_mb: MiB that must be free in the engine's data directory before this node joins or is promoted
-    :param readdress: let a node whose address has changed leave and rejoin with a new NodeID. A manager is demoted
-        first, and only while all other managers are reachable
     :return: state return; changes can have swarm, published, role, promoted and others, each {old, new} or a list of
         node names
 
@@ -135,10 +132,6 @@ def member(name, role=None, address=None, timeouts=None, default_addr_pool=None,
           swarm.member:
             - name: omega
             - timeouts: {promote: 60}
-
-    .. code-block:: bash
-
-        salt rpiomega-3 state.single swarm.member omega readdress=True
     """
     return _converge(
         name,
@@ -146,7 +139,6 @@ def member(name, role=None, address=None, timeouts=None, default_addr_pool=None,
         role=role,
         address=address,
         address_pool=tuple(default_addr_pool or ()),
-        readdress=readdress,
         min_free_mb=min_free_mb,
     )
 

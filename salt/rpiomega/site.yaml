@@ -96,7 +96,6 @@ site:
       bootstrap: 900
       promote: 120
     min_free_mb: 500
-    readdress: false
     default_addr_pool: []
     spec:
       task_history: null

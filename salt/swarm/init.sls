@@ -30,7 +30,6 @@ swarm.member:
     - name: {{ omega.cluster | json }}
     - timeouts: {{ swarm.timeouts | json }}
     - min_free_mb: {{ swarm.min_free_mb }}
-    - readdress: {{ swarm.readdress }}
     - default_addr_pool: {{ swarm.default_addr_pool | json }}
     - require:
       - swarm: swarm.joined

@@ -1,4 +1,4 @@
-"""Alternative starting states for a row: nodes as before the first apply, or a node with a new address.
+"""An alternative starting state for a row: nodes as before the first apply.
 
 Each function registers its cleanup with the row's fault; the cleanup runs after the row's own faults are reverted.
 """
@@ -44,35 +44,3 @@ def form(cluster) -> None:
     if cluster.problems():
         cluster.wait_salt(cluster.names)
         cluster.must_apply()
-
-
-def move_address(fault, cluster, node: str, address: str, readdress: bool = True) -> None:
-    """Change a node's address through the site file and the bootstrap; its engine keeps the old address.
-
-    The row then applies. Healing restores the address and applies.
-
-    :param readdress: the site's `swarm.readdress` meanwhile; always True while healing
-    """
-    before = dict(cluster.site["nodes"][node])
-    swarm = dict(cluster.site.get("swarm") or {})
-
-    def edit(entry: dict, settings: dict) -> None:
-        def change(site: dict) -> None:
-            site["nodes"][node] = entry
-            site.pop("swarm", None)
-            site.update({"swarm": settings} if settings else {})
-
-        cluster.change_site(change)
-        cluster.wait_salt(cluster.names)  # a new site may restart the master
-
-    def back() -> None:
-        if cluster.address(node) != before["address"]:
-            edit({**before, "host": cluster.address(node)}, {**swarm, "readdress": True})
-            cluster.apply()
-            form(cluster)
-        edit(before, swarm)
-
-    fault.touched.add(node)
-    fault.undo_later(f"address of {node}", back)
-    # The node is reached at its current address until it has moved.
-    edit({**before, "host": before["address"], "address": address}, {**swarm, "readdress": readdress})

@@ -149,7 +149,7 @@ def test_f28_a_node_belongs_to_another_swarm(fault, cluster):
 
 
 def test_f31_a_managers_address_changes(fault, cluster):
-    """The board's address differs from the site's and the swarm's; G06 covers the repair (readdress)."""
+    """The board's address differs from the site's and the swarm's, which the owner has not planned."""
     node = cluster.managers[-1]
     address = cluster.address(node)
     other = cluster.lab.address(199)

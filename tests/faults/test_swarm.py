@@ -4,7 +4,6 @@ import json
 import re
 from pathlib import Path
 
-import setups
 from nodes import FOLDER, SALT_PYTHON
 
 SPREAD = "faults-spread"
@@ -276,18 +275,3 @@ def test_g09_a_manual_hostname_change_is_reported_and_pauses_no_node(fault, clus
     fault.recovers("the swarm to see its own name again", lambda: entry()["name"] == node and up(entry()))
     assert "set-hostname" not in reconciled(cluster)["comment"]
     assert findings(cluster, "hostname") == []
-
-
-def test_g06_a_managers_address_is_changed_in_the_site_file(fault, cluster):
-    node, new = cluster.managers[-1], cluster.lab.address(199)
-    setups.move_address(fault, cluster, node, new)
-    fault.begins(f"the address of {node} changed by site file and bootstrap, `swarm.readdress: true`, then an apply")
-    cluster.must_apply()
-    fault.recovers("three managers, one at the new address", lambda: seat(cluster, node) == (new, True))
-    assert cluster.must_apply()
-
-
-def seat(cluster, node):
-    """(address that the swarm knows, manager?) of a node's engine."""
-    swarm = cluster.docker(node, "GET", "/info")["Swarm"]
-    return swarm["NodeAddr"], swarm["ControlAvailable"]

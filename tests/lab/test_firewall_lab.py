@@ -1,7 +1,7 @@
 """The firewall beside other software, under restrictions, and while nodes are added and removed.
 
 The tests run in their order on one lab. test_journey.py scans the ports of a cluster with the default settings, and
-fault row G06 changes a node's address.
+test_new_router.py changes the nodes' addresses.
 """
 
 import json

@@ -34,7 +34,6 @@ ROTATION_LOCK = PREFIX + "rotation-lock"
 ROTATION_WAIT = 20.0  # seconds to wait for another manager that rotates the tokens
 NODES = PREFIX + "nodes/"
 UNLISTED = PREFIX + "unlisted/"  # <name>: {"node_id"}, a NodeID that the node must discard before it rejoins
-DEMOTED = PREFIX + "demoted/"
 PRESENCE_TTL = 10  # seconds, Consul's minimum; the session of a killed run expires within twice this time
 PRESENCE_RENEW = 4
 INITIALIZING, READY, VACANT = "initializing", "ready", "vacant"
@@ -79,7 +78,6 @@ class SwarmMembership:
     previous: tuple[str, ...] = ()  # NodeIDs this node had before
     present: bool = False  # a state run is in progress on the node (a session holds the key)
     problem: str = ""  # why the node must not be promoted
-    request: str = ""  # "demotion" while the node waits for a manager to demote it
     at: str = field(default="", compare=False)  # time of the write, by the node's clock
 
     def value(self) -> dict[str, Any]:
@@ -92,8 +90,7 @@ class SwarmMembership:
             "previous": list(self.previous),
             "at": _now(),
         }
-        optional = {"problem": self.problem, "request": self.request}
-        return {**value, **{key: text for key, text in optional.items() if text}}
+        return {**value, "problem": self.problem} if self.problem else value
 
 
 @dataclass(frozen=True)
@@ -107,8 +104,6 @@ class StoreSnapshot:
     stale: bool = False  # read from one server, because Consul has no leader
     unlisted: dict[str, str] = field(default_factory=dict)  # {name: NodeID that the node must discard}
     token: str = field(default="", repr=False)  # the worker token, never to be logged or returned
-    # {name: NodeID} of managers that were demoted so that they can rejoin
-    demoted: dict[str, str] = field(default_factory=dict)
 
 
 def _now() -> str:
@@ -154,7 +149,6 @@ def _published(entry: KeyValueEntry) -> SwarmMembership:
         previous=tuple(node_id for node_id in previous if _matching(_WORD, node_id)),
         present=bool(entry.session),
         problem=data["problem"] if isinstance(data.get("problem"), str) else "",  # used only for the site's managers
-        request=_matching(_WORD, data.get("request")),
         at=_matching(_WORD, data.get("at")),
     )
 
@@ -171,7 +165,6 @@ def snapshot_of(entries: Iterable[KeyValueEntry], stale: bool = False) -> StoreS
     token = ""
     published = {}
     unlisted = {}
-    demoted = {}
     for entry in entries:
         if entry.key == RECORD:
             record = _record(entry)
@@ -185,8 +178,6 @@ def snapshot_of(entries: Iterable[KeyValueEntry], stale: bool = False) -> StoreS
             published[entry.key[len(NODES) :]] = _published(entry)
         elif entry.key.startswith(UNLISTED) and entry.key != UNLISTED:
             unlisted[entry.key[len(UNLISTED) :]] = _published(entry).node_id
-        elif entry.key.startswith(DEMOTED):
-            demoted[entry.key[len(DEMOTED) :]] = entry.text()
     return StoreSnapshot(
         record=record,
         holder=holder,
@@ -195,7 +186,6 @@ def snapshot_of(entries: Iterable[KeyValueEntry], stale: bool = False) -> StoreS
         stale=stale,
         unlisted=unlisted,
         token=token,
-        demoted=demoted,
     )
 
 
@@ -264,14 +254,6 @@ class SwarmStore:
         entry = self.client.get(TOKEN)
         data = entry.document() if entry else {}
         return data.get("token") if data.get("cluster_id") == cluster_id else None
-
-    def write_demoted(self, name: str, node_id: str) -> None:
-        """Record that the node `name` was demoted, because its engine may not learn that from the swarm."""
-        self.client.put(f"{DEMOTED}{name}", node_id)
-
-    def forget_demoted(self, name: str) -> None:
-        """Delete the key that `write_demoted` wrote."""
-        self.client.delete(f"{DEMOTED}{name}")
 
     # -- this node's membership ------------------------------------------------------------------------------
 

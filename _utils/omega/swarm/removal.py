@@ -216,7 +216,6 @@ def _delete_keys(engine: Engine, store: SwarmStore, name: str) -> None:
     _end_maintenance(engine, store, name)
     store.client.delete(NODES + name)
     store.client.delete(UNLISTED + name)
-    store.forget_demoted(name)
 
 
 def _end_maintenance(engine: Engine, store: SwarmStore, name: str) -> None:

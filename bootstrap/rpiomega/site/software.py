@@ -189,9 +189,6 @@ class Swarm(Section):
     min_free_mb: int = Field(
         500, ge=0, le=1000000, description="Free disk space in MiB that a join or promotion requires."
     )
-    readdress: bool = Field(
-        False, description="Let a node whose address changed leave the swarm and rejoin with a new node ID."
-    )
     default_addr_pool: list[Subnet] = Field(
         [],
         description="Address pools for overlay networks (new swarm only); empty: "

@@ -35,7 +35,7 @@ from omega.swarm import waits
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.nodes import plan
 from omega.swarm.nodes import run as nodes_run
-from omega.swarm.record import DEMOTED, NODES, PREFIX, TOKEN, SwarmStore
+from omega.swarm.record import NODES, PREFIX, TOKEN, SwarmStore
 from omega.swarm.tokens import ROTATION
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
@@ -321,7 +321,7 @@ def test_an_election_is_waited_for_and_a_lost_quorum_reported(site, kv, monkeypa
 def test_f38_a_malformed_node_key_blocks_no_other_node(site, kv):
     key, own = NODES + "pi4", consul_client.connect(site.consul_url, site.tokens["pi4"])
     before = published(kv, "pi4")
-    odd = {**before, "node_id": {"a": 1}, "address": 5, "role_now": "manager", "previous": [{}, 5], "request": ["x"]}
+    odd = {**before, "node_id": {"a": 1}, "address": 5, "role_now": "manager", "previous": [{}, 5]}
     for junk in (b"\xff", b"[]", b"[" * 20000, odd):
         own.put(key, junk)
         for name, state in (("pi1", "swarm.nodes_managed"), ("pi2", "swarm.member")):
@@ -447,10 +447,9 @@ def test_f30_a_manager_and_a_worker_leave_gracefully_and_their_entries_are_remov
     seen = Engine(pi_url(site))
     until(lambda: {node.hostname for node in seen.nodes() if node.state == "down"} == {*old}, 40, "both to be down")
     del site.pillar["rpiomega"]["nodes"]["pi4"]
-    kv.put(DEMOTED + "pi4", old["pi4"])
     runs = reconcile(site, "pi1", "pi2")
     assert sorted(node.hostname for node in seen.nodes()) == ["pi1", "pi2"]
-    assert kv.list(NODES + "pi4") + kv.list(DEMOTED) == []
+    assert kv.list(NODES + "pi4") == []
     assert published(kv, "pi3")["node_id"] is None
     assert [run.changes for run in reconcile(site, "pi1", "pi2")] == [{}, {}], runs[0].comment
     again = absent(site, "pi3")

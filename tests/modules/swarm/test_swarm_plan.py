@@ -76,9 +76,9 @@ def moved(node, control, certified="", error="", managers=("192.0.2.1:2377", "19
     return member(node, "manager" if control or certified else "worker", local=local, **{"nodes": THREE, **known})
 
 
-def turned_away(**known):
+def turned_away():
     """A manager at a new address that asked to be taken into Raft again; it still advertises the old one."""
-    facts = moved("pi2", False, "manager", managers=(), **{"readdress": True, **known})
+    facts = moved("pi2", False, "manager", managers=())
     error = "could not connect to prospective new cluster member using its advertised address: no route to host"
     return replace(facts, local=replace(facts.local, state="error", error=error))
 
@@ -102,11 +102,6 @@ REFUSED = (
 )
 NOT_VALID = "certificate (1 - x) not valid after Thu, 01 Jan 2026, and it is currently Fri, 02 Jan 2026"
 UNACCEPTED = LocalNode("error", error="context deadline exceeded", unaccepted=True)
-WANDERER = {"managers": ("192.0.2.1:2377", "192.0.2.3:2377"), "error": "no leader", "readdress": True}
-
-
-def wishing(node):
-    return said(node, "manager", request="demotion", present=True)
 
 
 CASES = {
@@ -189,40 +184,6 @@ CASES = {
     "first manager-to-be, the clock is not ready": (at("pi2", clock="it says 1970"), "await_clock", "1970"),
     "a member whose clock nobody confirmed": (member("pi1", "manager", clock="it says 1970"), "done", ""),
     "the worker token was rotated by hand": (member("pi1", "manager", token_outdated=True), "publish_token", ""),
-    "a moved manager was demoted, and its engine may yet notice": (
-        moved("pi2", True, "manager", demoted={"pi2": "id-pi2"}, **WANDERER),
-        "await_engine",
-        "",
-    ),
-    "a moved manager was demoted, and its engine does not notice": (
-        moved("pi2", True, "manager", demoted={"pi2": "id-pi2"}, demotion_unnoticed=True, **WANDERER),
-        "restart",
-        "",
-    ),
-    "the demotion is that of a former membership": (
-        moved("pi2", True, "manager", demoted={"pi2": "id-before"}, demotion_unnoticed=True, **WANDERER),
-        "await_demotion",
-        "",
-    ),
-    "a moved manager ended by an error": (turned_away(), "await_demotion", ""),
-    "a moved manager ended by an error was demoted": (turned_away(demoted={"pi2": "id-pi2"}), "readdress", ""),
-    "a moved manager ended by an error may not join again": (turned_away(readdress=False), "refuse", "readdress=True"),
-    "a moved manager that was demoted by hand": (
-        member("pi1", "manager", published={"pi2": wishing("pi2")}, nodes=(THREE[0], swarm_node("pi2"), THREE[2])),
-        "release",
-        "pi2",
-    ),
-    "its demotion is on record": (
-        member(
-            "pi1",
-            "manager",
-            published={"pi2": wishing("pi2")},
-            nodes=(THREE[0], swarm_node("pi2"), THREE[2]),
-            demoted={"pi2": "id-pi2"},
-        ),
-        "await_managers",
-        "pi2",
-    ),
     "pending": (at("pi2", local=LocalNode("pending", managers=("192.0.2.9:2377",))), "settle", "192.0.2.9:2377"),
     # in a swarm
     "manager of an unrecorded swarm": (at("pi1", local=inside("pi1", True)), "adopt", "C1"),
@@ -422,51 +383,10 @@ CASES = {
         "192.0.2.9",
     ),
     "a new board has another address": (at("pi2", has_address=False), "refuse", "no interface"),
-    "worker that moved": (moved("pi4", False), "refuse", "readdress=True"),
-    "worker that moved and may": (moved("pi4", False, readdress=True), "readdress", "192.0.2.99"),
-    "manager that moved and may": (moved("pi2", True, readdress=True), "readdress", "192.0.2.2"),
-    "manager that moved, while another is away": (
-        moved("pi2", True, readdress=True, nodes=(swarm_node("pi1", "manager"), swarm_node("pi2", "manager"))),
-        "refuse",
-        "pi3",
-    ),
-    "manager that moved, while another has another hostname": (
-        moved(
-            "pi2",
-            True,
-            readdress=True,
-            nodes=(*THREE[:2], replace(THREE[2], hostname="kitchen")),
-            published={"pi3": said("pi3", "manager")},
-        ),
-        "readdress",
-        "192.0.2.2",
-    ),
-    "manager that moved and could not join again under its new hostname": (
-        member(
-            "pi2",
-            "manager",
-            local=inside("pi2", True, address="192.0.2.99", error="no leader", hostname="kitchen"),
-            readdress=True,
-        ),
-        "refuse",
-        "rpiomega bootstrap pi2",
-    ),
-    "manager that moved and lost its leader": (
-        moved("pi2", True, error="no leader", readdress=True),
-        "await_demotion",
-        "192.0.2.99",
-    ),
-    "manager that moved and is pending": (
-        moved("pi2", False, "manager", readdress=True, pending=True),
-        "await_demotion",
-        "192.0.2.99",
-    ),
-    "worker that moved and is pending": (moved("pi4", False, readdress=True, pending=True), "readdress", "192.0.2.99"),
-    "the only manager moved": (
-        moved("pi1", True, managers=("192.0.2.99:2377",), readdress=True),
-        "refuse",
-        "only manager",
-    ),
+    "worker that moved": (moved("pi4", False), "refuse", "rpiomega rebuild"),
+    "manager that moved and lost its leader": (moved("pi2", True, error="no leader"), "refuse", "192.0.2.99"),
+    "manager that moved and is pending": (moved("pi2", False, "manager", pending=True), "refuse", "192.0.2.99"),
+    "manager that moved and ended by an error": (turned_away(), "refuse", "192.0.2.99"),
     "an interface's name is no other address": (
         replace(member("pi4", "worker"), address="eth0", published={"pi4": said("pi4", "worker", address="eth0")}),
         "done",
@@ -518,28 +438,6 @@ CASES = {
         ),
         "refuse",
         "swarm leave --force",
-    ),
-    "a manager that moved waits to be demoted": (
-        member("pi1", "manager", published={"pi2": wishing("pi2")}, nodes=THREE),
-        "release",
-        "pi2",
-    ),
-    "it waits, but without it there is no quorum": (
-        member(
-            "pi1", "manager", published={"pi2": wishing("pi2")}, nodes=(*THREE[:2], replace(THREE[2], reachable=False))
-        ),
-        "await_managers",
-        "pi2",
-    ),
-    "its run has ended": (
-        member("pi1", "manager", published={"pi2": replace(wishing("pi2"), present=False)}, nodes=THREE),
-        "done",
-        "",
-    ),
-    "a worker claims the wish of a manager": (
-        member("pi1", "manager", published={"pi4": wishing("pi2")}, nodes=THREE),
-        "done",
-        "",
     ),
     "a manager-to-be has a problem of its own": (
         member(
@@ -642,7 +540,6 @@ def test_invalid_timeouts_are_refused(given):
             ["abandon", "join", "publish"],
             [],
         ),
-        (moved("pi4", False, readdress=True), [], [], ["readdress", "join", "publish"]),
         (member("pi1", "manager"), [], [], []),
     ],
 )

@@ -546,16 +546,10 @@ def test_a_manager_without_a_leader_counts_though_it_cannot_name_its_swarm(site,
     assert not [name for name, check in findings if check == "split-swarm"]
 
 
-def test_an_address_is_changed_by_the_option_that_allows_it_but_never_of_the_only_manager(site, facts):
+def test_another_address_in_the_swarm_leads_to_up(site, facts):
     facts["w"]["swarm"]["address"] = "192.168.1.99"
     _, findings = evaluate_facts(site, facts)
-    assert findings["w", "address"].hint.endswith("sudo salt 'w' state.single swarm.member name=swarm readdress=True")
-    facts["m"]["swarm"]["address"] = "192.168.1.98"
-    for fact in facts.values():
-        fact["nodes"] = [{**node, "manager": node["name"] == "m"} for node in fact["nodes"]]
-    _, findings = evaluate_facts(site, facts)
-    assert "192.168.1.98" in findings["m", "address"].hint
-    assert "readdress" not in findings["m", "address"].hint
+    assert findings["w", "address"].hint.startswith("rpiomega up")
 
 
 def test_a_quorum_without_a_leader_suggests_waiting_for_the_election(site, facts):

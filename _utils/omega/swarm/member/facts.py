@@ -31,7 +31,6 @@ class MemberSpec:
     availability: str = ""  # sent with `swarm init` or the join; "" means active
     address_pool: tuple[str, ...] = ()  # subnets for overlay networks, for `swarm init`
     cert_expiry: str | None = None  # lifetime of a new swarm's node certificates; None: Docker's default
-    readdress: bool = False  # a node whose address has changed may leave and join again
     min_free_mb: int = 0  # MiB that must be free before the node joins or is promoted
 
     @property
@@ -54,7 +53,6 @@ class MemberFacts:
     role: str  # desired role
     address: str  # desired advertise address, with or without a port
     managers: tuple[str, ...] = ()  # names of the nodes with role manager, in the site's order
-    readdress: bool = False  # a node whose address has changed may leave and join again
 
     # Local engine, clock and network interfaces.
     local: LocalNode = field(default_factory=LocalNode)  # the engine's swarm state
@@ -71,7 +69,6 @@ class MemberFacts:
     token_outdated: bool = False  # the published worker token differs from the swarm's
     published: dict[str, SwarmMembership] = field(default_factory=dict)  # by name
     unlisted: str = ""  # a NodeID that the managers have marked for this node to discard
-    demoted: dict[str, str] = field(default_factory=dict)  # {name: NodeID} of managers that others demoted
     stale: bool = False  # read from one server, because Consul has no leader
     alive: frozenset[str] | None = None  # names of the nodes that are alive in Consul; None if not queried
 
@@ -85,7 +82,6 @@ class MemberFacts:
     # Progress of this run.
     expected: frozenset[str] = frozenset()  # live nodes to wait for after this node's bootstrap
     successor_timed_out: bool = False  # the wait for managers to replace this node has timed out
-    demotion_unnoticed: bool = False  # this manager was demoted, and its engine should have noticed by now
     restarted: bool = False  # this run has restarted the engine
 
     @classmethod
@@ -96,14 +92,12 @@ class MemberFacts:
             role=spec.role,
             address=spec.address,
             managers=tuple(spec.managers),
-            readdress=spec.readdress,
             local=local,
             record=snapshot.record,
             holder=snapshot.holder,
             token_cluster=snapshot.token_cluster,
             published=snapshot.published,
             unlisted=snapshot.unlisted.get(spec.node, ""),
-            demoted=snapshot.demoted,
             stale=snapshot.stale,
             **more,
         )

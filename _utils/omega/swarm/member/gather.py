@@ -82,10 +82,6 @@ def _add_optional_facts(run: MemberRun, facts: MemberFacts, token: str) -> Membe
     local = facts.local
     record = facts.record
     consul = run.store.client
-    if facts.demoted.get(facts.node, "") == local.node_id != "":
-        # After a demotion that preceded this run, the engine has already had time to notice.
-        facts = replace(facts, demotion_unnoticed=not run.gathered or run.timed_out("demoted", run.timeouts.notice))
-    run.gathered = True
     if facts.role == MANAGER and local.role == WORKER:
         problems = [repair_plan.other_hostname(facts), *run.host_problems(facts)[0]]
         facts = replace(facts, problem="; ".join(filter(None, problems)))
@@ -103,11 +99,10 @@ def _add_optional_facts(run: MemberRun, facts: MemberFacts, token: str) -> Membe
     if kind in ("bootstrap", "join") and not run.clock_trusted:
         return replace(facts, clock=clock.problem(facts, run.synchronised()))
     # Joining managers cannot wait for `swarm.worker_token_published`, which runs only after this run has promoted them.
-    if kind in ("await_managers", "promote", "release") and facts.role == MANAGER and token:
+    if kind in ("await_managers", "promote") and facts.role == MANAGER and token:
         facts = replace(facts, token_outdated=token != run.engine.worker_token())
     return facts
 
 
 def _needs_nodes(facts: MemberFacts) -> bool:
-    waits = plan.candidates(facts) or plan.demotion_requests(facts)
-    return facts.role == WORKER or bool(waits) or repair_plan.address_differs(facts)
+    return facts.role == WORKER or bool(plan.candidates(facts))

@@ -27,7 +27,7 @@ def addresses(facts: MemberFacts, spec: MemberSpec) -> list[str]:
     Return the managers' addresses with the swarm port.
 
     The site's managers come first, at their published addresses and then at those in the site file. Other nodes that
-    publish the role come last: they may be managers that await their demotion, or workers that lie to stall a join.
+    publish the role come last: they may be managers that are about to step down, or workers that lie to stall a join.
     """
     published = {
         name: entry.address

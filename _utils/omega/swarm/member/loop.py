@@ -8,7 +8,6 @@ has its own timeout, and a restarting engine or a Consul election is retried wit
 from __future__ import annotations
 
 import time
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from omega.consul.client import ConsulError
@@ -68,7 +67,7 @@ def predict(run: MemberRun) -> tuple[bool | None, str, dict[str, Any]]:
 def _facts_for_prediction(run: MemberRun) -> MemberFacts:
     """Return the facts that the preceding state predicted, or else gather them, waiting out restarts and elections."""
     if run.shared.predicted:
-        return replace(run.shared.predicted, readdress=run.spec.readdress)
+        return run.shared.predicted
     retries = Retries(run.engine, run.spec.node)
     while True:
         began = time.monotonic()

@@ -79,12 +79,6 @@ def promoted(facts: MemberFacts, step: MemberStep) -> MemberFacts:
     return replace(facts, published={**facts.published, **others}, nodes=tuple(nodes))
 
 
-def released(facts: MemberFacts, step: MemberStep) -> MemberFacts:
-    """The step's nodes were demoted and have rejoined."""
-    others = {name: replace(facts.published[name], role_now=MANAGER, request="") for name in step.names}
-    return replace(facts, published={**facts.published, **others})
-
-
 def managers_joined(facts: MemberFacts, step: MemberStep) -> MemberFacts:
     """The step's nodes have joined and are managers."""
     others = {name: SwarmMembership(role_now=MANAGER, cluster_id=facts.local.cluster_id) for name in step.names}
@@ -125,10 +119,8 @@ def left(facts: MemberFacts, step: MemberStep) -> MemberFacts:
 
 
 def restarted(facts: MemberFacts, _step: MemberStep) -> MemberFacts:
-    """The engine has restarted with the current time, and has noticed any demotion."""
+    """The engine has restarted with the current time."""
     local = replace(facts.local, state="active", error="")
-    if facts.demoted.get(facts.node) == local.node_id:
-        local = replace(local, control=False, certified=WORKER)
-    elif local.certified == MANAGER:
+    if local.certified == MANAGER:
         local = replace(local, control=True)
     return replace(facts, local=local, restarted=True)

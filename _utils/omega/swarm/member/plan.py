@@ -102,8 +102,7 @@ def _member(facts: MemberFacts) -> MemberStep:
             f"is a mistake, {_leaving(local)}, then apply again",
         )
     if repair_plan.address_differs(facts):
-        step = _step_for_others(facts) if local.control and not local.leaderless else None
-        return step or repair_plan.with_old_address(facts)
+        return repair_plan.with_old_address(facts)
     if local.leaderless:
         return repair_plan.without_leader(facts)
     if not local.control and local.certified == facts.own.role_now == MANAGER:
@@ -133,11 +132,6 @@ def _manager(facts: MemberFacts) -> MemberStep:
 
 def _step_for_others(facts: MemberFacts) -> MemberStep | None:
     """Return this manager's next step on behalf of other nodes, or None."""
-    released = releasable(facts)
-    if released:
-        return MemberStep(
-            "release", f"demote {', '.join(released)} so that it can rejoin with its new address", released
-        )
     ready = waiting(facts)
     if ready:
         return MemberStep("promote", f"promote {', '.join(ready)}", ready)
@@ -223,8 +217,8 @@ def outdated(facts: MemberFacts) -> bool:
     """Return whether this node's published membership differs from its engine's state."""
     own = facts.own
     local = facts.local
-    published = (own.node_id, own.cluster_id, own.address, own.role_now, own.problem, own.request)
-    return published != (local.node_id, local.cluster_id, facts.address, local.role, facts.problem, "")
+    published = (own.node_id, own.cluster_id, own.address, own.role_now, own.problem)
+    return published != (local.node_id, local.cluster_id, facts.address, local.role, facts.problem)
 
 
 def candidates(facts: MemberFacts) -> tuple[str, ...]:
@@ -256,37 +250,6 @@ def waiting(facts: MemberFacts) -> tuple[str, ...]:
     return tuple(name for name in candidates(facts) if is_promotable(name))
 
 
-def demotion_requests(facts: MemberFacts) -> tuple[str, ...]:
-    """Return the names of the nodes that are waiting to be demoted."""
-    return tuple(
-        name
-        for name, entry in facts.published.items()
-        if name != facts.node
-        and entry.request == repair_plan.DEMOTION
-        and entry.present
-        and entry.cluster_id == facts.local.cluster_id
-    )
-
-
-def releasable(facts: MemberFacts) -> tuple[str, ...]:
-    """
-    Return at most one node of `demotion_requests` to demote now.
-
-    The node is either a manager that the quorum can spare, or was demoted manually without a record in Consul.
-    """
-    nodes = {node.id: node for node in facts.nodes}
-
-    def is_releasable(name: str) -> bool:
-        node = nodes.get(facts.published[name].node_id)
-        if not node or node.hostname != name:
-            return False
-        if node.role != MANAGER:
-            return facts.demoted.get(name) != node.id
-        return not demotion_problem(facts.nodes, node.id)
-
-    return tuple(name for name in demotion_requests(facts) if is_releasable(name))[:1]
-
-
 def _joining(facts: MemberFacts) -> tuple[str, ...]:
     """Return the candidates that are expected or have a run in progress."""
 
@@ -295,7 +258,7 @@ def _joining(facts: MemberFacts) -> tuple[str, ...]:
         if entry and entry.problem:
             return False
         if entry and entry.role_now == MANAGER and entry.cluster_id == facts.local.cluster_id:
-            return bool(entry.request and entry.present)
+            return False
         return name in facts.expected or bool(entry and entry.present)
 
     return tuple(name for name in facts.managers if name != facts.node and is_joining(name))
@@ -353,7 +316,7 @@ def _other_initializer(facts: MemberFacts) -> MemberStep:
 # -- the published membership --------------------------------------------------------------------------------
 
 
-def membership_of(facts: MemberFacts, request: str = "") -> SwarmMembership:
+def membership_of(facts: MemberFacts) -> SwarmMembership:
     """
     Return the membership that this node should publish.
 
@@ -374,5 +337,4 @@ def membership_of(facts: MemberFacts, request: str = "") -> SwarmMembership:
         previous=previous,
         present=own.present,
         problem=facts.problem,
-        request=request,
     )

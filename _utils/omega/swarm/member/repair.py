@@ -7,10 +7,8 @@ from typing import TYPE_CHECKING
 
 from omega.swarm.api import SwarmError
 from omega.swarm.member import plan, waiting
-from omega.swarm.member.gather import gather_facts
 from omega.swarm.member.repair_plan import is_connection_error
-from omega.swarm.member.roles import step_down
-from omega.swarm.waits import LOCK_ATTEMPT_TIMEOUT, StepFailed
+from omega.swarm.waits import StepFailed
 
 if TYPE_CHECKING:
     from omega.swarm.member.facts import MemberFacts, MemberStep
@@ -23,26 +21,6 @@ def reenter(run: MemberRun, facts: MemberFacts, _step: MemberStep) -> None:
     """Leave the swarm because this NodeID is missing from the node list; the next step rejoins."""
     _leave(run, facts)
     run.changes["NodeID"] = {"old": facts.local.node_id, "new": NEW_MEMBERSHIP}
-
-
-def readdress(run: MemberRun, facts: MemberFacts, _step: MemberStep) -> None:
-    """Leave the swarm, a manager after stepping down; the next step rejoins with the new address."""
-    if not facts.local.control:
-        _leave_old_address(run, facts)
-        return
-    with run.store.hold(
-        LOCK_ATTEMPT_TIMEOUT
-    ) as lock:  # one manager at a time, so that the next sees the reduced quorum
-        facts = gather_facts(run)
-        if plan.decide(facts).kind == "readdress":
-            lock.check()
-            step_down(run, facts)
-            _leave_old_address(run, facts)
-
-
-def _leave_old_address(run: MemberRun, facts: MemberFacts) -> None:
-    _leave(run, facts)
-    run.changes["address"] = {"old": facts.local.address, "new": facts.address}
 
 
 def _leave(run: MemberRun, facts: MemberFacts) -> None:

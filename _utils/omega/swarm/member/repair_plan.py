@@ -4,10 +4,7 @@ Decisions for a damaged membership: broken state, expired certificate, changed a
 Engine behaviour (measured on 20.10 unless a source is given):
 
 - The advertise address is fixed when a node joins (swarmkit#642). A manager that restarts with another address never
-  finds the leader again and reports "no leader". The other managers see it as ready, because its agent still reaches
-  them, and as unreachable, because they dial the old address. Another manager must therefore demote it.
-- A manager whose address changes without a restart does not learn of its demotion, because its agent talks to its own
-  leaderless manager. It learns of it after an engine restart.
+  finds the leader again and reports "no leader".
 - With an expired certificate the engine stays in the state "error" (moby#42660), as it does with a damaged Raft log.
 """
 
@@ -19,13 +16,9 @@ from datetime import datetime
 from typing import cast
 
 from omega.core import quorum
-from omega.swarm import owner
-from omega.swarm.api import MANAGER, LocalNode, demotion_problem, describe
+from omega.swarm.api import MANAGER, LocalNode, describe
 from omega.swarm.member.facts import MemberFacts, MemberStep
 from omega.swarm.record import READY
-
-DEMOTION = "demotion"  # value of Membership.request
-
 
 # -- broken -------------------------------------------------------------------------------------------------
 
@@ -208,51 +201,11 @@ def with_old_address(facts: MemberFacts) -> MemberStep:
         return without_address(facts)
     local = facts.local
     text = f"the swarm knows {facts.node} at {local.address}, but its address is now {facts.address}"
-    refused = _readdress_problem(facts)
-    if refused:
-        return MemberStep("refuse", f"{text}: {refused}")
-    if not facts.readdress:
-        return MemberStep(
-            "refuse",
-            f"{text}: an advertise address cannot be changed; let the node leave and rejoin: `sudo salt {facts.node} "
-            "state.single swarm.member name=swarm readdress=True` (`rpiomega help troubleshooting`), "
-            f"or restore the address {local.address}",
-        )
-    demoted = facts.demoted.get(facts.node, "") == local.node_id != ""
-    # Once its manager component has exited with an error, the engine lets the node leave without force.
-    if _manages(local) and not _is_working_manager(local) and not (demoted and local.state == "error"):
-        if not demoted:
-            return MemberStep("await_demotion", f"{text}: waiting to be demoted by a manager before rejoining")
-        if facts.demotion_unnoticed and not facts.restarted:
-            return MemberStep("restart", f"{text}: restart the engine, which has not noticed its demotion")
-        return MemberStep("await_engine", f"{text}: waiting for the engine to notice its demotion")
-    return MemberStep("readdress", f"leave and rejoin as {facts.address}: {text}")
-
-
-def _manages(local: LocalNode) -> bool:
-    return local.control or local.certified == MANAGER
+    return MemberStep("refuse", f"{text}: restore the address {local.address}, or run `rpiomega rebuild`")
 
 
 def _is_working_manager(local: LocalNode) -> bool:
     return local.state == "active" and local.control and not local.leaderless
-
-
-def _readdress_problem(facts: MemberFacts) -> str:
-    local = facts.local
-    if renamed := other_hostname(facts):
-        return renamed
-    if _manages(local) and len(local.managers) < 2 and local.state != "error":
-        return (
-            f"the only manager cannot rejoin: restore the address {local.address}, or see "
-            "`rpiomega help troubleshooting address-of-the-only-manager`"
-        )
-    if not _is_working_manager(local):
-        return ""
-    reached = {owner.current(facts.published, node) or node.hostname for node in facts.nodes if node.reachable}
-    missing = sorted({*facts.managers} - {facts.node} - reached)
-    if missing:
-        return f"rejoining requires all other managers to be reachable: bring {', '.join(missing)} back and run again"
-    return demotion_problem(facts.nodes, local.node_id)
 
 
 # -- quorum -------------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Role changes: promoting and demoting other nodes, and stepping down as a manager."""
+"""Role changes: promoting other nodes, and stepping down as a manager."""
 
 from __future__ import annotations
 
@@ -29,23 +29,9 @@ def set_role(engine: Engine, node_id: str, role: str) -> bool:
 # -- other nodes ---------------------------------------------------------------------------------------------
 
 
-def accept(engine: Engine, store: SwarmStore, facts: MemberFacts, name: str) -> bool:
-    """Promote a candidate and delete the record of an earlier demotion; return whether its role changed."""
-    changed = set_role(engine, facts.published[name].node_id, MANAGER)
-    if name in facts.demoted:
-        store.forget_demoted(name)
-    return changed
-
-
-def release(engine: Engine, store: SwarmStore, name: str, node_id: str) -> None:
-    """Demote a manager that has requested it, and record the demotion in Consul for that node."""
-    set_role(engine, node_id, WORKER)
-    store.write_demoted(name, node_id)
-
-
 def promote_waiting(engine: Engine, store: SwarmStore, spec: MemberSpec) -> tuple[list[str], list[str]]:
     """
-    Promote every candidate that is ready, and demote a manager that has requested it in order to rejoin.
+    Promote every candidate that is ready.
 
     :return: (names promoted, names of candidates that cannot be promoted yet)
     :raises SwarmError: "no_leader", "not_manager", or "refused" if the swarm is not the one recorded in Consul
@@ -58,14 +44,12 @@ def promote_waiting(engine: Engine, store: SwarmStore, spec: MemberSpec) -> tupl
         raise SwarmError("refused", f"swarm {local.cluster_id} of {spec.node} is not the one recorded in Consul")
     facts = MemberFacts.of(spec, local, snapshot)
     names = plan.candidates(facts)
-    if not names and not plan.demotion_requests(facts):
+    if not names:
         return [], []
     facts = replace(facts, nodes=tuple(engine.nodes()))
     facts = replace(facts, blocked=until_clear(lambda: not_promotable(facts), LISTEN_TIMEOUT))
-    for name in plan.releasable(facts):
-        release(engine, store, name, facts.published[name].node_id)
     ready = plan.waiting(facts)
-    done = [name for name in ready if accept(engine, store, facts, name)]
+    done = [name for name in ready if set_role(engine, facts.published[name].node_id, MANAGER)]
     return done, [name for name in names if name not in ready]
 
 
@@ -81,16 +65,8 @@ def not_promotable(facts: MemberFacts) -> dict[str, str]:
 def promote(run: MemberRun, facts: MemberFacts, step: MemberStep) -> None:
     """Promote the step's nodes."""
     for name in step.names:
-        if accept(run.engine, run.store, facts, name):
+        if set_role(run.engine, facts.published[name].node_id, MANAGER):
             run.changes.setdefault("promoted", []).append(name)
-    time.sleep(POLL_INTERVAL)
-
-
-def demote_others(run: MemberRun, facts: MemberFacts, step: MemberStep) -> None:
-    """Demote the step's nodes, which have requested it."""
-    for name in step.names:
-        release(run.engine, run.store, name, facts.published[name].node_id)
-        run.changes.setdefault("demoted", []).append(name)
     time.sleep(POLL_INTERVAL)
 
 

@@ -34,7 +34,6 @@ class Timeouts:
     consul: float = 15
     election: float = 25  # Consul needs up to 20 s to elect a leader after the old leader restarts
     clock: float = 90
-    notice: float = 20
 
     @classmethod
     def parse(cls, given: object) -> Timeouts:
@@ -76,7 +75,7 @@ def member_spec(
     """
     Return the desired membership of `node` from the pillar. Arguments that are given override the pillar.
 
-    :param options: address_pool, cert_expiry, readdress and min_free_mb, as in MemberSpec
+    :param options: address_pool, cert_expiry and min_free_mb, as in MemberSpec
     :raises SwarmError: "refused", naming the missing pillar key
     """
     entry = site_nodes.nodes(site).get(node) or {}
@@ -121,7 +120,6 @@ class MemberRun:
 
     # Progress.
     since: dict[str, Timer] = field(default_factory=dict)  # {name of a wait: a timer started with it}
-    gathered: bool = False  # facts have been gathered at least once
     present: bool = False  # the presence session has been started
     first_role: str | None = None  # the role that this node had published before the run
     clock_trusted: bool = False  # the run continues with an unsynchronised clock

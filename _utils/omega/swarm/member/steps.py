@@ -66,10 +66,6 @@ def _recorded(facts: MemberFacts, _step: MemberStep) -> dict[str, Any]:
     return _changed("swarm", "not recorded", f"manager of {facts.local.cluster_id}")
 
 
-def _moved(facts: MemberFacts, _step: MemberStep) -> dict[str, Any]:
-    return _changed("address", facts.local.address, facts.address)
-
-
 STEPS: dict[str, ActionHandler | WaitHandler] = {
     # Initialising the swarm.
     "bootstrap": ActionHandler(
@@ -115,7 +111,6 @@ STEPS: dict[str, ActionHandler | WaitHandler] = {
     ),
     # Roles.
     "promote": ActionHandler(roles.promote, outcome.promoted, lambda facts, step: {"promoted": list(step.names)}),
-    "release": ActionHandler(roles.demote_others, outcome.released, lambda facts, step: {"demoted": list(step.names)}),
     "demote": ActionHandler(roles.demote_own, outcome.demoted, lambda facts, step: _changed("role", MANAGER, WORKER)),
     "await_promotion": WaitHandler(
         "promote",
@@ -143,9 +138,4 @@ STEPS: dict[str, ActionHandler | WaitHandler] = {
     "reenter": ActionHandler(
         repair.reenter, outcome.left, lambda facts, step: _changed("NodeID", facts.local.node_id, NEW)
     ),
-    "readdress": ActionHandler(repair.readdress, outcome.left, _moved),
-    "await_demotion": WaitHandler(
-        "promote", outcome.left, _moved, hint=waiting.demotion_hint, on_poll=waiting.request_demotion
-    ),
-    "await_engine": WaitHandler("promote", outcome.left, _moved, hint=lambda run, facts: waiting.ENGINE_LOG_HINT),
 }

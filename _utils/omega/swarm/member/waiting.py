@@ -8,7 +8,6 @@ from omega.swarm import check, clock
 from omega.swarm.api import MANAGER
 from omega.swarm.member import plan
 from omega.swarm.member.facts import MemberFacts, MemberStep
-from omega.swarm.member.repair_plan import DEMOTION
 from omega.swarm.waits import LOCK_ATTEMPT_TIMEOUT, StepFailed, best_effort
 
 if TYPE_CHECKING:
@@ -36,14 +35,6 @@ def request_managers(run: MemberRun, facts: MemberFacts, _step: MemberStep, firs
     if first:
         with best_effort("notifying the master that this node waits for a manager"):
             run.notify(facts.node)
-
-
-def request_demotion(run: MemberRun, facts: MemberFacts, step: MemberStep, first: bool) -> None:
-    """Publish a request for demotion. Managers honour it only while this node's run is in progress."""
-    if not (facts.own.request and facts.own.present):
-        run.store.show_presence()  # not started yet if the desired role is worker
-        run.store.publish(plan.membership_of(facts, DEMOTION))
-    request_managers(run, facts, step, first)
 
 
 def leave_if_unaccepted(run: MemberRun, facts: MemberFacts, _step: MemberStep, _first: bool) -> None:
@@ -112,8 +103,3 @@ def promotion_hint(run: MemberRun, facts: MemberFacts) -> str:
     closed = "; ".join(filter(None, check.managers_unreachable(known).values()))
     closed = f"; from this node {closed}" if closed else ""
     return f"the node has joined as a worker; apply the state on {run.spec.other_names} to promote it{closed}"
-
-
-def demotion_hint(run: MemberRun, _facts: MemberFacts) -> str:
-    """Name the nodes that can demote this node."""
-    return f"apply the state on {run.spec.other_names} at the same time to demote this node"

@@ -164,8 +164,6 @@ class Reconciler(ManagerRun):
                 self._note("back from maintenance", name)
         for name in planned.forget:
             if test or self._delete(NODES + name):
-                if not test:
-                    self.store.forget_demoted(name)
                 self._note("forgotten in Consul", name)
         for name, node_id in planned.mark.items():
             key = UNLISTED + name

@@ -16,7 +16,7 @@ from rpiomega.health.status import remote, replication, services
 from rpiomega.health.status.service_state import waits_for_maintenance
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.alerts import NO_SAMPLES_HINT, MonitoringHealth
-from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember, SwarmStatus
+from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember
 from rpiomega.remote.report import node_list
 
 # Checks that are expected to fail on a node that is switched off or rebooting.
@@ -433,17 +433,9 @@ def _swarm_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
         yield Finding(name, "role", "warning", message, apply_hint(name))
     if swarm.address != desired.address:
         message = f"its swarm address is {swarm.address}, but the site file says {desired.address}"
-        yield Finding(name, "address", "warning", message, _readdress_hint(cluster, name, swarm))
+        yield Finding(name, "address", "warning", message, "rpiomega up; if that leaves this warning: rpiomega rebuild")
     if swarm.manager and swarm.error:
         yield Finding(name, "swarm", "error", f"Docker reports: {swarm.error}", f"rpiomega doctor {name}")
-
-
-def _readdress_hint(cluster: ClusterView, name: str, swarm: SwarmStatus) -> str:
-    managers = [node for node in cluster.swarm_nodes if node.manager]
-    if swarm.manager and len(managers) < 2:
-        return f"write {swarm.address} into the site file, or see `rpiomega help troubleshooting`"
-    rejoin = f"sudo salt '{name}' state.single swarm.member name=swarm readdress=True"
-    return f"rpiomega bootstrap {name}, then on the master: {rejoin}"
 
 
 def _consul_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
