@@ -42,6 +42,12 @@ def deploy(cluster, ports, *options):
     cluster.must("exec", APP, "web", "--", "sh", "-c", f"echo {RECEIPT} > /data/receipt")
 
 
+def without_hosts(lab):
+    """Delete each `host`, so that nothing in the site file says where a node was, or which host key it has."""
+    lines = lab.site_file.read_text().splitlines(keepends=True)
+    lab.site_file.write_text("".join(line for line in lines if "host:" not in line.split()))
+
+
 @pytest.fixture(scope="module", params=["single", "managers"])
 def cluster(request, restore_lab):
     """A cluster behind its new router, with the site file that its owner has edited."""
@@ -57,6 +63,7 @@ def cluster(request, restore_lab):
         cluster.edit_site(replication={"size": "1G", "interval": 10})
         cluster.must("apply")
         deploy(cluster, ["8080:8000"], "--replicate", "--node", "rpiomega-2")
+        without_hosts(former)
     cluster.must("ca", "--out", str(former.ca_file))
     cluster.lab = new_router.swap_router(former)
     new_router.edit_site(cluster.lab, former)

@@ -82,6 +82,7 @@ def sent(monkeypatch):
     ).install(monkeypatch)
     monkeypatch.setenv(static_address.SECRET, "correct horse")
     monkeypatch.setattr(static_address.known_hosts, "add_address", lambda remote, address: None)
+    monkeypatch.setattr(prepare.known_hosts, "add_name", lambda remote, name: None)
     monkeypatch.setattr(prepare.known_hosts, "fingerprints", lambda remote: set())
     here = SimpleNamespace(commit="c" * 40, dirty=False, bundle=lambda folder, branch: folder / "bundle")
     monkeypatch.setattr(formula, "find", lambda: here)

@@ -22,6 +22,7 @@ from rpiomega.node.steps.salt import InstallSalt
 from rpiomega.provision import upload
 from rpiomega.provision.bootstrap import Bootstrap
 from rpiomega.provision.salt_builds import SaltBuildCache
+from rpiomega.remote import known_hosts
 from rpiomega.remote.bulk import Bulk
 from rpiomega.remote.session import Session
 from rpiomega.site import locks
@@ -65,6 +66,7 @@ class Board:
 def bootstrap(tmp_path, monkeypatch):
     """Return a function that bootstraps blank boards, and returns node -> the builder of its Salt, or its error."""
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path / "cache"))
+    monkeypatch.setattr(known_hosts, "add_name", lambda remote, name: None)
     monkeypatch.setattr(upload, "formula_step", lambda *_: InstallFormula("main", ""))
     answers = {
         read_identity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
