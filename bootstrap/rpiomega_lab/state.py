@@ -11,6 +11,7 @@ import sys
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from rpiomega.remote import known_hosts
 from rpiomega_lab.engine import LabError
 
 ROOT = Path(os.environ.get("RPIOMEGA_LAB_DIR") or Path(__file__).resolve().parents[2] / ".lab")
@@ -229,11 +230,12 @@ def write_ssh(lab: Lab, host_keys: dict[str, list[str]]) -> None:
         known += [f"{host} {key}" for host in (VPS, lab.vps_address) for key in host_keys.get(VPS, [])]
         rewritten |= {VPS, lab.vps_address}
     if lab.known_hosts.exists():
-        # Keep the lines that rpiomega has written for the nodes' static addresses and for cloud instances.
-        static_addresses = {lab.node_address(name) for name in lab.node_names()}
+        # Keep the lines that rpiomega has written for the nodes and for cloud instances.
+        kept = {lab.node_address(name) for name in lab.node_names()}
+        kept |= {known_hosts.node_name(lab.name, name) for name in lab.node_names()}
         for line in lab.known_hosts.read_text().splitlines():
             host = line.split(" ")[0]
-            if host in static_addresses or (lab.cloud and host not in rewritten):
+            if host in kept or (lab.cloud and host not in rewritten):
                 known.append(line)
     lines += [
         "Host *",
