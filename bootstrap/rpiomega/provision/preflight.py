@@ -194,9 +194,7 @@ def refusals(
             refuse(name, cause, hint, site_wide=name == site.master.name)
         for cause, hint in firewall.conflicts(site, name, data):
             refuse(name, cause, hint, site_wide=name == site.master.name)
-    for name, cause in _new_addresses(site, found):
-        refuse(name, cause, "rpiomega up")
-    return conflicts
+    return _new_addresses(site, found) | conflicts
 
 
 def require_not_evicted(site: Site, names: Iterable[str], master: Membership) -> None:
@@ -222,15 +220,18 @@ def former_addresses(site: Site, master: Membership) -> dict[str, str]:
     return {name: entry["address"] for name, entry in entries.items() if isinstance(entry, dict) and "address" in entry}
 
 
-def _new_addresses(site: Site, found: dict[str, Membership]) -> Iterator[tuple[str, str]]:
-    """Yield (node, cause) for each member of the swarm whose address would change without `actions.renumber`."""
+def _new_addresses(site: Site, found: dict[str, Membership]) -> dict[str, Conflict]:
+    """Return a conflict for each member of the swarm whose address would change without `actions.renumber`."""
     master = found.get(site.master.name)
     if not master or master.is_renumbering:
-        return
+        return {}
+    conflicts = {}
     for name, former in former_addresses(site, master).items():
         address = site.nodes[name].address
         if name in found and found[name].swarm and address != former:
-            yield name, f"the swarm knows {name} at {former}, but the site file gives it {address}"
+            cause = f"the swarm knows {name} at {former}, but the site file gives it {address}"
+            conflicts[name] = Conflict(NodeError(cause, "rpiomega up", STEP), site_wide=True)
+    return conflicts
 
 
 def _unchanged_nodes(site: Site, master: Membership | None) -> set[str]:

@@ -429,3 +429,11 @@ def test_an_ad_hoc_network_is_refused(radio):
         radio.files()
     radio.write("50.yaml", definition("wlan0", point.replace("adhoc,", "infrastructure,"), kind="wifis"))
     assert radio.files()
+
+
+def test_nothing_of_the_former_subnet_is_left_behind_a_new_router(tree):
+    tree.write("50-cloud-init.yaml", definition("eth0", "dhcp4: true"))
+    tree.apply()
+    tree.apply(InterfaceConfig("eth0", "10.0.0.10", 24, "10.0.0.1", ("10.0.0.1",)))
+    assert "Address=10.0.0.10/24" in tree.network()
+    assert "192.168.1." not in tree.network()

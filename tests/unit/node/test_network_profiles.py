@@ -9,6 +9,7 @@ import pytest
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.network import (
+    dhcpcd,
     ini,
     keyfile,
     network_file,
@@ -363,3 +364,17 @@ def test_wpa_supplicant_block_with_comments_is_recognized():
 def test_tunnel_keys_appear_in_no_diff(line):
     assert "SECRET" not in secret_files.redact(f"      mtu: 1400\n        {line}\n")
     assert secret_files.redact("key-management: psk\nkey-mgmt=wpa-psk\n") == "key-management: psk\nkey-mgmt=wpa-psk\n"
+
+
+@pytest.mark.parametrize(
+    "rewrite",
+    [
+        lambda text, config: keyfile.rewrite(text or keyfile.default_profile(config), "", config, "ours", UUID),
+        lambda text, config: network_file.rewrite(text, "", config),
+        dhcpcd.rewrite,
+    ],
+)
+def test_nothing_of_the_former_subnet_is_left_behind_a_new_router(rewrite):
+    text = rewrite(rewrite("", WIRED), InterfaceConfig("eth0", "10.0.0.10", 24, "10.0.0.1", ("10.0.0.1",)))
+    assert "10.0.0.10/24" in text
+    assert "192.168.1." not in text
