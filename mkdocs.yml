@@ -54,6 +54,7 @@ nav:
       - how-to/replication.md
       - how-to/backup.md
       - how-to/restore.md
+      - how-to/rebuild.md
       - how-to/try.md
       - how-to/nodes.md
       - how-to/cloud.md

@@ -29,6 +29,7 @@ consul.clean.files:
       - /etc/systemd/system/rpiomega-consul-snapshot.service
       - /etc/systemd/system/rpiomega-consul-snapshot.timer
       - {{ consul.config_dir }}
+      - {{ consul.kept_state }}
     - require:
       - service: consul.clean.units
       - cmd: consul.clean.volume

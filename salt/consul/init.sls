@@ -35,3 +35,12 @@ consul.server_data:
     - config_dir: {{ omega.consul.config_dir }}
     - require:
       - consul_agent: consul.ready
+
+{#- What `rpiomega rebuild` has kept on a former manager includes every token of the cluster. #}
+{% if 'manager' not in roles and 'master' not in roles and salt['file.directory_exists'](omega.consul.kept_state) %}
+consul.kept_state:
+  file.absent:
+    - name: {{ omega.consul.kept_state }}
+    - require:
+      - consul_agent: consul.ready
+{% endif %}

@@ -95,6 +95,7 @@ consul:
   ready_timeout: 900   # seconds: other nodes may still be installing Docker
   programs: /usr/local/lib/rpiomega
   snapshot_dir: /var/lib/rpiomega/consul-snapshots
+  kept_state: /var/lib/rpiomega/before-rebuild   # omega.core.layout.KEPT_STATE
   management_token: /etc/rpiomega/secrets/consul/management.token
 
 ingress:

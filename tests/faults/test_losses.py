@@ -212,8 +212,9 @@ def test_f34_a_certificate_expires_while_its_node_is_off(fault, cluster):
         result = cluster.member(node)
         assert result["result"] is False
         assert end in result["comment"], result["comment"]
-        assert "rejoin=True" in result["comment"], result["comment"]
-        job = cluster.call_later(node, "state.single", "swarm.member", "faults", "rejoin=True")
+        assert ("rpiomega rebuild" if node == manager else "docker swarm leave") in result["comment"], result["comment"]
+        cluster.run(node, "docker swarm leave", 60)  # the others have a quorum; tests/lab/test_rebuild.py has the rest
+        job = cluster.call_later(node, "state.single", "swarm.member", "faults")
         if node == manager:
             cluster.wait(f"{node} to have joined", 60, lambda n=node: cluster.look([n])[n]["state"] == "active")
             cluster.must_apply(cluster.master, sls="swarm")

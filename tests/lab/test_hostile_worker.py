@@ -91,6 +91,7 @@ COMMANDS = {
     f"replace {HOSTILE} --dry-run": EACH_KIND,
     f"reset {HOSTILE} --dry-run": EACH_KIND,
     "reset --all --dry-run": TEXT,
+    "rebuild --dry-run": EACH_KIND,
     f"shutdown {HOSTILE} --dry-run": EACH_KIND,
 }
 EVICT = f"remove {HOSTILE} --compromised --yes --admin-key-file {{lab}}/b2-admin"

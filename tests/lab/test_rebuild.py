@@ -88,7 +88,7 @@ class TestOneBoard:
 
         cluster.must("status")
         assert "service by-hand" in output
-        kept = re.search(r"/var/lib/docker/swarm\.kept-\w+", output)[0]
+        kept = re.search(r"/var/lib/rpiomega/before-rebuild/\w+", output)[0]
         cluster.on(node, f"test -d {kept}/swarm/raft -a -d {kept}/consul/raft")
         assert days_left(cluster, node) > 3600
         assert_has_all_writes(cluster, writer, node)

@@ -9,7 +9,7 @@ MAX_LENGTH = 300
 # From swarmkit (ca/, manager/state/raft/storage), etcd's raft and wal, and Go's x509. A certificate that is not valid
 # yet means a wrong clock, and "raft" alone also occurs when a manager is unreachable.
 _SWARM = re.compile(
-    r"not valid after|certificate has expired(?!.* is before )|error while loading TLS certificate"
+    r"not valid after|certificate has expired.* is after |error while loading TLS certificate(?!.*not valid before)"
     r"|\bWAL\b|\bwal(pb)?: |\bsnap: |raft log corrupted|tocommit\(|(failed|unable) to decrypt"
     r"|swarm component could not be started.*(invalid database|invalid character|unexpected end of JSON)"
 )

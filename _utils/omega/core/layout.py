@@ -34,6 +34,7 @@ POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IM
 REPLICA_RECORDS = "/var/lib/rpiomega/replicas"  # see omega.replication.memory
 POOL_IMAGE = f"{APP_DATA}/rpiomega.pool"
 APPS_BY_HOST = "/run/rpiomega-names/apps.json"  # on managers with the ingress; see omega.names.daemon
+KEPT_STATE = "/var/lib/rpiomega/before-rebuild"  # a folder for each `rpiomega rebuild`; salt/consul has the path too
 FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall
 
 BACKUP_CONFIG = "/etc/rpiomega/backup"
@@ -49,5 +50,4 @@ RETENTION_RECORD = f"{BACKUP_STATE}/forget.json"  # the result of the last reten
 DOCKER_CONFIG = "/etc/docker/daemon.json"
 DOCKER_RECORD = "/var/lib/rpiomega/docker.json"  # which settings of DOCKER_CONFIG are rpiomega's
 DEFAULT_DOCKER_ROOT = "/var/lib/docker"
-KEPT_STATE = "swarm.kept-"  # in Docker's data root, with a time: what `rpiomega rebuild` has set aside
 DEFAULT_CONTAINERD_ROOT = "/var/lib/containerd"

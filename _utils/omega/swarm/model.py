@@ -135,9 +135,9 @@ def describe(local: LocalNode) -> str:
             "`docker swarm update --autolock=false`"
         )
     if local.state == "error":
-        hint = f"see `journalctl -u docker`; if nothing else helps, run `{damage.HINT}`"
-        if damage.of_swarm(local.error):
-            hint = f"run `{damage.HINT}`"
+        hint = repair_hint(local)
+        if not damage.of_swarm(local.error):
+            hint = f"see `journalctl -u docker`; if nothing else helps, {hint}"
         return f"the engine reports its swarm state as broken: {local.error or 'no cause given'}; {hint}"
     if local.state == "pending":
         where = ", ".join(local.managers) or "no manager known"
@@ -150,6 +150,13 @@ def describe(local: LocalNode) -> str:
             "bring managers back online and the swarm recovers by itself"
         )
     return f"this node is a {local.role} of swarm {local.cluster_id or '(unknown)'}"
+
+
+def repair_hint(local: LocalNode) -> str:
+    """Return how to replace a membership that is unusable. Only a worker's is certain not to be the swarm's last."""
+    if local.certified == WORKER:
+        return "run `docker swarm leave` on this worker, then apply again"
+    return f"run `{damage.HINT}`"
 
 
 def demotion_problem(nodes: Iterable[SwarmEntry], node_id: str) -> str:

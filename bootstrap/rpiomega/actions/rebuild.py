@@ -35,6 +35,7 @@ from rpiomega.site import Site
 
 # They admit the nodes at the addresses of the site file.
 NETWORK_STATES = ["docker", "firewall", "wireguard"]
+DEPLOYMENT_STATE = "swarm.stack.{}"  # the ID in salt/swarm/init.sls
 
 
 def rebuild(session: Session, choices: Mapping[str, str], without: Collection[str]) -> Rebuild | None:
@@ -172,7 +173,8 @@ class Rebuild:
     def _set_aside(self, row: Row) -> None:
         node = self.session.node(row.name, row)
         kept = node.step(replace(Call.of(on_node.set_state_aside), wait_timeout=2 * on_node.DOCKER_TIMEOUT))
-        row.notes.append(f"the old state is in {kept}")
+        if row.name == self.session.site.master.name or row.name in self._survey.managers:
+            row.notes.append(f"the old state is in {kept}")
         apps = [app for app, name in self._plan.nodes.items() if name == row.name and not self._plan.is_replicated(app)]
         if apps and self.session.site.nodes[row.name].availability != "drain":
             row.notes += node.invoke(on_node.start_apps, apps)
@@ -191,7 +193,7 @@ class Rebuild:
 
     def _create_swarm(self, row: Row) -> None:
         """Without the deployments, which would have to guess the nodes of the apps."""
-        deployments = [{"id": f"swarm.stack.{name}"} for name in self._survey.deployments]
+        deployments = [{"id": DEPLOYMENT_STATE.format(name)} for name in self._survey.deployments]
         states.apply_states(self.session.node(row.name, row), [*NETWORK_STATES, "swarm"], exclude=deployments)
 
     def _set_labels(self) -> None:

@@ -379,43 +379,13 @@ CASES = {
         "",
     ),
     "its certificate has expired": (expired("pi4"), "refuse", "expired at 2026-01-01 00:00:00 UTC"),
-    "it joins again only where that is allowed": (expired("pi4", reachability={"a": ""}), "refuse", "rejoin=True"),
-    "it may join again": (expired("pi4", rejoin=True, reachability={"a": "", "b": "closed"}), "rejoin", "2026-01-01"),
-    "it may join again, but nobody is there": (
-        expired("pi4", rejoin=True, reachability={"a": "no answer"}),
-        "refuse",
-        "no answer",
-    ),
-    "it may join again, but what it was in is not recorded": (
-        replace(
-            expired("pi4", rejoin=True, reachability={"a": ""}),
-            record=replace(READY, cluster_id="C2"),
-            token_cluster="C2",
-        ),
-        "refuse",
-        "C2",
-    ),
+    "an expired worker may leave": (expired("pi4"), "refuse", "`docker swarm leave`"),
+    "an expired manager may be the last": (expired("pi1", "manager"), "refuse", "`rpiomega rebuild`"),
     "its clock is behind its certificate": (
-        replace(expired("pi4", rejoin=True, reachability={"a": ""}), now=DAY.replace(year=2024)),
+        replace(expired("pi4"), now=DAY.replace(year=2024)),
         "refuse",
         "timedatectl",
     ),
-    "expired manager, the others are a quorum": (
-        expired("pi2", "manager", rejoin=True, reachability={"a": "", "b": ""}),
-        "rejoin",
-        "",
-    ),
-    "expired manager, the others are none": (
-        expired("pi2", "manager", rejoin=True, reachability={"a": "", "b": "closed"}),
-        "refuse",
-        "1 of 3 managers",
-    ),
-    "one of two managers expired": (
-        expired("pi2", "manager", rejoin=True, reachability={"a": ""}),
-        "refuse",
-        "1 of 2 managers",
-    ),
-    "the only manager expired": (expired("pi1", "manager", rejoin=True, reachability={}), "refuse", "only manager"),
     "the board has another address": (
         member("pi4", "worker", has_address=False, source_address="192.0.2.9"),
         "refuse",

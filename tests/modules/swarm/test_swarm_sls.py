@@ -10,6 +10,8 @@ import salt.template
 import yaml
 from salt.utils.reactor import Reactor
 
+from rpiomega.actions import rebuild
+
 ROOT = Path(__file__).resolve().parents[3]
 NODES = {
     "pi1": {"address": "192.0.2.1", "roles": ["master", "manager"]},
@@ -23,11 +25,12 @@ def render(tmp_path_factory):
     """The states of one node, {ID: (function, arguments)}, with these keys of the site's section `swarm`."""
     root = tmp_path_factory.mktemp("minion")
 
-    def rendered(node, **swarm):
+    def rendered(node, stacks=None, **swarm):
         site = {"cluster": "omega", "nodes": NODES, "swarm": swarm}
         opts = salt.config.minion_config(None)
         opts.update(id=node, file_client="local", file_roots={"base": [str(ROOT / "salt")]}, grains={"id": node})
         opts.update(root_dir=str(root), cachedir=str(root / "cache"), pillar={"rpiomega": site})
+        opts["pillar"]["rpiomega_secrets"] = {"stacks": stacks or {}}
         functions = salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))
         renderers = salt.loader.render(opts, functions)
         sls = str(ROOT / "salt" / "swarm" / "init.sls")
@@ -63,7 +66,14 @@ def test_unset_site_keys_are_not_passed_to_the_state(render):
     assert [name for name in made if name.startswith("swarm.stack")] == []
     given = made["swarm.cluster"][1]
     require = [{"swarm": "swarm.worker_token_published"}, {"swarm": "swarm.nodes_managed"}]
-    assert given == {"name": "omega", "default_addr_pool": ["172.27.0.0/16"], "require": require}
+    defaults = {"cert_expiry": "3650d", "default_addr_pool": ["172.27.0.0/16"]}
+    assert given == {"name": "omega", **defaults, "require": require}
+    assert defaults.items() <= made["swarm.initialized"][1].items()
+
+
+def test_a_rebuild_can_exclude_each_deployment_by_its_id(render):
+    added = render("pi1", stacks={"wiki": "{}"}).keys() - render("pi1").keys()
+    assert added == {rebuild.DEPLOYMENT_STATE.format("wiki")}
 
 
 def test_managers_publish_and_rotate_the_tokens_and_every_node_joins(render, states):

@@ -47,6 +47,11 @@ def test_tls_and_management_token_keys_match_the_version():
     assert new["acl"]["tokens"]["initial_management"] == "t"
 
 
+def test_a_server_starts_after_years_off_where_its_version_has_that_limit():
+    assert int(build("hashicorp/consul:1.22.7")["server_rejoin_age_max"].removesuffix("h")) > 10 * 8760
+    assert "server_rejoin_age_max" not in build("hashicorp/consul:1.15.2")
+
+
 @pytest.mark.parametrize("image", ["hashicorp/consul", "hashicorp/consul:latest", "host:5000/consul:v1.22.0"])
 def test_an_image_that_names_no_old_version_counts_as_current(image):
     assert "tls" in build(image)

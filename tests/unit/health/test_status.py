@@ -925,3 +925,24 @@ def test_an_apply_needs_the_master_to_be_on(site, facts, kind, first_word):
     facts["w"]["swarm"]["state"] = "inactive"
     findings = evaluate_facts(site, facts, {"m": SshError(kind, "no answer", "check it")})[1]
     assert findings["w", "swarm"].hint.split()[0] == first_word
+
+
+def test_all_errors_of_managers_with_damaged_state_lead_to_a_rebuild(site, facts):
+    for name in "mab":
+        facts[name] |= {"swarm": {"state": "error", "error": "WAL"}, "nodes": [], "damage": {"Swarm": "WAL"}}
+    _, findings = evaluate_facts(site, facts)
+    assert {finding.hint for finding in findings.values() if finding.severity == "error"} == {"rpiomega rebuild"}
+
+
+def test_managers_that_have_all_left_the_swarm_need_a_rebuild(site, facts):
+    for name in "mab":
+        facts[name] |= {"swarm": {"state": "inactive"}, "nodes": []}
+    _, findings = evaluate_facts(site, facts)
+    assert findings["m", "swarm"].hint == "rpiomega rebuild"
+
+
+def test_a_damaged_worker_only_joins_again(site, facts):
+    facts["w"] |= {"swarm": {"state": "error", "error": "expired"}, "damage": {"Swarm": "expired"}}
+    _, findings = evaluate_facts(site, facts)
+    assert "docker swarm leave" in findings["w", "damaged"].hint
+    assert not any("rebuild" in finding.hint for finding in findings.values())

@@ -22,6 +22,7 @@ from omega.core import quorum
 from omega.swarm import owner
 from omega.swarm.api import MANAGER, LocalNode, demotion_problem, describe
 from omega.swarm.member.facts import MemberFacts, MemberStep
+from omega.swarm.model import repair_hint
 from omega.swarm.record import READY
 
 DEMOTION = "demotion"  # value of Membership.request
@@ -99,7 +100,7 @@ def expired(facts: MemberFacts) -> MemberStep:
             "behind; set it (`timedatectl`), run again",
         )
     text = f"the node certificate of {facts.node} expired at {_time(expires)}, {clock}"
-    return MemberStep("refuse", f"{text}: if the clock is correct, run `rpiomega rebuild`")
+    return MemberStep("refuse", f"{text}: if the clock is correct, {repair_hint(facts.local)}")
 
 
 def _time(moment: datetime) -> str:

@@ -109,7 +109,7 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     if facts.blank:
         return
     yield from _salt_services(cluster, name)
-    yield from storage.damaged_state(name, facts.damage)
+    yield from _damage(cluster, name)
     if _awaits_first_apply(facts):
         return
     yield from _swarm_membership(cluster, name)
@@ -118,6 +118,16 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     yield from _unattended_updates(cluster, name)
     yield from backup.check(name, cluster.backups.get(name), cluster.site)
     yield from _monitoring(name, cluster.monitoring.get(name, MonitoringHealth()))
+
+
+def _damage(cluster: ClusterView, name: str) -> Iterator[Finding]:
+    facts = cluster.facts[name]
+    is_worker = "manager" not in cluster.site.nodes[name].roles
+    for finding in storage.damaged_state(name, facts.damage):
+        if is_worker and cluster.swarm_leader and facts.swarm.state == "error":
+            yield replace(finding, hint=f"on {name}: sudo docker swarm leave; then here: {apply_hint()}")
+        else:
+            yield finding
 
 
 def _unattended_updates(cluster: ClusterView, name: str) -> Iterator[Finding]:
@@ -291,7 +301,10 @@ def _quorum(node: str, component: str, quorum: Quorum, leader: str, impact: str)
         hint = f"bring {quorum.needed - quorum.up} of them back (check power and network), then rpiomega doctor"
         yield Finding(node, check, "error", f"{component} has lost its quorum ({voters}): {impact}", hint)
     elif not leader:
-        hint = f"wait a minute for the election; if there is still no leader: rpiomega doctor, or else {damage.HINT}"
+        hint = (
+            "wait a minute for the election, then rpiomega status; if there is still no leader: rpiomega doctor, "
+            f"and if that finds nothing: {damage.HINT}"
+        )
         yield Finding(node, check, "error", f"{component} has no leader ({voters}): {impact}", hint)
     elif quorum.total >= 3 and quorum.failure_tolerance == 0:
         message = f"the cluster does not survive the loss of another manager ({voters})"

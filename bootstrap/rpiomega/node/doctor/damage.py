@@ -30,7 +30,7 @@ def find(board: Board, info: dict[str, Any] | None, consul_error: str) -> dict[s
 
 def _of_consul(board: Board, data_root: str) -> str:
     has_data = board.exists(f"{data_root}/volumes/{consul_agent.VOLUME}")
-    if not has_data and board.glob(f"{data_root}/{layout.KEPT_STATE}*"):
+    if not has_data and board.exists(layout.KEPT_STATE):
         return "a rebuild has set it aside, and has not finished"
     if not board.has("docker"):
         return ""

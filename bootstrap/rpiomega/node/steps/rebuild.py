@@ -149,7 +149,8 @@ def set_state_aside(board: Board) -> str:
     Docker restarts. Consul's agent and the replication daemon stay off until the states are applied.
     """
     root = _data_root(board)
-    kept = files.free_name(f"{root}/{layout.KEPT_STATE}{time.strftime('%Y%m%dT%H%M%S')}", exists=board.exists)
+    os.makedirs(board.path(layout.KEPT_STATE), 0o700, exist_ok=True)
+    kept = files.free_name(f"{layout.KEPT_STATE}/{time.strftime('%Y%m%dT%H%M%S')}", exists=board.exists)
     os.mkdir(board.path(kept), 0o700)
     tasks = _task_containers(board)
     files.write(board.path(f"{kept}/tasks.json"), json.dumps(tasks, indent=2), 0o600)
