@@ -224,15 +224,3 @@ def consul():
 def kv(consul):
     """A client with that server's management token."""
     return consul.client()
-
-
-def own_ca(folder: Path) -> tuple[Path, Path]:
-    """Return (certificate, key) of a new CA that a swarm accepts as its root."""
-    cert, key = folder / "ca.pem", folder / "ca-key.pem"
-    subprocess.run(
-        ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes",
-         "-keyout", key, "-out", cert, "-subj", "/CN=own", "-days", "3650",
-         "-addext", "keyUsage=critical,keyCertSign,cRLSign"],
-        check=True, capture_output=True,
-    )  # fmt: skip
-    return cert, key

@@ -79,6 +79,13 @@ def writes(site):
 # -- forming ------------------------------------------------------------------------------------------------
 
 
+def test_each_certificate_of_a_new_swarm_has_the_sites_lifetime(site):
+    site.form(cert_expiry="3650d")
+    until(lambda: site.roles_now("pi1") == ROLES, 30, "every node in its role")
+    nodes = [Engine(site.dockerds[name].base_url).local() for name in ROLES]
+    assert [(node.expires - node.begins).days for node in nodes] == [3650] * len(ROLES)
+
+
 def test_f01_all_nodes_at_once_form_one_swarm_and_a_second_run_changes_nothing(site, kv):
     """Through the states that salt/swarm/init.sls lists; the other tests call `swarm.member` alone."""
     site.set_node("pi4", availability="drain")
