@@ -65,7 +65,7 @@ def damaged_state(name: str) -> str:
     """Return a message with a hint if the agent in the container `name` keeps exiting for its Raft data; else ""."""
     try:
         container = containers.container(docker_engine.connect(), name)
-        if container is None or container.status == "running":
+        if container is None or container.status != "restarting":
             return ""
         with docker_engine.api_errors(f"cannot read the log of container {name}"):
             cause = damage.of_consul(container.logs(tail=LOG_TAIL).decode(errors="replace"))

@@ -15,7 +15,7 @@ _SWARM = re.compile(
 )
 # From Consul (agent/consul/server.go, agent/agent.go), hashicorp/raft and BoltDB.
 _CONSUL = re.compile(
-    r"Failed to start Raft|failed to (load any existing snapshots|get (last )?log)|server_rejoin_age_max \("
+    r"Failed to start Raft|failed to (load any existing snapshots|get (last )?log)"
     r"|^panic: .*(log not found|page|freelist|decode|checksum)|^unexpected fault address"
 )
 
