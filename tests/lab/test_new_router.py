@@ -52,10 +52,12 @@ def without_hosts(lab):
 def cluster(request, restore_lab):
     """A cluster behind its new router, with the site file that its owner has edited."""
     cluster = Cluster(restore_lab(request.param))
+    if not cluster.lab.ingress:
+        cluster.extend(ingress=True)
     former = cluster.lab
     if request.param == "single":
         firewall = {"allow": {"default": [former.subnet], "22/tcp": [former.subnet, "fe80::/10"]}}
-        cluster.edit_site(ingress={"address": former.address(ingress.HOST)}, firewall=firewall)
+        cluster.edit_site(firewall=firewall)
         usb_disk.attach(former, cluster.master)
         cluster.must("backup", "init", "--disk", f"{cluster.master}:{usb_disk.MOUNT_POINT}")  # it applies the edit
         deploy(cluster, ["8080:8000", f"{former.node_address(cluster.master)}:8081:8000"])

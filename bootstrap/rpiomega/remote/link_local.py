@@ -58,16 +58,17 @@ def _echo(zone: int) -> str:
 
 
 def host_keys(addresses: list[str], port: int) -> dict[str, Keys]:
-    """Return address -> the host keys that its SSH server shows. That proves nothing: only a login checks a key."""
+    """Return address -> the keys that its SSH server shows, for the addresses of one link. Only a login proves them."""
     if not addresses:
         return {}
     scan = ["ssh-keyscan", "-T", str(SCAN_TIMEOUT), "-p", str(port), "-t", "ed25519,ecdsa,rsa", *addresses]
+    by_host = {address.partition("%")[0]: address for address in addresses}  # ssh-keyscan may spell a zone differently
     shown: dict[str, Keys] = {}
     for line in ssh_config.run(*scan).stdout.splitlines():
         words = line.split()
         if len(words) != 3:
             continue
-        address = words[0].removeprefix("[").removesuffix(f"]:{port}")
-        if address in addresses:
-            shown.setdefault(address, set()).add((words[1], words[2]))
+        host = words[0].removeprefix("[").removesuffix(f"]:{port}").partition("%")[0]
+        if host in by_host:
+            shown.setdefault(by_host[host], set()).add((words[1], words[2]))
     return shown

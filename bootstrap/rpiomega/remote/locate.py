@@ -64,6 +64,7 @@ class Locator:
     def _scan(self) -> dict[str, Keys]:
         with self._lock:
             if self._neighbours is None:
-                addresses = [address for device in self._devices for address in link_local.neighbours(device)]
-                self._neighbours = link_local.host_keys(addresses, self._pool.settings.port)
+                self._neighbours = {}
+                for device in self._devices:
+                    self._neighbours |= link_local.host_keys(link_local.neighbours(device), self._pool.settings.port)
             return self._neighbours
