@@ -64,34 +64,33 @@ def days_left(cluster, node):
     return int(cluster.on(node, f'echo $((($(date -d "$({script})" +%s) - $(date +%s)) / 86400))'))
 
 
-class TestOneBoard:
-    @pytest.fixture(scope="class")
-    def cluster(self, restore_lab):
-        cluster = Cluster(restore_lab("single"))
-        deploy(cluster, "notes", PLAIN)
-        return cluster
+@pytest.fixture(scope="module")
+def one_board(restore_lab):
+    cluster = Cluster(restore_lab("single"))
+    deploy(cluster, "notes", PLAIN)
+    return cluster
 
-    @pytest.mark.parametrize(
-        "damage", [aging.expire_swarm_certificate, aging.damage_swarm_log, aging.damage_consul_log]
-    )
-    def test_the_hint_leads_to_a_clean_status_with_all_writes(self, cluster, damage):
-        node = cluster.master
-        writer = ledger.Writer(cluster.lab, [node], PLAIN)
-        cluster.on(node, BY_HAND)
-        cluster.wait("its task", lambda: cluster.on(node, "docker ps -q --filter name=by-hand") and writer.writes)
-        damage(cluster, node)
-        reboot(cluster.lab, node)
-        assert wait_for_damage(cluster, "status") == {"rpiomega rebuild"}
-        assert wait_for_damage(cluster, "doctor") == {"rpiomega rebuild"}
 
-        output = cluster.must("rebuild", "--yes")
+@pytest.mark.parametrize("damage", [aging.expire_swarm_certificate, aging.damage_swarm_log, aging.damage_consul_log])
+def test_on_one_board_the_hint_leads_to_a_clean_status_with_all_writes(one_board, damage):
+    cluster = one_board
+    node = cluster.master
+    writer = ledger.Writer(cluster.lab, [node], PLAIN)
+    cluster.on(node, BY_HAND)
+    cluster.wait("its task", lambda: cluster.on(node, "docker ps -q --filter name=by-hand") and writer.writes)
+    damage(cluster, node)
+    reboot(cluster.lab, node)
+    assert wait_for_damage(cluster, "status") == {"rpiomega rebuild"}
+    assert wait_for_damage(cluster, "doctor") == {"rpiomega rebuild"}
 
-        cluster.must("status")
-        assert "service by-hand" in output
-        kept = re.search(r"/var/lib/rpiomega/before-rebuild/\w+", output)[0]
-        cluster.on(node, f"test -d {kept}/swarm/raft -a -d {kept}/consul/raft")
-        assert days_left(cluster, node) > 3600
-        assert_has_all_writes(cluster, writer, node)
+    output = cluster.must("rebuild", "--yes")
+
+    cluster.must("status")
+    assert "service by-hand" in output
+    kept = re.search(r"/var/lib/rpiomega/before-rebuild/\w+", output)[0]
+    cluster.on(node, f"test -d {kept}/swarm/raft -a -d {kept}/consul/raft")
+    assert days_left(cluster, node) > 3600
+    assert_has_all_writes(cluster, writer, node)
 
 
 def test_three_managers_keep_the_primary_of_a_replicated_app(restore_lab):

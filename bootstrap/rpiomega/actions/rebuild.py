@@ -104,8 +104,8 @@ class Rebuild:
             self.session.warn(f"warning: {line}")
 
     def check_salt(self, row: Row) -> None:
-        """Raise NodeError unless a node gets its pillar from the master, as `build_phases` require."""
-        states.apply_states(self.session.node(row.name, row), [states.SYNC_MODULES])
+        """Raise NodeError unless a node's `salt-call` reaches the master, as `build_phases` require."""
+        self.session.node(row.name, row).call("test.ping", read_only=True)
 
     def teardown_phases(self) -> list[AnyPhase]:
         """Return the phases that end the old swarm and Consul. They need only SSH, and restart the apps."""
